@@ -34,8 +34,8 @@ fn main() {
     println!("{lines} lines of {bytes} bytes, one write each, into {}", dir.path().display());
     println!("{:<10} {:>12} {:>12} {:>10} {:>8}", "", "lines/s", "in the file", "dropped", "cpu");
     for _ in 0..3 {
-        floor(&dir.path().join("floor.log"), lines, bytes);
-        ours(dir.path(), lines, bytes);
+        measure_baseline(&dir.path().join("floor.log"), lines, bytes);
+        measure_woodward(dir.path(), lines, bytes);
     }
 }
 
@@ -57,7 +57,7 @@ fn writer(lines: u64, bytes: usize, output: OwnedFd) -> std::process::Child {
     command.spawn().expect("a writer")
 }
 
-fn floor(file: &Path, lines: u64, bytes: usize) {
+fn measure_baseline(file: &Path, lines: u64, bytes: usize) {
     let (from, to) = std::io::pipe().expect("a pipe");
     let mut from = File::from(OwnedFd::from(from));
     let (begun, cpu) = (Instant::now(), cpu());
@@ -75,7 +75,7 @@ fn floor(file: &Path, lines: u64, bytes: usize) {
     writer.wait().expect("a writer");
 }
 
-fn ours(dir: &Path, lines: u64, bytes: usize) {
+fn measure_woodward(dir: &Path, lines: u64, bytes: usize) {
     let file = dir.join("ours.log");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {

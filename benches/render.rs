@@ -17,9 +17,9 @@ const ROUNDS: usize = 11;
 
 fn main() {
     for (name, tree) in
-        [("flat, one_for_one", flat(1000)), ("ten groups of a hundred, by dependencies", groups(10, 100))]
+        [("flat, one_for_one", flat(1000)), ("ten groups of a hundred, by dependencies", cgroups(10, 100))]
     {
-        let plan = planned(&tree);
+        let plan = load_plan(&tree);
         for mode in [Mode::Native, Mode::Supervised] {
             let options = options(mode);
             let (time, rendering) = median(|| {
@@ -76,7 +76,7 @@ fn flat(n: usize) -> String {
     })
 }
 
-fn groups(groups: usize, each: usize) -> String {
+fn cgroups(groups: usize, each: usize) -> String {
     let mut text = "id = \"t\"\n".to_owned();
     for group in 0..groups {
         write!(text, "[[child]]\nid = \"g{group}\"\nstrategy = \"rest_for_one\"\norder = \"dependencies\"\n")
@@ -89,7 +89,7 @@ fn groups(groups: usize, each: usize) -> String {
     text
 }
 
-fn planned(text: &str) -> Plan {
+fn load_plan(text: &str) -> Plan {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("t.toml");
     std::fs::write(&file, text).expect("written");

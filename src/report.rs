@@ -85,7 +85,7 @@ impl Failure {
 
     /// Prints the failure to standard error and returns its exit code.
     pub fn report(&self) -> ExitCode {
-        say(self.render());
+        print_stderr(self.render());
         self.code.into()
     }
 
@@ -126,7 +126,7 @@ pub fn print(text: &str) {
     if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         let code = if error.kind() == ErrorKind::BrokenPipe { Code::Done } else { Code::Failed };
         if code == Code::Failed {
-            say(format_args!("cannot write to standard output: {error}"));
+            print_stderr(format_args!("cannot write to standard output: {error}"));
         }
         std::process::exit(code.number().into());
     }
@@ -135,11 +135,11 @@ pub fn print(text: &str) {
 /// Writes a line to standard error and ignores write errors, where `eprintln!` would panic. The exit code
 /// stays meaningful and a daemon still shuts down in order after a broken pipe, a closed terminal or a full
 /// disk.
-pub(crate) fn say(text: impl fmt::Display) {
-    say_as_it_is(format_args!("{text}\n"));
+pub(crate) fn print_stderr(text: impl fmt::Display) {
+    print_stderr_raw(format_args!("{text}\n"));
 }
 
 /// Like [`print_stderr`], but without the trailing newline.
-pub(crate) fn say_as_it_is(text: impl fmt::Display) {
+pub(crate) fn print_stderr_raw(text: impl fmt::Display) {
     let _ = write!(std::io::stderr(), "{text}");
 }

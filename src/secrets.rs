@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_of_a_secret_that_begins_with_another() {
+    fn overlapping_secrets_are_masked_completely() {
         let secrets = ["hunter", "hunter2"].map(str::to_owned);
         assert_eq!(hide(&secrets, "-a hunter2 --user hunter"), "-a (not shown) --user (not shown)");
     }

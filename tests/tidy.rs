@@ -148,12 +148,12 @@ fn the_engine_has_no_clock_and_no_unsafe() {
 }
 
 #[test]
-fn the_keeper_knows_libc_only() {
+fn the_keeper_depends_only_on_libc() {
     assert_eq!(dependencies(&manifest("src/keeper/Cargo.toml")), ["libc"]);
 }
 
 #[test]
-fn unsafe_lives_in_keeper_os_and_capi_only() {
+fn unsafe_code_is_only_in_keeper_os_and_capi() {
     check(|s| match s.room() {
         Some("keeper" | "os" | "capi") => Vec::new(),
         _ => s
@@ -165,7 +165,7 @@ fn unsafe_lives_in_keeper_os_and_capi_only() {
 }
 
 #[test]
-fn every_unsafe_block_says_why_it_is_sound() {
+fn every_unsafe_block_has_a_safety_comment() {
     check(|s| {
         let lines: Vec<&str> = s.text.lines().collect();
         let explained = |n: usize| {
@@ -207,7 +207,7 @@ fn names(line: &str, path: &str) -> bool {
 }
 
 #[test]
-fn nothing_is_left_to_be_done() {
+fn the_sources_have_no_todo_or_debug_markers() {
     let marks = ["TODO", "FIXME", "XXX", "todo!(", "unimplemented!(", "dbg!(", "allow(dead_code"];
     check(|s| {
         // Code that only the full build uses is not dead.
@@ -222,7 +222,7 @@ fn nothing_is_left_to_be_done() {
 }
 
 #[test]
-fn a_panic_is_an_event_and_not_the_end() {
+fn no_build_profile_aborts_on_panic() {
     let profiles = manifest("Cargo.toml");
     assert!(
         !profiles["profile"].to_string().contains("panic"),

@@ -10,9 +10,9 @@
 //! Problems are reported with file, line and column, like the diagnostics of tree files. If there is any
 //! error, no tree is produced.
 
-mod kept;
+mod existing;
 pub mod model;
-mod place;
+mod placement;
 mod project;
 mod read;
 mod summary;
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 
 use crate::diagnostic::{Diagnostic, Report, Severity};
 
-pub use kept::{Hand, changes, hand};
+pub use existing::{Hand, changes, hand};
 
 use model::Deployment;
 
@@ -82,24 +82,25 @@ pub struct Import {
 /// Converts a deployment into tree files. On failure, returns all errors and warnings.
 pub fn import(input: &Input, options: &Options) -> Result<Import, Vec<Diagnostic>> {
     let mut report = Report::default();
-    let deployment = deployment(&mut report, input);
+    let deployment = read_deployment(&mut report, input);
     // Placing a deployment that has errors would only report their consequences.
     if report.errors() > 0 {
         return Err(report.finish().1);
     }
-    let placement = place::place(&mut report, &deployment, options);
+    let placement = placement::place_containers(&mut report, &deployment, options);
     if report.errors() > 0 {
         return Err(report.finish().1);
     }
-    let trees = placement.hosts.keys().map(|host| (host.clone(), write::tree(&placement, host))).collect();
-    let summary = summary::text(&deployment, &placement);
+    let trees =
+        placement.hosts.keys().map(|host| (host.clone(), write::tree_file(&placement, host))).collect();
+    let summary = summary::render(&deployment, &placement);
     Ok(Import { trees, said: report.finish().1, summary })
 }
 
 /// Reads a deployment and returns it with its warnings. On failure, returns all errors and warnings.
 pub fn read(input: &Input) -> Result<(Deployment, Vec<Diagnostic>), Vec<Diagnostic>> {
     let mut report = Report::default();
-    let deployment = deployment(&mut report, input);
+    let deployment = read_deployment(&mut report, input);
     let (_, diagnostics) = report.finish();
     if diagnostics.iter().any(|diagnostic| diagnostic.severity == Severity::Error) {
         return Err(diagnostics);
@@ -107,11 +108,11 @@ pub fn read(input: &Input) -> Result<(Deployment, Vec<Diagnostic>), Vec<Diagnost
     Ok((deployment, diagnostics))
 }
 
-fn deployment(report: &mut Report, input: &Input) -> Deployment {
+fn read_deployment(report: &mut Report, input: &Input) -> Deployment {
     let mut deployment = Deployment::default();
-    read::database(report, input, &mut deployment);
-    deployment.project = input.project.as_ref().and_then(|file| project::project(report, file));
-    deployment.definition = input.definition.as_ref().and_then(|file| project::definition(report, file));
+    read::read_database(report, input, &mut deployment);
+    deployment.project = input.project.as_ref().and_then(|file| project::read_project(report, file));
+    deployment.definition = input.definition.as_ref().and_then(|file| project::read_definition(report, file));
     for name in deployment.definition.iter().flat_map(|definition| definition.channels.clone()) {
         read::add_channel(&mut deployment.channels, &name);
     }

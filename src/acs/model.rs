@@ -97,7 +97,7 @@ pub struct Container {
     pub flags: Vec<String>,
     /// Type modifiers, such as `archiveContainer`.
     pub modifiers: Vec<String>,
-    pub(crate) place: Span,
+    pub(crate) span: Span,
 }
 
 /// The host of a container, according to its record.
@@ -123,7 +123,7 @@ pub struct Component {
     pub lang: Option<Lang>,
     /// Whether the component is loaded as soon as its container is running.
     pub autostart: bool,
-    pub(crate) place: Span,
+    pub(crate) span: Span,
 }
 
 impl Component {
@@ -163,7 +163,7 @@ pub struct ProjectContainer {
     pub heap: Option<u32>,
     /// Type modifiers, such as `archiveContainer`.
     pub modifiers: Vec<String>,
-    pub(crate) place: Span,
+    pub(crate) span: Span,
 }
 
 /// A services definition for the ACS services daemon.

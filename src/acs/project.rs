@@ -8,9 +8,9 @@ use super::xml::{Attribute, Element};
 use crate::diagnostic::Report;
 
 const PROJECT_ATTRIBUTES: [&str; 2] = ["creator", "version"];
-const PROJECT: [&str; 6] =
+const PROJECT_ELEMENTS: [&str; 6] =
     ["mode", "scriptBase", "remoteHost", "remoteAccount", "remotePassword", "containers"];
-const CONTAINER: [&str; 10] = [
+const CONTAINER_ELEMENTS: [&str; 10] = [
     "name",
     "type",
     "typeModifier",
@@ -22,7 +22,7 @@ const CONTAINER: [&str; 10] = [
     "remotePassword",
     "containerType",
 ];
-const SERVICES: [&str; 9] = [
+const SERVICE_ELEMENTS: [&str; 9] = [
     "naming_service",
     "interface_repository",
     "notification_service",
@@ -37,24 +37,25 @@ const SERVICE_ATTRIBUTES: [&str; 9] =
     ["host", "name", "domain", "cdb_xml_dir", "config_name", "load", "wait_load", "recovery", "parallel"];
 
 /// Reads a Command Center project.
-pub(super) fn project(report: &mut Report, file: &File) -> Option<Project> {
-    read::whole(report, file, |report, root| {
+pub(super) fn read_project(report: &mut Report, file: &File) -> Option<Project> {
+    read::read_document(report, file, |report, root| {
         if root.name() != "AcsCommandCenterProject" {
-            let message = format!("the root element is {}, but it must be AcsCommandCenterProject", root.name());
+            let message =
+                format!("the root element is {}, but it must be AcsCommandCenterProject", root.name());
             report.error(root.span(), message);
             return None;
         }
-        root.warn_unknown(report, &PROJECT_ATTRIBUTES, &PROJECT);
+        root.warn_unknown(report, &PROJECT_ATTRIBUTES, &PROJECT_ELEMENTS);
         let mut project = Project {
-            instance: instance(report, root, "scriptBase"),
-            host: text(root, "remoteHost"),
-            account: text(root, "remoteAccount"),
+            instance: read_instance(report, root, "scriptBase"),
+            host: child_text(root, "remoteHost"),
+            account: child_text(root, "remoteAccount"),
             containers: Vec::new(),
         };
         let all = root.child("containers");
         for element in all.iter().flat_map(Element::children).filter(|child| child.name() == "container") {
-            element.warn_unknown(report, &[], &CONTAINER);
-            project.containers.extend(container(report, element));
+            element.warn_unknown(report, &[], &CONTAINER_ELEMENTS);
+            project.containers.extend(read_container(report, element));
         }
         Some(project)
     })
@@ -62,16 +63,16 @@ pub(super) fn project(report: &mut Report, file: &File) -> Option<Project> {
 }
 
 /// Returns the text of a child element, or `None` if the element is missing or empty.
-fn text(of: Element<'_, '_>, name: &str) -> Option<String> {
+fn child_text(of: Element<'_, '_>, name: &str) -> Option<String> {
     of.child(name).map(|child| child.text().to_owned()).filter(|text| !text.is_empty())
 }
 
-fn instance(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<u8> {
+fn read_instance(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<u8> {
     let child = of.child(name).filter(|child| !child.text().is_empty())?;
-    numbered(report, Attribute { value: child.text(), span: child.span() }, name)
+    parse_instance(report, Attribute { value: child.text(), span: child.span() }, name)
 }
 
-fn numbered(report: &mut Report, attribute: Attribute<'_>, name: &str) -> Option<u8> {
+fn parse_instance(report: &mut Report, attribute: Attribute<'_>, name: &str) -> Option<u8> {
     let number = attribute.value.parse::<u8>().ok().filter(|number| *number <= 9);
     if number.is_none() {
         report
@@ -81,28 +82,28 @@ fn numbered(report: &mut Report, attribute: Attribute<'_>, name: &str) -> Option
     number
 }
 
-fn container(report: &mut Report, element: Element<'_, '_>) -> Option<ProjectContainer> {
-    let Some(name) = text(element, "name") else {
+fn read_container(report: &mut Report, element: Element<'_, '_>) -> Option<ProjectContainer> {
+    let Some(name) = child_text(element, "name") else {
         report.error(element.span(), "this container has no name");
         return None;
     };
-    let own = text(element, "useDedicatedSettings").is_some_and(|text| text == "true" || text == "1");
+    let own = child_text(element, "useDedicatedSettings").is_some_and(|text| text == "true" || text == "1");
     let modifiers = element.children().filter(|child| child.name() == "typeModifier");
     Some(ProjectContainer {
-        lang: lang(report, element),
-        host: text(element, "remoteHost").filter(|_| own),
-        account: text(element, "remoteAccount").filter(|_| own),
-        instance: if own { instance(report, element, "scriptBase") } else { None },
-        heap: heap(report, element),
+        lang: read_lang(report, element),
+        host: child_text(element, "remoteHost").filter(|_| own),
+        account: child_text(element, "remoteAccount").filter(|_| own),
+        instance: if own { read_instance(report, element, "scriptBase") } else { None },
+        heap: read_heap_size(report, element),
         modifiers: modifiers.map(|child| child.text().to_owned()).filter(|text| !text.is_empty()).collect(),
-        place: element.span(),
+        span: element.span(),
         name,
     })
 }
 
-fn lang(report: &mut Report, element: Element<'_, '_>) -> Option<Lang> {
+fn read_lang(report: &mut Report, element: Element<'_, '_>) -> Option<Lang> {
     let child = element.child("type").filter(|child| !child.text().is_empty())?;
-    let lang = read::word(child.text());
+    let lang = read::parse_lang(child.text());
     if lang.is_none() {
         report
             .error(child.span(), format!("type must be a language, not \"{}\"", child.text()))
@@ -111,7 +112,7 @@ fn lang(report: &mut Report, element: Element<'_, '_>) -> Option<Lang> {
     lang
 }
 
-fn heap(report: &mut Report, element: Element<'_, '_>) -> Option<u32> {
+fn read_heap_size(report: &mut Report, element: Element<'_, '_>) -> Option<u32> {
     let child = element.child("heapSizeMB").filter(|child| !child.text().is_empty())?;
     let heap = child.text().parse().ok().filter(|heap| *heap > 0);
     if heap.is_none() {
@@ -124,17 +125,18 @@ fn heap(report: &mut Report, element: Element<'_, '_>) -> Option<u32> {
 }
 
 /// Reads a services definition.
-pub(super) fn definition(report: &mut Report, file: &File) -> Option<Definition> {
-    read::whole(report, file, |report, root| {
+pub(super) fn read_definition(report: &mut Report, file: &File) -> Option<Definition> {
+    read::read_document(report, file, |report, root| {
         if root.name() != "acs_services_definition" {
-            let message = format!("the root element is {}, but it must be acs_services_definition", root.name());
+            let message =
+                format!("the root element is {}, but it must be acs_services_definition", root.name());
             report.error(root.span(), message);
             return None;
         }
-        root.warn_unknown(report, &["instance", "free_instance"], &SERVICES);
+        root.warn_unknown(report, &["instance", "free_instance"], &SERVICE_ELEMENTS);
         let instance = root.get("instance");
         let mut definition = Definition {
-            instance: instance.and_then(|attribute| numbered(report, attribute, "instance")),
+            instance: instance.and_then(|attribute| parse_instance(report, attribute, "instance")),
             ..Definition::default()
         };
         let manager = root.child("manager").and_then(|manager| manager.get("host"));
@@ -145,8 +147,10 @@ pub(super) fn definition(report: &mut Report, file: &File) -> Option<Definition>
             if let (Some(host), Some(main)) = (service.get("host"), &definition.host)
                 && host.value != main
             {
-                let message =
-                    format!("{} is defined on another host, but the tree runs it on the manager's host, {main}", service.name());
+                let message = format!(
+                    "{} is defined on another host, but the tree runs it on the manager's host, {main}",
+                    service.name()
+                );
                 report.warning(host.span, message);
             }
             if service.name() == "notification_service"

@@ -12,22 +12,22 @@ use crate::diagnostic::Report;
 use crate::diagnostic::source::Span;
 
 /// Container attributes that ACS applies itself and that do not affect the tree.
-const CONTAINER_OWN: [&str; 5] = ["Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
-const CONTAINER: [&str; 8] =
+const CONTAINER_LEFT_TO_ACS: [&str; 5] = ["Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
+const CONTAINER_ATTRIBUTES: [&str; 8] =
     ["ImplLang", "PingInterval", "UseIFR", "Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
-const DEPLOY: [&str; 5] = ["Host", "StartOnDemand", "TypeModifiers", "Flags", "KeepAliveTime"];
-const COMPONENT: [&str; 8] =
+const DEPLOY_ATTRIBUTES: [&str; 5] = ["Host", "StartOnDemand", "TypeModifiers", "Flags", "KeepAliveTime"];
+const COMPONENT_ATTRIBUTES: [&str; 8] =
     ["Name", "Code", "Type", "Container", "ImplLang", "Default", "Autostart", "KeepAliveTime"];
-const COMPONENT_OWN: [&str; 4] = ["Code", "Type", "Default", "KeepAliveTime"];
-const MANAGER_OWN: [&str; 4] =
+const COMPONENT_LEFT_TO_ACS: [&str; 4] = ["Code", "Type", "Default", "KeepAliveTime"];
+const MANAGER_LEFT_TO_ACS: [&str; 4] =
     ["Timeout", "ClientPingInterval", "AdministratorPingInterval", "ServerThreads"];
-const MANAGER: [&str; 5] =
+const MANAGER_ATTRIBUTES: [&str; 5] =
     ["ContainerPingInterval", "Timeout", "ClientPingInterval", "AdministratorPingInterval", "ServerThreads"];
 /// The notification services that every ACS has, as channel records name them.
-pub(super) const CHANNELS: [&str; 4] = ["Notify", "LoggingNotify", "ArchiveNotify", "AlarmNotify"];
+pub(super) const STANDARD_CHANNELS: [&str; 4] = ["Notify", "LoggingNotify", "ArchiveNotify", "AlarmNotify"];
 
 /// Reads all records into `deployment`.
-pub(super) fn database(report: &mut Report, input: &Input, deployment: &mut Deployment) {
+pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut Deployment) {
     let mut records: Vec<&File> = input.records.iter().collect();
     records.sort_by(|a, b| a.path.cmp(&b.path));
     let mut managers = 0;
@@ -38,22 +38,24 @@ pub(super) fn database(report: &mut Report, input: &Input, deployment: &mut Depl
             _ => continue,
         };
         let flat = path == [&format!("{kind}.xml")];
-        let name = record(path);
+        let name = record_name(path);
         match (kind, name) {
             ("Managers", Some(name)) if name == "Manager" => {
                 managers += 1;
-                each(report, file, |report, root| manager(report, root, deployment));
+                read_record(report, file, |report, root| read_manager(report, root, deployment));
             }
             ("Containers", Some(name)) => {
-                each(report, file, |report, root| container(report, root, name, deployment));
+                read_record(report, file, |report, root| read_container(report, root, name, deployment));
             }
             ("Components", _) if flat => {
-                each(report, file, |report, root| components(report, root, deployment))
+                read_record(report, file, |report, root| read_component_list(report, root, deployment))
             }
             ("Components", Some(name)) => {
-                each(report, file, |report, root| below(report, root, name, deployment));
+                read_record(report, file, |report, root| read_component_file(report, root, name, deployment));
             }
-            ("Channels", _) if flat => each(report, file, |report, root| channels(report, root, deployment)),
+            ("Channels", _) if flat => {
+                read_record(report, file, |report, root| read_channels(report, root, deployment))
+            }
             ("Managers" | "Containers" | "Components" | "Channels", _) => {
                 deployment.strays.push(file.shown.clone())
             }
@@ -63,21 +65,21 @@ pub(super) fn database(report: &mut Report, input: &Input, deployment: &mut Depl
     if managers == 0 {
         let message =
             "MACI/Managers/Manager/Manager.xml does not exist; each container is checked every 30 s";
-        report.placeless(crate::diagnostic::Severity::Warning, message);
+        report.without_span(crate::diagnostic::Severity::Warning, message);
     }
-    twice(report, deployment);
+    report_duplicate_components(report, deployment);
 }
 
 /// Returns the name of the record in a file, given its path below `Containers` or a similar directory.
 /// Returns `None` unless the file is named after its directory.
-fn record(path: &[&str]) -> Option<String> {
+fn record_name(path: &[&str]) -> Option<String> {
     let (file, directories) = path.split_last()?;
     let stem = file.strip_suffix(".xml")?;
     (directories.last() == Some(&stem)).then(|| directories.join("/"))
 }
 
-fn each(report: &mut Report, file: &File, read: impl FnOnce(&mut Report, Element<'_, '_>)) {
-    let Some(id) = xml::open(report, &file.shown, &file.bytes) else { return };
+fn read_record(report: &mut Report, file: &File, read: impl FnOnce(&mut Report, Element<'_, '_>)) {
+    let Some(id) = xml::add_source(report, &file.shown, &file.bytes) else { return };
     let text = report.sources.file(id).text.clone();
     if let Some(document) = xml::parse(report, id, &text) {
         read(report, Element::root(&document, id));
@@ -86,41 +88,52 @@ fn each(report: &mut Report, file: &File, read: impl FnOnce(&mut Report, Element
 
 /// Parses an XML file and returns the result of calling `read` on its root element, or `None` if it cannot be
 /// parsed.
-pub(super) fn whole<T>(
+pub(super) fn read_document<T>(
     report: &mut Report,
     file: &File,
     read: impl FnOnce(&mut Report, Element<'_, '_>) -> T,
 ) -> Option<T> {
     let mut out = None;
-    each(report, file, |report, root| out = Some(read(report, root)));
+    read_record(report, file, |report, root| out = Some(read(report, root)));
     out
 }
 
 /// Returns whether the root element has one of the expected names, and reports an error if it does not.
-fn is_called(report: &mut Report, root: Element<'_, '_>, names: &[&str]) -> bool {
+fn check_root_name(report: &mut Report, root: Element<'_, '_>, names: &[&str]) -> bool {
     let fits = names.contains(&root.name());
     if !fits {
         let message = format!("the root element is {}, but it must be {}", root.name(), names.join(" or "));
-        report.error(root.span(), message).hint("check that the file is in the right directory for its kind of record");
+        report
+            .error(root.span(), message)
+            .hint("check that the file is in the right directory for its kind of record");
     }
     fits
 }
 
-fn manager(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
-    if !is_called(report, root, &["Manager"]) {
+fn read_manager(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
+    if !check_root_name(report, root, &["Manager"]) {
         return;
     }
-    root.warn_unknown(report, &MANAGER, &["Startup", "ServiceComponents", "ServiceDaemons", "LoggingConfig"]);
-    count(&mut deployment.left_to_acs, root, &MANAGER_OWN, &["ServiceComponents", "LoggingConfig"]);
+    root.warn_unknown(
+        report,
+        &MANAGER_ATTRIBUTES,
+        &["Startup", "ServiceComponents", "ServiceDaemons", "LoggingConfig"],
+    );
+    count_left_to_acs(
+        &mut deployment.left_to_acs,
+        root,
+        &MANAGER_LEFT_TO_ACS,
+        &["ServiceComponents", "LoggingConfig"],
+    );
     let mut manager = Manager::default();
-    manager.ping = ping(report, root, "ContainerPingInterval").unwrap_or(manager.ping);
-    manager.startup = list(root.child("Startup"));
-    manager.daemons = list(root.child("ServiceDaemons"));
+    manager.ping = read_ping_interval(report, root, "ContainerPingInterval").unwrap_or(manager.ping);
+    manager.startup = read_string_list(root.child("Startup"));
+    manager.daemons = read_string_list(root.child("ServiceDaemons"));
     deployment.manager = manager;
 }
 
 /// Reads a ping interval. ACS ignores intervals below one second, so they produce a warning and `None`.
-fn ping(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Duration> {
+fn read_ping_interval(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Duration> {
     let time = of.seconds(report, name)?;
     if let Some(attribute) = of.get(name).filter(|_| time < Duration::from_secs(1)) {
         report.warning(
@@ -133,12 +146,17 @@ fn ping(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Duration
 }
 
 /// Reads a list of strings. Each child element, whatever its name, has one value in its `string` attribute.
-fn list(of: Option<Element<'_, '_>>) -> Vec<String> {
+fn read_string_list(of: Option<Element<'_, '_>>) -> Vec<String> {
     let items = of.into_iter().flat_map(|of| of.children());
     items.filter_map(|item| item.get("string")).map(|attribute| attribute.value.to_owned()).collect()
 }
 
-fn count(counts: &mut BTreeMap<String, usize>, of: Element<'_, '_>, attributes: &[&str], children: &[&str]) {
+fn count_left_to_acs(
+    counts: &mut BTreeMap<String, usize>,
+    of: Element<'_, '_>,
+    attributes: &[&str],
+    children: &[&str],
+) {
     let attributes = of.attributes().map(|(name, _)| name).filter(|name| attributes.contains(name));
     let children = of.children().map(|child| child.name()).filter(|name| children.contains(name));
     for name in attributes.chain(children) {
@@ -147,9 +165,9 @@ fn count(counts: &mut BTreeMap<String, usize>, of: Element<'_, '_>, attributes: 
 }
 
 /// Reads an attribute that names a language, such as `ImplLang`.
-fn lang(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Lang> {
+fn read_lang(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Lang> {
     let attribute = of.get(name)?;
-    let lang = word(attribute.value);
+    let lang = parse_lang(attribute.value);
     if lang.is_none() {
         report
             .error(attribute.span, format!("{name} must be a language, not \"{}\"", attribute.value))
@@ -159,20 +177,25 @@ fn lang(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Lang> {
 }
 
 /// Returns the language that the database calls `text`.
-pub(super) fn word(text: &str) -> Option<Lang> {
+pub(super) fn parse_lang(text: &str) -> Option<Lang> {
     Lang::WORDS.iter().find(|(word, _)| *word == text).map(|(_, lang)| *lang)
 }
 
-fn container(report: &mut Report, root: Element<'_, '_>, name: String, deployment: &mut Deployment) {
-    if !is_called(report, root, &["Container"]) {
+fn read_container(report: &mut Report, root: Element<'_, '_>, name: String, deployment: &mut Deployment) {
+    if !check_root_name(report, root, &["Container"]) {
         return;
     }
-    root.warn_unknown(report, &CONTAINER, &["Autoload", "LoggingConfig", "DeployInfo"]);
-    count(&mut deployment.left_to_acs, root, &CONTAINER_OWN, &["Autoload", "LoggingConfig"]);
+    root.warn_unknown(report, &CONTAINER_ATTRIBUTES, &["Autoload", "LoggingConfig", "DeployInfo"]);
+    count_left_to_acs(
+        &mut deployment.left_to_acs,
+        root,
+        &CONTAINER_LEFT_TO_ACS,
+        &["Autoload", "LoggingConfig"],
+    );
     let deploy = root.child("DeployInfo");
     if let Some(deploy) = deploy {
-        deploy.warn_unknown(report, &DEPLOY, &[]);
-        count(&mut deployment.left_to_acs, deploy, &["KeepAliveTime"], &[]);
+        deploy.warn_unknown(report, &DEPLOY_ATTRIBUTES, &[]);
+        count_left_to_acs(&mut deployment.left_to_acs, deploy, &["KeepAliveTime"], &[]);
     }
     let attribute = |name: &str| deploy.and_then(|deploy| deploy.get(name)).map(|attribute| attribute.value);
     let words =
@@ -183,29 +206,29 @@ fn container(report: &mut Report, root: Element<'_, '_>, name: String, deploymen
         Some("*") => Host::Any,
         Some(host) => Host::Named(host.to_owned()),
     };
-    let ping = ping(report, root, "PingInterval");
+    let ping = read_ping_interval(report, root, "PingInterval");
     let container = Container {
-        lang: lang(report, root, "ImplLang"),
+        lang: read_lang(report, root, "ImplLang"),
         ping,
         use_ifr: root.boolean(report, "UseIFR").unwrap_or(true),
         host,
         on_demand: deploy.and_then(|deploy| deploy.boolean(report, "StartOnDemand")).unwrap_or(false),
         flags: words("Flags"),
         modifiers: words("TypeModifiers"),
-        place: root.span(),
+        span: root.span(),
         name,
     };
     deployment.containers.push(container);
 }
 
 /// Reads `Components.xml`, which has one element per component, each with its full name.
-fn components(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
-    if !is_called(report, root, &["Components"]) {
+fn read_component_list(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
+    if !check_root_name(report, root, &["Components"]) {
         return;
     }
     for element in root.children() {
         match element.get("Name") {
-            Some(name) => component(report, element, name.value.to_owned(), deployment),
+            Some(name) => read_component(report, element, name.value.to_owned(), deployment),
             None => {
                 report.error(element.span(), "this component has no Name attribute");
             }
@@ -215,22 +238,27 @@ fn components(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deplo
 
 /// Reads a component file in a subdirectory. The directory path is the component's name, and nested elements
 /// are named relative to it.
-fn below(report: &mut Report, root: Element<'_, '_>, name: String, deployment: &mut Deployment) {
+fn read_component_file(
+    report: &mut Report,
+    root: Element<'_, '_>,
+    name: String,
+    deployment: &mut Deployment,
+) {
     // A directory in a hierarchy may have a file that only groups the components below it.
     if root.name() == "Components" {
         for element in root.children() {
             if let Some(own) = element.get("Name") {
-                component(report, element, format!("{name}/{}", own.value), deployment);
+                read_component(report, element, format!("{name}/{}", own.value), deployment);
             }
         }
-    } else if is_called(report, root, &["Component", "HierarchicalComponent", "Components"]) {
-        component(report, root, name, deployment);
+    } else if check_root_name(report, root, &["Component", "HierarchicalComponent", "Components"]) {
+        read_component(report, root, name, deployment);
     }
 }
 
-fn component(report: &mut Report, element: Element<'_, '_>, name: String, deployment: &mut Deployment) {
-    element.strange_attributes(report, &COMPONENT);
-    for own in COMPONENT_OWN.iter().filter(|own| element.get(own).is_some()) {
+fn read_component(report: &mut Report, element: Element<'_, '_>, name: String, deployment: &mut Deployment) {
+    element.warn_unknown_attributes(report, &COMPONENT_ATTRIBUTES);
+    for own in COMPONENT_LEFT_TO_ACS.iter().filter(|own| element.get(own).is_some()) {
         *deployment.left_to_acs.entry(format!("{own} of components")).or_default() += 1;
     }
     let nested = element.children().filter(|child| child.get("Name").is_some());
@@ -242,20 +270,20 @@ fn component(report: &mut Report, element: Element<'_, '_>, name: String, deploy
     if container.is_some() || element.get("Type").is_some() || nested.is_empty() {
         deployment.components.push(Component {
             container: container.filter(|container| container != "*"),
-            lang: lang(report, element, "ImplLang"),
+            lang: read_lang(report, element, "ImplLang"),
             autostart: element.boolean(report, "Autostart").unwrap_or(false),
-            place: element.span(),
+            span: element.span(),
             name,
         });
     }
     for (child, name) in nested {
-        component(report, child, name, deployment);
+        read_component(report, child, name, deployment);
     }
 }
 
 /// Reads the mapping of channels to notification services, and collects the additional services.
-fn channels(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
-    if !is_called(report, root, &["Channels"]) {
+fn read_channels(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
+    if !check_root_name(report, root, &["Channels"]) {
         return;
     }
     for mapping in root.children().filter(|child| child.name() == "NotificationServiceMapping") {
@@ -274,20 +302,20 @@ pub(super) fn add_channel(channels: &mut Vec<String>, attribute: &str) {
     if !name.ends_with("Notify") {
         name += "Notify";
     }
-    if !CHANNELS.contains(&name.as_str()) && !channels.contains(&name) {
+    if !STANDARD_CHANNELS.contains(&name.as_str()) && !channels.contains(&name) {
         channels.push(name);
     }
 }
 
 /// Reports components that are defined more than once.
-fn twice(report: &mut Report, deployment: &Deployment) {
+fn report_duplicate_components(report: &mut Report, deployment: &Deployment) {
     let mut first: BTreeMap<&str, Span> = BTreeMap::new();
     for component in deployment.components.iter().filter(|component| !component.is_wildcard()) {
-        if let Some(other) = first.insert(&component.name, component.place) {
+        if let Some(other) = first.insert(&component.name, component.span) {
             let other = report.sources.place(other);
             let message = format!("the component {} is defined twice", component.name);
             report
-                .error(component.place, message)
+                .error(component.span, message)
                 .hint(format!("the other definition is at {}:{}", other.file, other.line));
         }
     }

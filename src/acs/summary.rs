@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::model::Deployment;
-use super::place::Placement;
+use super::placement::Placement;
 
 /// The maximum number of autostart components that are listed by name. The rest are only counted.
 const MAX_SHOWN: usize = 30;
@@ -11,7 +11,7 @@ const MAX_SHOWN: usize = 30;
 const WIDTH: usize = 100;
 
 /// Returns the summary. It does not include the warnings.
-pub(super) fn text(deployment: &Deployment, placement: &Placement) -> String {
+pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
     let mut text = String::new();
     let wildcards = deployment.components.iter().filter(|component| component.is_wildcard()).count();
     let named = deployment.components.len() - wildcards;
@@ -24,19 +24,19 @@ pub(super) fn text(deployment: &Deployment, placement: &Placement) -> String {
     let _ = writeln!(
         text,
         "found {}, {} and {}",
-        several(deployment.containers.len(), "container"),
-        several(named, "component"),
-        several(wildcards, "wildcard component")
+        pluralize(deployment.containers.len(), "container"),
+        pluralize(named, "component"),
+        pluralize(wildcards, "wildcard component")
     );
     let more = format!("and {} more", autostart.len().saturating_sub(MAX_SHOWN));
     let shown = autostart.iter().take(MAX_SHOWN).copied();
     let rest = (autostart.len() > MAX_SHOWN).then_some(&*more);
-    list(&mut text, "components with Autostart: ", &shown.chain(rest).collect::<Vec<_>>());
+    write_list(&mut text, "components with Autostart: ", &shown.chain(rest).collect::<Vec<_>>());
     let startup: Vec<&str> = deployment.manager.startup.iter().map(String::as_str).collect();
-    list(&mut text, "components that the manager starts: ", &startup);
+    write_list(&mut text, "components that the manager starts: ", &startup);
     let channels: Vec<String> =
         placement.channels.iter().map(|name| format!("{name}EventChannelFactory")).collect();
-    list(
+    write_list(
         &mut text,
         "additional notification services: ",
         &channels.iter().map(String::as_str).collect::<Vec<_>>(),
@@ -46,16 +46,27 @@ pub(super) fn text(deployment: &Deployment, placement: &Placement) -> String {
     for (host, containers) in &placement.hosts {
         let demand = containers.iter().filter(|container| container.on_demand).count();
         let services = if *host == placement.manager { "all services, " } else { "" };
-        let demand =
-            if demand > 0 { format!(", {demand} of them started on demand (disabled in the tree)") } else { String::new() };
-        let _ = writeln!(text, "{host}: {services}{}{demand}", several(containers.len(), "container"));
+        let demand = if demand > 0 {
+            format!(", {demand} of them started on demand (disabled in the tree)")
+        } else {
+            String::new()
+        };
+        let _ = writeln!(text, "{host}: {services}{}{demand}", pluralize(containers.len(), "container"));
     }
     let own: Vec<String> = deployment.left_to_acs.iter().map(|(what, n)| format!("{what} ({n})")).collect();
-    list(&mut text, "not imported, because ACS applies them itself: ", &own.iter().map(String::as_str).collect::<Vec<_>>());
+    write_list(
+        &mut text,
+        "not imported, because ACS applies them itself: ",
+        &own.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
     let unknown: Vec<String> =
         deployment.unknown.iter().map(|(what, n)| format!("MACI/{what} ({n})")).collect();
-    list(&mut text, "skipped unknown directories: ", &unknown.iter().map(String::as_str).collect::<Vec<_>>());
-    list(
+    write_list(
+        &mut text,
+        "skipped unknown directories: ",
+        &unknown.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
+    write_list(
         &mut text,
         "skipped files that are not records: ",
         &deployment.strays.iter().map(String::as_str).collect::<Vec<_>>(),
@@ -63,12 +74,12 @@ pub(super) fn text(deployment: &Deployment, placement: &Placement) -> String {
     text
 }
 
-fn several(n: usize, what: &str) -> String {
+fn pluralize(n: usize, what: &str) -> String {
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
 }
 
 /// Appends a title and a comma-separated list, wrapped at [`WIDTH`]. An empty list appends nothing.
-fn list(text: &mut String, title: &str, items: &[&str]) {
+fn write_list(text: &mut String, title: &str, items: &[&str]) {
     if items.is_empty() {
         return;
     }

@@ -7,15 +7,15 @@ fn file(path: &str, text: &str) -> File {
     File { path: path.to_owned(), shown: path.to_owned(), bytes: text.as_bytes().to_vec() }
 }
 
-fn of(records: &[(&str, &str)]) -> Input {
+fn input_of(records: &[(&str, &str)]) -> Input {
     Input { records: records.iter().map(|(path, text)| file(path, text)).collect(), ..Input::default() }
 }
 
 const MANAGER: (&str, &str) = ("Managers/Manager/Manager.xml", "<Manager ContainerPingInterval=\"2.5\"/>");
 
 #[test]
-fn a_container_is_read_by_its_directories() {
-    let input = of(&[
+fn a_container_is_named_after_its_directory_path() {
+    let input = input_of(&[
         MANAGER,
         ("Containers/A/B/B.xml", "<c:Container xmlns:c='urn:x' ImplLang='py' PingInterval='5' UseIFR='0'/>"),
         ("Containers/A/B/B_old.xml", "<Container ImplLang='no such'"),
@@ -35,8 +35,8 @@ fn a_container_is_read_by_its_directories() {
 }
 
 #[test]
-fn components_are_named_by_their_form() {
-    let input = of(&[
+fn component_names_follow_each_of_the_three_file_layouts() {
+    let input = input_of(&[
         MANAGER,
         (
             "Components/Components.xml",
@@ -79,7 +79,7 @@ fn options(instance: u8) -> Options {
 }
 
 /// Runs an import that must fail, and returns its messages, one per line.
-fn refused(input: &Input, options: &Options) -> String {
+fn import_errors(input: &Input, options: &Options) -> String {
     match import(input, options) {
         Ok(_) => panic!("it was taken"),
         Err(diagnostics) => diagnostics.iter().map(|diagnostic| diagnostic.message.clone() + "\n").collect(),
@@ -87,12 +87,12 @@ fn refused(input: &Input, options: &Options) -> String {
 }
 
 #[test]
-fn instances_but_the_first_have_25_ports_on_a_host() {
+fn instances_other_than_zero_have_25_ports_per_host() {
     let names: Vec<String> = (0..26).map(|n| format!("c{n:02}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let many = containers(&names, "ImplLang='cpp'");
     assert_eq!(
-        refused(&many, &options(3)),
+        import_errors(&many, &options(3)),
         "gas01 has 26 containers, but instance 3 has ports for 25 per host\n"
     );
     assert!(import(&many, &options(0)).is_ok());
@@ -106,13 +106,16 @@ fn instances_but_the_first_have_25_ports_on_a_host() {
 }
 
 #[test]
-fn containers_that_would_have_one_name_in_the_tree_are_refused() {
+fn containers_that_would_share_an_id_are_rejected() {
     let two = containers(&["A/B", "A:B"], "ImplLang='cpp'");
-    assert_eq!(refused(&two, &options(0)), "A:B and A/B on gas01 would both be called A:B in the tree\n");
+    assert_eq!(
+        import_errors(&two, &options(0)),
+        "A:B and A/B on gas01 would both be called A:B in the tree\n"
+    );
 }
 
 #[test]
-fn hosts_are_said_by_the_command_line_the_record_the_project_and_the_manager_in_this_order() {
+fn the_host_comes_from_flags_then_record_then_project_then_manager() {
     let check = |hosts: &[(Option<&str>, &str)], record: &str, project: Option<&str>, host: &str| {
         let mut input = containers(&[], "");
         input
@@ -149,7 +152,7 @@ fn hosts_are_said_by_the_command_line_the_record_the_project_and_the_manager_in_
 }
 
 #[test]
-fn whatever_names_are_made_of_the_tree_is_toml() {
+fn special_characters_in_names_still_produce_valid_toml() {
     let names = ["a\"b", "c\\d", "e${x}f", "ä ö", "#", "-x", "g'h", "i\tk"];
     let mut input = containers(&names, "ImplLang='java'");
     let project: String = names
@@ -175,7 +178,7 @@ fn whatever_names_are_made_of_the_tree_is_toml() {
 }
 
 #[test]
-fn an_imported_tree_is_known_as_one() {
+fn a_freshly_imported_tree_is_recognized_as_unedited() {
     let import = import(&containers(&["C"], "ImplLang='cpp'"), &options(0)).expect("no error");
     assert_eq!(hand(&import.trees["gas01"]), Hand::Import);
 }

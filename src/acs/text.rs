@@ -6,7 +6,7 @@
 
 /// The reason why a file cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Undecodable {
+pub(super) struct DecodeError {
     /// The file's text with the invalid bytes replaced, so that the error can quote the line.
     pub text: String,
     /// The byte offset of the problem in `text`.
@@ -24,26 +24,26 @@ const WINDOWS: &[&str] = &["windows-1252", "cp1252"];
 const UTF_8: &[&str] = &["utf-8", "utf8", "us-ascii", "ascii"];
 
 /// The characters in which ISO-8859-15 differs from Latin-1.
-const LATIN_9_OWN: [(u8, char); 8] =
+const LATIN_9_DIFFERENCES: [(u8, char); 8] =
     [(0xa4, '€'), (0xa6, 'Š'), (0xa8, 'š'), (0xb4, 'Ž'), (0xb8, 'ž'), (0xbc, 'Œ'), (0xbd, 'œ'), (0xbe, 'Ÿ')];
 /// The characters of Windows-1252 from 0x80 to 0x9f. The five unassigned bytes map to control characters.
-const WINDOWS_OWN: [char; 32] = [
+const WINDOWS_DIFFERENCES: [char; 32] = [
     '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}', '\u{90}',
     '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
 ];
 
 /// Decodes the contents of an XML file.
-pub(super) fn decode(bytes: &[u8]) -> Result<String, Undecodable> {
+pub(super) fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => utf_8(rest),
         [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        _ => declared(bytes),
+        _ => decode_as_declared(bytes),
     }
 }
 
-fn declared(bytes: &[u8]) -> Result<String, Undecodable> {
-    let Some((at, name)) = declaration(bytes) else { return utf_8(bytes) };
+fn decode_as_declared(bytes: &[u8]) -> Result<String, DecodeError> {
+    let Some((at, name)) = declared_encoding(bytes) else { return utf_8(bytes) };
     let lower = name.to_ascii_lowercase();
     let is = |names: &[&str]| names.contains(&lower.as_str());
     if is(UTF_8) {
@@ -51,16 +51,18 @@ fn declared(bytes: &[u8]) -> Result<String, Undecodable> {
     } else if is(LATIN_1) {
         Ok(bytes.iter().copied().map(char::from).collect())
     } else if is(LATIN_9) {
-        let own = |b: u8| LATIN_9_OWN.iter().find(|(byte, _)| *byte == b).map_or(char::from(b), |(_, c)| *c);
+        let own = |b: u8| {
+            LATIN_9_DIFFERENCES.iter().find(|(byte, _)| *byte == b).map_or(char::from(b), |(_, c)| *c)
+        };
         Ok(bytes.iter().copied().map(own).collect())
     } else if is(WINDOWS) {
         let own = |b: u8| match b {
-            0x80..=0x9f => WINDOWS_OWN[usize::from(b - 0x80)],
+            0x80..=0x9f => WINDOWS_DIFFERENCES[usize::from(b - 0x80)],
             _ => char::from(b),
         };
         Ok(bytes.iter().copied().map(own).collect())
     } else {
-        Err(Undecodable {
+        Err(DecodeError {
             text: String::from_utf8_lossy(bytes).into_owned(),
             at,
             message: format!("the encoding {name} is not supported"),
@@ -70,7 +72,7 @@ fn declared(bytes: &[u8]) -> Result<String, Undecodable> {
 }
 
 /// Returns the byte offset and the name of the encoding in the XML declaration.
-fn declaration(bytes: &[u8]) -> Option<(usize, &str)> {
+fn declared_encoding(bytes: &[u8]) -> Option<(usize, &str)> {
     let end = bytes.windows(2).take(256).position(|two| two == b"?>")?;
     let text = std::str::from_utf8(&bytes[..end]).ok()?;
     let from = text.starts_with("<?xml").then(|| text.find("encoding"))??;
@@ -83,10 +85,10 @@ fn declaration(bytes: &[u8]) -> Option<(usize, &str)> {
     Some((from + "encoding".len() + open + 1, name))
 }
 
-fn utf_8(bytes: &[u8]) -> Result<String, Undecodable> {
+fn utf_8(bytes: &[u8]) -> Result<String, DecodeError> {
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(text.to_owned()),
-        Err(error) => Err(Undecodable {
+        Err(error) => Err(DecodeError {
             text: String::from_utf8_lossy(bytes).into_owned(),
             at: error.valid_up_to(),
             message: format!("byte 0x{:02x} is not UTF-8", bytes[error.valid_up_to()]),
@@ -95,9 +97,9 @@ fn utf_8(bytes: &[u8]) -> Result<String, Undecodable> {
     }
 }
 
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Undecodable> {
+fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let units: Vec<u16> = bytes.chunks(2).map(|two| unit([two[0], *two.get(1).unwrap_or(&0)])).collect();
-    String::from_utf16(&units).map_err(|_| Undecodable {
+    String::from_utf16(&units).map_err(|_| DecodeError {
         text: String::new(),
         at: 0,
         message: "the file starts with a UTF-16 byte order mark, but the rest is not UTF-16".to_owned(),
@@ -110,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encodings_are_read_as_declared_whatever_the_case() {
+    fn the_declared_encoding_is_used_regardless_of_case() {
         let check = |bytes: &[u8], text: &str| {
             let read = decode(bytes).expect("readable");
             assert!(read.ends_with(text), "{read:?} does not end with {text:?}");
@@ -128,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_said_with_its_place() {
+    fn a_decoding_error_has_the_offset_of_its_cause() {
         let error = decode(b"<?xml version=\"1.0\" encoding=\"EBCDIC\"?>").expect_err("unknown");
         assert_eq!((error.at, error.message.as_str()), (30, "the encoding EBCDIC is not supported"));
         let error = decode(b"<a>\xfc</a>").expect_err("Latin-1 without saying so");

@@ -7,37 +7,37 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use super::kept;
+use super::existing;
 use super::model::Lang;
-use super::place::{Placed, Placement};
+use super::placement::{PlacedContainer, Placement};
 use crate::values::durations::show;
 
 /// The tree file from which the fixed text is copied.
-const REAL: &str = include_str!("../../supervisors/acs-real.toml");
+const TEMPLATE: &str = include_str!("../../supervisors/acs-real.toml");
 /// The comment that starts the containers section of the template.
-const CONTAINERS: &str = "# Containers log out at the manager";
+const CONTAINERS_COMMENT: &str = "# Containers log out at the manager";
 /// The template's variables that are also needed on hosts that run only containers.
-const WITHOUT_SERVICES: [&str; 11] =
+const CONTAINER_HOST_VARS: [&str; 11] =
     ["instance", "account", "m", "addr", "acsdata", "tmp", "run", "base", "ports", "manager", "start"];
 /// The number of the template's children that have their own restart limit.
-const PARKING: usize = 2;
+const CHILDREN_WITH_OWN_LIMIT: usize = 2;
 /// The first port of the additional notification services, as an offset from the manager's port.
-const MORE_CHANNELS: usize = 20;
+const EXTRA_CHANNEL_PORT_OFFSET: usize = 20;
 
 /// Returns the tree file for one host.
-pub(super) fn tree(placement: &Placement, host: &str) -> String {
+pub(super) fn tree_file(placement: &Placement, host: &str) -> String {
     let containers = placement.hosts.get(host).map(Vec::as_slice).unwrap_or_default();
     let main = host == placement.manager;
-    let mut body = root(placement, host, main, containers);
+    let mut body = root_section(placement, host, main, containers);
     if main {
-        body += &services(placement);
+        body += &services_section(placement);
     }
-    body += &groups(placement, containers, main);
+    body += &container_groups(placement, containers, main);
     let body = body.trim_end().to_owned() + "\n";
-    format!("{}{}{body}", title(placement, host, main, containers), kept::mark(&body))
+    format!("{}{}{body}", header_comment(placement, host, main, containers), existing::marker_line(&body))
 }
 
-fn title(placement: &Placement, host: &str, main: bool, containers: &[Placed]) -> String {
+fn header_comment(placement: &Placement, host: &str, main: bool, containers: &[PlacedContainer]) -> String {
     let Placement { instance, manager, .. } = placement;
     let containers = match containers.len() {
         1 => "1 container".to_owned(),
@@ -55,24 +55,24 @@ fn title(placement: &Placement, host: &str, main: bool, containers: &[Placed]) -
 
 /// Returns the part of the template from the line that starts with `from` up to the next line that starts
 /// with `to`.
-fn block(from: &str, to: &str) -> &'static str {
-    let start = REAL.find(&format!("\n{from}")).map_or(0, |at| at + 1);
-    let end = REAL[start + from.len()..].find(&format!("\n{to}"));
-    &REAL[start..end.map_or(REAL.len(), |end| start + from.len() + end + 1)]
+fn template_block(from: &str, to: &str) -> &'static str {
+    let start = TEMPLATE.find(&format!("\n{from}")).map_or(0, |at| at + 1);
+    let end = TEMPLATE[start + from.len()..].find(&format!("\n{to}"));
+    &TEMPLATE[start..end.map_or(TEMPLATE.len(), |end| start + from.len() + end + 1)]
 }
 
 /// Returns the root's keys, variables, environment and defaults.
-fn root(placement: &Placement, host: &str, main: bool, containers: &[Placed]) -> String {
+fn root_section(placement: &Placement, host: &str, main: bool, containers: &[PlacedContainer]) -> String {
     let mut text = String::new();
-    let keys = block("id ", "[vars]");
+    let keys = template_block("id ", "[vars]");
     if main {
         let groups = containers.iter().map(|container| container.needs_ifr).collect::<BTreeSet<bool>>().len();
         // The restart limit lets each child of the root crash once, except the children that have their own
         // limit.
-        let children = REAL.matches("\n[[child]]").count() - 1 + placement.channels.len() + groups;
+        let children = TEMPLATE.matches("\n[[child]]").count() - 1 + placement.channels.len() + groups;
         for line in keys.lines() {
             let line = if line.starts_with("intensity") {
-                instead(line, "10", &(children - PARKING).to_string())
+                replace_value(line, "10", &(children - CHILDREN_WITH_OWN_LIMIT).to_string())
             } else {
                 line.to_owned()
             };
@@ -89,38 +89,38 @@ fn root(placement: &Placement, host: &str, main: bool, containers: &[Placed]) ->
             }
         }
     }
-    for line in block("[vars]", "[environment]").lines() {
+    for line in template_block("[vars]", "[environment]").lines() {
         let name = line.split([' ', '=']).next().unwrap_or_default();
-        if main || line.starts_with('[') || line.is_empty() || WITHOUT_SERVICES.contains(&name) {
-            text += &variable(placement, host, main, name, line);
+        if main || line.starts_with('[') || line.is_empty() || CONTAINER_HOST_VARS.contains(&name) {
+            text += &variable_line(placement, host, main, name, line);
             text.push('\n');
         }
     }
-    text += block("[environment]", "\n");
+    text += template_block("[environment]", "\n");
     if !main {
         text += &format!("MANAGER_REFERENCE = \"corbaloc::{}:${{base}}/Manager\"\n", placement.manager);
     }
     text.push('\n');
-    text += block("[defaults]", "[[child]]");
+    text += template_block("[defaults]", "[[child]]");
     text
 }
 
 /// Returns a line of `[vars]`, with this deployment's value filled in where there is one.
-fn variable(placement: &Placement, host: &str, main: bool, name: &str, line: &str) -> String {
+fn variable_line(placement: &Placement, host: &str, main: bool, name: &str, line: &str) -> String {
     match name {
-        "instance" => instead(line, "0", &placement.instance.to_string()),
+        "instance" => replace_value(line, "0", &placement.instance.to_string()),
         "account" => match &placement.account {
-            Some(account) => instead(line, "\"acs\"", &quoted(account)),
+            Some(account) => replace_value(line, "\"acs\"", &quoted(account)),
             None => line.to_owned(),
         },
-        "addr" => instead(line, "127.0.0.1", host),
-        "manager" if !main => instead(line, "${here}", &format!("corbaloc::{}", placement.manager)),
+        "addr" => replace_value(line, "127.0.0.1", host),
+        "manager" if !main => replace_value(line, "${here}", &format!("corbaloc::{}", placement.manager)),
         _ => line.to_owned(),
     }
 }
 
 /// Replaces `old` with `new` in the value of a line. A trailing comment keeps its column if there is room.
-fn instead(line: &str, old: &str, new: &str) -> String {
+fn replace_value(line: &str, old: &str, new: &str) -> String {
     let Some((code, comment)) = line.split_once(" # ") else { return line.replacen(old, new, 1) };
     let code_new = code.trim_end().replacen(old, new, 1);
     format!("{code_new:width$} # {comment}", width = code.len())
@@ -128,15 +128,15 @@ fn instead(line: &str, old: &str, new: &str) -> String {
 
 /// Returns the standard ACS services, with the additional notification services inserted after the standard
 /// ones.
-fn services(placement: &Placement) -> String {
-    let start = REAL.find("\n[[child]]").map_or(0, |at| at + 1);
-    let end = REAL.find(CONTAINERS).unwrap_or(REAL.len());
-    let mut text = REAL[start..end].to_owned();
+fn services_section(placement: &Placement) -> String {
+    let start = TEMPLATE.find("\n[[child]]").map_or(0, |at| at + 1);
+    let end = TEMPLATE.find(CONTAINERS_COMMENT).unwrap_or(TEMPLATE.len());
+    let mut text = TEMPLATE[start..end].to_owned();
     if placement.relational {
         text = text.replace("\"cdbjDAL\", \"-OAIAddr\"", "\"hibernateCdbJDal\", \"-OAIAddr\"");
         text = text.replace("configuration database, XML files", "configuration database, relational");
     }
-    let alarm = child_text("notify-alarm");
+    let alarm = template_child("notify-alarm");
     let more: String = placement
         .channels
         .iter()
@@ -145,7 +145,7 @@ fn services(placement: &Placement) -> String {
             alarm
                 .replace("notify-alarm", &channel_id(name))
                 .replace("AlarmNotify", name)
-                .replace("base + 7", &format!("base + {}", MORE_CHANNELS + at))
+                .replace("base + 7", &format!("base + {}", EXTRA_CHANNEL_PORT_OFFSET + at))
         })
         .collect();
     match text.find(alarm) {
@@ -156,12 +156,12 @@ fn services(placement: &Placement) -> String {
 }
 
 /// Returns the template's text for one child of the root, including the blank line after it.
-fn child_text(id: &str) -> &'static str {
+fn template_child(id: &str) -> &'static str {
     let line = format!("= \"{id}\"");
-    let at = REAL.find(&line).unwrap_or_default();
-    let start = REAL[..at].rfind("[[child]]").unwrap_or_default();
-    let end = REAL[at..].find("\n[[child]]").map_or(REAL.len(), |end| at + end + 1);
-    &REAL[start..end]
+    let at = TEMPLATE.find(&line).unwrap_or_default();
+    let start = TEMPLATE[..at].rfind("[[child]]").unwrap_or_default();
+    let end = TEMPLATE[at..].find("\n[[child]]").map_or(TEMPLATE.len(), |end| at + end + 1);
+    &TEMPLATE[start..end]
 }
 
 /// Returns the child ID of a notification service: `TelemetryNotify` becomes `notify-telemetry`.
@@ -170,37 +170,43 @@ fn channel_id(name: &str) -> String {
 }
 
 /// Returns the supervisors of the containers. Only containers that need the interface repository wait for it.
-fn groups(placement: &Placement, containers: &[Placed], main: bool) -> String {
+fn container_groups(placement: &Placement, containers: &[PlacedContainer], main: bool) -> String {
     let mut text = String::new();
     if containers.is_empty() {
         return text;
     }
-    let comment = &REAL[REAL.find(CONTAINERS).unwrap_or(REAL.len())..];
+    let comment = &TEMPLATE[TEMPLATE.find(CONTAINERS_COMMENT).unwrap_or(TEMPLATE.len())..];
     let comment = &comment[..comment.find("\n\n").map_or(comment.len(), |end| end + 2)];
     if main {
         text += comment;
         let mut after = vec!["manager".to_owned(), "notify".to_owned()];
         after.extend(placement.channels.iter().map(|name| channel_id(name)));
-        let (with, without): (Vec<&Placed>, Vec<&Placed>) = containers.iter().partition(|c| c.needs_ifr);
-        text += &group(placement, "containers", &after, &without);
+        let (with, without): (Vec<&PlacedContainer>, Vec<&PlacedContainer>) =
+            containers.iter().partition(|c| c.needs_ifr);
+        text += &container_group(placement, "containers", &after, &without);
         after.push("interface-repository".to_owned());
-        text += &group(placement, "containers-ifr", &after, &with);
+        text += &container_group(placement, "containers-ifr", &after, &with);
     } else {
         text += &format!(
             "# The containers keep trying to reach the manager on {}. A container that gives up is retried after a while.\n# They have no corbaloc name, so their port is probed. The manager detects a container that hangs with its port open.\n\n",
             placement.manager
         );
-        text += &group(placement, "containers", &[], &containers.iter().collect::<Vec<_>>());
+        text += &container_group(placement, "containers", &[], &containers.iter().collect::<Vec<_>>());
     }
     text
 }
 
-fn group(placement: &Placement, id: &str, after: &[String], containers: &[&Placed]) -> String {
+fn container_group(
+    placement: &Placement,
+    id: &str,
+    after: &[String],
+    containers: &[&PlacedContainer],
+) -> String {
     let mut text = String::new();
     if containers.is_empty() {
         return text;
     }
-    let real = child_text("containers");
+    let real = template_child("containers");
     for line in real[..real.find("\n\n  [[child.child]]").map_or(real.len(), |end| end + 1)].lines() {
         let key = line.trim_start().split(' ').next().unwrap_or_default();
         let line = match key {
@@ -211,7 +217,7 @@ fn group(placement: &Placement, id: &str, after: &[String], containers: &[&Place
                 let note = if id == "containers-ifr" { "    # C++ with UseIFR" } else { "" };
                 format!("after    = [{}]{note}", names.join(", "))
             }
-            "health" => instead(line, "30s", &show(placement.ping)),
+            "health" => replace_value(line, "30s", &show(placement.ping)),
             "limit" if after.is_empty() => {
                 line.replace("exhausted = \"park\" }", "exhausted = \"park\", retry_after = \"5m\" }")
             }
@@ -222,7 +228,7 @@ fn group(placement: &Placement, id: &str, after: &[String], containers: &[&Place
     }
     for container in containers {
         text.push('\n');
-        text += &stanza(placement, container);
+        text += &container_table(placement, container);
     }
     text.push('\n');
     text
@@ -234,16 +240,16 @@ fn quoted(text: &str) -> String {
 }
 
 /// Returns the `[[child.child]]` table of one container.
-fn stanza(placement: &Placement, container: &Placed) -> String {
-    let port = match container.port {
+fn container_table(placement: &Placement, container: &PlacedContainer) -> String {
+    let port = match container.port_offset {
         0 => "${ports}".to_owned(),
         more => format!("${{ports + {more}}}"),
     };
     let every = container.ping.map(|ping| format!(", every = \"{}\"", show(ping))).unwrap_or_default();
     let mut lines: Vec<(&str, String, &str)> = vec![
         ("id", quoted(&container.id), ""),
-        ("description", quoted(&about(container)), ""),
-        ("command", command(container, &port), ""),
+        ("description", quoted(&describe_container(container)), ""),
+        ("command", container_command(container, &port), ""),
         ("health", format!("{{ tcp = \"${{addr}}:{port}\"{every} }}"), ""),
     ];
     if let Some(heap) = container.heap {
@@ -270,7 +276,7 @@ fn stanza(placement: &Placement, container: &Placed) -> String {
     }
     let width = lines.iter().map(|(key, ..)| key.len()).max().unwrap_or_default();
     let mut text = String::new();
-    if let Some(guess) = container.guess {
+    if let Some(guess) = container.host_guess_reason {
         let _ = writeln!(text, "  # {guess}");
     }
     text += "  [[child.child]]\n";
@@ -282,17 +288,17 @@ fn stanza(placement: &Placement, container: &Placed) -> String {
 }
 
 /// Returns a container's description, such as `C++, 2 components, MOUNT1 started at startup`.
-fn about(container: &Placed) -> String {
+fn describe_container(container: &PlacedContainer) -> String {
     let mut parts = vec![container.lang.title().to_owned()];
     if container.name != container.id {
         parts.insert(0, format!("named {} in the database", container.name));
     }
-    match container.components {
+    match container.component_count {
         0 => {}
         1 => parts.push("1 component".to_owned()),
         n => parts.push(format!("{n} components")),
     }
-    match &container.starts[..] {
+    match &container.startup_components[..] {
         [] => {}
         few @ ([_] | [_, _] | [_, _, _]) => parts.push(format!("{} started at startup", few.join(" and "))),
         many => parts.push(format!("{} of them started at startup", many.len())),
@@ -301,7 +307,7 @@ fn about(container: &Placed) -> String {
     parts.join(", ").replace("${", "$${")
 }
 
-fn command(container: &Placed, port: &str) -> String {
+fn container_command(container: &PlacedContainer, port: &str) -> String {
     let word = |text: &str| quoted(&text.replace("${", "$${"));
     let name = word(&container.name);
     let program = |usual: &str| word(container.program.as_deref().unwrap_or(usual));

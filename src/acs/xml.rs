@@ -16,7 +16,7 @@ use crate::input::limits::{EXPANDED_SIZE, Exceeded, NESTING, XML_NODES};
 
 /// Decodes a file and adds it to the report's sources. If it cannot be decoded, reports the error and returns
 /// `None`.
-pub(super) fn open(report: &mut Report, name: &str, bytes: &[u8]) -> Option<FileId> {
+pub(super) fn add_source(report: &mut Report, name: &str, bytes: &[u8]) -> Option<FileId> {
     let source =
         |text: String| Source { name: name.to_owned(), dir: std::path::PathBuf::new(), text, scope: 0 };
     match text::decode(bytes) {
@@ -41,7 +41,7 @@ pub(super) fn parse<'a>(report: &mut Report, file: FileId, text: &'a str) -> Opt
     match Document::parse_with_options(text, options) {
         Ok(document) => Some(document),
         Err(error) => {
-            damaged(report, file, text, &error);
+            report_parse_error(report, file, text, &error);
             None
         }
     }
@@ -86,7 +86,7 @@ fn check_size(text: &str) -> Result<(), Exceeded> {
     EXPANDED_SIZE.check(per_reference.saturating_mul(text.matches('&').count()))
 }
 
-fn damaged(report: &mut Report, file: FileId, text: &str, error: &Error) {
+fn report_parse_error(report: &mut Report, file: FileId, text: &str, error: &Error) {
     let whole = error.to_string();
     let at_end = |report: &mut Report, message: &str| {
         let end = text.trim_end().len();
@@ -98,15 +98,18 @@ fn damaged(report: &mut Report, file: FileId, text: &str, error: &Error) {
         Error::UnclosedRootNode => at_end(report, "the file ends inside an element"),
         Error::UnexpectedEndOfStream => at_end(report, "unexpected end of file"),
         Error::DuplicatedAttribute(name, _) => {
-            let at = offset(text, error.pos());
+            let at = byte_offset(text, error.pos());
             report.error(span(file, at, at + name.len()), format!("the attribute {name} appears twice"));
         }
         Error::UnexpectedCloseTag(open, close, _) => {
-            let at = offset(text, error.pos());
-            report.error(span(file, at, at + close.len()), format!("found </{close}>, but the open element is <{open}>"));
+            let at = byte_offset(text, error.pos());
+            report.error(
+                span(file, at, at + close.len()),
+                format!("found </{close}>, but the open element is <{open}>"),
+            );
         }
         _ => {
-            let at = offset(text, error.pos());
+            let at = byte_offset(text, error.pos());
             let message = whole.rsplit_once(" at ").map_or(whole.as_str(), |(message, _)| message);
             report.error(span(file, at, at + 1), message.to_owned());
         }
@@ -114,7 +117,7 @@ fn damaged(report: &mut Report, file: FileId, text: &str, error: &Error) {
 }
 
 /// Converts a one-based line and column into a byte offset.
-fn offset(text: &str, place: roxmltree::TextPos) -> usize {
+fn byte_offset(text: &str, place: roxmltree::TextPos) -> usize {
     let line: usize = text.split_inclusive('\n').take(place.row as usize - 1).map(str::len).sum();
     let rest = &text[line.min(text.len())..];
     line + rest.char_indices().nth(place.col as usize - 1).map_or(rest.len(), |(at, _)| at)
@@ -195,18 +198,18 @@ impl<'a, 'i> Element<'a, 'i> {
 
     /// Warns about attributes and child elements that are not in the given lists.
     pub fn warn_unknown(&self, report: &mut Report, attributes: &[&str], children: &[&str]) {
-        self.strange_attributes(report, attributes);
+        self.warn_unknown_attributes(report, attributes);
         for child in self.children().filter(|child| !children.contains(&child.name())) {
             let what = format!("the element {} in {} is unknown and is ignored", child.name(), self.name());
-            report.warning(child.span(), what).maybe_hint(near(child.name(), children));
+            report.warning(child.span(), what).maybe_hint(did_you_mean(child.name(), children));
         }
     }
 
     /// Warns about attributes that are not in the given list.
-    pub fn strange_attributes(&self, report: &mut Report, attributes: &[&str]) {
+    pub fn warn_unknown_attributes(&self, report: &mut Report, attributes: &[&str]) {
         for (name, attribute) in self.attributes().filter(|(name, _)| !attributes.contains(name)) {
             let what = format!("the attribute {name} of {} is unknown and is ignored", self.name());
-            report.warning(attribute.span, what).maybe_hint(near(name, attributes));
+            report.warning(attribute.span, what).maybe_hint(did_you_mean(name, attributes));
         }
     }
 
@@ -242,6 +245,6 @@ impl<'a, 'i> Element<'a, 'i> {
 }
 
 /// Returns a hint that suggests the closest known name, if one is close enough.
-fn near(name: &str, known: &[&str]) -> Option<String> {
+fn did_you_mean(name: &str, known: &[&str]) -> Option<String> {
     crate::values::nearest(name, known.iter().copied()).map(|known| format!("did you mean {known}?"))
 }

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::notification::{Notification, one_line};
-use super::{Post, REPEAT_AFTER};
+use super::{Alerter, REPEAT_AFTER};
 use crate::os::clock;
 use crate::record::condition::{self, Condition};
 use crate::record::fact::FactLine;
@@ -33,31 +33,31 @@ const DECISION_TIME: Duration = Duration::from_secs(1);
 const MAX_EVENTS: usize = 40;
 /// Unreported events older than this are not sent at startup. They date from a time when alerts were not
 /// being sent.
-const MAX_UNTOLD: Duration = REPEAT_AFTER.saturating_mul(2);
+const MAX_UNREPORTED_AGE: Duration = REPEAT_AFTER.saturating_mul(2);
 /// How long the daemon waits at shutdown for the last message to be delivered.
 const LAST_DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A task that follows the daemon's events and sends alerts until [`AlertWatcher::finish`] is called.
-pub struct Watch {
-    task: JoinHandle<(Post, Gathered)>,
+pub struct AlertWatcher {
+    task: JoinHandle<(Alerter, Collector)>,
     record: Record,
-    end: tokio::sync::oneshot::Sender<()>,
+    shutdown: tokio::sync::oneshot::Sender<()>,
     runtime: Arc<OnceLock<Handle>>,
 }
 
-impl Watch {
+impl AlertWatcher {
     /// Starts watching new events, and also reports the events that the previous daemon had no time to
     /// report. If `clustered` is set, the cluster reports trees that give up, so this task does not.
-    pub fn start(post: Post, record: Record, clustered: bool) -> Watch {
-        let (end, ended) = tokio::sync::oneshot::channel();
+    pub fn start(post: Alerter, record: Record, clustered: bool) -> AlertWatcher {
+        let (shutdown, ended) = tokio::sync::oneshot::channel();
         let facts = record.follow_facts();
-        let mut gathered = Gathered::begin(&record, clustered);
+        let mut gathered = Collector::restore(&record, clustered);
         let (own, runtime) = (record.clone(), gathered.runtime.clone());
         let task = tokio::spawn(async move {
-            gathered.read(&post, facts, &own, ended).await;
+            gathered.run(&post, facts, &own, ended).await;
             (post, gathered)
         });
-        Watch { task, record, end, runtime }
+        AlertWatcher { task, record, shutdown, runtime }
     }
 
     /// Lets the watcher read conditions, so that it also reports failed services for which no `parked` event
@@ -68,73 +68,73 @@ impl Watch {
 
     /// Sends the remaining alerts at daemon shutdown, and waits briefly for their delivery.
     pub async fn finish(self) {
-        let _ = self.end.send(());
+        let _ = self.shutdown.send(());
         let Ok((post, gathered)) = self.task.await else { return };
         if post.finish(LAST_DELIVERY_TIMEOUT).await {
-            gathered.underway.into_iter().for_each(|last| self.record.set_told(last));
+            gathered.in_flight_seq.into_iter().for_each(|last| self.record.set_last_alerted_seq(last));
         }
     }
 }
 
 /// Turns events into alerts and batches them until the next message is due.
 #[derive(Default)]
-struct Gathered {
+struct Collector {
     clustered: bool,
     /// The sequence number of the last event processed.
-    heard: u64,
+    last_seq: u64,
     /// The sequence number of the last event covered by messages that are not delivered yet. If the daemon
     /// dies before they are, the next daemon sends them.
-    underway: Option<u64>,
-    events: Vec<Event>,
+    in_flight_seq: Option<u64>,
+    events: Vec<Alert>,
     due: Option<Instant>,
     sent: Option<Instant>,
     /// The paths, and the kinds of write failures, that have been reported as down.
-    down: BTreeSet<String>,
+    reported_down: BTreeSet<String>,
     /// The times of the recent health check failures of each service.
-    sick: BTreeMap<String, Vec<u64>>,
+    check_failures: BTreeMap<String, Vec<u64>>,
     runtime: Arc<OnceLock<Handle>>,
     /// The services that have just failed, with the time of the failure.
     suspects: BTreeMap<String, u64>,
     /// When the conditions of the suspects are read next.
-    check: Option<Instant>,
+    check_at: Option<Instant>,
 }
 
 /// An event that is worth reporting.
 #[derive(Clone, Debug, PartialEq)]
-struct Event {
+struct Alert {
     at: u64,
     path: String,
     kind: String,
     /// One line that describes the event, such as `acs/web is up again`.
-    what: String,
+    summary: String,
     /// Whether an operator has to act.
-    grave: bool,
+    needs_action: bool,
 }
 
-impl Gathered {
+impl Collector {
     /// Creates a collector from the recorded events. It picks up the alerts that the previous daemon
     /// collected but did not send before it died.
-    fn begin(record: &Record, clustered: bool) -> Gathered {
-        let mut gathered = Gathered { clustered, ..Gathered::default() };
+    fn restore(record: &Record, clustered: bool) -> Collector {
+        let mut gathered = Collector { clustered, ..Collector::default() };
         let known = record.facts("");
         let last = known.last().map_or(0, |last| last.seq);
-        let told = record.told().unwrap_or(last);
-        let oldest = clock::wall().saturating_sub(MAX_UNTOLD.as_millis() as u64);
+        let told = record.last_alerted_seq().unwrap_or(last);
+        let oldest = clock::wall().saturating_sub(MAX_UNREPORTED_AGE.as_millis() as u64);
         for fact in &known {
             match fact.seq > told && fact.at >= oldest {
-                true => gathered.hear(fact),
+                true => gathered.handle_event(fact),
                 // Events that are not reported are still replayed, to learn what is still down.
-                false => drop(gathered.event(fact)),
+                false => drop(gathered.alert_for(fact)),
             }
         }
-        gathered.heard = last;
-        record.set_told(told);
+        gathered.last_seq = last;
+        record.set_last_alerted_seq(told);
         gathered
     }
 
-    async fn read(
+    async fn run(
         &mut self,
-        post: &Post,
+        post: &Alerter,
         mut facts: Receiver<Arc<FactLine>>,
         record: &Record,
         mut ended: tokio::sync::oneshot::Receiver<()>,
@@ -144,30 +144,30 @@ impl Gathered {
             tokio::select! {
                 biased;
                 fact = facts.recv() => match fact {
-                    Ok(fact) => self.hear(&fact),
+                    Ok(fact) => self.handle_event(&fact),
                     // The receiver fell behind. The record still has the missed events.
-                    Err(RecvError::Lagged(_)) => record.facts("").iter().for_each(|fact| self.hear(fact)),
+                    Err(RecvError::Lagged(_)) => record.facts("").iter().for_each(|fact| self.handle_event(fact)),
                     Err(RecvError::Closed) => break,
                 },
                 _ = &mut ended => break,
-                () = sleep_until(due), if self.due.is_some() => self.tell(post),
-                () = sleep_until(self.check.unwrap_or(due)), if self.check.is_some() => self.check_suspects(),
-                () = post.settled(), if self.underway.is_some() => {
-                    self.underway.take().into_iter().for_each(|last| record.set_told(last));
+                () = sleep_until(due), if self.due.is_some() => self.send_batch(post),
+                () = sleep_until(self.check_at.unwrap_or(due)), if self.check_at.is_some() => self.check_suspects(),
+                () = post.wait_until_idle(), if self.in_flight_seq.is_some() => {
+                    self.in_flight_seq.take().into_iter().for_each(|last| record.set_last_alerted_seq(last));
                 }
             }
         }
         if !self.events.is_empty() {
-            self.tell(post);
+            self.send_batch(post);
         }
     }
 
     /// Processes one event. Events that were already processed are ignored.
-    fn hear(&mut self, fact: &FactLine) {
-        if fact.seq <= self.heard {
+    fn handle_event(&mut self, fact: &FactLine) {
+        if fact.seq <= self.last_seq {
             return;
         }
-        self.heard = fact.seq;
+        self.last_seq = fact.seq;
         let has_failed = match fact.kind() {
             FactKind::Ended => {
                 !fact.flag("asked") || matches!(fact.word("reason"), Some("sick" | "not_ready"))
@@ -176,16 +176,16 @@ impl Gathered {
         };
         if has_failed {
             self.suspects.insert(fact.path.clone(), fact.at);
-            self.check.get_or_insert_with(|| Instant::now() + DECISION_TIME);
+            self.check_at.get_or_insert_with(|| Instant::now() + DECISION_TIME);
         }
-        if let Some(event) = self.event(fact) {
+        if let Some(event) = self.alert_for(fact) {
             self.add(event);
         }
     }
 
     /// Reports the suspects that stay down. A failure that took its supervisor down is reported for the supervisor.
     fn check_suspects(&mut self) {
-        self.check = None;
+        self.check_at = None;
         let suspects = std::mem::take(&mut self.suspects);
         let Some(conditions) = self.runtime.get().map(Handle::conditions) else { return };
         let failed =
@@ -193,15 +193,21 @@ impl Gathered {
         for (path, at) in suspects {
             if let Some(verdict) = failed(&path)
                 && format::parent(&path).is_some_and(|supervisor| failed(supervisor).is_none())
-                && self.down.insert(path.clone())
+                && self.reported_down.insert(path.clone())
             {
-                let what = format!("{path} has failed. {}", verdict.reason);
-                self.add(Event { at, path, kind: FactKind::Ended.name().to_owned(), what, grave: true });
+                let summary = format!("{path} has failed. {}", verdict.reason);
+                self.add(Alert {
+                    at,
+                    path,
+                    kind: FactKind::Ended.name().to_owned(),
+                    summary,
+                    needs_action: true,
+                });
             }
         }
     }
 
-    fn add(&mut self, event: Event) {
+    fn add(&mut self, event: Alert) {
         self.events.push(event);
         let now = Instant::now();
         let quiet = self.sent.map_or(now, |sent| sent + REPEAT_AFTER);
@@ -210,19 +216,27 @@ impl Gathered {
 
     /// Returns the alert for an event, or `None` if it needs none. Also tracks what is down and which health
     /// checks failed.
-    fn event(&mut self, fact: &FactLine) -> Option<Event> {
+    fn alert_for(&mut self, fact: &FactLine) -> Option<Alert> {
         let path = &fact.path;
-        let (what, grave) = match fact.kind() {
+        let (summary, needs_action) = match fact.kind() {
             FactKind::TreeEnded if self.clustered => return None,
-            FactKind::TreeEnded => (format!("{path} gave up: {}", condition::cause_of_end(fact)?), true),
-            FactKind::Parked => {
-                self.down.insert(path.clone());
-                (format!("{path} is parked: it is down and no longer restarted automatically ({})", fact.text), true)
+            FactKind::TreeEnded => {
+                (format!("{path} gave up: {}", condition::tree_failure_cause(fact)?), true)
             }
-            FactKind::Ready if self.down.remove(path) => (format!("{path} is up again"), false),
+            FactKind::Parked => {
+                self.reported_down.insert(path.clone());
+                (
+                    format!(
+                        "{path} is parked: it is down and no longer restarted automatically ({})",
+                        fact.text
+                    ),
+                    true,
+                )
+            }
+            FactKind::Ready if self.reported_down.remove(path) => (format!("{path} is up again"), false),
             FactKind::OutOfMemory => (format!("{path} was {}", fact.text), true),
             FactKind::Sick => {
-                let times = self.sick.entry(path.clone()).or_default();
+                let times = self.check_failures.entry(path.clone()).or_default();
                 times.retain(|at| fact.at.saturating_sub(*at) < REPEAT_AFTER.as_millis() as u64);
                 times.push(fact.at);
                 if times.len() < MAX_FAILED_CHECKS {
@@ -232,12 +246,12 @@ impl Gathered {
                 (format!("{path} has failed its health check {count} times: {}", fact.text), true)
             }
             FactKind::HistoryLost | FactKind::JournalLost | FactKind::OutputLost | FactKind::NotKept => {
-                self.down.insert(fact.kind.clone());
+                self.reported_down.insert(fact.kind.clone());
                 (fact.text.clone(), true)
             }
             FactKind::HistoryBack | FactKind::JournalBack | FactKind::KeptAgain => {
                 let lost = fact.kind.replace("_back", "_lost").replace("kept_again", "not_kept");
-                if !self.down.remove(&lost) {
+                if !self.reported_down.remove(&lost) {
                     return None;
                 }
                 (fact.text.clone(), false)
@@ -247,32 +261,32 @@ impl Gathered {
             FactKind::OutputBack => (fact.text.clone(), false),
             _ => return None,
         };
-        Some(Event { at: fact.at, path: path.clone(), kind: fact.kind.clone(), what, grave })
+        Some(Alert { at: fact.at, path: path.clone(), kind: fact.kind.clone(), summary, needs_action })
     }
 
-    fn tell(&mut self, post: &Post) {
+    fn send_batch(&mut self, post: &Alerter) {
         let events = std::mem::take(&mut self.events);
         self.due = None;
         self.sent = Some(Instant::now());
-        post.send(&message(&events, &post.me.node));
-        self.underway = Some(self.heard);
+        post.send(&build_message(&events, &post.settings.node));
+        self.in_flight_seq = Some(self.last_seq);
     }
 }
 
 /// Builds one message for all the alerts. The first one that needs action provides the subject.
-fn message(events: &[Event], host: &str) -> Notification {
-    let first = events.iter().find(|event| event.grave).or(events.first());
+fn build_message(events: &[Alert], host: &str) -> Notification {
+    let first = events.iter().find(|event| event.needs_action).or(events.first());
     let Some(first) = first else { return Notification::default() };
     let more = match events.len() {
         1 => String::new(),
         n => format!(" (other events: {})", n - 1),
     };
-    let mut rows: Vec<(&'static str, String)> = vec![("What", first.what.clone())];
+    let mut rows: Vec<(&'static str, String)> = vec![("What", first.summary.clone())];
     if events.len() > 1 {
         let shown = events
             .iter()
             .take(MAX_EVENTS)
-            .map(|event| format!("{}  {}", format::rfc3339(event.at), event.what));
+            .map(|event| format!("{}  {}", format::rfc3339(event.at), event.summary));
         let mut all: Vec<String> = shown.collect();
         if events.len() > MAX_EVENTS {
             all.push(format!("and {} more; run `woodward events` to see all", events.len() - MAX_EVENTS));
@@ -280,9 +294,12 @@ fn message(events: &[Event], host: &str) -> Notification {
         rows.push(("All", all.join("\n")));
     }
     let help = kinds::find(&first.kind).map(|kind| kind.text.replace("@WOODWARD_PATH@", &first.path));
-    rows.push(("Do", if first.grave { help.unwrap_or_default() } else { "No action is needed.".to_owned() }));
+    rows.push((
+        "Do",
+        if first.needs_action { help.unwrap_or_default() } else { "No action is needed.".to_owned() },
+    ));
     rows.push(("When", format!("{} (reported by {host})", format::rfc3339(first.at))));
-    let short = first.what.split(": ").next().unwrap_or(&first.what);
+    let short = first.summary.split(": ").next().unwrap_or(&first.summary);
     Notification {
         subject: one_line(&format!("[woodward {host}] {short}{more}")),
         kind: first.kind.clone(),
@@ -303,13 +320,18 @@ mod tests {
     }
 
     #[test]
-    fn a_person_is_told_what_needs_one_and_when_it_is_over() {
-        let mut gathered = Gathered::default();
-        let mut event = |fact: &FactLine| gathered.event(fact).map(|event| event.what);
+    fn only_serious_problems_and_their_recovery_cause_alerts() {
+        let mut gathered = Collector::default();
+        let mut event = |fact: &FactLine| gathered.alert_for(fact).map(|event| event.summary);
         assert_eq!(event(&fact(0, "t/a", "ended", "ended: exit 1")), None, "a single crash needs no alert");
         assert_eq!(event(&fact(1, "t/a", "ready", "ready")), None);
         let parked = event(&fact(2, "t/a", "parked", "parked until started manually"));
-        assert_eq!(parked.as_deref(), Some("t/a is parked: it is down and no longer restarted automatically (parked until started manually)"));
+        assert_eq!(
+            parked.as_deref(),
+            Some(
+                "t/a is parked: it is down and no longer restarted automatically (parked until started manually)"
+            )
+        );
         assert_eq!(event(&fact(3, "t/a", "ready", "ready")).as_deref(), Some("t/a is up again"));
         assert_eq!(event(&fact(4, "t/a", "ready", "ready")), None);
         for at in 0..2 {
@@ -336,13 +358,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_daemon_had_no_time_to_tell_the_next_one_tells_once() {
+    async fn the_next_daemon_sends_unsent_alerts_once() {
         let dir = tempfile::tempdir().expect("a directory");
         let begin = || {
             let places = Places { journal: dir.path().join("none"), ..Places::new(dir.path().into(), None) };
             let record = Record::open(places, None).expect("a record");
-            let gathered = Gathered::begin(&record, false);
-            let events: Vec<String> = gathered.events.iter().map(|event| event.what.clone()).collect();
+            let gathered = Collector::restore(&record, false);
+            let events: Vec<String> = gathered.events.iter().map(|event| event.summary.clone()).collect();
             (record, gathered, events)
         };
         let (record, _, events) = begin();
@@ -352,24 +374,30 @@ mod tests {
         // Simulate the death of the daemon.
         drop(record);
         let (record, mut gathered, events) = begin();
-        assert_eq!(events, ["t/a is parked: it is down and no longer restarted automatically (parked, next retry in 5m)"]);
-        record.set_told(gathered.heard);
-        assert!(gathered.event(&fact(clock::wall(), "t/a", "ready", "ready")).is_some(), "it is up again");
+        assert_eq!(
+            events,
+            ["t/a is parked: it is down and no longer restarted automatically (parked, next retry in 5m)"]
+        );
+        record.set_last_alerted_seq(gathered.last_seq);
+        assert!(
+            gathered.alert_for(&fact(clock::wall(), "t/a", "ready", "ready")).is_some(),
+            "it is up again"
+        );
         assert_eq!(begin().2, [""; 0]);
     }
 
     #[test]
-    fn several_events_are_one_message_with_what_to_do() {
-        let event = |path: &str, grave| Event {
+    fn several_events_are_batched_into_one_message_with_advice() {
+        let event = |path: &str, needs_action| Alert {
             at: 0,
             path: path.to_owned(),
             kind: "parked".to_owned(),
-            what: format!("{path} is parked: x\nSubject: y"),
-            grave,
+            summary: format!("{path} is parked: x\nSubject: y"),
+            needs_action,
         };
-        let message = message(&[event("t/a", false), event("t/b", true)], "gas01");
+        let message = build_message(&[event("t/a", false), event("t/b", true)], "gas01");
         assert_eq!(message.subject, "[woodward gas01] t/b is parked (other events: 1)");
-        let mail = message.mail(&["ops@site".to_owned()], None);
+        let mail = message.to_email(&["ops@site".to_owned()], None);
         let (head, body) = mail.split_once("\n\n").expect("head and body");
         assert_eq!(head.matches("Subject: ").count(), 1, "{mail}");
         assert!(body.contains("woodward start t/b") && body.contains("t/a is parked"), "{body}");

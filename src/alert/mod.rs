@@ -32,7 +32,7 @@ use notification::Notification;
 use webhook::Webhook;
 
 /// The number of messages that may be queued per channel.
-const QUEUE: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 /// A delivery attempt fails if it takes longer than this.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The ages at which an undelivered message is retried. It is dropped after the last retry. The schedule
@@ -47,7 +47,7 @@ const RETRY_AT: [Duration; 6] = [
 ];
 /// The longest retry delay while several messages are pending, because what blocks one message may not affect
 /// the others.
-const MAX_DELAY_OF_SEVERAL: Duration = Duration::from_secs(60);
+const MAX_DELAY_WITH_BACKLOG: Duration = Duration::from_secs(60);
 /// The same alert is not sent twice within this time.
 pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(600);
 
@@ -73,15 +73,15 @@ pub struct Settings {
 /// Queues alerts for delivery on all channels. It is cheap to clone. After the last clone is dropped, queued
 /// messages are still delivered for as long as the tokio runtime lives.
 #[derive(Clone, Debug)]
-pub struct Post {
-    pub(crate) me: Arc<Settings>,
+pub struct Alerter {
+    pub(crate) settings: Arc<Settings>,
     channels: Arc<Vec<Channel>>,
     sent: Arc<Mutex<BTreeMap<String, Instant>>>,
-    underway: Underway,
+    in_flight: InFlightCount,
 }
 
 /// The number of messages, on all channels, that have been neither delivered nor given up.
-type Underway = Arc<watch::Sender<usize>>;
+type InFlightCount = Arc<watch::Sender<usize>>;
 
 /// A transport with its queue and its delivery task.
 #[derive(Debug)]
@@ -107,7 +107,7 @@ impl Settings {
         let url = self.smtp.as_ref().filter(|_| !self.to.is_empty())?;
         #[cfg(feature = "smtp")]
         let why =
-            smtp::Server::new(url, &Settings { to: whole_addresses(&self.to), ..self.clone() }).err()?;
+            smtp::Server::new(url, &Settings { to: rejoin_addresses(&self.to), ..self.clone() }).err()?;
         #[cfg(not(feature = "smtp"))]
         let why =
             format!("this build has only sendmail, and cannot reach {}", crate::secrets::hide(&[], url));
@@ -120,13 +120,13 @@ impl Settings {
     }
 }
 
-impl Post {
+impl Alerter {
     /// Sets up the channels, or returns why a setting is invalid. Must be called within a tokio runtime.
-    pub fn start(settings: Settings, os: Os) -> Result<Post, String> {
+    pub fn start(settings: Settings, os: Os) -> Result<Alerter, String> {
         if let Some(why) = settings.mail_error().or_else(|| settings.webhook_error()) {
             return Err(why);
         }
-        let me = Arc::new(Settings { to: whole_addresses(&settings.to), ..settings });
+        let me = Arc::new(Settings { to: rejoin_addresses(&settings.to), ..settings });
         let mut transports = Vec::new();
         match &me.smtp {
             _ if me.to.is_empty() => {}
@@ -138,16 +138,16 @@ impl Post {
         if let Some(url) = &me.webhook {
             transports.push(Transport::Webhook(Webhook::new(url)?));
         }
-        let underway = Underway::default();
+        let in_flight = InFlightCount::default();
         let channels = transports.into_iter().map(|transport| {
-            let (queue, notifications) = channel(QUEUE);
+            let (queue, notifications) = channel(QUEUE_CAPACITY);
             let lost = Arc::new(AtomicU64::new(0));
             let delivery =
-                tokio::spawn(deliver(transport.clone(), notifications, lost.clone(), underway.clone()));
+                tokio::spawn(deliver(transport.clone(), notifications, lost.clone(), in_flight.clone()));
             Channel { transport, queue, lost, delivery: Mutex::new(Some(delivery)) }
         });
         let channels = Arc::new(channels.collect());
-        Ok(Post { me, channels, sent: Arc::default(), underway })
+        Ok(Alerter { settings: me, channels, sent: Arc::default(), in_flight })
     }
 
     /// Checks in the background that each channel has the files it needs, and calls `report` for each that does not. The channel
@@ -164,7 +164,7 @@ impl Post {
     }
 
     /// Returns whether at least one channel is configured.
-    pub fn is_used(&self) -> bool {
+    pub fn has_channels(&self) -> bool {
         !self.channels.is_empty()
     }
 
@@ -184,17 +184,17 @@ impl Post {
             }
         }
         for way in self.channels.iter() {
-            self.underway.send_modify(|count| *count += 1);
+            self.in_flight.send_modify(|count| *count += 1);
             if way.queue.try_send(notification.clone()).is_err() {
                 way.lost.fetch_add(1, Ordering::Relaxed);
-                self.underway.send_modify(|count| *count -= 1);
+                self.in_flight.send_modify(|count| *count -= 1);
             }
         }
     }
 
     /// Resolves when every queued message has been delivered or given up.
-    pub(crate) async fn settled(&self) {
-        let _ = self.underway.subscribe().wait_for(|count| *count == 0).await;
+    pub(crate) async fn wait_until_idle(&self) {
+        let _ = self.in_flight.subscribe().wait_for(|count| *count == 0).await;
     }
 
     /// Closes the queues and waits up to `within` for pending deliveries. Returns whether none is left. This
@@ -210,12 +210,12 @@ impl Post {
             }
         })
         .await;
-        *self.underway.borrow() == 0
+        *self.in_flight.borrow() == 0
     }
 }
 
 /// Rejoins addresses that were split at a comma inside a quoted name, such as `"Doe, Ana" <ana@site>`.
-fn whole_addresses(parts: &[String]) -> Vec<String> {
+fn rejoin_addresses(parts: &[String]) -> Vec<String> {
     let mut whole: Vec<String> = Vec::new();
     for part in parts {
         match whole.last_mut().filter(|last| last.matches('"').count() % 2 == 1) {
@@ -234,15 +234,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 struct Pending {
     notification: Notification,
     /// The time of the first delivery attempt.
-    since: Instant,
+    first_attempt: Instant,
     /// The recipients that already have the message.
-    reached: Vec<String>,
+    delivered_to: Vec<String>,
 }
 
 /// Why a message was not delivered.
-enum Miss {
+enum DeliveryError {
     /// The server cannot be reached, so other messages would fail too.
-    Away(String),
+    Unreachable(String),
     /// The server rejected this message, permanently or temporarily.
     Refused(String),
 }
@@ -252,9 +252,9 @@ async fn deliver(
     transport: Transport,
     mut notifications: Receiver<Notification>,
     lost: Arc<AtomicU64>,
-    underway: Underway,
+    underway: InFlightCount,
 ) {
-    let mut confessed = 0;
+    let mut reported_losses = 0;
     let mut waiting: Vec<Pending> = Vec::new();
     let mut is_last = false;
     loop {
@@ -262,34 +262,34 @@ async fn deliver(
             let Some(notification) = notifications.recv().await else { return };
             waiting.push(Pending::new(notification));
         }
-        while waiting.len() < QUEUE
+        while waiting.len() < QUEUE_CAPACITY
             && let Ok(notification) = notifications.try_recv()
         {
             waiting.push(Pending::new(notification));
         }
-        let mut is_away = false;
+        let mut is_unreachable = false;
         for mut message in std::mem::take(&mut waiting) {
-            if is_away && !is_last {
+            if is_unreachable && !is_last {
                 waiting.push(message);
                 continue;
             }
             let losses = lost.load(Ordering::Relaxed);
-            message.notification.lost = losses - confessed;
+            message.notification.lost = losses - reported_losses;
             let tried =
-                timeout(DELIVERY_TIMEOUT, transport.carry(&message.notification, &mut message.reached));
+                timeout(DELIVERY_TIMEOUT, transport.send(&message.notification, &mut message.delivered_to));
             let why = match tried.await {
                 Ok(Ok(())) => {
-                    confessed = losses;
+                    reported_losses = losses;
                     underway.send_modify(|count| *count -= 1);
                     continue;
                 }
-                Ok(Err(Miss::Refused(why))) => why,
-                Ok(Err(Miss::Away(why))) => {
-                    is_away = true;
+                Ok(Err(DeliveryError::Refused(why))) => why,
+                Ok(Err(DeliveryError::Unreachable(why))) => {
+                    is_unreachable = true;
                     why
                 }
                 Err(_) => {
-                    is_away = true;
+                    is_unreachable = true;
                     "timed out".to_owned()
                 }
             };
@@ -308,10 +308,10 @@ async fn deliver(
             }
         }
         let Some(due) = waiting.iter().filter_map(Pending::retry_at).min() else { continue };
-        let soon = Instant::now() + MAX_DELAY_OF_SEVERAL;
+        let soon = Instant::now() + MAX_DELAY_WITH_BACKLOG;
         loop {
             let until = if waiting.len() > 1 { due.min(soon) } else { due };
-            if waiting.len() >= QUEUE {
+            if waiting.len() >= QUEUE_CAPACITY {
                 sleep_until(until).await;
                 break;
             }
@@ -331,13 +331,13 @@ async fn deliver(
 
 impl Pending {
     fn new(notification: Notification) -> Pending {
-        Pending { notification, since: Instant::now(), reached: Vec::new() }
+        Pending { notification, first_attempt: Instant::now(), delivered_to: Vec::new() }
     }
 
     /// Returns the time of the next retry, or `None` if no retries are left.
     fn retry_at(&self) -> Option<Instant> {
-        let age = self.since.elapsed();
-        RETRY_AT.iter().find(|at| **at > age).map(|at| self.since + *at)
+        let age = self.first_attempt.elapsed();
+        RETRY_AT.iter().find(|at| **at > age).map(|at| self.first_attempt + *at)
     }
 }
 
@@ -380,18 +380,22 @@ impl Transport {
         not(feature = "smtp"),
         allow(unused_variables, reason = "only SMTP delivers to each recipient separately")
     )]
-    async fn carry(&self, notification: &Notification, reached: &mut Vec<String>) -> Result<(), Miss> {
+    async fn send(
+        &self,
+        notification: &Notification,
+        reached: &mut Vec<String>,
+    ) -> Result<(), DeliveryError> {
         match self {
             Transport::Sendmail(os, me) => {
                 let mut command = me.sendmail.clone();
                 command.extend(["-t".to_owned(), "-i".to_owned()]);
-                let text = notification.mail(&me.to, me.from.as_deref());
+                let text = notification.to_email(&me.to, me.from.as_deref());
                 let ended = command::run(os, "+mail", &command, text.as_bytes(), DELIVERY_TIMEOUT).await;
-                let ended = ended.map_err(Miss::Away)?;
+                let ended = ended.map_err(DeliveryError::Unreachable)?;
                 if ended.status == ExitStatus::Code(0) {
                     Ok(())
                 } else {
-                    Err(Miss::Refused(ended.describe()))
+                    Err(DeliveryError::Refused(ended.describe()))
                 }
             }
             #[cfg(feature = "smtp")]
@@ -409,22 +413,27 @@ mod tests {
 
     /// Starts delivering one message to an unreachable server. Returns the delivery task, its queue, the loss
     /// counter, and the server's socket, which stays bound so that no other test gets the port.
-    async fn to_nobody() -> (JoinHandle<()>, Sender<Notification>, Arc<AtomicU64>, tokio::net::TcpSocket) {
+    async fn deliver_to_unreachable_server()
+    -> (JoinHandle<()>, Sender<Notification>, Arc<AtomicU64>, tokio::net::TcpSocket) {
         let silent = tokio::net::TcpSocket::new_v4().expect("a socket");
         silent.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
         let url = format!("http://{}/hook", silent.local_addr().expect("its own"));
         let webhook = Transport::Webhook(Webhook::new(&url).expect("a valid URL"));
-        let (queue, notifications) = channel(QUEUE);
+        let (queue, notifications) = channel(QUEUE_CAPACITY);
         let lost = Arc::<AtomicU64>::default();
-        let delivery =
-            tokio::spawn(deliver(webhook, notifications, lost.clone(), Arc::new(watch::Sender::new(QUEUE))));
+        let delivery = tokio::spawn(deliver(
+            webhook,
+            notifications,
+            lost.clone(),
+            Arc::new(watch::Sender::new(QUEUE_CAPACITY)),
+        ));
         queue.send(Notification::default()).await.expect("it is taken");
         (delivery, queue, lost, silent)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_message_outlasts_a_server_that_is_away_for_a_quarter_of_an_hour() {
-        let (_delivery, _queue, lost, _port) = to_nobody().await;
+    async fn a_message_is_still_retried_after_a_fifteen_minute_outage() {
+        let (_delivery, _queue, lost, _port) = deliver_to_unreachable_server().await;
         sleep(Duration::from_secs(15 * 60)).await;
         assert_eq!(lost.load(Ordering::Relaxed), 0);
         sleep(Duration::from_secs(2 * 3600)).await;
@@ -432,8 +441,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_message_outlasts_it_though_another_waits_behind() {
-        let (_delivery, queue, lost, _port) = to_nobody().await;
+    async fn a_message_is_still_retried_when_another_is_queued_behind_it() {
+        let (_delivery, queue, lost, _port) = deliver_to_unreachable_server().await;
         sleep(Duration::from_secs(10 * 60)).await;
         queue.send(Notification::default()).await.expect("it is taken");
         sleep(Duration::from_secs(30 * 60)).await;
@@ -443,8 +452,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_end_of_a_daemon_does_not_wait_for_a_server_that_is_away() {
-        let (delivery, queue, _, _port) = to_nobody().await;
+    async fn shutdown_does_not_wait_for_an_unreachable_server() {
+        let (delivery, queue, _, _port) = deliver_to_unreachable_server().await;
         sleep(Duration::from_secs(10 * 60)).await;
         drop(queue);
         // This timeout is longer than one attempt may take, but shorter than the current retry delay.
@@ -453,7 +462,7 @@ mod tests {
 
     /// Starts a webhook server that responds with `answer` to any message containing `bad`, and forwards the
     /// messages that it accepts.
-    fn particular(answer: &'static str) -> (Transport, std::sync::mpsc::Receiver<String>) {
+    fn webhook_rejecting_bad(answer: &'static str) -> (Transport, std::sync::mpsc::Receiver<String>) {
         use std::io::{BufRead, BufReader, Read, Write};
 
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -483,18 +492,18 @@ mod tests {
         (Transport::Webhook(Webhook::new(&url).expect("a valid URL")), taken)
     }
 
-    fn called(subject: &str) -> Notification {
+    fn with_subject(subject: &str) -> Notification {
         Notification { subject: subject.to_owned(), fields: json!({}), ..Notification::default() }
     }
 
     #[tokio::test]
-    async fn a_message_that_is_refused_holds_up_no_other() {
-        let (webhook, taken) = particular("500 Internal Server Error");
-        let (queue, notifications) = channel(QUEUE);
+    async fn a_rejected_message_does_not_delay_others() {
+        let (webhook, taken) = webhook_rejecting_bad("500 Internal Server Error");
+        let (queue, notifications) = channel(QUEUE_CAPACITY);
         let underway = Arc::new(watch::Sender::new(3));
         let delivery = tokio::spawn(deliver(webhook, notifications, Arc::default(), underway.clone()));
         for subject in ["bad", "good", "better"] {
-            queue.send(called(subject)).await.expect("it is taken");
+            queue.send(with_subject(subject)).await.expect("it is taken");
         }
         underway.subscribe().wait_for(|count| *count == 1).await.expect("it goes on");
         let taken: Vec<String> = taken.try_iter().collect();
@@ -503,16 +512,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_webhook_that_has_moved_is_said_with_its_new_address() {
-        let (webhook, _taken) = particular("308 Permanent Redirect\r\nlocation: https://chat.test/hook");
-        let carried = webhook.carry(&called("bad"), &mut Vec::new()).await;
-        let Err(Miss::Refused(why)) = carried else { panic!("it is not delivered") };
+    async fn a_webhook_redirect_is_reported_with_the_new_url() {
+        let (webhook, _taken) =
+            webhook_rejecting_bad("308 Permanent Redirect\r\nlocation: https://chat.test/hook");
+        let carried = webhook.send(&with_subject("bad"), &mut Vec::new()).await;
+        let Err(DeliveryError::Refused(why)) = carried else { panic!("it is not delivered") };
         assert!(why.contains("308") && why.contains("set webhook to \"https://chat.test/hook\""), "{why}");
     }
 
     #[test]
-    fn a_name_in_quotes_may_have_a_comma() {
+    fn a_quoted_name_may_contain_a_comma() {
         let parts = ["a@site", "\"Doe", "Ana\" <ana@site>", "b@site"].map(str::to_owned);
-        assert_eq!(whole_addresses(&parts), ["a@site", "\"Doe, Ana\" <ana@site>", "b@site"]);
+        assert_eq!(rejoin_addresses(&parts), ["a@site", "\"Doe, Ana\" <ana@site>", "b@site"]);
     }
 }

@@ -22,12 +22,13 @@ pub(crate) struct Notification {
 
 impl Notification {
     /// Returns the email with its headers, as `sendmail -t` expects it.
-    pub(crate) fn mail(&self, to: &[String], from: Option<&str>) -> String {
-        let mut text = format!("To: {}\n", to.iter().map(|to| address(to)).collect::<Vec<_>>().join(", "));
+    pub(crate) fn to_email(&self, to: &[String], from: Option<&str>) -> String {
+        let mut text =
+            format!("To: {}\n", to.iter().map(|to| encode_address(to)).collect::<Vec<_>>().join(", "));
         if let Some(from) = from {
-            text += &format!("From: {}\n", address(from));
+            text += &format!("From: {}\n", encode_address(from));
         }
-        text += &format!("Subject: {}\n", in_head(&one_line(&self.subject)));
+        text += &format!("Subject: {}\n", encode_header(&one_line(&self.subject)));
         text += "Auto-Submitted: auto-generated\nMIME-Version: 1.0\n";
         text += "Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\n";
         text + &self.text()
@@ -45,7 +46,7 @@ impl Notification {
     }
 
     /// Returns the webhook payload. Chat services display its `text` field.
-    pub(crate) fn json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let mut all = self.fields.clone();
         all["kind"] = self.kind.clone().into();
         all["subject"] = self.subject.clone().into();
@@ -66,21 +67,21 @@ pub(crate) fn one_line(text: &str) -> String {
 }
 
 /// Formats an address such as `Jörg <ops@site>` for a header. Only the display name is encoded.
-fn address(text: &str) -> String {
+fn encode_address(text: &str) -> String {
     let text = one_line(text);
     match text.rsplit_once('<') {
         Some((name, rest)) if !name.is_ascii() => {
-            format!("{} <{rest}", in_head(name.trim().trim_matches('"')))
+            format!("{} <{rest}", encode_header(name.trim().trim_matches('"')))
         }
         _ => text,
     }
 }
 
 /// Encodes non-ASCII text for an email header, as RFC 2047 encoded words.
-fn in_head(text: &str) -> String {
+fn encode_header(text: &str) -> String {
     const MARKS: (&str, &str) = ("=?UTF-8?Q?", "?=");
     // An encoded word has at most 75 bytes, and a character must not be split between two words.
-    const ROOM: usize = 75 - MARKS.0.len() - MARKS.1.len();
+    const MAX_PAYLOAD: usize = 75 - MARKS.0.len() - MARKS.1.len();
     if text.is_ascii() {
         return text.to_owned();
     }
@@ -92,7 +93,7 @@ fn in_head(text: &str) -> String {
             c => c.encode_utf8(&mut [0; 4]).bytes().map(|byte| format!("={byte:02X}")).collect(),
         };
         match words.last_mut() {
-            Some(word) if word.len() + letter.len() <= ROOM => *word += &letter,
+            Some(word) if word.len() + letter.len() <= MAX_PAYLOAD => *word += &letter,
             _ => words.push(letter),
         }
     }
@@ -105,11 +106,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_of_people_arrives_in_the_head_of_a_mail_and_in_a_chat() {
+    fn non_ascii_text_is_preserved_in_email_headers_and_webhooks() {
         let subject = one_line("[woodward gas01] küche/öfen gave up\nBcc: x");
         let notification = Notification { subject, ..Notification::default() };
         let to = ["ops@site.test".to_owned(), "\"Jörg\" <j@site.test>".to_owned()];
-        let mail = notification.mail(&to, Some("Wächter <w@site.test>"));
+        let mail = notification.to_email(&to, Some("Wächter <w@site.test>"));
         let head = mail.split("\n\n").next().unwrap_or_default();
         let lines: Vec<&str> = head.lines().take(3).collect();
         assert_eq!(
@@ -120,10 +121,10 @@ mod tests {
                 "Subject: =?UTF-8?Q?=5Bwoodward_gas01=5D_k=C3=BCche=2F=C3=B6fen_gave_up=3FBcc=3A_x?=",
             ]
         );
-        let long = in_head(&"ö".repeat(40));
+        let long = encode_header(&"ö".repeat(40));
         assert!(long.lines().all(|word| word.len() <= 76 && word.ends_with("=C3=B6?=")), "{long}");
         assert_eq!(long.matches("=C3=B6").count(), 40);
-        let json = Notification { fields: serde_json::json!({}), ..notification }.json();
+        let json = Notification { fields: serde_json::json!({}), ..notification }.to_json();
         assert_eq!(json["subject"], "[woodward gas01] küche/öfen gave up?Bcc: x");
     }
 }

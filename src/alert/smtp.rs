@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 
 use super::address::Address;
 use super::notification::Notification;
-use super::{Miss, Settings};
+use super::{DeliveryError, Settings};
 use crate::os::clock;
 use crate::settings;
 
@@ -81,7 +81,7 @@ impl Server {
             Some(_) => return Err("tls must be required, opportunistic or off".to_owned()),
         };
         for mailbox in settings.to.iter().chain(&settings.from) {
-            bare(mailbox)
+            bare_address(mailbox)
                 .map_err(|why| format!("{why}: a mail server needs addresses of the form NAME@HOST"))?;
         }
         let hello = Some(address.url.path().trim_matches('/').to_owned()).filter(|name| !name.is_empty());
@@ -145,19 +145,19 @@ impl Password {
 
 /// Parses the address in a mailbox such as `Operators <ops@site>`. The display name belongs only in the
 /// header.
-fn bare(text: &str) -> Result<lettre::Address, String> {
+fn bare_address(text: &str) -> Result<lettre::Address, String> {
     let bare = text.rsplit_once('<').map_or(text, |(_, rest)| rest);
     bare.trim().trim_end_matches('>').parse().map_err(|error| format!("{text}: {error}"))
 }
 
 /// Returns the default sender, `woodward@NODE`. The node name is turned into a valid host name, because
 /// servers reject mail from an invalid one.
-fn woodward_at(node: &str) -> String {
+fn default_sender(node: &str) -> String {
     let host: String =
         node.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
     let labels = host.split('.').map(|label| label.trim_matches('-')).filter(|label| !label.is_empty());
     let address = format!("woodward@{}", labels.collect::<Vec<_>>().join("."));
-    if bare(&address).is_ok() { address } else { "woodward@localhost".to_owned() }
+    if bare_address(&address).is_ok() { address } else { "woodward@localhost".to_owned() }
 }
 
 /// Sends the email to all recipients that are not in `reached`. If the server rejects it, each recipient is
@@ -167,26 +167,28 @@ pub(super) async fn send(
     me: &Settings,
     notification: &Notification,
     reached: &mut Vec<String>,
-) -> Result<(), Miss> {
-    let from = me.from.clone().unwrap_or_else(|| woodward_at(&me.node));
-    let to: Result<Vec<lettre::Address>, String> = me.to.iter().map(|to| bare(to)).collect();
-    let mut to = to.map_err(Miss::Refused)?;
+) -> Result<(), DeliveryError> {
+    let from = me.from.clone().unwrap_or_else(|| default_sender(&me.node));
+    let to: Result<Vec<lettre::Address>, String> = me.to.iter().map(|to| bare_address(to)).collect();
+    let mut to = to.map_err(DeliveryError::Refused)?;
     to.retain(|to| !reached.iter().any(|known| **known == *to.to_string()));
-    let sender = bare(&from).map_err(Miss::Refused)?;
+    let sender = bare_address(&from).map_err(DeliveryError::Refused)?;
     // `sendmail` adds these headers, but a mail server need not, and later relays may reject mail without
     // them.
-    let head = stamps(clock::wall(), &me.node, sender.domain());
-    let text = (head + &notification.mail(&me.to, Some(&from))).replace('\n', "\r\n");
+    let head = date_and_id_headers(clock::wall(), &me.node, sender.domain());
+    let text = (head + &notification.to_email(&me.to, Some(&from))).replace('\n', "\r\n");
     let envelope = |to: Vec<lettre::Address>| {
-        Envelope::new(Some(sender.clone()), to).map_err(|error| Miss::Refused(error.to_string()))
+        Envelope::new(Some(sender.clone()), to).map_err(|error| DeliveryError::Refused(error.to_string()))
     };
     let copy = server.clone();
     let transport = spawn_blocking(move || copy.transport()).await;
-    let transport = transport.map_err(|error| Miss::Away(error.to_string()))?.map_err(Miss::Away)?;
+    let transport = transport
+        .map_err(|error| DeliveryError::Unreachable(error.to_string()))?
+        .map_err(DeliveryError::Unreachable)?;
     let refusal = match transport.send_raw(&envelope(to.clone())?, text.as_bytes()).await {
         Ok(_) => return Ok(()),
         Err(error) if error.is_permanent() || error.is_transient() => error,
-        Err(error) => return Err(Miss::Away(server.explain(&error))),
+        Err(error) => return Err(DeliveryError::Unreachable(server.explain(&error))),
     };
     let mut later = refusal.is_transient().then(|| refusal.to_string());
     if to.len() > 1 {
@@ -201,12 +203,12 @@ pub(super) async fn send(
     }
     match later {
         None if !reached.is_empty() => Ok(()),
-        later => Err(Miss::Refused(later.unwrap_or_else(|| refusal.to_string()))),
+        later => Err(DeliveryError::Refused(later.unwrap_or_else(|| refusal.to_string()))),
     }
 }
 
 /// Returns the `Date` and `Message-ID` headers.
-fn stamps(at: u64, node: &str, domain: &str) -> String {
+fn date_and_id_headers(at: u64, node: &str, domain: &str) -> String {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let now = crate::record::format::rfc3339(at);
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sender_that_nobody_has_set_is_one_that_a_mail_server_takes() {
+    fn the_default_sender_is_a_valid_address() {
         let long = "n".repeat(300);
         for (node, host) in [
             ("gas01.site.test", "gas01.site.test"),
@@ -265,9 +267,9 @@ mod tests {
             ("-.ö", "localhost"),
             (&long, "localhost"),
         ] {
-            let sender = woodward_at(node);
+            let sender = default_sender(node);
             assert_eq!(sender, format!("woodward@{host}"));
-            assert!(bare(&sender).is_ok(), "{sender}");
+            assert!(bare_address(&sender).is_ok(), "{sender}");
         }
     }
 }

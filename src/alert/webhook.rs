@@ -9,7 +9,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use url::Position;
 
-use super::Miss;
+use super::DeliveryError;
 use super::address::Address;
 use super::notification::Notification;
 use crate::net::http::{self, Connection, Place};
@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// The webhook endpoint to which alerts are posted.
 #[derive(Clone)]
 pub(super) struct Webhook {
-    place: Place,
+    endpoint: Place,
     /// The `Authorization` header, made of the user and password in the URL.
     authorization: Option<String>,
 }
@@ -42,37 +42,45 @@ impl Webhook {
         }
         let port = address.url.port_or_known_default().ok_or("it has no port")?;
         let path = address.url[Position::BeforePath..Position::AfterQuery].to_owned();
-        Ok(Webhook { place: Place { secure, host: address.host, port, path }, authorization })
+        Ok(Webhook { endpoint: Place { secure, host: address.host, port, path }, authorization })
     }
 
     /// Reads the system's CA certificates, so it may block. They are read for each delivery, because they can change.
     pub(super) fn tls(&self) -> Result<Option<Tls>, String> {
-        self.place.secure.then(|| Tls::open(&Files::default())).transpose().map_err(|error| error.to_string())
+        self.endpoint
+            .secure
+            .then(|| Tls::open(&Files::default()))
+            .transpose()
+            .map_err(|error| error.to_string())
     }
 
-    pub(super) async fn post(&self, notification: &Notification) -> Result<(), Miss> {
-        let place = &self.place;
+    pub(super) async fn post(&self, notification: &Notification) -> Result<(), DeliveryError> {
+        let place = &self.endpoint;
         let addresses = lookup_host((place.host.as_str(), place.port))
             .await
-            .map_err(|error| Miss::Away(format!("cannot resolve {}: {error}", place.host)))?;
+            .map_err(|error| DeliveryError::Unreachable(format!("cannot resolve {}: {error}", place.host)))?;
         let webhook = self.clone();
         let tls = spawn_blocking(move || webhook.tls()).await;
-        let tls = tls.map_err(|error| Miss::Away(error.to_string()))?.map_err(Miss::Away)?;
-        let mut connection = connect(place, addresses, tls.as_ref()).await.map_err(Miss::Away)?;
+        let tls = tls
+            .map_err(|error| DeliveryError::Unreachable(error.to_string()))?
+            .map_err(DeliveryError::Unreachable)?;
+        let mut connection =
+            connect(place, addresses, tls.as_ref()).await.map_err(DeliveryError::Unreachable)?;
         let headers = Vec::from_iter(self.authorization.as_deref().map(|value| ("authorization", value)));
-        let response = connection.post(place, &place.path, &headers, notification.json().to_string().into());
-        let (head, body) = response.await.map_err(|miss| Miss::Away(miss.why))?.into_parts();
+        let response =
+            connection.post(place, &place.path, &headers, notification.to_json().to_string().into());
+        let (head, body) = response.await.map_err(|miss| DeliveryError::Unreachable(miss.why))?.into_parts();
         // Only the status matters.
         let _ = http::whole(body).await;
         let status = head.status;
         match head.headers.get("location").and_then(|location| location.to_str().ok()) {
             _ if status.is_success() => Ok(()),
             // A redirect is not followed, because the settings do not name its target.
-            Some(location) if status.is_redirection() => Err(Miss::Refused(format!(
+            Some(location) if status.is_redirection() => Err(DeliveryError::Refused(format!(
                 "the server responded with {status}; set webhook to {:?} if you trust it",
                 hide_webhook(location)
             ))),
-            _ => Err(Miss::Refused(format!("the server responded with {status}"))),
+            _ => Err(DeliveryError::Refused(format!("the server responded with {status}"))),
         }
     }
 }
@@ -106,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_webhook_is_found_behind_an_address_where_nobody_listens() {
+    async fn the_next_address_is_tried_if_the_first_refuses_connections() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         // This socket is bound so that no other test gets the port, but it does not listen.
         let silent = tokio::net::TcpSocket::new_v4().expect("a socket");

@@ -25,7 +25,7 @@ use crate::record::kinds::FactKind;
 
 /// The event log of one node.
 #[derive(Clone, Debug)]
-pub struct Record {
+pub struct NodeLog {
     /// The most recent name of the node.
     pub node: String,
     /// The events, in the order in which they were written.
@@ -38,7 +38,7 @@ pub struct Audit {
     /// The name of the group.
     pub group: String,
     /// The runs of the group, sorted by epoch.
-    pub lives: Vec<Life>,
+    pub lives: Vec<EpochRun>,
     /// For each run after the first, the proof that the previous run had ended.
     pub proofs: Vec<Proof>,
     /// One sentence for each pair of runs that overlapped.
@@ -49,7 +49,7 @@ pub struct Audit {
 
 /// One epoch of a group on one node, from its start to its end.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Life {
+pub struct EpochRun {
     /// The epoch number.
     pub epoch: u64,
     /// The name that the node had at the time.
@@ -85,23 +85,23 @@ pub struct Proof {
 
 /// Audits every group that the logs mention. `error` is the largest assumed difference between two nodes'
 /// clocks, in milliseconds.
-pub fn audit(records: &[Record], error: u64) -> Vec<Audit> {
+pub fn audit(records: &[NodeLog], error: u64) -> Vec<Audit> {
     let groups: BTreeSet<&str> = (records.iter().flat_map(|record| &record.facts))
         .filter(|fact| fact.is(FactKind::GroupStarting) && !fact.path.is_empty())
         .map(|fact| fact.path.as_str())
         .collect();
-    let clocks = Clocks::of(records, error);
+    let clocks = Clocks::estimate(records, error);
     groups.iter().map(|group| Auditor { group, records, clocks: &clocks }.audit()).collect()
 }
 
 struct Auditor<'a> {
     group: &'a str,
-    records: &'a [Record],
+    records: &'a [NodeLog],
     clocks: &'a Clocks,
 }
 
 /// The result of checking that one run ended before another began.
-enum Order {
+enum Sequencing {
     Proved(&'static str, i64),
     Overlap(String),
     Unproved(String),
@@ -109,23 +109,23 @@ enum Order {
 
 impl Auditor<'_> {
     fn audit(&self) -> Audit {
-        let mut lives: Vec<Life> = (0..self.records.len()).flat_map(|n| self.lives(n)).collect();
+        let mut lives: Vec<EpochRun> = (0..self.records.len()).flat_map(|n| self.runs_in_log(n)).collect();
         lives.sort_by(|a, b| (a.epoch, &a.node).cmp(&(b.epoch, &b.node)));
-        let (mut proofs, mut overlaps, mut unproved) = (Vec::new(), Vec::new(), self.strays());
-        let mut last: BTreeMap<usize, &Life> = BTreeMap::new();
+        let (mut proofs, mut overlaps, mut unproved) = (Vec::new(), Vec::new(), self.stray_starts());
+        let mut last: BTreeMap<usize, &EpochRun> = BTreeMap::new();
         for life in &lives {
             // It is enough to compare with each node's last run. Its earlier runs ended before that one
             // began, or have been reported already.
-            let before: Vec<&Life> = last.values().copied().collect();
+            let before: Vec<&EpochRun> = last.values().copied().collect();
             let latest = before.iter().map(|earlier| earlier.epoch).max();
             for earlier in before {
-                match self.order(earlier, life) {
-                    Order::Proved(by, gap) if Some(earlier.epoch) == latest => {
+                match self.check_sequence(earlier, life) {
+                    Sequencing::Proved(by, gap) if Some(earlier.epoch) == latest => {
                         proofs.push(Proof { epoch: life.epoch, by, gap });
                     }
-                    Order::Proved(..) => {}
-                    Order::Overlap(text) => overlaps.push(text),
-                    Order::Unproved(text) => unproved.push(text),
+                    Sequencing::Proved(..) => {}
+                    Sequencing::Overlap(text) => overlaps.push(text),
+                    Sequencing::Unproved(text) => unproved.push(text),
                 }
             }
             last.insert(life.record, life);
@@ -134,9 +134,9 @@ impl Auditor<'_> {
     }
 
     /// Returns the group's runs in the log with the index `of`.
-    fn lives(&self, of: usize) -> Vec<Life> {
+    fn runs_in_log(&self, of: usize) -> Vec<EpochRun> {
         let record = &self.records[of];
-        let mut lives: Vec<Life> = Vec::new();
+        let mut lives: Vec<EpochRun> = Vec::new();
         let mut boot = None;
         for (n, fact) in record.facts.iter().enumerate() {
             let own = fact.path == self.group;
@@ -144,7 +144,7 @@ impl Auditor<'_> {
             match (fact.kind(), open) {
                 (FactKind::GroupStarting, _) if own => {
                     let Some(epoch) = fact.number("epoch") else { continue };
-                    lives.push(Life {
+                    lives.push(EpochRun {
                         epoch,
                         node: fact.word("node").unwrap_or(&record.node).to_owned(),
                         record: of,
@@ -159,7 +159,7 @@ impl Auditor<'_> {
                 // machines may have shared this node name.
                 (FactKind::GroupDown, _) if own => {
                     let epoch = fact.number("epoch");
-                    let ended = |life: &&mut Life| Some(life.epoch) == epoch && life.until.is_none();
+                    let ended = |life: &&mut EpochRun| Some(life.epoch) == epoch && life.until.is_none();
                     if let Some(life) = lives.iter_mut().rfind(ended) {
                         (life.until, life.lines.1, life.how) = (Some(fact.at), Some(n), fact.text.clone());
                     }
@@ -187,49 +187,52 @@ impl Auditor<'_> {
     }
 
     /// Checks that `a`, the lower epoch, ended before `b` began.
-    fn order(&self, a: &Life, b: &Life) -> Order {
+    fn check_sequence(&self, a: &EpochRun, b: &EpochRun) -> Sequencing {
         let names = format!("epoch {} on {} and epoch {} on {}", a.epoch, a.node, b.epoch, b.node);
         if a.epoch == b.epoch {
-            return Order::Overlap(format!("{names}: one epoch has two owners"));
+            return Sequencing::Overlap(format!("{names}: one epoch has two owners"));
         }
-        let gap = |until: u64| b.from as i64 - self.clocks.shifted(a.record, b.record, until);
+        let gap = |until: u64| b.from as i64 - self.clocks.convert(a.record, b.record, until);
         if a.record == b.record {
             return match a.lines.1 {
-                Some(end) if end <= b.lines.0 => Order::Proved("order", gap(a.until.unwrap_or(b.from))),
-                Some(_) => Order::Overlap(format!(
+                Some(end) if end <= b.lines.0 => Sequencing::Proved("order", gap(a.until.unwrap_or(b.from))),
+                Some(_) => Sequencing::Overlap(format!(
                     "{names}: the later epoch started before the earlier one had stopped"
                 )),
-                None => Order::Overlap(format!(
+                None => Sequencing::Overlap(format!(
                     "{names}: the later epoch started, and the earlier one has no recorded stop"
                 )),
             };
         }
-        if let (Some(until), true) = (a.until, self.gave_away(a, b)) {
-            return Order::Proved("cause", gap(until));
+        if let (Some(until), true) = (a.until, self.was_handed_over(a, b)) {
+            return Sequencing::Proved("cause", gap(until));
         }
         let error = i64::try_from(self.clocks.error).unwrap_or(i64::MAX);
         match (a.until.map(gap), a.at_the_latest.map(gap)) {
-            (Some(gap), _) if gap > error && !self.clocks.jumped(a, b) => Order::Proved("clocks", gap),
-            (Some(gap), _) if gap < -error && !self.clocks.jumped(a, b) => Order::Overlap(format!(
-                "{names}: {} started {} ms before {} had stopped ({})",
-                b.node, -gap, a.node, a.how
-            )),
-            (Some(_), _) if self.clocks.jumped(a, b) => {
-                Order::Unproved(format!("{names}: a clock was set back in between"))
+            (Some(gap), _) if gap > error && !self.clocks.was_set_back(a, b) => {
+                Sequencing::Proved("clocks", gap)
             }
-            (Some(gap), _) => Order::Unproved(format!(
+            (Some(gap), _) if gap < -error && !self.clocks.was_set_back(a, b) => Sequencing::Overlap(
+                format!("{names}: {} started {} ms before {} had stopped ({})", b.node, -gap, a.node, a.how),
+            ),
+            (Some(_), _) if self.clocks.was_set_back(a, b) => {
+                Sequencing::Unproved(format!("{names}: a clock was set back in between"))
+            }
+            (Some(gap), _) => Sequencing::Unproved(format!(
                 "{names}: {gap} ms apart, and the clocks of these nodes may differ by {error} ms"
             )),
-            (None, Some(latest)) if latest > error => Order::Proved("clocks", latest),
-            (None, _) => {
-                Order::Unproved(format!("{names}: the earlier epoch {}{}", a.how, self.silence(a, b)))
-            }
+            (None, Some(latest)) if latest > error => Sequencing::Proved("clocks", latest),
+            (None, _) => Sequencing::Unproved(format!(
+                "{names}: the earlier epoch {}{}",
+                a.how,
+                self.describe_silence(a, b)
+            )),
         }
     }
 
     /// Returns whether the owner of `a` logged a handover after `a` ended, to the epoch of `b` or an earlier
     /// one.
-    fn gave_away(&self, a: &Life, b: &Life) -> bool {
+    fn was_handed_over(&self, a: &EpochRun, b: &EpochRun) -> bool {
         let Some(end) = a.lines.1 else { return false };
         self.records[a.record].facts[end..].iter().any(|fact| {
             let epoch = fact.number("epoch").unwrap_or_default();
@@ -243,7 +246,7 @@ impl Auditor<'_> {
 
     /// Returns a clause that says for how long the owner of `b` saw no heartbeat from the owner of `a`, or an
     /// empty string.
-    fn silence(&self, a: &Life, b: &Life) -> String {
+    fn describe_silence(&self, a: &EpochRun, b: &EpochRun) -> String {
         let facts = &self.records[b.record].facts[..=b.lines.0];
         let dead = facts.iter().rev().find(|fact| {
             fact.is(FactKind::NodeDead)
@@ -261,11 +264,11 @@ impl Auditor<'_> {
 
     /// Reports the first service on each node that was started outside all runs of its group. Events before
     /// the first run are ignored.
-    fn strays(&self) -> Vec<String> {
+    fn stray_starts(&self) -> Vec<String> {
         let below = format!("{}/", self.group);
         let mut found = Vec::new();
         for (n, record) in self.records.iter().enumerate() {
-            let lives = self.lives(n);
+            let lives = self.runs_in_log(n);
             let Some(first) = lives.first().map(|life| life.lines.0) else { continue };
             let within = |n: usize| {
                 lives.iter().any(|life| life.lines.0 <= n && life.lines.1.is_none_or(|end| n <= end))
@@ -290,20 +293,20 @@ pub struct Clocks {
     error: u64,
     /// For each pair of nodes, how far the second clock is ahead, and the number of common moves from which
     /// that was measured.
-    pairs: BTreeMap<(usize, usize), (i64, usize)>,
+    offsets: BTreeMap<(usize, usize), (i64, usize)>,
     /// For each node, the indices of the events at which its clock had been set back.
-    back: Vec<Vec<usize>>,
+    backward_steps: Vec<Vec<usize>>,
 }
 
 /// The number of moves that two nodes must both have logged before their measured offset is used.
 const MIN_COMMON_MOVES: usize = 3;
 
 impl Clocks {
-    fn of(records: &[Record], error: u64) -> Clocks {
-        let mut pairs = BTreeMap::new();
+    fn estimate(records: &[NodeLog], error: u64) -> Clocks {
+        let mut offsets = BTreeMap::new();
         for (a, of_a) in records.iter().enumerate() {
             for (b, of_b) in records.iter().enumerate().filter(|(b, _)| *b != a) {
-                let given = |record: &Record| -> BTreeMap<(String, u64), u64> {
+                let given = |record: &NodeLog| -> BTreeMap<(String, u64), u64> {
                     let given = record.facts.iter().filter(|fact| fact.is(FactKind::GroupGiven));
                     given
                         .filter_map(|fact| Some(((fact.path.clone(), fact.number("epoch")?), fact.at)))
@@ -316,7 +319,7 @@ impl Clocks {
                     .collect();
                 ahead.sort_unstable();
                 if let Some(median) = ahead.get(ahead.len() / 2) {
-                    pairs.insert((a, b), (*median, ahead.len()));
+                    offsets.insert((a, b), (*median, ahead.len()));
                 }
             }
         }
@@ -324,20 +327,20 @@ impl Clocks {
             let steps = record.facts.windows(2).enumerate();
             steps.filter(|(_, two)| two[1].at + error < two[0].at).map(|(n, _)| n + 1).collect()
         });
-        Clocks { error, pairs, back: back.collect() }
+        Clocks { error, offsets, backward_steps: back.collect() }
     }
 
     /// Converts the timestamp `at` from the clock of node `from` to the clock of node `to`.
-    fn shifted(&self, from: usize, to: usize, at: u64) -> i64 {
-        let known = self.pairs.get(&(from, to));
+    fn convert(&self, from: usize, to: usize, at: u64) -> i64 {
+        let known = self.offsets.get(&(from, to));
         at as i64 + known.filter(|(_, n)| *n >= MIN_COMMON_MOVES).map_or(0, |(ahead, _)| *ahead)
     }
 
     /// Returns whether a clock was set back during run `a` or at the start of run `b`. If so, the clocks
     /// prove nothing.
-    fn jumped(&self, a: &Life, b: &Life) -> bool {
-        let within = |life: &Life, from: usize, until: usize| {
-            self.back[life.record].iter().any(|n| (from..=until).contains(n))
+    fn was_set_back(&self, a: &EpochRun, b: &EpochRun) -> bool {
+        let within = |life: &EpochRun, from: usize, until: usize| {
+            self.backward_steps[life.record].iter().any(|n| (from..=until).contains(n))
         };
         within(a, a.lines.0, a.lines.1.unwrap_or(usize::MAX)) || within(b, b.lines.0, b.lines.0 + 1)
     }

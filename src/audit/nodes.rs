@@ -11,34 +11,34 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::Record;
+use super::NodeLog;
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 
 /// Merges `sources` into one log per node. A source may repeat events of other sources or of itself.
-pub fn records(sources: Vec<Vec<FactLine>>) -> Vec<Record> {
-    let mut pieces: Vec<Piece> = sources.into_iter().flat_map(pieces).collect();
+pub fn merge_by_node(sources: Vec<Vec<FactLine>>) -> Vec<NodeLog> {
+    let mut pieces: Vec<Segment> = sources.into_iter().flat_map(split_into_segments).collect();
     pieces.sort_by_key(|piece| std::cmp::Reverse(piece.facts.last().map(|last| last.fact.at)));
-    let mut nodes: Vec<Piece> = Vec::new();
+    let mut nodes: Vec<Segment> = Vec::new();
     for piece in pieces {
-        let same = nodes.iter().position(|node| node.shares(&piece));
+        let same = nodes.iter().position(|node| node.shares_unique_event(&piece));
         match same.or_else(|| nodes.iter().position(|node| node.node == piece.node)) {
-            Some(same) => nodes[same].join(piece),
+            Some(same) => nodes[same].merge(piece),
             None => nodes.push(piece),
         }
     }
-    let facts = |noted: Vec<Noted>| noted.into_iter().map(|noted| noted.fact).collect();
-    nodes.into_iter().map(|Piece { node, facts: noted }| Record { node, facts: facts(noted) }).collect()
+    let facts = |noted: Vec<KeyedEvent>| noted.into_iter().map(|noted| noted.fact).collect();
+    nodes.into_iter().map(|Segment { node, facts: noted }| NodeLog { node, facts: facts(noted) }).collect()
 }
 
 /// A sequence of events from one node, in order and without repetitions.
-struct Piece {
+struct Segment {
     node: String,
-    facts: Vec<Noted>,
+    facts: Vec<KeyedEvent>,
 }
 
 /// An event, with the data that identifies it in another log.
-struct Noted {
+struct KeyedEvent {
     fact: FactLine,
     /// The serialized event without its timestamps.
     key: String,
@@ -47,10 +47,10 @@ struct Noted {
 }
 
 /// Splits a source wherever another log begins in it. Returns nothing if the source has no cluster events.
-fn pieces(source: Vec<FactLine>) -> Vec<Piece> {
-    let name = |fact: &FactLine| fact.word("node").filter(|_| is_of_cluster(fact)).map(str::to_owned);
+fn split_into_segments(source: Vec<FactLine>) -> Vec<Segment> {
+    let name = |fact: &FactLine| fact.word("node").filter(|_| is_cluster_event(fact)).map(str::to_owned);
     let Some(node) = source.iter().rev().find_map(name) else { return Vec::new() };
-    let (mut parts, mut part, mut told) = (Vec::new(), Vec::<FactLine>::new(), Told::default());
+    let (mut parts, mut part, mut told) = (Vec::new(), Vec::<FactLine>::new(), SegmentTracker::default());
     // The index at which time last went backward. A clock was set, the machine has no battery-backed clock,
     // or another log begins there.
     let mut back = None;
@@ -58,50 +58,50 @@ fn pieces(source: Vec<FactLine>) -> Vec<Piece> {
         let before = part.last().filter(|last| last.at > fact.at);
         let numbers = before.is_some_and(|last| last.seq > fact.seq) && !begins_a_boot(&fact);
         back = before.map(|_| part.len()).or(back);
-        let again = told.has(&fact);
-        if again || back.is_some() && (numbers || told.is_beyond(&fact)) {
+        let again = told.is_repeat(&fact);
+        if again || back.is_some() && (numbers || told.is_out_of_order(&fact)) {
             let rest = part.split_off(back.take().unwrap_or(part.len()));
             parts.push(std::mem::replace(&mut part, rest));
-            told = Told::default();
-            part.iter().for_each(|fact| told.note(fact));
+            told = SegmentTracker::default();
+            part.iter().for_each(|fact| told.add(fact));
         }
-        told.note(&fact);
+        told.add(&fact);
         part.push(fact);
     }
     parts.push(part);
-    parts.into_iter().map(|part| Piece::new(node.clone(), part)).collect()
+    parts.into_iter().map(|part| Segment::new(node.clone(), part)).collect()
 }
 
 /// Tracks the events of the current segment, to detect where another log begins.
 #[derive(Default)]
-struct Told {
+struct SegmentTracker {
     /// The keys of the unique events so far.
-    once: HashSet<String>,
+    unique_keys: HashSet<String>,
     /// The latest epoch of each group and the latest term. These numbers only increase.
     last: HashMap<String, u64>,
 }
 
-impl Told {
-    fn has(&self, fact: &FactLine) -> bool {
-        is_told_once(fact) && self.once.contains(&key(fact))
+impl SegmentTracker {
+    fn is_repeat(&self, fact: &FactLine) -> bool {
+        is_unique(fact) && self.unique_keys.contains(&identity_key(fact))
     }
 
     /// Returns whether `fact` has a lower epoch or term than an event before it.
-    fn is_beyond(&self, fact: &FactLine) -> bool {
-        number(fact).is_some_and(|number| self.last.get(&fact.path).is_some_and(|last| *last > number))
+    fn is_out_of_order(&self, fact: &FactLine) -> bool {
+        epoch_or_term(fact).is_some_and(|number| self.last.get(&fact.path).is_some_and(|last| *last > number))
     }
 
-    fn note(&mut self, fact: &FactLine) {
-        if is_told_once(fact) {
-            self.once.insert(key(fact));
+    fn add(&mut self, fact: &FactLine) {
+        if is_unique(fact) {
+            self.unique_keys.insert(identity_key(fact));
         }
-        if let Some(number) = number(fact) {
+        if let Some(number) = epoch_or_term(fact) {
             self.last.insert(fact.path.clone(), number);
         }
     }
 }
 
-fn number(fact: &FactLine) -> Option<u64> {
+fn epoch_or_term(fact: &FactLine) -> Option<u64> {
     match fact.kind() {
         FactKind::GroupStarting | FactKind::GroupDown => fact.number("epoch"),
         FactKind::ClusterJoined => fact.number("term"),
@@ -114,42 +114,42 @@ fn begins_a_boot(fact: &FactLine) -> bool {
 }
 
 /// Returns whether the event comes from the daemon's cluster task.
-fn is_of_cluster(fact: &FactLine) -> bool {
+fn is_cluster_event(fact: &FactLine) -> bool {
     fact.is_of_group() || matches!(fact.kind(), FactKind::ClusterJoined | FactKind::TermOver)
 }
 
 /// Returns whether the event can occur only once: terms and epochs are numbered, and each daemon numbers its
 /// events.
-fn is_told_once(fact: &FactLine) -> bool {
-    is_of_cluster(fact) && (fact.number("epoch").is_some() || fact.number("term").is_some())
+fn is_unique(fact: &FactLine) -> bool {
+    is_cluster_event(fact) && (fact.number("epoch").is_some() || fact.number("term").is_some())
 }
 
-fn key(fact: &FactLine) -> String {
+fn identity_key(fact: &FactLine) -> String {
     let mut timeless = FactLine { at: 0, ..fact.clone() };
     timeless.fields.remove("until");
     // Serializing plain values cannot fail.
     serde_json::to_string(&timeless).unwrap_or_default()
 }
 
-impl Piece {
-    fn new(node: String, facts: Vec<FactLine>) -> Piece {
+impl Segment {
+    fn new(node: String, facts: Vec<FactLine>) -> Segment {
         let mut boot = None;
         let note = |fact: FactLine| {
             if fact.is(FactKind::DaemonStarted) {
                 boot = fact.word("boot").map(str::to_owned);
             }
-            Noted { key: key(&fact), fact, boot: boot.clone() }
+            KeyedEvent { key: identity_key(&fact), fact, boot: boot.clone() }
         };
-        Piece { node, facts: facts.into_iter().map(note).collect() }
+        Segment { node, facts: facts.into_iter().map(note).collect() }
     }
 
     /// Returns, for each event of `other`, its index in this segment.
-    fn places_of(&self, other: &Piece) -> Vec<Option<usize>> {
+    fn indices_of(&self, other: &Segment) -> Vec<Option<usize>> {
         let mut by_key: HashMap<&str, Vec<usize>> = HashMap::new();
         for (n, noted) in self.facts.iter().enumerate() {
             by_key.entry(&noted.key).or_default().push(n);
         }
-        let place = |noted: &Noted| {
+        let place = |noted: &KeyedEvent| {
             // Two machines with the same name may log identical events, but their boot IDs differ.
             let same = |n: &&usize| {
                 let boot = &self.facts[**n].boot;
@@ -160,16 +160,16 @@ impl Piece {
         other.facts.iter().map(place).collect()
     }
 
-    fn shares(&self, other: &Piece) -> bool {
-        let mut all = other.facts.iter().zip(self.places_of(other));
-        all.any(|(noted, place)| place.is_some() && is_told_once(&noted.fact))
+    fn shares_unique_event(&self, other: &Segment) -> bool {
+        let mut all = other.facts.iter().zip(self.indices_of(other));
+        all.any(|(noted, place)| place.is_some() && is_unique(&noted.fact))
     }
 
     /// Inserts the events of `other` that this segment lacks.
-    fn join(&mut self, other: Piece) {
-        let places = self.places_of(&other);
+    fn merge(&mut self, other: Segment) {
+        let places = self.indices_of(&other);
         let ahead = |place: usize, fact: &FactLine| self.facts[place].fact.at as i64 - fact.at as i64;
-        let common = other.facts.iter().zip(&places).filter(|(noted, _)| is_told_once(&noted.fact));
+        let common = other.facts.iter().zip(&places).filter(|(noted, _)| is_unique(&noted.fact));
         let common: HashMap<usize, i64> =
             common.filter_map(|(noted, place)| Some(((*place)?, ahead((*place)?, &noted.fact)))).collect();
         // Work backward: the clock offset measured at a shared event applies to the earlier events of the
@@ -188,7 +188,8 @@ impl Piece {
                 }
                 None => {
                     noted.fact.at = noted.fact.at.saturating_add_signed(by);
-                    let later = |own: &Noted| (own.fact.at, own.fact.seq) > (noted.fact.at, noted.fact.seq);
+                    let later =
+                        |own: &KeyedEvent| (own.fact.at, own.fact.seq) > (noted.fact.at, noted.fact.seq);
                     while self.facts.last().is_some_and(later)
                         && !common.contains_key(&(self.facts.len() - 1))
                     {

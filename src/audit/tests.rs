@@ -4,7 +4,7 @@ use super::*;
 type Line<'a> = (u64, &'a str, &'a str, &'a [(&'a str, &'a str)]);
 
 /// Builds the log of `node` from these events.
-fn record(node: &str, lines: &[Line<'_>]) -> Record {
+fn record(node: &str, lines: &[Line<'_>]) -> NodeLog {
     let fact = |(at, path, kind, fields): &Line<'_>| {
         let fact = FactLine::note(*at, 0, path, 0, kind, kind.replace('_', " "));
         fields.iter().fold(fact.with("node", node), |fact, (name, value)| match value.parse::<u64>() {
@@ -12,21 +12,21 @@ fn record(node: &str, lines: &[Line<'_>]) -> Record {
             Err(_) => fact.with(name, *value),
         })
     };
-    Record { node: node.to_owned(), facts: lines.iter().map(fact).collect() }
+    NodeLog { node: node.to_owned(), facts: lines.iter().map(fact).collect() }
 }
 
-fn one(records: &[Record]) -> Audit {
+fn audit_one_group(records: &[NodeLog]) -> Audit {
     let mut audits = audit(records, 100);
     assert_eq!(audits.len(), 1);
     audits.remove(0)
 }
 
-fn how(audit: &Audit) -> Vec<&'static str> {
+fn proof_kinds(audit: &Audit) -> Vec<&'static str> {
     audit.proofs.iter().map(|proof| proof.by).collect()
 }
 
 #[test]
-fn a_planned_move_is_proved_by_cause_whatever_the_clocks_say() {
+fn a_planned_move_is_proved_by_cause_despite_clock_skew() {
     // The clock of b is an hour behind.
     let a = record(
         "a",
@@ -43,12 +43,12 @@ fn a_planned_move_is_proved_by_cause_whatever_the_clocks_say() {
             (1_401_013, "acs", "group_starting", &[("epoch", "20")]),
         ],
     );
-    let found = one(&[a, b]);
-    assert_eq!((how(&found), found.overlaps.len(), found.unproved.len()), (vec!["cause"], 0, 0));
+    let found = audit_one_group(&[a, b]);
+    assert_eq!((proof_kinds(&found), found.overlaps.len(), found.unproved.len()), (vec!["cause"], 0, 0));
 }
 
 #[test]
-fn a_takeover_is_proved_by_clocks_when_the_gap_is_wider_than_they_differ() {
+fn a_takeover_is_proved_by_clocks_if_the_gap_exceeds_their_error() {
     let dead = |until: u64| {
         record(
             "a",
@@ -65,12 +65,12 @@ fn a_takeover_is_proved_by_clocks_when_the_gap_is_wider_than_they_differ() {
             (9001, "acs", "group_starting", &[("epoch", "20")]),
         ],
     );
-    let found = one(&[dead(8500), b.clone()]);
-    assert_eq!((how(&found), found.proofs[0].gap), (vec!["clocks"], 501));
-    let found = one(&[dead(8950), b.clone()]);
+    let found = audit_one_group(&[dead(8500), b.clone()]);
+    assert_eq!((proof_kinds(&found), found.proofs[0].gap), (vec!["clocks"], 501));
+    let found = audit_one_group(&[dead(8950), b.clone()]);
     assert!(found.proofs.is_empty() && found.overlaps.is_empty());
     assert!(found.unproved[0].contains("51 ms apart"), "{:?}", found.unproved);
-    let found = one(&[dead(9400), b]);
+    let found = audit_one_group(&[dead(9400), b]);
     assert!(found.overlaps[0].contains("b started 399 ms before a had stopped"), "{:?}", found.overlaps);
 }
 
@@ -86,10 +86,10 @@ fn a_forged_overlap_is_found() {
         ],
     );
     let b = record("b", &[(2010, "acs", "group_starting", &[("epoch", "20")])]);
-    let found = one(&[a, b]);
+    let found = audit_one_group(&[a, b]);
     assert_eq!(found.overlaps.len(), 1, "{found:?}");
     let twice = |node| record(node, &[(1000, "acs", "group_starting", &[("epoch", "10")])]);
-    let found = one(&[twice("a"), twice("b")]);
+    let found = audit_one_group(&[twice("a"), twice("b")]);
     assert!(found.overlaps[0].contains("one epoch has two owners"));
     let again = record(
         "a",
@@ -98,11 +98,11 @@ fn a_forged_overlap_is_found() {
             (1500, "acs", "group_starting", &[("epoch", "20")]),
         ],
     );
-    assert_eq!(one(&[again]).overlaps.len(), 1);
+    assert_eq!(audit_one_group(&[again]).overlaps.len(), 1);
 }
 
 #[test]
-fn what_has_no_end_on_record_is_not_called_proved() {
+fn a_run_without_a_logged_end_is_unproved() {
     let a = record(
         "a",
         &[
@@ -118,16 +118,16 @@ fn what_has_no_end_on_record_is_not_called_proved() {
             (9001, "acs", "group_starting", &[("epoch", "20")]),
         ],
     );
-    let found = one(&[a, b]);
+    let found = audit_one_group(&[a, b]);
     assert!(found.proofs.is_empty() && found.overlaps.is_empty());
     let text = &found.unproved[0];
     assert!(text.contains("rebooted later; b had seen no heartbeat from a for 3000 ms"), "{text}");
 }
 
 #[test]
-fn clocks_are_corrected_by_the_moves_both_have_recorded() {
+fn clock_offsets_are_measured_from_moves_that_both_nodes_logged() {
     // The clock of b is 10 s ahead: without the correction the takeover would look safe by ten seconds too much.
-    let moves = |ahead: u64, node: &str| -> Record {
+    let moves = |ahead: u64, node: &str| -> NodeLog {
         let ends: &[(&str, &str)] = &[("node", node)];
         let mut record = record(node, &[]);
         for n in 1..=3u64 {
@@ -150,7 +150,7 @@ fn clocks_are_corrected_by_the_moves_both_have_recorded() {
     );
     let mut b = moves(10_000, "b");
     b.facts.extend(record("b", &[(18_500, "acs", "group_starting", &[("epoch", "20")])]).facts);
-    let found = one(&[a, b]);
+    let found = audit_one_group(&[a, b]);
     assert!(found.overlaps[0].contains("500 ms before"), "{found:?}");
 }
 
@@ -165,12 +165,12 @@ fn a_clock_that_was_set_back_proves_nothing() {
         ],
     );
     let b = record("b", &[(5800, "acs", "group_starting", &[("epoch", "20")])]);
-    let found = one(&[a, b]);
+    let found = audit_one_group(&[a, b]);
     assert!(found.unproved[0].contains("a clock was set back"), "{found:?}");
 }
 
 #[test]
-fn a_service_started_outside_every_epoch_is_named() {
+fn a_service_started_outside_every_epoch_is_reported() {
     let a = record(
         "a",
         &[
@@ -180,11 +180,11 @@ fn a_service_started_outside_every_epoch_is_named() {
             (3000, "acs/web", "started", &[]),
         ],
     );
-    assert_eq!(one(&[a]).unproved, ["acs/web was started on a outside any epoch"]);
+    assert_eq!(audit_one_group(&[a]).unproved, ["acs/web was started on a outside any epoch"]);
 }
 
 /// Builds the events of a node with sequence numbers, which restart from 1 at each boot.
-fn told(node: &str, lines: &[Line<'_>]) -> Vec<FactLine> {
+fn numbered_events(node: &str, lines: &[Line<'_>]) -> Vec<FactLine> {
     let mut facts = record(node, lines).facts;
     let mut seq = 0;
     for fact in &mut facts {
@@ -195,7 +195,7 @@ fn told(node: &str, lines: &[Line<'_>]) -> Vec<FactLine> {
 }
 
 #[test]
-fn whatever_way_the_records_of_a_node_come_in_twice_they_are_one_node() {
+fn overlapping_copies_of_a_log_are_merged_into_one_node() {
     let mut lines: Vec<Line<'_>> = Vec::new();
     let epochs = ["10", "20", "30", "40", "50", "60"].map(|epoch| [("epoch", epoch)]);
     for (n, epoch) in epochs.iter().enumerate() {
@@ -219,10 +219,10 @@ fn whatever_way_the_records_of_a_node_come_in_twice_they_are_one_node() {
         lines.push((at + 5000, "acs", "group_down", epoch));
         lines.push((at + 5001, "", "node_dead", &[("about", "b"), ("silent", "3000")]));
     }
-    let all = told("a", &lines);
-    let found = |records: &[Record]| serde_json::to_value(one(records)).expect("plain values");
-    let alone = one(&nodes::records(vec![all.clone()]));
-    assert_eq!((alone.lives.len(), how(&alone).len()), (6, 5));
+    let all = numbered_events("a", &lines);
+    let found = |records: &[NodeLog]| serde_json::to_value(audit_one_group(records)).expect("plain values");
+    let alone = audit_one_group(&nodes::merge_by_node(vec![all.clone()]));
+    assert_eq!((alone.lives.len(), proof_kinds(&alone).len()), (6, 5));
     assert!(alone.overlaps.is_empty() && alone.unproved.is_empty(), "{alone:?}");
     let alone = serde_json::to_value(alone).expect("plain values");
 
@@ -259,7 +259,7 @@ fn whatever_way_the_records_of_a_node_come_in_twice_they_are_one_node() {
     ways.push(("a file of one tree".to_owned(), vec![few, all.clone()]));
     for (way, sources) in ways {
         for sources in [sources.clone(), sources.into_iter().rev().collect()] {
-            let records = nodes::records(sources);
+            let records = nodes::merge_by_node(sources);
             assert_eq!(records.len(), 1, "{way}");
             assert_eq!(found(&records), alone, "{way}");
         }
@@ -268,15 +268,15 @@ fn whatever_way_the_records_of_a_node_come_in_twice_they_are_one_node() {
     // The node had another name when the copy was made, but is still recognized.
     let old = named("a.example.org", &part(0, len / 2));
     let whole = [old.clone(), part(len / 2, len)].concat();
-    let records = nodes::records(vec![old, whole]);
+    let records = nodes::merge_by_node(vec![old, whole]);
     assert_eq!((records.len(), records[0].node.as_str()), (1, "a"));
-    let found = one(&records);
+    let found = audit_one_group(&records);
     assert!(found.overlaps.is_empty() && found.unproved.is_empty(), "{found:?}");
     assert_eq!((found.lives[0].node.as_str(), found.lives[5].node.as_str()), ("a.example.org", "a"));
 }
 
 #[test]
-fn a_record_of_a_machine_that_begins_each_boot_in_the_past_stays_in_order() {
+fn a_log_stays_in_order_if_the_clock_resets_at_boot() {
     let lines: &[Line<'_>] = &[
         (900_000, "", "daemon_started", &[("boot", "one")]),
         (900_010, "", "cluster_joined", &[("term", "1")]),
@@ -285,24 +285,30 @@ fn a_record_of_a_machine_that_begins_each_boot_in_the_past_stays_in_order() {
         (10, "", "cluster_joined", &[("term", "2")]),
         (20, "acs", "group_starting", &[("epoch", "20")]),
     ];
-    let found = one(&nodes::records(vec![told("a", lines), told("a", &lines[..4])]));
-    assert_eq!((how(&found), found.overlaps.len()), (vec!["order"], 0), "{found:?}");
+    let found = audit_one_group(&nodes::merge_by_node(vec![
+        numbered_events("a", lines),
+        numbered_events("a", &lines[..4]),
+    ]));
+    assert_eq!((proof_kinds(&found), found.overlaps.len()), (vec!["order"], 0), "{found:?}");
 }
 
 #[test]
-fn two_machines_of_one_name_are_not_taken_for_one_that_has_told_it_twice() {
+fn two_machines_with_one_name_are_not_mistaken_for_duplicate_logs() {
     let machine = |at: u64, boot: &str, epoch: &str| {
         let lines: &[Line<'_>] = &[
             (at, "", "daemon_started", &[("boot", boot)]),
             (at + 10, "acs", "group_starting", &[("epoch", epoch)]),
             (at + 5000, "acs", "group_down", &[("epoch", epoch)]),
         ];
-        told("a", lines)
+        numbered_events("a", lines)
     };
-    let found = one(&nodes::records(vec![machine(1000, "one", "10"), machine(2000, "two", "10")]));
+    let found =
+        audit_one_group(&nodes::merge_by_node(vec![machine(1000, "one", "10"), machine(2000, "two", "10")]));
     assert!(found.overlaps[0].contains("one epoch has two owners"), "{found:?}");
-    let found = one(&nodes::records(vec![machine(1000, "one", "10"), machine(2000, "two", "20")]));
+    let found =
+        audit_one_group(&nodes::merge_by_node(vec![machine(1000, "one", "10"), machine(2000, "two", "20")]));
     assert!(found.overlaps[0].contains("started before the earlier one had stopped"), "{found:?}");
-    let found = one(&nodes::records(vec![machine(1000, "one", "10"), machine(9000, "two", "20")]));
-    assert_eq!((found.overlaps.len(), how(&found)), (0, vec!["order"]));
+    let found =
+        audit_one_group(&nodes::merge_by_node(vec![machine(1000, "one", "10"), machine(9000, "two", "20")]));
+    assert_eq!((found.overlaps.len(), proof_kinds(&found)), (0, vec!["order"]));
 }

@@ -23,29 +23,29 @@ use task::{Body, Data};
 pub struct Host {
     builder: Mutex<Option<Builder>>,
     running: Mutex<Option<Running>>,
-    steering: watch::Sender<Steering>,
+    control_state: watch::Sender<ControlState>,
     /// One semaphore for each registered callback. Its permit is held while the callback runs.
-    functions: Mutex<Vec<Arc<Semaphore>>>,
+    callback_permits: Mutex<Vec<Arc<Semaphore>>>,
     /// The runtime on which tasks and checks are awaited. The callbacks themselves run in other threads.
     runtime: Handle,
     /// Dropping this sender shuts the runtime down.
-    _serves: oneshot::Sender<()>,
+    _shutdown: oneshot::Sender<()>,
 }
 
 /// Whether a [`Control`] is available. Tasks may need it before [`Host::start`] has returned.
-enum Steering {
+enum ControlState {
     /// The tree was not started, failed to start, or is being freed.
-    No,
+    Unavailable,
     /// The tree is starting, so callers wait for the control.
-    Soon,
-    Yes(Control),
+    Pending,
+    Available(Control),
 }
 
 /// A readiness or health check of the C program. It returns 0 on success.
 type Probe = unsafe extern "C" fn(*mut c_void) -> c_int;
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Host {
@@ -63,54 +63,55 @@ impl Host {
         Ok(Host {
             builder: Mutex::new(Some(builder)),
             running: Mutex::new(None),
-            steering: watch::Sender::new(Steering::No),
-            functions: Mutex::default(),
+            control_state: watch::Sender::new(ControlState::Unavailable),
+            callback_permits: Mutex::default(),
             runtime: handle,
-            _serves: serves,
+            _shutdown: serves,
         })
     }
 
     /// Returns a new semaphore that keeps the calls of one callback from overlapping.
-    fn function(&self) -> Arc<Semaphore> {
+    fn new_callback_permit(&self) -> Arc<Semaphore> {
         let free = Arc::new(Semaphore::new(1));
-        lock(&self.functions).push(free.clone());
+        lock(&self.callback_permits).push(free.clone());
         free
     }
 
-    fn prepare(&self, change: impl FnOnce(Builder) -> Builder) {
+    fn update_builder(&self, change: impl FnOnce(Builder) -> Builder) {
         let mut builder = lock(&self.builder);
         *builder = builder.take().map(change);
     }
 
     fn start(&self) -> Result<(), String> {
         let builder = lock(&self.builder).take().ok_or("cannot start the tree: it was already started")?;
-        self.steering.send_replace(Steering::Soon);
-        let steering = self.steering.clone();
-        let builder = builder.steered_by(move |control| drop(steering.send_replace(Steering::Yes(control))));
+        self.control_state.send_replace(ControlState::Pending);
+        let steering = self.control_state.clone();
+        let builder =
+            builder.steered_by(move |control| drop(steering.send_replace(ControlState::Available(control))));
         match self.runtime.block_on(builder.start()) {
             Ok(running) => {
                 *lock(&self.running) = Some(running);
                 Ok(())
             }
             Err(error) => {
-                self.steering.send_replace(Steering::No);
+                self.control_state.send_replace(ControlState::Unavailable);
                 Err(error.to_string())
             }
         }
     }
 
     fn control(&self) -> Option<Control> {
-        let mut steering = self.steering.subscribe();
-        let known = steering.wait_for(|steering| !matches!(steering, Steering::Soon));
+        let mut steering = self.control_state.subscribe();
+        let known = steering.wait_for(|steering| !matches!(steering, ControlState::Pending));
         match &*self.runtime.block_on(known).ok()? {
-            Steering::Yes(control) => Some(control.clone()),
-            Steering::No | Steering::Soon => None,
+            ControlState::Available(control) => Some(control.clone()),
+            ControlState::Unavailable | ControlState::Pending => None,
         }
     }
 
     /// Blocks on a future. Returns `None` if it takes longer than `seconds`. A negative or infinite value
     /// means no timeout.
-    fn within<T>(&self, seconds: f64, what: impl Future<Output = T>) -> Option<T> {
+    fn block_with_timeout<T>(&self, seconds: f64, what: impl Future<Output = T>) -> Option<T> {
         self.runtime.block_on(async {
             match Duration::try_from_secs_f64(seconds) {
                 Ok(time) => tokio::time::timeout(time, what).await.ok(),
@@ -119,7 +120,7 @@ impl Host {
         })
     }
 
-    fn ask(&self, what: impl AsyncFnOnce(&Control) -> Result<(), Refused>) -> Result<(), String> {
+    fn run_command(&self, what: impl AsyncFnOnce(&Control) -> Result<(), Refused>) -> Result<(), String> {
         let control = self.control().ok_or("the tree is not running")?;
         self.runtime.block_on(what(&control)).map_err(|error| error.to_string())
     }
@@ -127,7 +128,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        self.steering.send_replace(Steering::No);
+        self.control_state.send_replace(ControlState::Unavailable);
         // The lock is released before the tree stops, because its tasks may still call into the host.
         let running = lock(&self.running).take();
         if let Some(running) = running {
@@ -136,7 +137,7 @@ impl Drop for Host {
         }
         // Wait for all callbacks to return, because the program may free their data as soon as the host is
         // freed.
-        for function in std::mem::take(&mut *lock(&self.functions)) {
+        for function in std::mem::take(&mut *lock(&self.callback_permits)) {
             if let Ok(last) = self.runtime.block_on(function.acquire()) {
                 last.forget();
             }
@@ -146,7 +147,7 @@ impl Drop for Host {
 
 /// Wraps a C callback as a check. The check fails while its previous call is still running, because the
 /// callback need not be thread-safe.
-fn probe(
+fn wrap_probe(
     ask: Probe,
     data: Data,
     free: Arc<Semaphore>,
@@ -183,7 +184,7 @@ fn parse(text: &str) -> Result<Builder, String> {
 // ---- C interface ----
 
 /// Converts a C string. Invalid UTF-8 is replaced, and NULL becomes the empty string.
-fn text<'a>(text: *const c_char) -> std::borrow::Cow<'a, str> {
+fn from_c_string<'a>(text: *const c_char) -> std::borrow::Cow<'a, str> {
     if text.is_null() {
         return "".into();
     }
@@ -192,7 +193,7 @@ fn text<'a>(text: *const c_char) -> std::borrow::Cow<'a, str> {
 }
 
 /// Converts a C string to a path, which need not be UTF-8. NULL becomes the empty path.
-fn file<'a>(name: *const c_char) -> &'a Path {
+fn from_c_path<'a>(name: *const c_char) -> &'a Path {
     if name.is_null() {
         return Path::new("");
     }
@@ -208,38 +209,38 @@ fn host<'a>(host: *const Host) -> Option<&'a Host> {
 }
 
 /// Copies a message into a C buffer, truncated at a character boundary and NUL-terminated.
-fn say(said: &str, to: *mut c_char, size: usize) {
+fn write_error(message: &str, to: *mut c_char, size: usize) {
     if to.is_null() || size == 0 {
         return;
     }
-    let mut end = said.len().min(size - 1);
-    while !said.is_char_boundary(end) {
+    let mut end = message.len().min(size - 1);
+    while !message.is_char_boundary(end) {
         end -= 1;
     }
     // SAFETY: the caller provides a buffer of `size` bytes.
     unsafe {
-        std::ptr::copy_nonoverlapping(said.as_ptr().cast(), to, end);
+        std::ptr::copy_nonoverlapping(message.as_ptr().cast(), to, end);
         *to.add(end) = 0;
     }
 }
 
 /// Returns 0 on success. On failure, writes the message to `error` and returns -1.
-fn code(result: Result<(), String>, error: *mut c_char, size: usize) -> c_int {
+fn to_return_code(result: Result<(), String>, error: *mut c_char, size: usize) -> c_int {
     match result {
         Ok(()) => 0,
         Err(why) => {
-            say(&why, error, size);
+            write_error(&why, error, size);
             -1
         }
     }
 }
 
 /// Returns a pointer to a new host. On failure, writes the message to `error` and returns NULL.
-fn made(builder: Result<Builder, String>, error: *mut c_char, size: usize) -> *mut Host {
+fn into_host_pointer(builder: Result<Builder, String>, error: *mut c_char, size: usize) -> *mut Host {
     match builder.and_then(Host::new) {
         Ok(host) => Box::into_raw(Box::new(host)),
         Err(why) => {
-            say(&why, error, size);
+            write_error(&why, error, size);
             std::ptr::null_mut()
         }
     }
@@ -247,53 +248,55 @@ fn made(builder: Result<Builder, String>, error: *mut c_char, size: usize) -> *m
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_read(name: *const c_char, error: *mut c_char, size: usize) -> *mut Host {
-    made(Builder::read(file(name)).map_err(|error| error.to_string()), error, size)
+    into_host_pointer(Builder::read(from_c_path(name)).map_err(|error| error.to_string()), error, size)
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_parse(tree: *const c_char, error: *mut c_char, size: usize) -> *mut Host {
-    made(parse(&text(tree)), error, size)
+    into_host_pointer(parse(&from_c_string(tree)), error, size)
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_task(of: *mut Host, child: *const c_char, body: Body, data: *mut c_void) {
     if let Some(host) = host(of) {
-        let free = host.function();
-        host.prepare(|builder| builder.task(text(child), task::routine(body, Data(data), free)));
+        let free = host.new_callback_permit();
+        host.update_builder(|builder| {
+            builder.task(from_c_string(child), task::routine(body, Data(data), free))
+        });
     }
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_check(of: *mut Host, name: *const c_char, ask: Probe, data: *mut c_void) {
     if let Some(host) = host(of) {
-        let free = host.function();
-        host.prepare(|builder| builder.check(&text(name), probe(ask, Data(data), free)));
+        let free = host.new_callback_permit();
+        host.update_builder(|builder| builder.check(&from_c_string(name), wrap_probe(ask, Data(data), free)));
     }
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_socket(of: *mut Host, name: *const c_char) {
     if let Some(host) = host(of) {
-        host.prepare(|builder| builder.socket(file(name)));
+        host.update_builder(|builder| builder.socket(from_c_path(name)));
     }
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_outlive(of: *mut Host, directory: *const c_char) {
     if let Some(host) = host(of) {
-        host.prepare(|builder| builder.outlive(file(directory)));
+        host.update_builder(|builder| builder.outlive(from_c_path(directory)));
     }
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_start(of: *mut Host, error: *mut c_char, size: usize) -> c_int {
-    code(host(of).map_or(Err("the host is NULL".to_owned()), Host::start), error, size)
+    to_return_code(host(of).map_or(Err("the host is NULL".to_owned()), Host::start), error, size)
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_ready(of: *mut Host, seconds: f64) -> c_int {
     let Some((host, control)) = host(of).and_then(|host| Some((host, host.control()?))) else { return -1 };
-    match host.within(seconds, control.ready()) {
+    match host.block_with_timeout(seconds, control.ready()) {
         Some(true) => 1,
         Some(false) => -1,
         None => 0,
@@ -303,13 +306,13 @@ extern "C" fn woodward_host_ready(of: *mut Host, seconds: f64) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_ended(of: *mut Host, seconds: f64) -> c_int {
     let Some((host, control)) = host(of).and_then(|host| Some((host, host.control()?))) else { return 1 };
-    host.within(seconds, control.over()).is_some().into()
+    host.block_with_timeout(seconds, control.over()).is_some().into()
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_state(of: *mut Host, path: *const c_char) -> *const c_char {
     let control = host(of).and_then(Host::control);
-    let state = control.and_then(|control| control.status().row(&text(path)).map(|row| row.state));
+    let state = control.and_then(|control| control.status().row(&from_c_string(path)).map(|row| row.state));
     let word = match state {
         None => c"",
         Some(State::Waiting) => c"waiting",
@@ -331,8 +334,9 @@ extern "C" fn woodward_host_restart(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done = host(of).map(|host| host.ask(async |control| control.restart(&text(path)).await));
-    code(done.unwrap_or(Ok(())), error, size)
+    let done =
+        host(of).map(|host| host.run_command(async |control| control.restart(&from_c_string(path)).await));
+    to_return_code(done.unwrap_or(Ok(())), error, size)
 }
 
 #[unsafe(no_mangle)]
@@ -342,8 +346,9 @@ extern "C" fn woodward_host_stop_child(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done = host(of).map(|host| host.ask(async |control| control.stop_child(&text(path)).await));
-    code(done.unwrap_or(Ok(())), error, size)
+    let done =
+        host(of).map(|host| host.run_command(async |control| control.stop_child(&from_c_string(path)).await));
+    to_return_code(done.unwrap_or(Ok(())), error, size)
 }
 
 #[unsafe(no_mangle)]
@@ -353,8 +358,9 @@ extern "C" fn woodward_host_start_child(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done = host(of).map(|host| host.ask(async |control| control.start_child_again(&text(path)).await));
-    code(done.unwrap_or(Ok(())), error, size)
+    let done = host(of)
+        .map(|host| host.run_command(async |control| control.start_child_again(&from_c_string(path)).await));
+    to_return_code(done.unwrap_or(Ok(())), error, size)
 }
 
 #[unsafe(no_mangle)]

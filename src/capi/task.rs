@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use woodward::embed::{Context, Outcome};
 
-use super::text;
+use super::from_c_string;
 
 /// The C function of a task. It returns 0 when its work is done; any other value counts as a crash.
 pub type Body = unsafe extern "C" fn(*mut Task, *mut c_void) -> c_int;
@@ -29,24 +29,24 @@ unsafe impl Sync for Data {}
 pub struct Task {
     context: Context,
     path: CString,
-    stop: Arc<Stop>,
+    stop: Arc<StopFlag>,
     /// Reaches end of file when a stop is requested, so that the function can `poll` for that.
-    end: PipeReader,
+    stop_pipe: PipeReader,
     failure: Option<String>,
 }
 
 /// A flag that is set when the task is requested to stop.
 #[derive(Default)]
-struct Stop(Mutex<bool>, Condvar);
+struct StopFlag(Mutex<bool>, Condvar);
 
-impl Stop {
-    fn ask(&self) {
+impl StopFlag {
+    fn set(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.1.notify_all();
     }
 
     /// Waits up to `time` for the flag, and returns whether it is set.
-    fn within(&self, time: Duration) -> bool {
+    fn wait_timeout(&self, time: Duration) -> bool {
         let asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.1.wait_timeout_while(asked, time, |asked| !*asked);
         *waited.unwrap_or_else(PoisonError::into_inner).0
@@ -71,13 +71,13 @@ async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> 
         () = context.stopped() => return Ok(()),
     };
     context.status("");
-    let (end, ends) = io::pipe()?;
-    let stop = Arc::new(Stop::default());
+    let (stop_pipe, ends) = io::pipe()?;
+    let stop = Arc::new(StopFlag::default());
     let path = CString::new(context.path())?;
-    let mut task = Task { context: context.clone(), path, stop: stop.clone(), end, failure: None };
-    let (tell, mut told) = oneshot::channel();
+    let mut task = Task { context: context.clone(), path, stop: stop.clone(), stop_pipe, failure: None };
+    let (result_sender, mut result) = oneshot::channel();
     // The guard also requests a stop if this future is dropped.
-    let asked = Asked(stop, Some(ends));
+    let stop_guard = StopOnDrop(stop, Some(ends));
     let thread =
         std::thread::Builder::new().name(context.path().rsplit('/').next().unwrap_or_default().to_owned());
     thread.spawn(move || {
@@ -87,13 +87,13 @@ async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> 
         // freed.
         let code = unsafe { body(&mut task, data) };
         // The receiver is gone if the task was abandoned.
-        let _ = tell.send((code, task.failure.take()));
+        let _ = result_sender.send((code, task.failure.take()));
     })?;
     let (code, failure) = tokio::select! {
-        told = &mut told => told?,
+        told = &mut result => told?,
         () = context.stopped() => {
-            drop(asked);
-            told.await?
+            drop(stop_guard);
+            result.await?
         }
     };
     match code {
@@ -103,11 +103,11 @@ async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> 
 }
 
 /// Requests a stop when it is dropped: sets the flag and closes the pipe.
-struct Asked(Arc<Stop>, Option<io::PipeWriter>);
+struct StopOnDrop(Arc<StopFlag>, Option<io::PipeWriter>);
 
-impl Drop for Asked {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        self.0.ask();
+        self.0.set();
         self.1 = None;
     }
 }
@@ -133,19 +133,19 @@ extern "C" fn woodward_task_generation(of: *const Task) -> i64 {
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_task_stopping(of: *const Task) -> c_int {
-    task(of).stop.within(Duration::ZERO).into()
+    task(of).stop.wait_timeout(Duration::ZERO).into()
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_task_sleep(of: *const Task, seconds: f64) -> c_int {
     // A value that overflows, such as HUGE_VAL, means forever. A negative value means no wait.
     let longest = if seconds > 0.0 { Duration::MAX } else { Duration::ZERO };
-    task(of).stop.within(Duration::try_from_secs_f64(seconds).unwrap_or(longest)).into()
+    task(of).stop.wait_timeout(Duration::try_from_secs_f64(seconds).unwrap_or(longest)).into()
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_task_fd(of: *const Task) -> c_int {
-    task(of).end.as_raw_fd()
+    task(of).stop_pipe.as_raw_fd()
 }
 
 #[unsafe(no_mangle)]
@@ -159,12 +159,12 @@ extern "C" fn woodward_task_alive(of: *const Task) {
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn woodward_task_status(of: *const Task, words: *const c_char) {
-    task(of).context.status(text(words));
+extern "C" fn woodward_task_status(of: *const Task, message: *const c_char) {
+    task(of).context.status(from_c_string(message));
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn woodward_task_fail(of: *mut Task, words: *const c_char) {
+extern "C" fn woodward_task_fail(of: *mut Task, message: *const c_char) {
     // SAFETY: as in `task`. No other code accesses the task while its function runs.
-    unsafe { (*of).failure = Some(text(words).into_owned()) };
+    unsafe { (*of).failure = Some(from_c_string(message).into_owned()) };
 }

@@ -10,9 +10,9 @@
 //! is killed. A fault's *branch* is the subtree that it may cause to restart. The fault is tracked as an
 //! [`ActiveFault`] until its branch is up again, and a branch has at most one active fault.
 
+mod invariants;
+mod printer;
 mod schedule;
-mod tell;
-mod watch;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,14 +27,14 @@ use crate::record::why::Why;
 use crate::report::{Code, Failure};
 use crate::runtime::faults::{Done, Kind};
 use crate::runtime::view::{self, Row, State};
-use schedule::{ChaosPlan, Planned, schedule};
-use tell::ChaosPrinter;
-use watch::Watch;
+use invariants::InvariantChecker;
+use printer::ChaosPrinter;
+use schedule::{ChaosPlan, PlannedFault, schedule};
 
 /// The time between two polls of the daemon.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of events fetched per poll. There are rarely more new ones.
-const NEW_FACTS: usize = 100;
+const EVENTS_PER_POLL: usize = 100;
 /// How long to wait for the daemon to come back before giving up, in milliseconds.
 const MAX_DAEMON_ABSENCE: u64 = 30_000;
 
@@ -66,7 +66,7 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
         on.push(path);
     }
     let rows: Vec<Row> = client.get(endpoint, &format!("/v1/status/{}", encode(&tree)))?;
-    let targets = targets(&rows, &on);
+    let targets = eligible_targets(&rows, &on);
     let mut kinds = args.faults.clone();
     if kinds.is_empty() {
         kinds.extend(Kind::ALL.into_iter().filter(|kind| *kind != Kind::Daemon));
@@ -74,13 +74,18 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
     if args.daemon {
         kinds.push(Kind::Daemon);
     }
-    let plan =
-        ChaosPlan { seed: args.seed, time: args.time, every: args.interval, kinds, tree: tree.clone() };
+    let plan = ChaosPlan {
+        seed: args.seed,
+        duration: args.time,
+        mean_interval: args.interval,
+        kinds,
+        tree: tree.clone(),
+    };
     let (planned, left_out) = schedule(&plan, &targets);
     let mut printer = ChaosPrinter::new(args.json);
-    printer.begin(&plan, &planned, left_out);
+    printer.print_header(&plan, &planned, left_out);
     if args.dry_run {
-        printer.planned(&planned);
+        printer.print_schedule(&planned);
         return Ok(Code::Done);
     }
     if planned.is_empty() {
@@ -90,27 +95,27 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
     // Fail before the first fault if the daemon does not allow chaos testing.
     let _: Option<Vec<Members>> = client.get(endpoint, "/v1/chaos")?;
     let last: Vec<FactLine> = client.get(endpoint, &format!("/v1/events?path={}&n=1", encode(&tree)))?;
-    let patience = u64::try_from(args.timeout.as_millis()).unwrap_or(u64::MAX);
-    let mut run = Run {
+    let recovery_timeout = u64::try_from(args.timeout.as_millis()).unwrap_or(u64::MAX);
+    let mut run = ChaosRun {
         client,
         endpoint,
-        watch: Watch::new(&tree, &rows, last.first().map_or(0, |fact| fact.seq)),
-        begin: clock::now().0,
-        wanted: rows.iter().filter(|row| is_up(row)).map(|row| row.path.clone()).collect(),
+        checker: InvariantChecker::new(&tree, &rows, last.first().map_or(0, |fact| fact.seq)),
+        started_at: clock::now().0,
+        expected_up: rows.iter().filter(|row| is_up(row)).map(|row| row.path.clone()).collect(),
         rows,
-        cases: Vec::new(),
+        active_faults: Vec::new(),
         affected: BTreeMap::new(),
-        away: None,
-        patience,
+        unreachable_since: None,
+        recovery_timeout,
         printer,
         tree,
     };
-    run.all(&planned, args.time)
+    run.run_schedule(&planned, args.time)
 }
 
 /// Returns the services that are up and eligible for faults, each with the restart budget that its restarts
 /// count against.
-fn targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
+fn eligible_targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
     let wanted = |row: &&Row| {
         row.kind == view::Kind::Service
             && row.state == State::Up
@@ -122,8 +127,8 @@ fn targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
         let above = || rows.iter().find(|other| Some(other.path.as_str()) == parent(&row.path));
         let account = Some(row).filter(|row| row.limit.is_some()).or_else(above)?;
         let limit = account.limit?;
-        let (path, account) = (row.path.clone(), account.path.clone());
-        Some(schedule::Target { path, account, intensity: limit.intensity, period: limit.period })
+        let (path, budget_owner) = (row.path.clone(), account.path.clone());
+        Some(schedule::Target { path, budget_owner, intensity: limit.intensity, period: limit.period })
     };
     let mut targets: Vec<_> = rows.iter().filter(wanted).filter_map(target).collect();
     targets.sort_by(|one, other| one.path.cmp(&other.path));
@@ -135,78 +140,82 @@ fn is_up(row: &Row) -> bool {
 }
 
 /// The state of one chaos test.
-struct Run<'a> {
+struct ChaosRun<'a> {
     client: &'a Client,
     endpoint: &'a Endpoint,
     tree: String,
     printer: ChaosPrinter,
-    watch: Watch,
+    checker: InvariantChecker,
     /// The start of the run, in milliseconds on the monotonic clock.
-    begin: u64,
+    started_at: u64,
     rows: Vec<Row>,
     /// The paths that were up at the start, and must be up again after each fault.
-    wanted: Vec<String>,
-    cases: Vec<Case>,
+    expected_up: Vec<String>,
+    active_faults: Vec<ActiveFault>,
     /// Maps the number and branch of each fault in a service to the time it recovered, or `None` until then.
     affected: BTreeMap<(u64, String), Option<u64>>,
     /// The time since when the daemon has been unreachable.
-    away: Option<u64>,
-    patience: u64,
+    unreachable_since: Option<u64>,
+    recovery_timeout: u64,
 }
 
 /// A fault that was injected and has not recovered yet.
-struct Case {
-    planned: Planned,
+struct ActiveFault {
+    planned: PlannedFault,
     done: Done,
     branch: String,
     /// The time of the injection, in milliseconds on the monotonic clock.
     at: u64,
     /// The generation of every service of the tree before the fault.
-    before: BTreeMap<String, u64>,
+    generations_before: BTreeMap<String, u64>,
 }
 
-impl Run<'_> {
-    fn all(&mut self, planned: &[Planned], time: Duration) -> Result<Code, Failure> {
+impl ChaosRun<'_> {
+    fn run_schedule(&mut self, planned: &[PlannedFault], time: Duration) -> Result<Code, Failure> {
         let end = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let mut next = planned.iter().peekable();
         loop {
-            let answered = self.look()?;
-            let passed = clock::now().0 - self.begin;
+            let answered = self.poll()?;
+            let passed = clock::now().0 - self.started_at;
             while let Some(due) = next.next_if(|planned| answered && planned.at <= passed) {
                 self.inject(due)?;
             }
-            let over = next.peek().is_none() && self.cases.is_empty() && passed >= end && self.away.is_none();
-            if over || self.away.is_some_and(|since| clock::now().0 - since > MAX_DAEMON_ABSENCE) {
+            let over = next.peek().is_none()
+                && self.active_faults.is_empty()
+                && passed >= end
+                && self.unreachable_since.is_none();
+            if over || self.unreachable_since.is_some_and(|since| clock::now().0 - since > MAX_DAEMON_ABSENCE)
+            {
                 break;
             }
             Client::pause(POLL_INTERVAL);
         }
-        self.last_look()?;
+        self.final_check()?;
         // Derive the start time from the current wall clock, as the daemon does, because the clock may have
         // been set during the run.
-        let begin = clock::wall().saturating_sub(clock::now().0 - self.begin);
+        let begin = clock::wall().saturating_sub(clock::now().0 - self.started_at);
         let uri = format!("/v1/availability?path={}&since={begin}", encode(&self.tree));
         let found: Option<Availability> = self.client.get(self.endpoint, &uri).ok();
-        self.printer.end(&self.watch.broken, found)?;
-        Ok(if self.watch.broken.is_empty() { Code::Done } else { Code::Failed })
+        self.printer.print_summary(&self.checker.violations, found)?;
+        Ok(if self.checker.violations.is_empty() { Code::Done } else { Code::Failed })
     }
 
     /// Fetches the current state, checks the invariants and resolves faults that are over. Returns whether
     /// the daemon responded.
-    fn look(&mut self) -> Result<bool, Failure> {
-        match self.see() {
+    fn poll(&mut self) -> Result<bool, Failure> {
+        match self.fetch_state() {
             Ok((rows, processes)) => {
-                self.away = None;
+                self.unreachable_since = None;
                 self.rows = rows;
-                self.watch.look(&self.rows, processes.as_deref(), clock::now().0);
-                self.close()?;
+                self.checker.check_state(&self.rows, processes.as_deref(), clock::now().0);
+                self.resolve_faults()?;
                 Ok(true)
             }
             // The daemon is restarting.
             Err(problem) if matches!(problem.code, 69 | 75) => {
-                let since = *self.away.get_or_insert(clock::now().0);
+                let since = *self.unreachable_since.get_or_insert(clock::now().0);
                 if clock::now().0 - since > MAX_DAEMON_ABSENCE {
-                    self.watch.breaks(format!("the daemon did not restart: {}", problem.error));
+                    self.checker.record_violation(format!("the daemon did not restart: {}", problem.error));
                 }
                 Ok(false)
             }
@@ -214,15 +223,16 @@ impl Run<'_> {
         }
     }
 
-    fn see(&mut self) -> Result<(Vec<Row>, Option<Vec<Members>>), Problem> {
+    fn fetch_state(&mut self) -> Result<(Vec<Row>, Option<Vec<Members>>), Problem> {
         let processes = self.client.get(self.endpoint, "/v1/chaos")?;
         let rows = self.client.get(self.endpoint, &format!("/v1/status/{}", encode(&self.tree)))?;
         let uri = format!("/v1/events?path={}", encode(&self.tree));
-        let mut facts: Vec<FactLine> = self.client.get(self.endpoint, &format!("{uri}&n={NEW_FACTS}"))?;
-        if facts.len() == NEW_FACTS && self.watch.is_new(&facts[0]) {
+        let mut facts: Vec<FactLine> =
+            self.client.get(self.endpoint, &format!("{uri}&n={EVENTS_PER_POLL}"))?;
+        if facts.len() == EVENTS_PER_POLL && self.checker.is_new(&facts[0]) {
             facts = self.client.get(self.endpoint, &uri)?;
         }
-        facts.iter().for_each(|fact| self.watch.fact(fact));
+        facts.iter().for_each(|fact| self.checker.check_event(fact));
         Ok((rows, processes))
     }
 
@@ -244,31 +254,37 @@ impl Run<'_> {
         }
     }
 
-    fn inject(&mut self, planned: &Planned) -> Result<(), Failure> {
-        if let Some(why) = self.not_now(planned) {
-            self.printer.skipped(clock::now().0 - self.begin, planned, &why);
+    fn inject(&mut self, planned: &PlannedFault) -> Result<(), Failure> {
+        if let Some(why) = self.skip_reason(planned) {
+            self.printer.fault_skipped(clock::now().0 - self.started_at, planned, &why);
             return Ok(());
         }
-        let Planned { n, path, kind, time, pick, .. } = planned;
+        let PlannedFault { n, path, kind, time, pick, .. } = planned;
         let seed = self.printer.seed();
         let (path, kind) = (encode(path), kind.name());
         let uri = format!("/v1/chaos?path={path}&fault={kind}&time={time}&pick={pick}&seed={seed}&n={n}");
         let at = clock::now().0;
         match self.client.post::<Done>(self.endpoint, &uri) {
             Ok(done) => {
-                self.printer.done(at - self.begin, planned, &done);
+                self.printer.fault_injected(at - self.started_at, planned, &done);
                 let services = self.rows.iter().filter(|row| row.kind == view::Kind::Service);
-                let before = services.map(|row| (row.path.clone(), row.generation)).collect();
+                let generations_before = services.map(|row| (row.path.clone(), row.generation)).collect();
                 let branch = self.branch(&planned.path);
                 if planned.kind != Kind::Daemon {
                     self.affected.insert((*n, branch.clone()), None);
                 }
-                self.cases.push(Case { planned: planned.clone(), done, branch, at, before });
+                self.active_faults.push(ActiveFault {
+                    planned: planned.clone(),
+                    done,
+                    branch,
+                    at,
+                    generations_before,
+                });
                 Ok(())
             }
             // The service or the daemon has gone down since the last poll.
             Err(problem) if matches!(problem.code, 69 | 75) => {
-                self.printer.skipped(at - self.begin, planned, &problem.error);
+                self.printer.fault_skipped(at - self.started_at, planned, &problem.error);
                 Ok(())
             }
             Err(problem) => Err(problem.into()),
@@ -276,21 +292,21 @@ impl Run<'_> {
     }
 
     /// Returns why the fault cannot be injected now, or `None` if it can.
-    fn not_now(&self, planned: &Planned) -> Option<String> {
+    fn skip_reason(&self, planned: &PlannedFault) -> Option<String> {
         if planned.kind == Kind::Daemon {
-            let dying = self.cases.iter().any(|case| case.planned.kind == Kind::Daemon);
+            let dying = self.active_faults.iter().any(|case| case.planned.kind == Kind::Daemon);
             return dying.then(|| "the daemon has only just restarted".to_owned());
         }
         let branch = self.branch(&planned.path);
         let touches = |other: &str| is_within(other, &branch) || is_within(&branch, other);
-        if let Some(case) = self.cases.iter().find(|case| touches(&case.branch)) {
+        if let Some(case) = self.active_faults.iter().find(|case| touches(&case.branch)) {
             let kind = case.planned.kind != Kind::Daemon;
             return Some(match kind {
                 true => format!("still recovering from fault {}", case.planned.n),
                 false => "the daemon has only just restarted".to_owned(),
             });
         }
-        let down = self.wanted.iter().filter(|path| is_within(path, &branch));
+        let down = self.expected_up.iter().filter(|path| is_within(path, &branch));
         if let Some(path) = down.into_iter().find(|path| !self.row(path).is_some_and(is_up)) {
             return Some(format!("{path} is not up"));
         }
@@ -298,18 +314,19 @@ impl Run<'_> {
         let above = parent(&planned.path).and_then(|above| self.row(above)?.limit);
         let limit = own.limit.or(above)?;
         let left = limit.intensity.saturating_sub(limit.used) as usize;
-        (schedule::cost(planned.kind) > left).then(|| "a restart would exceed its restart limit".to_owned())
+        (schedule::restart_cost(planned.kind) > left)
+            .then(|| "a restart would exceed its restart limit".to_owned())
     }
 
     /// Removes the active faults that have recovered or timed out. A timeout is a violation.
-    fn close(&mut self) -> Result<(), Failure> {
+    fn resolve_faults(&mut self) -> Result<(), Failure> {
         let mut open = Vec::new();
-        for case in std::mem::take(&mut self.cases) {
+        for case in std::mem::take(&mut self.active_faults) {
             let age = clock::now().0 - case.at;
-            if self.is_over(&case, age) {
-                self.over(&case, age)?;
-            } else if age > self.patience + case.planned.time {
-                let missing: Vec<&str> = self.missing(&case.branch);
+            if self.has_recovered(&case, age) {
+                self.verify_recovery(&case, age)?;
+            } else if age > self.recovery_timeout + case.planned.time {
+                let missing: Vec<&str> = self.not_up_in(&case.branch);
                 let what = match missing.as_slice() {
                     [] => format!("{} was not restarted", case.planned.path),
                     some => format!("{} did not come up again", some.join(", ")),
@@ -320,21 +337,21 @@ impl Run<'_> {
                     case.planned.kind.name(),
                     case.planned.path
                 );
-                self.watch.breaks(what);
+                self.checker.record_violation(what);
             } else {
                 open.push(case);
             }
         }
-        self.cases = open;
+        self.active_faults = open;
         Ok(())
     }
 
-    fn missing(&self, branch: &str) -> Vec<&str> {
-        let wanted = self.wanted.iter().filter(|path| is_within(path, branch));
+    fn not_up_in(&self, branch: &str) -> Vec<&str> {
+        let wanted = self.expected_up.iter().filter(|path| is_within(path, branch));
         wanted.filter(|path| !self.row(path).is_some_and(is_up)).map(String::as_str).collect()
     }
 
-    fn is_over(&self, case: &Case, age: u64) -> bool {
+    fn has_recovered(&self, case: &ActiveFault, age: u64) -> bool {
         let restarted =
             || self.row(&case.planned.path).is_some_and(|row| row.generation > case.done.generation);
         let had_its_time = match case.planned.kind {
@@ -345,17 +362,19 @@ impl Run<'_> {
             // The daemon dies within 50 ms of its response, so by now the daemon that responds is a new one.
             Kind::Daemon => age > 400,
         };
-        had_its_time && self.missing(&case.branch).is_empty()
+        had_its_time && self.not_up_in(&case.branch).is_empty()
     }
 
     /// Checks that `why` explains every restart in the fault's branch, and reports the recovery.
-    fn over(&mut self, case: &Case, age: u64) -> Result<(), Failure> {
+    fn verify_recovery(&mut self, case: &ActiveFault, age: u64) -> Result<(), Failure> {
         let changed: Vec<(String, u64)> = self
             .rows
             .iter()
             .filter(|row| is_within(&row.path, &case.branch))
-            .filter(|row| case.before.get(&row.path).is_some_and(|before| row.generation > *before))
-            .map(|row| (row.path.clone(), case.before[&row.path]))
+            .filter(|row| {
+                case.generations_before.get(&row.path).is_some_and(|before| row.generation > *before)
+            })
+            .map(|row| (row.path.clone(), case.generations_before[&row.path]))
             .collect();
         let (n, kind) = (case.planned.n, case.planned.kind);
         if kind == Kind::Daemon {
@@ -367,7 +386,8 @@ impl Run<'_> {
                 changed.iter().filter(|(path, _)| !affected(path)).map(|(path, _)| path.clone()).collect();
             for path in lost {
                 if self.why(&path)?.is_some_and(|why| !began_with_an_exit(&why)) {
-                    self.watch.breaks(format!("{path} did not survive the daemon restart (fault {n})"));
+                    self.checker
+                        .record_violation(format!("{path} did not survive the daemon restart (fault {n})"));
                 }
             }
         } else {
@@ -379,11 +399,12 @@ impl Run<'_> {
                 let Some(why) = self.why(path)? else { continue };
                 if !explains(&why, path, *before) {
                     let what = format!("fault {n}, {} to {}", kind.name(), case.planned.path);
-                    self.watch.breaks(format!("{what}: why {path} does not explain it: {}", why.answer));
+                    self.checker
+                        .record_violation(format!("{what}: why {path} does not explain it: {}", why.answer));
                 }
             }
         }
-        self.printer.over(clock::now().0 - self.begin, &case.planned, age, changed.len());
+        self.printer.fault_recovered(clock::now().0 - self.started_at, &case.planned, age, changed.len());
         Ok(())
     }
 
@@ -399,14 +420,14 @@ impl Run<'_> {
 
     /// Polls a few more times after the last fault, to check that no processes are left over and everything
     /// is up.
-    fn last_look(&mut self) -> Result<(), Failure> {
+    fn final_check(&mut self) -> Result<(), Failure> {
         for _ in 0..8 {
             Client::pause(POLL_INTERVAL);
-            self.look()?;
+            self.poll()?;
         }
-        let missing = self.missing(&self.tree).join(", ");
+        let missing = self.not_up_in(&self.tree).join(", ");
         if !missing.is_empty() {
-            self.watch.breaks(format!("not up at the end: {missing}"));
+            self.checker.record_violation(format!("not up at the end: {missing}"));
         }
         Ok(())
     }
@@ -438,7 +459,7 @@ mod tests {
     use crate::record::why::Step;
 
     #[test]
-    fn who_ends_by_itself_is_no_victim_of_a_daemon() {
+    fn a_voluntary_exit_is_not_blamed_on_the_daemon() {
         let ended = |fields: serde_json::Value| {
             let mut fact = FactLine::note(1, 1, "t/a", 2, "ended", "ended".to_owned());
             fact.fields = fields.as_object().expect("an object").clone();
@@ -451,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn only_services_that_are_up_are_harmed_each_on_its_account() {
+    fn targets_are_running_services_with_their_restart_budgets() {
         let limit = |intensity| Some(view::Limit { used: 0, intensity, period: 60, exhausted: None });
         let row = |path: &str, intensity: Option<u32>, state| Row {
             state,
@@ -467,9 +488,9 @@ mod tests {
         ];
         rows.push(Row { kind: view::Kind::Oneshot, ..row("t/o", None, State::Done) });
         let found: Vec<_> =
-            targets(&rows, &[]).into_iter().map(|t| (t.path, t.account, t.intensity)).collect();
+            eligible_targets(&rows, &[]).into_iter().map(|t| (t.path, t.budget_owner, t.intensity)).collect();
         let expected = [("t/a", "t/a", 2), ("t/b", "t", 5)];
         assert_eq!(found, expected.map(|(path, account, n)| (path.to_owned(), account.to_owned(), n)));
-        assert_eq!(targets(&rows, &["t/b".to_owned()]).len(), 1);
+        assert_eq!(eligible_targets(&rows, &["t/b".to_owned()]).len(), 1);
     }
 }

@@ -14,9 +14,9 @@ use crate::runtime::faults::Kind;
 pub(crate) struct ChaosPlan {
     pub(crate) seed: u64,
     /// The length of the run.
-    pub(crate) time: Duration,
+    pub(crate) duration: Duration,
     /// The mean time between two faults.
-    pub(crate) every: Duration,
+    pub(crate) mean_interval: Duration,
     /// The kinds of fault to choose from.
     pub(crate) kinds: Vec<Kind>,
     /// The path of the tree, which is the target of daemon faults.
@@ -28,7 +28,7 @@ pub(crate) struct ChaosPlan {
 pub(crate) struct Target {
     pub(crate) path: String,
     /// The path that owns the restart budget: the service itself or its supervisor.
-    pub(crate) account: String,
+    pub(crate) budget_owner: String,
     /// The number of restarts allowed per period.
     pub(crate) intensity: u32,
     /// The period of the restart limit, in seconds.
@@ -37,7 +37,7 @@ pub(crate) struct Target {
 
 /// A scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct Planned {
+pub(crate) struct PlannedFault {
     /// The number of the fault, starting at 1.
     pub(crate) n: u64,
     /// The injection time, in milliseconds from the start of the run.
@@ -51,12 +51,12 @@ pub(crate) struct Planned {
 }
 
 /// Returns the faults, and the number of faults omitted because no restart budget had room for them.
-pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<Planned>, u64) {
+pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<PlannedFault>, u64) {
     let mut random = Random(plan.seed);
     let mut accounts: HashMap<&str, Vec<u64>> = HashMap::new();
     let (mut planned, mut left_out, mut at) = (Vec::new(), 0, 0);
-    let every = u64::try_from(plan.every.as_millis()).unwrap_or(u64::MAX).max(1);
-    let end = u64::try_from(plan.time.as_millis()).unwrap_or(u64::MAX);
+    let every = u64::try_from(plan.mean_interval.as_millis()).unwrap_or(u64::MAX).max(1);
+    let end = u64::try_from(plan.duration.as_millis()).unwrap_or(u64::MAX);
     loop {
         // The gap is between 0.5 and 1.5 times the mean.
         at += every / 2 + random.below(every + 1);
@@ -68,16 +68,16 @@ pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<Planned>, u
         let (length, pick) = (random.below(1000), random.next());
         let free = (0..targets.len()).map(|n| &targets[(first + n) % targets.len()]);
         let target = free.into_iter().find(|target| {
-            let used = accounts.entry(&target.account).or_default();
+            let used = accounts.entry(&target.budget_owner).or_default();
             let period = u64::from(target.period) * 1000;
             used.retain(|then| then + period > at);
-            used.len() + cost(kind) <= allowed(target.intensity) || cost(kind) == 0
+            used.len() + restart_cost(kind) <= usable_restarts(target.intensity) || restart_cost(kind) == 0
         });
         let path = match (kind, target) {
             (Kind::Daemon, _) => plan.tree.clone(),
             (_, Some(target)) => {
-                let used = accounts.entry(&target.account).or_default();
-                used.extend(std::iter::repeat_n(at, cost(kind)));
+                let used = accounts.entry(&target.budget_owner).or_default();
+                used.extend(std::iter::repeat_n(at, restart_cost(kind)));
                 target.path.clone()
             }
             (_, None) => {
@@ -85,14 +85,14 @@ pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<Planned>, u
                 continue;
             }
         };
-        let (least, most) = lengths(kind, end);
+        let (least, most) = duration_range(kind, end);
         let time = least + (most - least) * length / 1000;
-        planned.push(Planned { n: planned.len() as u64 + 1, at, path, kind, time, pick });
+        planned.push(PlannedFault { n: planned.len() as u64 + 1, at, path, kind, time, pick });
     }
 }
 
 /// Returns the number of restarts that a fault may cause.
-pub(crate) fn cost(kind: Kind) -> usize {
+pub(crate) fn restart_cost(kind: Kind) -> usize {
     match kind {
         Kind::Flood | Kind::Daemon => 0,
         // A hung service may fail its health check and be restarted.
@@ -103,13 +103,13 @@ pub(crate) fn cost(kind: Kind) -> usize {
 
 /// Returns how many restarts of a limit the schedule may use. One is kept spare if the limit allows more than
 /// one.
-fn allowed(intensity: u32) -> usize {
+fn usable_restarts(intensity: u32) -> usize {
     intensity.saturating_sub(1).max(intensity.min(1)) as usize
 }
 
 /// Returns the minimum and maximum duration of a fault in milliseconds. No fault lasts longer than an eighth
 /// of the run.
-fn lengths(kind: Kind, end: u64) -> (u64, u64) {
+fn duration_range(kind: Kind, end: u64) -> (u64, u64) {
     let (least, most) = match kind {
         Kind::Hang => (500, 5000),
         Kind::SlowStart => (200, 3000),
@@ -147,16 +147,16 @@ mod tests {
     use super::*;
 
     fn target(path: &str, account: &str, intensity: u32) -> Target {
-        Target { path: path.to_owned(), account: account.to_owned(), intensity, period: 60 }
+        Target { path: path.to_owned(), budget_owner: account.to_owned(), intensity, period: 60 }
     }
 
     fn plan(seed: u64) -> ChaosPlan {
-        let (time, every) = (Duration::from_secs(600), Duration::from_secs(2));
-        ChaosPlan { seed, time, every, kinds: Kind::ALL.to_vec(), tree: "t".to_owned() }
+        let (duration, mean_interval) = (Duration::from_secs(600), Duration::from_secs(2));
+        ChaosPlan { seed, duration, mean_interval, kinds: Kind::ALL.to_vec(), tree: "t".to_owned() }
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_faults_and_another_one_others() {
+    fn the_seed_determines_the_faults() {
         let targets = [target("t/a", "t", 1000), target("t/g/b", "t/g", 1000)];
         let (one, left_out) = schedule(&plan(7), &targets);
         assert_eq!(schedule(&plan(7), &targets).0, one);
@@ -168,20 +168,20 @@ mod tests {
     }
 
     #[test]
-    fn no_limit_is_used_up() {
+    fn the_schedule_stays_within_restart_limits() {
         let targets =
             [target("t/a", "t", 5), target("t/b", "t", 5), target("t/c", "t/c", 1), target("t/d", "t/d", 0)];
         for seed in 0..50 {
             let (planned, left_out) = schedule(&plan(seed), &targets);
             assert!(left_out > 0);
             for (account, most) in [("t", 4), ("t/c", 1), ("t/d", 0)] {
-                let of = |planned: &&Planned| {
-                    targets.iter().any(|t| t.path == planned.path && t.account == account)
+                let of = |planned: &&PlannedFault| {
+                    targets.iter().any(|t| t.path == planned.path && t.budget_owner == account)
                 };
-                let its: Vec<&Planned> = planned.iter().filter(of).collect();
+                let its: Vec<&PlannedFault> = planned.iter().filter(of).collect();
                 for first in &its {
                     let window = its.iter().filter(|other| (first.at..first.at + 60_000).contains(&other.at));
-                    let used: usize = window.map(|planned| cost(planned.kind)).sum();
+                    let used: usize = window.map(|planned| restart_cost(planned.kind)).sum();
                     assert!(used <= most, "seed {seed}: {used} restarts of {account} in a minute");
                 }
             }
@@ -189,8 +189,12 @@ mod tests {
     }
 
     #[test]
-    fn in_a_short_run_nothing_lasts_long() {
-        let short = ChaosPlan { time: Duration::from_secs(8), every: Duration::from_millis(100), ..plan(1) };
+    fn faults_are_short_in_a_short_run() {
+        let short = ChaosPlan {
+            duration: Duration::from_secs(8),
+            mean_interval: Duration::from_millis(100),
+            ..plan(1)
+        };
         let (planned, _) = schedule(&short, &[target("t/a", "t", 1000)]);
         assert!(planned.iter().all(|planned| planned.time <= 1000));
     }

@@ -11,7 +11,7 @@ use hyper::Method;
 use super::selection::Selection;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Shown, Step};
-use crate::control::target::{Target, misread};
+use crate::control::target::{Target, invalid_response};
 use crate::control::waiting::describe;
 use crate::os::clock;
 use crate::record::format::{is_within, parent};
@@ -20,7 +20,7 @@ use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::view::State;
 use crate::ui::progress::ProgressPrinter;
 use crate::ui::style::Style;
-use crate::ui::wait::{self, Timeout, Wait};
+use crate::ui::wait::{self, Timeout, WaitMonitor};
 
 /// The options shared by the commands that act on children.
 #[derive(clap::Args)]
@@ -43,17 +43,17 @@ pub struct RequestArgs {
 /// A command to run on one or more children.
 pub struct ChildRequest<'a> {
     /// The command: `start`, `stop`, `restart`, `hold`, `release`, `signal` or `reload`.
-    pub verb: &'static str,
+    pub command: &'static str,
     /// The children to act on.
-    pub who: &'a Selection,
+    pub selection: &'a Selection,
     /// Additional query parameters, as names and values.
     pub query: Vec<(String, String)>,
 }
 
 /// Sends the request for each selected path in turn. All paths are resolved first, so nothing is done if one
 /// is invalid.
-pub fn act(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
-    report::end(all(args, request))
+pub fn send_request(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
+    report::end(send_all(args, request))
 }
 
 /// Prints what a `stop` or `restart` would affect. It only reads from the daemon.
@@ -62,24 +62,24 @@ pub fn preview(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
 }
 
 fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
-    let _wait = Wait::start(&format!("preview the {}", request.verb), &args.timeout);
+    let _wait = WaitMonitor::start(&format!("preview the {}", request.command), &args.timeout);
     let client = args.target.client()?;
-    let with_siblings = request.verb == "restart" && !request.query.iter().any(|(name, _)| name == "only");
+    let with_siblings = request.command == "restart" && !request.query.iter().any(|(name, _)| name == "only");
     let mut restarted: HashSet<String> = HashSet::new();
-    for (endpoint, path) in request.who.locate(&client)? {
+    for (endpoint, path) in request.selection.locate(&client)? {
         if successors(Some(path.as_str()), |path| parent(path)).any(|path| restarted.contains(path)) {
             continue;
         }
         let child: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(&path)))?;
         let goes_along = if with_siblings { child.goes_along } else { Vec::new() };
-        let stays_up = if request.verb == "stop" { child.stays_up } else { Vec::new() };
+        let stays_up = if request.command == "stop" { child.stays_up } else { Vec::new() };
         restarted.extend(goes_along.iter().cloned());
         if args.json {
             let plan = serde_json::json!(Step::Plan { path, goes_along, stays_up });
             wait::print(&format!("{plan}\n"));
             continue;
         }
-        let mut text = format!("would {} {path}\n", request.verb);
+        let mut text = format!("would {} {path}\n", request.command);
         for row in child.rows.iter().filter(|row| row.path != path || row.state != State::Up) {
             text += &format!("  now: {}\n", describe(row));
         }
@@ -89,14 +89,15 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         if !stays_up.is_empty() {
             text += &format!("  would not stop its dependents: {}\n", stays_up.join(", "));
         }
-        wait::print(&Style::here().text(&text));
+        wait::print(&Style::for_stdout().for_locale(&text));
     }
     Ok(Code::Done)
 }
 
-fn all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
-    let whom = if request.who.all { "all trees".to_owned() } else { request.who.paths.join(", ") };
-    let wait = Wait::start(&format!("{} {whom}", request.verb), &args.timeout);
+fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
+    let whom =
+        if request.selection.all { "all trees".to_owned() } else { request.selection.paths.join(", ") };
+    let wait = WaitMonitor::start(&format!("{} {whom}", request.command), &args.timeout);
     let client = args.target.client()?;
     // `reload --all` skips trees that have nothing to reload, unless that is true of all trees.
     let (mut skipped, mut succeeded) = (None, false);
@@ -104,21 +105,25 @@ fn all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> 
     let mut restarted: HashSet<String> = HashSet::new();
     // Cached per daemon, because a preview reads the whole tree file.
     let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, Problem>> = HashMap::new();
-    for (endpoint, path) in request.who.locate(&client)? {
+    for (endpoint, path) in request.selection.locate(&client)? {
         // Skip a child that was already restarted together with an earlier path.
         let mut above = successors(Some(path.as_str()), |path| parent(path));
-        if request.verb == "restart" && above.any(|path| restarted.contains(path)) {
+        if request.command == "restart" && above.any(|path| restarted.contains(path)) {
             continue;
         }
-        let (along, ended) = one(args, request, &client, endpoint, &path, &wait)?;
+        let (along, ended) = send_one(args, request, &client, endpoint, &path, &wait)?;
         restarted.extend(along);
-        if ended.is_ok() && ["start", "restart"].contains(&request.verb) && !args.no_wait && !args.json {
-            let forecasts = forecasts.entry(&endpoint.socket).or_insert_with(|| foresee(&client, endpoint));
-            unapplied(forecasts, &path).inspect(|hint| report::print(&format!("hint: {hint}\n")));
+        if ended.is_ok() && ["start", "restart"].contains(&request.command) && !args.no_wait && !args.json {
+            let forecasts =
+                forecasts.entry(&endpoint.socket).or_insert_with(|| preview_apply(&client, endpoint));
+            unapplied_changes_hint(forecasts, &path)
+                .inspect(|hint| report::print(&format!("hint: {hint}\n")));
         }
         match ended {
             Ok(()) => succeeded = true,
-            Err(failure) if request.verb == "reload" && request.who.all && failure.code == Code::Usage => {
+            Err(failure)
+                if request.command == "reload" && request.selection.all && failure.code == Code::Usage =>
+            {
                 skipped = Some(failure);
             }
             Err(failure) => {
@@ -131,16 +136,16 @@ fn all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> 
 }
 
 /// Sends the request for one path. Returns the other children that it restarts, and the outcome.
-fn one(
+fn send_one(
     args: &RequestArgs,
     request: &ChildRequest<'_>,
     client: &Client,
     endpoint: &Endpoint,
     path: &str,
-    wait: &Wait,
+    wait: &WaitMonitor,
 ) -> Result<(Vec<String>, Result<(), Failure>), Failure> {
-    wait.for_paths(&endpoint.socket, vec![path.to_owned()]);
-    let mut uri = format!("/v1/{}?path={}", request.verb, encode(path));
+    wait.waiting_for_paths(&endpoint.socket, vec![path.to_owned()]);
+    let mut uri = format!("/v1/{}?path={}", request.command, encode(path));
     for (name, value) in &request.query {
         uri.push_str(&format!("&{}={}", encode(name), encode(value)));
     }
@@ -150,23 +155,23 @@ fn one(
     if args.no_wait {
         uri.push_str("&no_wait=true");
     }
-    let mut printer = ProgressPrinter::new(request.verb, path, !args.no_wait, Style::here());
+    let mut printer = ProgressPrinter::new(request.command, path, !args.no_wait, Style::for_stdout());
     let mut along = Vec::new();
     client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
-        let step: Step = serde_json::from_str(text).map_err(|error| misread(&error))?;
+        let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
         let told = printer.step(&step, clock::wall());
         wait::print(&if args.json { format!("{text}\n") } else { told });
         if let Step::Plan { goes_along, .. } = step {
-            wait.for_paths(&endpoint.socket, [&[path.to_owned()], &goes_along[..]].concat());
+            wait.waiting_for_paths(&endpoint.socket, [&[path.to_owned()], &goes_along[..]].concat());
             along = goes_along;
         }
         Ok(())
     })?;
-    Ok((along, printer.end()))
+    Ok((along, printer.finish()))
 }
 
 /// Asks the daemon what applying its tree files would change now.
-fn foresee(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, Problem> {
+fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, Problem> {
     let mut found = Vec::new();
     let question = vec![(endpoint, "/v1/apply?dry_run=true".to_owned())];
     client.stream(&Method::POST, question, |text| {
@@ -180,7 +185,7 @@ fn foresee(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, Proble
 
 /// Returns a hint if the tree file has changes for `path` that are not applied yet. A start or restart uses
 /// the applied configuration, not the file.
-fn unapplied(forecasts: &Result<Vec<Forecast>, Problem>, path: &str) -> Option<String> {
+fn unapplied_changes_hint(forecasts: &Result<Vec<Forecast>, Problem>, path: &str) -> Option<String> {
     let tree = path.split('/').next().unwrap_or(path);
     let forecasts = match forecasts {
         Err(problem) if problem.code == Code::Config.number() => {

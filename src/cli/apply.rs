@@ -9,9 +9,9 @@ use hyper::Method;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Step;
 use crate::control::offline;
-use crate::control::target::{Target, misread};
+use crate::control::target::{Target, invalid_response};
 use crate::control::waiting::describe;
-use crate::daemon::trees::id_of;
+use crate::daemon::trees::literal_tree_id;
 use crate::daemon::trees::{absolute, through_links, variable};
 use crate::os::clock;
 use crate::plan::diff::Effect;
@@ -22,7 +22,7 @@ use crate::runtime::values::ChangedValue;
 use crate::runtime::view::{Kind, Row, State};
 use crate::ui::progress::ProgressPrinter;
 use crate::ui::style::{Style, WIDTH};
-use crate::ui::wait::{self, Timeout, Wait};
+use crate::ui::wait::{self, Timeout, WaitMonitor};
 
 /// The summary names at most this many services that are not up.
 const MAX_NAMED: usize = 3;
@@ -77,60 +77,63 @@ fn apply(args: &Args) -> Result<Code, Failure> {
     // client's timeout is only a backstop.
     let backstop = |timeout: Duration| timeout.saturating_mul(2).saturating_add(Duration::from_secs(10));
     let timeout = args.timeout.timeout.map(|timeout| if args.rollback { backstop(timeout) } else { timeout });
-    let wait = Wait::start("apply", &Timeout { timeout });
+    let wait = WaitMonitor::start("apply", &Timeout { timeout });
     let client = args.target.client()?;
     let uri = uri(args, args.dry_run);
     // With several trees, each forecast is headed by the name of its tree.
-    let several = args.file.is_none()
+    let several_trees = args.file.is_none()
         && client.endpoints().iter().map(|endpoint| endpoint.daemon.trees.len()).sum::<usize>() > 1;
-    let output = Output { json: args.json, wait: !args.no_wait, several };
-    follow(&client, endpoints(&client, args)?, &uri, &output, &wait)
+    let output = Output { json: args.json, wait: !args.no_wait, several_trees };
+    send_and_follow(&client, target_daemons(&client, args)?, &uri, &output, &wait)
 }
 
 /// Options for printing the progress of an apply.
 pub(super) struct Output {
     pub json: bool,
     pub wait: bool,
-    pub several: bool,
+    pub several_trees: bool,
 }
 
 /// Sends the request to these daemons, and prints each forecast, the events and the outcome.
-pub(super) fn follow(
+pub(super) fn send_and_follow(
     client: &Client,
     endpoints: Vec<&Endpoint>,
     uri: &str,
     output: &Output,
-    wait: &Wait,
+    wait: &WaitMonitor,
 ) -> Result<Code, Failure> {
     let mut worst = Code::Done;
     for endpoint in endpoints {
-        let style = Style::here();
+        let style = Style::for_stdout();
         let mut printer: Option<ProgressPrinter> = None;
         let mut forecasts: Vec<Forecast> = Vec::new();
         let mut running: Vec<(String, bool)> = Vec::new();
         let (mut is_rolling_back, mut has_outcome) = (false, false);
-        wait.for_text("the daemon to read the tree files and run `before_apply`, after any earlier apply");
+        wait.waiting_for("the daemon to read the tree files and run `before_apply`, after any earlier apply");
         let streamed = client.stream(&Method::POST, vec![(endpoint, uri.to_owned())], |json| {
-            let step: Step = serde_json::from_str(json).map_err(|error| misread(&error))?;
+            let step: Step = serde_json::from_str(json).map_err(|error| invalid_response(&error))?;
             has_outcome |= matches!(step, Step::Outcome { .. });
             let text = match step {
                 Step::Forecast(forecast) => {
-                    let mut text = printer.as_mut().map(ProgressPrinter::close).unwrap_or_default();
+                    let mut text = printer.as_mut().map(ProgressPrinter::close_line).unwrap_or_default();
                     if forecasts.iter().any(|earlier| earlier.tree == forecast.tree) && !is_rolling_back {
                         is_rolling_back = true;
                         text.push_str("the apply failed; rolling back\n");
                     }
-                    if output.several {
+                    if output.several_trees {
                         text.push_str(&format!("{}:\n", forecast.tree));
                     }
-                    text.push_str(&groups(&forecast));
+                    text.push_str(&format_forecast(&forecast));
                     forecasts.push(forecast);
-                    wait.for_paths(&endpoint.socket, forecasts.iter().map(|one| one.tree.clone()).collect());
-                    style.text(&text)
+                    wait.waiting_for_paths(
+                        &endpoint.socket,
+                        forecasts.iter().map(|one| one.tree.clone()).collect(),
+                    );
+                    style.for_locale(&text)
                 }
                 Step::Fact(fact) if fact.flag(apply_first::KEY) => {
-                    wait.for_text(format!("{} to finish", fact.path));
-                    style.text(&format!("{}  {}\n", fact.path, fact.text))
+                    wait.waiting_for(format!("{} to finish", fact.path));
+                    style.for_locale(&format!("{}  {}\n", fact.path, fact.text))
                 }
                 step => {
                     let path = endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
@@ -156,7 +159,7 @@ pub(super) fn follow(
         });
         for (tree, succeeded) in running.iter().filter(|_| !output.json) {
             let forecast = forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
-            wait::print(&style.text(&remarks(client, endpoint, tree, forecast)));
+            wait::print(&style.for_locale(&final_summary(client, endpoint, tree, forecast)));
         }
         // A failure in one daemon must not keep the request from reaching the others.
         let ended = match streamed {
@@ -164,7 +167,7 @@ pub(super) fn follow(
                 let error = "cannot get the result of apply: lost the connection to the daemon";
                 Err(Failure::new(Code::TryAgain, error).hint("check the result with woodward status"))
             }
-            Ok(()) => printer.map_or(Ok(()), ProgressPrinter::end),
+            Ok(()) => printer.map_or(Ok(()), ProgressPrinter::finish),
             Err(problem) => Err(problem.into()),
         };
         if let Err(mut failure) = ended {
@@ -173,7 +176,7 @@ pub(super) fn follow(
                 && !forecasts.is_empty()
                 && !has_outcome
             {
-                failure = without_rollback(failure, is_rolling_back);
+                failure = explain_interrupted_rollback(failure, is_rolling_back);
             }
             failure.report();
             worst = if worst == Code::Done { failure.code } else { worst };
@@ -184,7 +187,7 @@ pub(super) fn follow(
 
 /// Adds to `failure` what happened to `--rollback` when the daemon was lost. The next daemon only completes a
 /// rollback that had already begun.
-fn without_rollback(mut failure: Failure, is_rolling_back: bool) -> Failure {
+fn explain_interrupted_rollback(mut failure: Failure, is_rolling_back: bool) -> Failure {
     if is_rolling_back {
         failure.message.push_str("; the rollback had begun, and the next daemon continues it");
         return failure.hint("check the result with woodward status");
@@ -196,7 +199,7 @@ fn without_rollback(mut failure: Failure, is_rolling_back: bool) -> Failure {
 }
 
 /// Returns the last lines for a running tree: which changes are not in effect yet, and which services are not up.
-fn remarks(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Option<&Forecast>) -> String {
+fn final_summary(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Option<&Forecast>) -> String {
     let Ok(rows) = client.get::<Vec<Row>>(endpoint, &format!("/v1/status/{}", encode(tree))) else {
         return String::new();
     };
@@ -222,21 +225,21 @@ fn pending_change(path: &PathForecast) -> Option<String> {
 
 /// Returns the daemons to send the request to: the one that runs the tree, or all of them if no file was
 /// given.
-fn endpoints<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoint>, Failure> {
+fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoint>, Failure> {
     let all: Vec<&Endpoint> = client.endpoints().iter().collect();
     if args.undo && all.len() > 1 {
-        return to_undo(client, args, all);
+        return daemons_with_undo(client, args, all);
     }
     if let Some(tree) = &args.remove {
         let owner = all.iter().find(|endpoint| endpoint.daemon.trees.contains(tree));
         return Ok(owner.or(all.first()).copied().into_iter().collect());
     }
     let Some(file) = args.file.as_ref().filter(|_| all.len() > 1) else { return Ok(all) };
-    if let Some(id) = id_of(file) {
+    if let Some(id) = literal_tree_id(file) {
         if let Some(endpoint) = all.iter().find(|endpoint| endpoint.daemon.trees.contains(&id)) {
             return Ok(vec![endpoint]);
         }
-        return Err(which_daemon(file, &id, &all));
+        return Err(ambiguous_daemon_error(file, &id, &all));
     }
     // The file has no literal `id`, or is invalid. Let each daemon read it with its own variables to find the
     // ID.
@@ -259,13 +262,13 @@ fn endpoints<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoint>, F
         }
     }
     Err(id.map_or_else(
-        || refused.map_or_else(offline::absent, Failure::from),
-        |id| which_daemon(file, &id, &all),
+        || refused.map_or_else(offline::daemon_not_running, Failure::from),
+        |id| ambiguous_daemon_error(file, &id, &all),
     ))
 }
 
 /// The error for a new tree when there are several daemons that could take it.
-fn which_daemon(file: &Path, id: &str, all: &[&Endpoint]) -> Failure {
+fn ambiguous_daemon_error(file: &Path, id: &str, all: &[&Endpoint]) -> Failure {
     let sockets: Vec<String> = all.iter().map(|endpoint| endpoint.socket.display().to_string()).collect();
     let file = file.display();
     Failure::usage(format!("cannot apply {file}: no tree {id} runs here, and several daemons could take it"))
@@ -276,7 +279,11 @@ fn which_daemon(file: &Path, id: &str, all: &[&Endpoint]) -> Failure {
 }
 
 /// Returns the daemons that have an apply to undo. If there are none, returns the error of the first daemon.
-fn to_undo<'c>(client: &Client, args: &Args, all: Vec<&'c Endpoint>) -> Result<Vec<&'c Endpoint>, Failure> {
+fn daemons_with_undo<'c>(
+    client: &Client,
+    args: &Args,
+    all: Vec<&'c Endpoint>,
+) -> Result<Vec<&'c Endpoint>, Failure> {
     let (mut able, mut refused) = (Vec::new(), None);
     for endpoint in all {
         match client.stream(&Method::POST, vec![(endpoint, uri(args, true))], |_| Ok(())) {
@@ -318,7 +325,7 @@ fn uri(args: &Args, dry_run: bool) -> String {
 
 /// Formats a forecast as four groups: stay, restart, start and stop. Each group shows its number of services,
 /// even if that is zero, and lists the paths that are affected.
-fn groups(forecast: &Forecast) -> String {
+fn format_forecast(forecast: &Forecast) -> String {
     let mut out = String::new();
     for what in What::ALL {
         out.push_str(&format!("{what} {}\n", forecast.number(what)));
@@ -329,14 +336,14 @@ fn groups(forecast: &Forecast) -> String {
             }
             out.push_str(format!("  {}  {why}", path.path).trim_end());
             out.push('\n');
-            path.values.iter().for_each(|value| out.push_str(&otherwise(value)));
+            path.values.iter().for_each(|value| out.push_str(&format_changed_value(value)));
         }
     }
     out
 }
 
 /// Formats a changed value, such as `memory_max  "1G" -> "2G"`. Long values are printed on separate lines.
-fn otherwise(value: &ChangedValue) -> String {
+fn format_changed_value(value: &ChangedValue) -> String {
     let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "(not set)".to_owned());
     let (from, to) = (text(&value.from), text(&value.to));
     match value.key.len() + from.chars().count() + to.chars().count() < WIDTH - 10 {
@@ -387,22 +394,22 @@ mod tests {
     }
 
     #[test]
-    fn what_a_key_says_before_and_after_is_shown() {
+    fn old_and_new_values_are_shown() {
         let value = |key: &str, from: Option<&str>, to: &str| ChangedValue {
             key: key.to_owned(),
             from: from.map(str::to_owned),
             to: Some(to.to_owned()),
         };
-        assert_eq!(otherwise(&value("nice", None, "5")), "    nice  (not set) -> 5\n");
+        assert_eq!(format_changed_value(&value("nice", None, "5")), "    nice  (not set) -> 5\n");
         let long = "x".repeat(60);
         assert_eq!(
-            otherwise(&value("command", Some("[\"a\"]"), &long)),
+            format_changed_value(&value("command", Some("[\"a\"]"), &long)),
             format!("    command\n      - [\"a\"]\n      + {long}\n")
         );
     }
 
     #[test]
-    fn four_groups_are_shown_empty_ones_too() {
+    fn all_four_groups_are_shown_even_if_empty() {
         let paths = vec![
             path("acs", What::Stay, None, &[("intensity", Effect::Now)]),
             path("acs/naming", What::Restart, None, &[("command", Effect::Restart)]),
@@ -411,7 +418,7 @@ mod tests {
             path("acs/held", What::Stay, None, &[("command", Effect::Restart)]),
             path("acs/new", What::Start, None, &[]),
         ];
-        let shown = groups(&Forecast { tree: "acs".to_owned(), paths });
+        let shown = format_forecast(&Forecast { tree: "acs".to_owned(), paths });
         let expected = "stay 2
   acs  intensity (acs.toml:12)
   acs/held  command (acs.toml:12) at the next start: not restarted now

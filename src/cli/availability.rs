@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::cluster::not_here;
+use super::cluster::explain_not_found;
 use super::events;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::offline;
-use crate::control::target::{Target, hear_each, misread, warn_if_silent};
+use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
 use crate::os::clock;
 use crate::record::availability::{Asked, Availability, availability};
 use crate::report::{self, Code, Failure};
@@ -38,28 +38,38 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// Ends the warning about a daemon that does not respond.
-const MISSING: &str = "its figures are missing";
+const NO_RESPONSE_NOTE: &str = "its figures are missing";
 
 fn show(args: &Args) -> Result<Code, Failure> {
     let now = clock::wall();
-    let since = args.since.as_ref().map(|text| events::since(text, now)).transpose()?;
+    let since = args.since.as_ref().map(|text| events::parse_since(text, now)).transpose()?;
     let client = match args.target.client() {
         Ok(client) => client,
-        Err(failure) if failure.code == Code::NoDaemon => return last_known(args, since, now, failure),
+        Err(failure) if failure.code == Code::NoDaemon => {
+            return show_from_history(args, since, now, failure);
+        }
         Err(failure) => return Err(failure),
     };
     let questions: Vec<(&Endpoint, String)> = match &args.path {
         Some(asked) => match client.locate(asked) {
             Ok(found) => vec![found],
-            Err(unknown) => return of_another(args, &client, since, now, not_here(&client, asked, unknown)),
+            Err(unknown) => {
+                return show_unknown_path(
+                    args,
+                    &client,
+                    since,
+                    now,
+                    explain_not_found(&client, asked, unknown),
+                );
+            }
         },
         None => {
-            warn_if_silent(&client, MISSING);
+            warn_if_silent(&client, NO_RESPONSE_NOTE);
             client.endpoints().iter().map(|endpoint| (endpoint, String::new())).collect()
         }
     };
     let since = since.map(|since| format!("&since={since}")).unwrap_or_default();
-    let found = hear_each(questions, MISSING, |(endpoint, path)| {
+    let found = query_each(questions, NO_RESPONSE_NOTE, |(endpoint, path)| {
         client.get::<Availability>(endpoint, &format!("/v1/availability?path={}{since}", encode(&path)))
     })?;
     print(args, found)?;
@@ -68,17 +78,17 @@ fn show(args: &Args) -> Result<Code, Failure> {
 
 /// Handles a path that no running daemon knows. It may belong to a tree whose own daemon is down, in which
 /// case the history is used.
-fn of_another(
+fn show_unknown_path(
     args: &Args,
     client: &Client,
     since: Option<u64>,
     now: u64,
     unknown: Failure,
 ) -> Result<Code, Failure> {
-    let known = offline::known(args.state.as_deref(), args.target.is_settled());
+    let known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
     match args.path.as_ref().map(|asked| offline::locate(&known, asked)) {
         Some(Ok((_, path))) if unknown.code == Code::Usage => {
-            last_known(args, since, now, offline::gone(client, &path))
+            show_from_history(args, since, now, offline::path_not_running(client, &path))
         }
         _ => Err(unknown),
     }
@@ -86,17 +96,18 @@ fn of_another(
 
 /// Prints the figures from the histories on disk, if there are any. Returns `failure` either way, because no
 /// daemon was reached.
-fn last_known(args: &Args, since: Option<u64>, now: u64, failure: Failure) -> Result<Code, Failure> {
-    if args.target.is_settled() && args.state.is_none() {
+fn show_from_history(args: &Args, since: Option<u64>, now: u64, failure: Failure) -> Result<Code, Failure> {
+    if args.target.has_explicit_socket() && args.state.is_none() {
         return Err(failure);
     }
-    let known = offline::known(args.state.as_deref(), args.target.is_settled());
+    let known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
     let path = match &args.path {
         Some(asked) if !known.is_empty() => offline::locate(&known, asked)?.1,
         _ => String::new(),
     };
-    let asked =
-        |last: offline::Last| availability(&Asked { facts: &last.all, path: &path, since, now, live: false });
+    let asked = |last: offline::LastKnown| {
+        availability(&Asked { facts: &last.all_events, path: &path, since, now, live: false })
+    };
     let found: Vec<Availability> =
         known.into_iter().map(asked).filter(|found| !found.rows.is_empty()).collect();
     if found.is_empty() {
@@ -108,11 +119,11 @@ fn last_known(args: &Args, since: Option<u64>, now: u64, failure: Failure) -> Re
 
 fn print(args: &Args, found: Vec<Availability>) -> Result<(), Failure> {
     if args.json {
-        let text = serde_json::to_string_pretty(&found).map_err(|error| misread(&error))?;
+        let text = serde_json::to_string_pretty(&found).map_err(|error| invalid_response(&error))?;
         report::print(&(text + "\n"));
         return Ok(());
     }
-    let pages = found.iter().flat_map(|found| pages(found, clock::zone(found.since), Style::here()));
+    let pages = found.iter().flat_map(|found| pages(found, clock::zone(found.since), Style::for_stdout()));
     report::print(&pages.collect::<Vec<_>>().join("\n"));
     Ok(())
 }

@@ -24,10 +24,10 @@ pub struct Args {
     #[arg(long, value_name = "PATH")]
     on: Vec<String>,
     /// Fault rate, such as 6/m, 1/s or 100/h
-    #[arg(long, value_name = "N/TIME", default_value = "6/m", value_parser = rate)]
+    #[arg(long, value_name = "N/TIME", default_value = "6/m", value_parser = parse_rate)]
     rate: Duration,
     /// Inject only these kinds of fault
-    #[arg(long, value_name = "KIND,KIND", value_delimiter = ',', value_parser = kind)]
+    #[arg(long, value_name = "KIND,KIND", value_delimiter = ',', value_parser = parse_fault_kind)]
     faults: Vec<Kind>,
     /// Kill the daemon too
     #[arg(long)]
@@ -46,7 +46,7 @@ pub struct Args {
 }
 
 /// Parses a rate such as `6/m` into the mean time between two faults.
-fn rate(text: &str) -> Result<Duration, String> {
+fn parse_rate(text: &str) -> Result<Duration, String> {
     let (count, unit) = text.split_once('/').ok_or("expected a rate such as 6/m")?;
     let seconds = match unit {
         "s" => 1.0,
@@ -61,7 +61,7 @@ fn rate(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(seconds / count).map_err(|error| error.to_string())
 }
 
-fn kind(text: &str) -> Result<Kind, String> {
+fn parse_fault_kind(text: &str) -> Result<Kind, String> {
     Kind::named(text).filter(|kind| *kind != Kind::Daemon).ok_or_else(|| "no such fault".to_owned())
 }
 
@@ -78,11 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_a_number_per_time() {
-        assert_eq!(rate("6/m"), Ok(Duration::from_secs(10)));
-        assert_eq!(rate("2/s"), Ok(Duration::from_millis(500)));
+    fn a_rate_is_parsed_as_faults_per_time_unit() {
+        assert_eq!(parse_rate("6/m"), Ok(Duration::from_secs(10)));
+        assert_eq!(parse_rate("2/s"), Ok(Duration::from_millis(500)));
         assert!(
-            rate("6").is_err() && rate("0/s").is_err() && rate("1000/s").is_err() && rate("1/d").is_err()
+            parse_rate("6").is_err()
+                && parse_rate("0/s").is_err()
+                && parse_rate("1000/s").is_err()
+                && parse_rate("1/d").is_err()
         );
     }
 }

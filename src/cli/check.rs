@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::container;
 use crate::daemon::capacity;
-use crate::daemon::trees::installed;
-use crate::daemon::trees::{splits, unread};
+use crate::daemon::trees::installed_tree_files;
+use crate::daemon::trees::{cannot_read_settings, split_brain_risks};
 use crate::diagnostic::{Diagnostic, Severity};
 use crate::input::{self, limits};
 use crate::plan::{Plan, failing, together};
@@ -63,7 +63,8 @@ fn check_all(args: Args) -> Result<Code, Failure> {
     let shared = across_files(&plans, uses_defaults);
     ok &= shared.iter().all(|(severity, _)| *severity != Severity::Error && !args.strict);
     if args.json {
-        let shared: Vec<Value> = shared.iter().map(|(severity, text)| unplaced(*severity, text)).collect();
+        let shared: Vec<Value> =
+            shared.iter().map(|(severity, text)| diagnostic_json_without_position(*severity, text)).collect();
         report::print(&format!("{}\n", json!({"ok": ok, "files": results, "diagnostics": shared})));
     } else {
         for (severity, text) in &shared {
@@ -75,8 +76,8 @@ fn check_all(args: Args) -> Result<Code, Failure> {
 
 /// Returns the files that `woodward run` uses when it is given none.
 fn default_files() -> Result<Vec<PathBuf>, Failure> {
-    let trees = settings::load(&[]).map_err(unread)?.settings.trees;
-    installed(&trees).map_err(|failure| match failure.code {
+    let trees = settings::load(&[]).map_err(cannot_read_settings)?.settings.trees;
+    installed_tree_files(&trees).map_err(|failure| match failure.code {
         Code::Usage => {
             Failure::usage(format!("cannot check: no tree file given, and none in {}", trees.display()))
                 .hint("name a tree file: woodward check FILE")
@@ -91,10 +92,10 @@ fn across_files(plans: &[Plan], run_together: bool) -> Vec<(Severity, String)> {
     // The settings are read only if a tree needs them.
     if plans.iter().any(|plan| plan.failover.as_ref().is_some_and(|failover| failover.strict)) {
         let settings = settings::load(&[]).map(|loaded| loaded.settings).unwrap_or_default();
-        let all = plans.iter().flat_map(|plan| splits(plan, &settings));
+        let all = plans.iter().flat_map(|plan| split_brain_risks(plan, &settings));
         found.extend(all.map(|split| (Severity::Warning, split)));
     }
-    if let Some(warning) = capacity::exceeded(plans) {
+    if let Some(warning) = capacity::warning(plans) {
         found.push((Severity::Warning, warning.trim_start_matches("warning: ").to_owned()));
     }
     for (n, plan) in plans.iter().enumerate().filter(|_| run_together) {
@@ -123,7 +124,7 @@ fn check(file: &Path, options: &Options, strict: bool) -> Checked {
     let missing = plan.as_ref().map(container::missing_images).unwrap_or_default();
     text.extend(missing.iter().map(|missing| format!("warning: {missing}\n")));
     let summary = summary(&diagnostics);
-    let note = plan.as_ref().and_then(|plan| remark(plan, file));
+    let note = plan.as_ref().and_then(|plan| escalation_note(plan, file));
     match &plan {
         Some(plan) => {
             let services = count(plan.workers.len(), "service");
@@ -135,7 +136,7 @@ fn check(file: &Path, options: &Options, strict: bool) -> Checked {
         None => text += &format!("{summary}; nothing was changed\n"),
     }
     let ok = plan.is_some() && (!strict || diagnostics.is_empty() && missing.is_empty());
-    let missing = missing.iter().map(|missing| unplaced(Severity::Warning, missing));
+    let missing = missing.iter().map(|missing| diagnostic_json_without_position(Severity::Warning, missing));
     let json = json!({
         "file": file.display().to_string(),
         "ok": ok,
@@ -166,7 +167,7 @@ fn diagnostic_json(diagnostic: &Diagnostic) -> Value {
 }
 
 /// Returns the JSON form of a problem that has no position in a file.
-fn unplaced(severity: Severity, text: &str) -> Value {
+fn diagnostic_json_without_position(severity: Severity, text: &str) -> Value {
     let (message, hint) = text.split_once("\nhint: ").map_or((text, None), |(text, hint)| (text, Some(hint)));
     let (message, hint) = (message.to_owned(), hint.map(str::to_owned));
     diagnostic_json(&Diagnostic { severity, message, place: None, excerpt: None, hint, allowed: None })
@@ -174,14 +175,15 @@ fn unplaced(severity: Severity, text: &str) -> Value {
 
 /// Returns a note if one crashing service could stop a tree of several services. That is the default
 /// behavior, but it is seldom wanted.
-fn remark(plan: &Plan, file: &Path) -> Option<String> {
+fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
     let accounts = failing::accounts(&plan.tree);
     let services = plan.workers.len();
     let ends = |(above, paths): &(String, Vec<String>)| {
         let worst = failing::outcome(&plan.tree, &paths[..1])?;
         Some((above.clone(), paths.clone(), worst.tree_ended?))
     };
-    let (above, paths, after) = accounts.iter().take(MAX_ACCOUNTS).find_map(ends).filter(|_| services > 1)?;
+    let (above, paths, after) =
+        accounts.iter().take(MAX_BUDGETS_EXAMINED).find_map(ends).filter(|_| services > 1)?;
     let whom = if paths.len() > 1 { format!("any service of {above}") } else { paths[0].clone() };
     let after = format::about(after);
     let text = input::peek(file, limits::FILE_SIZE.max)
@@ -202,7 +204,7 @@ fn remark(plan: &Plan, file: &Path) -> Option<String> {
 }
 
 /// The maximum number of restart budgets that [`escalation_note`] examines.
-const MAX_ACCOUNTS: usize = 8;
+const MAX_BUDGETS_EXAMINED: usize = 8;
 
 /// Counts the diagnostics in words, such as `2 errors, 1 warning`.
 pub fn summary(diagnostics: &[Diagnostic]) -> String {
@@ -224,19 +226,23 @@ pub fn variable(text: &str) -> Result<(String, String), String> {
 
 /// Reads a tree file for a command that needs its plan. Errors go to standard output, in the format of
 /// `check`.
-pub fn reading(file: &Path, options: &Options) -> Result<(tree::Reading, Plan), Failure> {
-    reading_for(file, options, false)
+pub fn read_tree(file: &Path, options: &Options) -> Result<(tree::Reading, Plan), Failure> {
+    read_tree_with_format(file, options, false)
 }
 
 /// Like [`read_tree`]. With `json`, errors go to standard error, so that standard output has only JSON.
-pub fn reading_for(file: &Path, options: &Options, json: bool) -> Result<(tree::Reading, Plan), Failure> {
+pub fn read_tree_with_format(
+    file: &Path,
+    options: &Options,
+    json: bool,
+) -> Result<(tree::Reading, Plan), Failure> {
     let mut reading = tree::read(file, options);
     match reading.plan.take() {
         Some(plan) => Ok((reading, plan)),
         None => {
             for diagnostic in &reading.diagnostics {
                 if json {
-                    report::say(diagnostic);
+                    report::print_stderr(diagnostic);
                 } else {
                     report::print(&format!("{diagnostic}\n"));
                 }

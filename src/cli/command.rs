@@ -46,7 +46,7 @@ pub(super) struct Args {
 
 impl Args {
     /// Returns whether one of these options was given without a command.
-    pub fn is_stray(&self) -> bool {
+    pub fn has_options_without_command(&self) -> bool {
         let Args { command, signals, rewrite, success, grace, parent_death, verbose } = self;
         let lists = rewrite.is_empty() && success.is_empty();
         let given = signals.is_some() || grace.is_some() || parent_death.is_some() || *verbose || !lists;
@@ -54,7 +54,7 @@ impl Args {
     }
 
     /// Returns whether this is `run -- COMMAND` rather than `run FILE`.
-    pub fn is_given(&self) -> bool {
+    pub fn has_command(&self) -> bool {
         !self.command.is_empty()
     }
 }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_have_numbers_and_names() {
+    fn signals_are_parsed_by_number_or_name() {
         assert_eq!(rewrite("15:3"), Ok((15, 3)));
         assert_eq!(rewrite("SIGTERM:QUIT"), Ok((15, 3)));
         assert_eq!(rewrite("64:0"), Ok((64, 0)));

@@ -63,7 +63,7 @@ pub struct Args {
 
 /// Prints the script.
 pub fn run(args: Args) -> ExitCode {
-    let mut program = public(&super::definition()).version(env!("CARGO_PKG_VERSION"));
+    let mut program = without_hidden(&super::definition()).version(env!("CARGO_PKG_VERSION"));
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut program, "woodward", &mut script);
     let script = String::from_utf8_lossy(&script).into_owned();
@@ -77,7 +77,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// Copies a command without its hidden subcommands and options. `clap_complete` would offer them, and clap cannot remove them.
-fn public(command: &Command) -> Command {
+fn without_hidden(command: &Command) -> Command {
     // clap needs `'static` names. Leaking them is harmless, because the program is about to exit.
     let leak = |name: &str| -> &'static str { name.to_owned().leak() };
     let copy = |arg: &Arg| {
@@ -97,7 +97,7 @@ fn public(command: &Command) -> Command {
     Command::new(leak(command.get_name()))
         .about(help::summary(command))
         .args(command.get_arguments().filter(is_own).map(copy))
-        .subcommands(help::visible(command).map(public))
+        .subcommands(help::visible(command).map(without_hidden))
 }
 
 /// Print the service names that complete a command line
@@ -112,9 +112,9 @@ pub struct CompleteArgs {
 pub fn complete(args: &CompleteArgs) -> ExitCode {
     if let Some((current, before)) = args.words.split_last()
         && !current.starts_with('-')
-        && let Some(Expected { trees_only, socket }) = expected(&super::definition(), before)
+        && let Some(ExpectedName { trees_only, socket }) = expected_name(&super::definition(), before)
     {
-        let mut paths = running(socket.map_or_else(Target::any, |socket| Target::at(socket.into())));
+        let mut paths = running_paths(socket.map_or_else(Target::any, |socket| Target::at(socket.into())));
         paths.retain(|path| !trees_only || !path.contains('/'));
         report::print(
             &candidates(&paths, current).iter().map(|name| format!("{name}\n")).collect::<String>(),
@@ -125,7 +125,7 @@ pub fn complete(args: &CompleteArgs) -> ExitCode {
 
 /// Indicates that the next argument is the name of a running service or tree.
 #[derive(Debug, PartialEq, Eq)]
-struct Expected<'a> {
+struct ExpectedName<'a> {
     trees_only: bool,
     /// The value of `--socket`, if it was given.
     socket: Option<&'a str>,
@@ -133,7 +133,7 @@ struct Expected<'a> {
 
 /// Returns which kind of name is expected after `words`, or `None` if the next argument is not a service or
 /// tree.
-fn expected<'a>(mut command: &Command, words: &'a [String]) -> Option<Expected<'a>> {
+fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<ExpectedName<'a>> {
     let (mut socket, mut operands, mut depth) = (None, 0, 0);
     // bash splits `--socket=PATH` into three words.
     let mut words = words.iter().map(String::as_str).filter(|word| *word != "=");
@@ -162,14 +162,14 @@ fn expected<'a>(mut command: &Command, words: &'a [String]) -> Option<Expected<'
         command.get_positionals().nth(operands).or_else(|| command.get_positionals().find(is_list))?;
     let asks_daemon = depth == 1 && command.get_arguments().any(|arg| arg.get_long() == Some("socket"));
     match operand.get_value_names()?.first()?.as_str() {
-        "PATH" if asks_daemon => Some(Expected { trees_only: false, socket }),
-        "TREE" if asks_daemon => Some(Expected { trees_only: true, socket }),
+        "PATH" if asks_daemon => Some(ExpectedName { trees_only: false, socket }),
+        "TREE" if asks_daemon => Some(ExpectedName { trees_only: true, socket }),
         _ => None,
     }
 }
 
 /// Returns the paths of all services and supervisors, or none if the daemons do not answer in time.
-fn running(target: Target) -> Vec<String> {
+fn running_paths(target: Target) -> Vec<String> {
     let (sender, receiver) = mpsc::channel();
     // If the thread cannot start or finds no daemon, the channel closes and nothing is offered.
     let _query = thread::Builder::new().spawn(move || {
@@ -202,8 +202,8 @@ mod tests {
         let program = crate::cli::definition();
         let check = |line: &str, wanted: Option<(bool, Option<&str>)>| {
             let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-            let wanted = wanted.map(|(trees_only, socket)| Expected { trees_only, socket });
-            assert_eq!(expected(&program, &words), wanted, "{line}");
+            let wanted = wanted.map(|(trees_only, socket)| ExpectedName { trees_only, socket });
+            assert_eq!(expected_name(&program, &words), wanted, "{line}");
         };
         for line in ["status", "stop web", "stop -m text", "logs -f", "signal", "set", "why"] {
             check(line, Some((false, None)));

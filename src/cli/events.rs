@@ -6,11 +6,11 @@ use std::process::ExitCode;
 
 use hyper::Method;
 
-use super::logs::paths::{self, Query, Scope, Selected};
+use super::logs::paths::{self, Query, ResolvedScope, Scope};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Dropped;
-use crate::control::offline::Last;
-use crate::control::target::{Target, hear_each, misread};
+use crate::control::offline::LastKnown;
+use crate::control::target::{Target, invalid_response, query_each};
 use crate::log_search::filter::{self, Filter};
 use crate::os::clock;
 use crate::record::fact::FactLine;
@@ -19,7 +19,7 @@ use crate::record::{format, history};
 use crate::report::{self, Code, Failure};
 use crate::settings::Setting;
 use crate::ui::style::Style;
-use crate::values::durations::lasted;
+use crate::values::durations::compact;
 
 /// Show the event log
 #[derive(clap::Args)]
@@ -51,20 +51,21 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// Ends the warning about a daemon that does not respond.
-const MISSING: &str = "its events are missing";
+const NO_RESPONSE_NOTE: &str = "its events are missing";
 
 fn events(args: &Args) -> Result<(), Failure> {
     let filter = Filter::new(&args.filter)?;
     let now = clock::wall();
     let today = format::day(now, clock::zone(now));
-    let printer = Printer { day: today, zone: clock::zone, style: Style::here() };
+    let printer = Printer { day: today, zone: clock::zone, style: Style::for_stdout() };
     let mut output = Output { args, filter, printer };
     let (state, target) = (args.state.as_deref(), &args.target);
-    let scope = Scope { paths: &args.paths, state, target, follow: args.follow, missing: MISSING };
+    let scope =
+        Scope { paths: &args.paths, state, target, follow: args.follow, no_response_note: NO_RESPONSE_NOTE };
     let client = target.client();
     match scope.select(client.as_ref().map_err(Failure::clone))? {
-        Selected::Running(client, queries) => output.show_running(client, &queries),
-        Selected::Stored { known, paths, failure } => {
+        ResolvedScope::Running(client, queries) => output.show_running(client, &queries),
+        ResolvedScope::Stored { known, paths, failure } => {
             output.show_stored(known, &paths);
             Err(failure)
         }
@@ -85,10 +86,10 @@ impl Output<'_> {
     }
 
     fn show_running(&mut self, client: &Client, queries: &[Query<'_>]) -> Result<(), Failure> {
-        let answers = hear_each(queries, MISSING, |(endpoint, paths)| {
+        let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
             // All events are requested, because a change of the clock has no path.
             let recent: Vec<FactLine> = client.get(endpoint, "/v1/events")?;
-            let history = if self.searches_history() { history_of(client, endpoint) } else { Vec::new() };
+            let history = if self.searches_history() { read_history(client, endpoint) } else { Vec::new() };
             Ok(merged(history, recent, paths))
         })?;
         let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
@@ -111,7 +112,8 @@ impl Output<'_> {
                 Ok(fact) if self.is_shown(&fact) => report::print(&self.format(&fact)),
                 Ok(_) => {}
                 Err(_) => {
-                    let Dropped { dropped } = serde_json::from_str(text).map_err(|error| misread(&error))?;
+                    let Dropped { dropped } =
+                        serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
                     let note = format!("({dropped} events were dropped here: this reader was too slow)");
                     report::print(&format!("{}\n", if self.args.json { text } else { &note }));
                 }
@@ -121,9 +123,11 @@ impl Output<'_> {
         Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon closed the connection"))
     }
 
-    fn show_stored(&mut self, known: Vec<Last>, paths: &[String]) {
-        let seen = known.iter().map(|last| last.seen).max().unwrap_or_default();
-        let of = |last: Last| if self.searches_history() { last.all } else { last.facts().to_vec() };
+    fn show_stored(&mut self, known: Vec<LastKnown>, paths: &[String]) {
+        let seen = known.iter().map(|last| last.last_seen).max().unwrap_or_default();
+        let of = |last: LastKnown| {
+            if self.searches_history() { last.all_events } else { last.last_run_events().to_vec() }
+        };
         let mut facts: Vec<FactLine> = known.into_iter().flat_map(of).collect();
         facts.retain(|fact| paths::contains(paths, &fact.path));
         facts.sort_by_key(|fact| (fact.at, fact.seq));
@@ -133,7 +137,7 @@ impl Output<'_> {
         if !self.args.json {
             report::print(&format!(
                 "not running; last seen {} ago\n",
-                lasted(clock::wall().saturating_sub(seen))
+                compact(clock::wall().saturating_sub(seen))
             ));
         }
     }
@@ -153,7 +157,7 @@ impl Output<'_> {
         match self.args.json {
             // An event consists of JSON values, which always serialize.
             true => serde_json::to_string(fact).unwrap_or_default() + "\n",
-            false => self.printer.fact(fact),
+            false => self.printer.format_event(fact),
         }
     }
 }
@@ -170,7 +174,7 @@ fn merged(mut all: Vec<FactLine>, recent: Vec<FactLine>, paths: &[String]) -> Ve
 
 /// Reads a daemon's history, which reaches further back than its memory. The result is empty if the caller may not read it,
 /// as is the case for a member of `socket_group`.
-pub(super) fn history_of(client: &Client, endpoint: &Endpoint) -> Vec<FactLine> {
+pub(super) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<FactLine> {
     let settings: Vec<Setting> = client.get(endpoint, "/v1/settings").unwrap_or_default();
     let history = settings.into_iter().find(|setting| setting.key == "history" && !setting.value.is_empty());
     let Some(history) = history else { return Vec::new() };
@@ -178,8 +182,8 @@ pub(super) fn history_of(client: &Client, endpoint: &Endpoint) -> Vec<FactLine> 
 }
 
 /// Parses the value of `--since`.
-pub(super) fn since(text: &str, now: u64) -> Result<u64, Failure> {
-    filter::time("--since", text, now)
+pub(super) fn parse_since(text: &str, now: u64) -> Result<u64, Failure> {
+    filter::parse_time("--since", text, now)
 }
 
 /// Formats an event as time, path and text. The date is printed on a line of its own when it changes.
@@ -191,7 +195,7 @@ struct Printer {
 }
 
 impl Printer {
-    fn fact(&mut self, fact: &FactLine) -> String {
+    fn format_event(&mut self, fact: &FactLine) -> String {
         let mut out = String::new();
         let zone = (self.zone)(fact.at);
         let day = format::day(fact.at, zone);
@@ -202,7 +206,7 @@ impl Printer {
         let clock = format::clock_ms(fact.at, zone);
         // An operator's comment may contain newlines and control characters.
         let text = fact.text.replace('\n', " ");
-        let text = self.style.text(&format::printable(&text));
+        let text = self.style.for_locale(&format::printable(&text));
         out.push_str(&format!("{clock}  {:<22}  {text}\n", fact.path));
         out
     }
@@ -216,7 +220,7 @@ mod tests {
     const NOW: u64 = 1_795_230_800_000;
 
     #[test]
-    fn facts_of_a_clock_that_was_wrong_are_found_by_when_they_happened() {
+    fn event_times_are_corrected_after_the_clock_is_set() {
         let fact =
             |seq, at, path: &str| FactLine { seq, ..FactLine::note(at, 1, path, 1, "ended", String::new()) };
         let set = FactLine { seq: 3, ..crate::record::steady::clock_set(NOW, NOW.cast_signed() - 5000) };
@@ -228,21 +232,24 @@ mod tests {
     }
 
     #[test]
-    fn a_fact_is_one_line() {
+    fn an_event_is_printed_on_one_line() {
         let mut printer = Printer { day: "2026-11-21".to_owned(), zone: |_| 0, style: Style::plain(true) };
         let fact = |at| FactLine::note(at, 1, "acs/naming", 2, "ended", "ended: SIGKILL".to_owned());
-        assert_eq!(printer.fact(&fact(NOW)), "03:13:20.000  acs/naming              ended: SIGKILL\n");
+        assert_eq!(
+            printer.format_event(&fact(NOW)),
+            "03:13:20.000  acs/naming              ended: SIGKILL\n"
+        );
         let told = FactLine::note(NOW, 1, "t", 2, "held", "held by ana: \"now\nor \x1b[2Jnever\"".to_owned());
         assert_eq!(
-            printer.fact(&told).lines().last(),
+            printer.format_event(&told).lines().last(),
             Some("03:13:20.000  t                       held by ana: \"now or ?[2Jnever\"")
         );
-        assert!(printer.fact(&fact(NOW - 86_400_000)).starts_with("2026-11-20\n"));
+        assert!(printer.format_event(&fact(NOW - 86_400_000)).starts_with("2026-11-20\n"));
         printer.zone = |at| if at < NOW { 0 } else { 3600 };
         assert!(
-            printer.fact(&fact(NOW - 1)).starts_with("2026-11-21\n03:13:19.999"),
+            printer.format_event(&fact(NOW - 1)).starts_with("2026-11-21\n03:13:19.999"),
             "before the hour changed"
         );
-        assert!(printer.fact(&fact(NOW)).starts_with("04:13:20.000"), "the hour has changed");
+        assert!(printer.format_event(&fact(NOW)).starts_with("04:13:20.000"), "the hour has changed");
     }
 }

@@ -46,7 +46,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
             let failure =
                 Failure::usage(format!("cannot forget {asked}: no tree of that name has a history"));
             let has = |kept: &Kept| {
-                offline::facts(kept).is_some_and(|all| all.iter().any(|fact| fact.path == asked))
+                offline::read_events(kept).is_some_and(|all| all.iter().any(|fact| fact.path == asked))
             };
             if let Some((first, _)) = kept.iter().find(|(_, kept)| has(kept)) {
                 return Err(failure.hint(format!(
@@ -58,7 +58,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
                 None => failure.hint("run `woodward status` to list the trees"),
             });
         };
-        let facts = offline::facts(of_it).unwrap_or_default();
+        let facts = offline::read_events(of_it).unwrap_or_default();
         let runs = |id: &String| id == asked || facts.iter().any(|fact| fact.path == *id);
         let served = of_it.run.as_deref().and_then(woodward_keeper::served).is_some();
         if served || running.iter().any(runs) {

@@ -196,17 +196,19 @@ pub(super) fn apply(program: Command) -> Command {
     let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
     for (heading, commands) in groups(&program) {
         template += &format!("{heading}:\n");
-        template.extend(commands.into_iter().map(|command| row(command.get_name(), 12, &summary(command))));
+        template.extend(
+            commands.into_iter().map(|command| two_column_row(command.get_name(), 12, &summary(command))),
+        );
         template.push('\n');
     }
     template += "Options:\n{options}\n\nEnvironment:\n";
-    template.extend(ENVIRONMENT.iter().map(|(name, about)| row(name, 17, about)));
+    template.extend(ENVIRONMENT.iter().map(|(name, about)| two_column_row(name, 17, about)));
     let template = template.trim_end().to_owned() + "{after-help}";
     with_examples(program.help_template(template), "")
 }
 
 /// Formats a name and its description as two columns, wrapping the description.
-fn row(name: &str, width: usize, text: &str) -> String {
+fn two_column_row(name: &str, width: usize, text: &str) -> String {
     let mut rows = String::new();
     let mut line = format!("  {name:width$} ");
     for word in text.split_whitespace() {
@@ -282,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_long_summary_wraps_in_its_column() {
-        let text = row("run", 4, &"word ".repeat(16));
+        let text = two_column_row("run", 4, &"word ".repeat(16));
         assert_eq!(text, format!("  run  {}\n        word word\n", " word".repeat(14)));
     }
 }

@@ -4,7 +4,7 @@ use crate::control::resolve;
 
 /// Commands of tools such as `systemctl`, `supervisorctl`, `docker compose` and `svc`, each with its woodward
 /// equivalent.
-const WORDS: &[(&str, &str)] = &[
+const FOREIGN_COMMANDS: &[(&str, &str)] = &[
     ("attach", "woodward cannot attach to a service; to follow its output, use woodward logs -f PATH"),
     ("cat", "woodward plan FILE PATH"),
     ("crm_mon", "woodward cluster status"),
@@ -53,8 +53,8 @@ const WORDS: &[(&str, &str)] = &[
 ];
 
 /// Suggests what to type instead of the unknown command `word`. `ours` lists the valid commands.
-pub fn verb(word: &str, ours: &[&str]) -> Option<String> {
-    if let Some((_, hint)) = WORDS.iter().find(|(theirs, _)| *theirs == word) {
+pub fn suggest_command(word: &str, ours: &[&str]) -> Option<String> {
+    if let Some((_, hint)) = FOREIGN_COMMANDS.iter().find(|(theirs, _)| *theirs == word) {
         return Some((*hint).to_owned());
     }
     resolve::nearest(word, ours.iter().copied()).map(|near| format!("woodward {near}"))

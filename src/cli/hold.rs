@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::act::{ChildRequest, RequestArgs, act};
+use super::act::{ChildRequest, RequestArgs, send_request};
 use super::selection::Selection;
 use crate::values::quantities;
 
@@ -25,5 +25,5 @@ pub fn run(args: Args) -> ExitCode {
     if let Some(time) = args.time {
         query.push(("for".to_owned(), format!("{}ms", time.as_millis())));
     }
-    act(&args.request, &ChildRequest { verb: "hold", who: &args.who, query })
+    send_request(&args.request, &ChildRequest { command: "hold", selection: &args.who, query })
 }

@@ -1,7 +1,7 @@
 //! `woodward is-up`.
 
 use crate::control::target::Target;
-use crate::operations::is_up::{gave_up, poll};
+use crate::operations::is_up::{gave_up_failure, poll};
 use crate::os::clock;
 use crate::report::{self, Code};
 use crate::values::quantities;
@@ -32,7 +32,7 @@ pub fn run(args: Args) -> ExitCode {
     let found = poll(&paths, time, retries_until, &args.target, || false).map_err(|failure| {
         // If other daemons answer, the path of a tree whose daemon has exited is reported as a usage error.
         let is_absent = matches!(failure.code, Code::NoDaemon | Code::Usage);
-        is_absent.then(|| gave_up(&paths, &args.target)).flatten().unwrap_or(failure)
+        is_absent.then(|| gave_up_failure(&paths, &args.target)).flatten().unwrap_or(failure)
     });
     report::end(found.map(|mut found| {
         if paths.is_empty() {

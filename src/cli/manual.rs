@@ -39,15 +39,15 @@ fn write_markdown(directory: &Path) -> std::io::Result<()> {
 
 fn write(directory: &Path) -> std::io::Result<()> {
     fs::create_dir_all(directory)?;
-    pages(&super::definition(), "", directory)?;
-    fs::write(directory.join("woodward.toml.5"), settings())?;
-    fs::write(directory.join("woodward-tree.5"), tree())
+    write_pages(&super::definition(), "", directory)?;
+    fs::write(directory.join("woodward.toml.5"), settings_page())?;
+    fs::write(directory.join("woodward-tree.5"), tree_file_page())
 }
 
 /// Writes the page of the command at `path`, such as `units lint`, and those of its subcommands.
-fn pages(command: &clap::Command, path: &str, directory: &Path) -> std::io::Result<()> {
+fn write_pages(command: &clap::Command, path: &str, directory: &Path) -> std::io::Result<()> {
     for below in help::visible(command) {
-        pages(below, &help::join(path, below.get_name()), directory)?;
+        write_pages(below, &help::join(path, below.get_name()), directory)?;
     }
     let name = page_name(path);
     // `Command` needs a `'static` name. Leaking it is harmless, because the program is about to exit.
@@ -59,7 +59,7 @@ fn pages(command: &clap::Command, path: &str, directory: &Path) -> std::io::Resu
     man.render_synopsis_section(&mut page)?;
     man.render_description_section(&mut page)?;
     if let Some(note) = command.get_after_long_help().or(command.get_after_help()) {
-        page.extend(format!(".PP\n{}\n", plain(&note.to_string())).bytes());
+        page.extend(format!(".PP\n{}\n", escape_troff(&note.to_string())).bytes());
     }
     man.render_options_section(&mut page)?;
     page.extend((subcommands(command, path) + &closing_sections(path)).bytes());
@@ -72,7 +72,7 @@ fn page_name(path: &str) -> String {
 
 /// Formats one entry of a list.
 fn item(term: &str, text: &str) -> String {
-    format!(".TP\n.B {}\n{}\n", plain(term), plain(text))
+    format!(".TP\n.B {}\n{}\n", escape_troff(term), escape_troff(text))
 }
 
 /// Returns the section COMMANDS, which has the groups of `woodward --help` on the main page.
@@ -98,7 +98,7 @@ fn closing_sections(path: &str) -> String {
     text.extend(help::EXIT_STATUS.iter().map(|(code, about)| item(&code.number().to_string(), about)));
     if path.is_empty() || path == "run" {
         text += ".PP\n";
-        text += &plain(
+        text += &escape_troff(
             "run exits with the status of the essential service if that service stopped the tree. \
              run -- COMMAND exits with the status of the command.",
         );
@@ -110,8 +110,8 @@ fn closing_sections(path: &str) -> String {
     }
     text += ".SH EXAMPLES\n";
     for example in help::examples(path) {
-        let line = plain(&example.line).replace('\'', "\\(aq").replace('~', "\\(ti");
-        text += &format!(".PP\n{}:\n.PP\n.RS 4\n.nf\n{line}\n.fi\n.RE\n", plain(example.purpose));
+        let line = escape_troff(&example.line).replace('\'', "\\(aq").replace('~', "\\(ti");
+        text += &format!(".PP\n{}:\n.PP\n.RS 4\n.nf\n{line}\n.fi\n.RE\n", escape_troff(example.purpose));
     }
     text += ".SH SEE ALSO\n";
     if !path.is_empty() {
@@ -121,7 +121,7 @@ fn closing_sections(path: &str) -> String {
 }
 
 /// Escapes text so that troff does not interpret any of it as a request.
-fn plain(text: &str) -> String {
+fn escape_troff(text: &str) -> String {
     let text = text.replace('\\', "\\e").replace('-', "\\-");
     let first = text
         .lines()
@@ -129,20 +129,20 @@ fn plain(text: &str) -> String {
     first.collect::<Vec<_>>().join("\n")
 }
 
-fn head(name: &str, about: &str) -> String {
+fn page_header(name: &str, about: &str) -> String {
     let version = env!("CARGO_PKG_VERSION");
     format!(
         ".TH {} 5 \"\" \"woodward {version}\"\n.SH NAME\n{} \\- {}\n",
         name.to_uppercase(),
-        plain(name),
-        plain(about)
+        escape_troff(name),
+        escape_troff(about)
     )
 }
 
-fn settings() -> String {
-    let mut page = head("woodward.toml", "settings of the woodward daemon");
+fn settings_page() -> String {
+    let mut page = page_header("woodward.toml", "settings of the woodward daemon");
     page += ".SH DESCRIPTION\n";
-    page += &plain(&reference::ABOUT_SETTINGS.trim_end().replace('`', ""));
+    page += &escape_troff(&reference::ABOUT_SETTINGS.trim_end().replace('`', ""));
     page += "\n.SH KEYS\n";
     for key in KEYS {
         let default = if key.default.is_empty() { "empty" } else { key.default };
@@ -152,10 +152,10 @@ fn settings() -> String {
     page + ".SH SEE ALSO\n.BR woodward (1),\n.BR woodward\\-tree (5)\n"
 }
 
-fn tree() -> String {
-    let mut page = head("woodward-tree", "tree files of woodward");
+fn tree_file_page() -> String {
+    let mut page = page_header("woodward-tree", "tree files of woodward");
     page += ".SH DESCRIPTION\n";
-    page += &plain(
+    page += &escape_troff(
         "A tree file is a TOML file that describes a root supervisor and its children. Each [[child]] table is either a \
          service or a supervisor with children of its own. woodward check FILE reports errors in a tree file, and \
          woodward plan FILE shows how it would run.",
@@ -172,7 +172,7 @@ fn tree() -> String {
         page += &format!(".SH {title}\n");
         for (name, key) in keys.and_then(serde_json::Value::as_object).into_iter().flatten() {
             let about = key.get("description").and_then(serde_json::Value::as_str).unwrap_or_default();
-            page += &format!(".TP\n.B {}\n{}\n", plain(name), plain(about));
+            page += &format!(".TP\n.B {}\n{}\n", escape_troff(name), escape_troff(about));
         }
     }
     page + ".SH SEE ALSO\n.BR woodward (1),\n.BR woodward.toml (5)\n"
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_verb_and_key_has_its_place_in_the_manual() {
+    fn the_manual_covers_commands_settings_and_tree_keys() {
         let directory = tempfile::tempdir().expect("a directory can be made");
         write(directory.path()).expect("the pages are written");
         let read = |name: &str| fs::read_to_string(directory.path().join(name)).expect("the page is there");
@@ -194,6 +194,6 @@ mod tests {
         }
         assert!(read("woodward.toml.5").contains(".B history_keep\n"));
         assert!(read("woodward-tree.5").contains(".B memory_max\n"));
-        assert_eq!(plain(".x\\y-z"), "\\&.x\\ey\\-z");
+        assert_eq!(escape_troff(".x\\y-z"), "\\&.x\\ey\\-z");
     }
 }

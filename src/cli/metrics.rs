@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::control::offline;
-use crate::control::target::{self, Target, warn_of};
+use crate::control::target::{self, Target, warn_about_silent};
 use crate::report::{self, Code, Failure};
 use crate::web::metrics::{self, Told};
 
@@ -30,7 +30,7 @@ fn print(args: &Args) -> Result<Code, Failure> {
         offline::failed(&offline::not_running(
             &target::host(),
             args.state.as_deref(),
-            args.target.is_settled(),
+            args.target.has_explicit_socket(),
             running,
         ))
     };
@@ -47,7 +47,7 @@ fn print(args: &Args) -> Result<Code, Failure> {
     let told = client.wait(metrics::read_all(client.answers()));
     match &told.silent {
         Some(silent) if told.all.is_empty() => return Err(silent.clone().into()),
-        silent => warn_of(silent.as_ref(), "its metrics are missing"),
+        silent => warn_about_silent(silent.as_ref(), "its metrics are missing"),
     }
     let running: Vec<String> = client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect();
     report::print(&metrics::text_with_absent(&told, &failed_trees(&running)));

@@ -147,7 +147,7 @@ pub fn main() -> ExitCode {
     if let Some(code) = woodward_keeper::resume(crate::os::members) {
         return ExitCode::from(code);
     }
-    let words = move_socket(line(std::env::args_os()).collect());
+    let words = move_socket(with_generator_command(std::env::args_os()).collect());
     let parsed = Cli::command().try_get_matches_from(&words).and_then(|mut matches| {
         report::use_json(wants_json(&matches));
         Cli::from_arg_matches_mut(&mut matches)
@@ -156,7 +156,7 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             let whole = command().try_get_matches_from(&words);
-            return refused(&whole.err().unwrap_or(error), words.get(1..).unwrap_or_default());
+            return report_parse_error(&whole.err().unwrap_or(error), words.get(1..).unwrap_or_default());
         }
     };
     if !matches!(cli.verb, Verb::Run(_)) {
@@ -215,7 +215,7 @@ pub fn main() -> ExitCode {
 
 /// Inserts the `generator` command if the program was started under the generator's file name, which is how
 /// systemd runs it.
-fn line(args: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
+fn with_generator_command(args: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
     let mut args = args.peekable();
     let name = args.peek().map(Path::new).and_then(Path::file_name);
     let verb = (name == Some(generator::NAME.as_ref())).then(|| "generator".into());
@@ -229,7 +229,7 @@ fn move_socket(mut words: Vec<OsString>) -> Vec<OsString> {
         Some(word) if word.starts_with(b"--socket=") => 1,
         _ => return words,
     };
-    let names = verbs(words.iter().skip(1 + length).cloned());
+    let names = leading_commands(words.iter().skip(1 + length).cloned());
     if !names.starts_with("help ") {
         let end = (1 + length + names.split_whitespace().count()).min(words.len());
         if end > 1 + length {
@@ -262,16 +262,16 @@ fn command() -> clap::Command {
 }
 
 /// Prints the help, the version or a usage error. `words` are the arguments without the program's name.
-fn refused(error: &clap::Error, words: &[OsString]) -> ExitCode {
+fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
     report::use_json(words.iter().take_while(|word| *word != "--").any(|word| word == "--json"));
-    let above = || verbs(words.iter().cloned());
+    let above = || leading_commands(words.iter().cloned());
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             report::print(&error.render().to_string());
             Code::Done.into()
         }
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            report::say(error.render().to_string().trim_end());
+            report::print_stderr(error.render().to_string().trim_end());
             Code::Usage.into()
         }
         ErrorKind::InvalidSubcommand => {
@@ -283,7 +283,7 @@ fn refused(error: &clap::Error, words: &[OsString]) -> ExitCode {
             let line = definition();
             let ours: Vec<&str> = help::visible(&line).map(clap::Command::get_name).chain(["help"]).collect();
             let above = above();
-            match hints::verb(word, &ours).filter(|_| above.is_empty()) {
+            match hints::suggest_command(word, &ours).filter(|_| above.is_empty()) {
                 Some(hint) => failure.hint(hint),
                 None => failure.hint(format!("woodward {above}--help lists the commands")),
             }
@@ -301,7 +301,7 @@ fn refused(error: &clap::Error, words: &[OsString]) -> ExitCode {
 
 /// Returns the command and subcommand names at the start of `words`, each followed by a space. The remaining
 /// arguments need not be UTF-8.
-fn verbs(words: impl Iterator<Item = OsString>) -> String {
+fn leading_commands(words: impl Iterator<Item = OsString>) -> String {
     let program = definition();
     let (mut at, mut verbs) = (&program, String::new());
     for word in words {
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn every_verb_says_what_it_does_in_80_columns() {
+    fn every_command_has_help_that_fits_80_columns() {
         let mut line = command();
         let mut pages = vec![line.render_help().to_string()];
         // The `help` command is skipped, because it repeats all commands as its subcommands.
@@ -342,10 +342,10 @@ mod tests {
     }
 
     #[test]
-    fn the_hint_names_the_verb_that_was_meant() {
+    fn the_usage_hint_names_the_given_command() {
         let check = |words: &[&[u8]], hint: &str| {
             let given = words.iter().map(|word| OsString::from_vec(word.to_vec()));
-            assert_eq!(verbs(given), hint, "{words:?}");
+            assert_eq!(leading_commands(given), hint, "{words:?}");
         };
         check(&[b"status", b"--nonsense"], "status ");
         check(&[b"units", b"generate", b"--nonsense"], "units generate ");
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leading_socket_moves_behind_the_command() {
+    fn a_leading_socket_option_moves_after_the_command() {
         let check = |given: &str, expected: &str| {
             let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
             assert_eq!(move_socket(words(given)), words(expected));
@@ -367,14 +367,14 @@ mod tests {
     }
 
     #[test]
-    fn words_of_others_are_understood() {
+    fn typos_and_commands_of_other_tools_get_a_hint() {
         let check = |word: &str, hint: &str| {
-            assert_eq!(hints::verb(word, &["status", "start"]).as_deref(), Some(hint), "{word}");
+            assert_eq!(hints::suggest_command(word, &["status", "start"]).as_deref(), Some(hint), "{word}");
         };
         check("ps", "woodward status");
         check("up", "woodward run FILE");
         check("statsu", "woodward status");
         check("daemon-reload", "woodward apply FILE");
-        assert_eq!(hints::verb("completely-else", &["status"]), None);
+        assert_eq!(hints::suggest_command("completely-else", &["status"]), None);
     }
 }

@@ -62,7 +62,7 @@ fn generate(args: Generate) -> Result<Code, Failure> {
             (Some(directory), Some(name)) => directory.join(name),
             _ => absolute(file),
         };
-        configs.push(Config::of(plan, &there, &vars));
+        configs.push(Config::for_tree(plan, &there, &vars));
     }
     print(&match format.as_str() {
         "pcs" => write::pcs(&configs),

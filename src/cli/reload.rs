@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, act};
+use super::act::{ChildRequest, RequestArgs, send_request};
 use super::selection::Selection;
 
 /// Tell running services to reload their configuration
@@ -16,5 +16,5 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    act(&args.request, &ChildRequest { verb: "reload", who: &args.who, query: Vec::new() })
+    send_request(&args.request, &ChildRequest { command: "reload", selection: &args.who, query: Vec::new() })
 }

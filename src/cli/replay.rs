@@ -16,7 +16,7 @@ use crate::os::clock;
 use crate::record::fact::{Extras, FactContext, FactLine};
 use crate::record::format;
 use crate::report::{self, Code, Failure};
-use crate::ui::story::{self, Story};
+use crate::ui::story::{self, HistoryReplay};
 use crate::ui::style::Style;
 
 /// Step through the history of a tree, or an engine trace
@@ -49,47 +49,47 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn replay(args: &Args) -> Result<Code, Failure> {
-    let style = Style::here();
-    if let Some(mut facts) = story::find(&args.file, args.state.as_deref())? {
+    let style = Style::for_stdout();
+    if let Some(mut facts) = story::read_history(&args.file, args.state.as_deref())? {
         facts.retain(|fact| format::is_within(&fact.path, args.path.as_deref().unwrap_or_default()));
-        let mut story = Story::new(clock::zone);
+        let mut story = HistoryReplay::new(clock::zone);
         for fact in &facts {
             if args.json {
                 report::print(&format!("{}\n", json!(fact)));
             } else {
-                report::print(&style.text(&story.step(fact, facts.len())));
+                report::print(&style.for_locale(&story.step(fact, facts.len())));
             }
-            if args.step && !asked_for_more() {
+            if args.step && !wait_for_enter() {
                 break;
             }
         }
         if !args.json {
-            report::print(&style.text(&story.end()));
+            report::print(&style.for_locale(&story.summary()));
         }
         return Ok(Code::Done);
     }
-    let replay = read(&args.file)?;
+    let replay = read_trace(&args.file)?;
     let mut debugger = Debugger::default();
     let all = replay.events.len();
     for (at, event) in replay.events {
         let (text, json) = debugger.step(at, event, all);
-        report::print(&if args.json { format!("{json}\n") } else { style.text(&text) });
-        if args.step && !asked_for_more() {
+        report::print(&if args.json { format!("{json}\n") } else { style.for_locale(&text) });
+        if args.step && !wait_for_enter() {
             break;
         }
     }
     if !args.json {
-        report::print(&style.text(&debugger.end()));
+        report::print(&style.for_locale(&debugger.summary()));
     }
     Ok(Code::Done)
 }
 
 /// Waits for Enter. Returns `false` at the end of standard input.
-fn asked_for_more() -> bool {
+fn wait_for_enter() -> bool {
     std::io::stdin().lock().read_line(&mut String::new()).is_ok_and(|read| read > 0)
 }
 
-fn read(file: &Path) -> Result<Replay, Failure> {
+fn read_trace(file: &Path) -> Result<Replay, Failure> {
     let cannot = |why: String| Failure::new(Code::Config, format!("cannot replay {}: {why}", file.display()));
     let text = crate::input::read_recording(file).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
@@ -122,17 +122,17 @@ impl Debugger {
         let mut effects = Vec::new();
         self.engine.handle(at, event, &mut effects);
         let mut text = format!("{}/{all}  at {} ms  {told}{}\n", self.steps, at.0, whom.unwrap_or_default());
-        let effects: Vec<String> = effects.iter().map(|effect| self.effect(at, effect)).collect();
+        let effects: Vec<String> = effects.iter().map(|effect| self.describe_effect(at, effect)).collect();
         for effect in &effects {
             let _ = writeln!(text, "    {effect}");
         }
         let mut changes = Vec::new();
-        let states = self.now();
+        let states = self.current_states();
         let paths: std::collections::BTreeSet<&String> = self.states.keys().chain(states.keys()).collect();
         for path in paths {
             let (before, after) = (self.states.get(path), states.get(path));
             if before != after {
-                let _ = writeln!(text, "    {path}: {} -> {}", state(before), state(after));
+                let _ = writeln!(text, "    {path}: {} -> {}", describe_state(before), describe_state(after));
                 changes.push(json!({"path": path, "from": state_json(before), "to": state_json(after)}));
             }
         }
@@ -140,21 +140,21 @@ impl Debugger {
         (text, json!({"step": self.steps, "at": at.0, "input": told, "effects": effects, "changes": changes}))
     }
 
-    fn end(&self) -> String {
+    fn summary(&self) -> String {
         let mut text =
             format!("end after {} events, {} of them dropped\n", self.steps, self.engine.stale_events());
         for (path, found) in &self.states {
-            let _ = writeln!(text, "    {path}: {}", state(Some(found)));
+            let _ = writeln!(text, "    {path}: {}", describe_state(Some(found)));
         }
         text
     }
 
-    fn now(&self) -> BTreeMap<String, (State, Gen)> {
+    fn current_states(&self) -> BTreeMap<String, (State, Gen)> {
         let row = |row: woodward_engine::view::Row| (self.engine.path(row.path), (row.state, row.generation));
         self.engine.rows().into_iter().map(row).collect()
     }
 
-    fn effect(&self, at: Time, effect: &Effect) -> String {
+    fn describe_effect(&self, at: Time, effect: &Effect) -> String {
         let path = |id: PathId| self.engine.path(id);
         match effect {
             Effect::Start { generation, path: id, key, first } => {
@@ -184,7 +184,7 @@ fn state_json(found: Option<&(State, Gen)>) -> Option<serde_json::Value> {
     Some(json!({"state": format!("{state:?}").to_lowercase(), "generation": generation.0}))
 }
 
-fn state(found: Option<&(State, Gen)>) -> String {
+fn describe_state(found: Option<&(State, Gen)>) -> String {
     let Some((state, generation)) = found else { return "absent".to_owned() };
     let word = format!("{state:?}").to_lowercase();
     if generation.0 == 0 { word } else { format!("{word} as {}", generation.0) }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, act, preview};
+use super::act::{ChildRequest, RequestArgs, preview, send_request};
 use super::selection::Selection;
 
 /// Restart services; does not count toward the restart limit
@@ -23,6 +23,6 @@ pub struct Args {
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     let query = if args.only { vec![("only".to_owned(), "true".to_owned())] } else { Vec::new() };
-    let request = ChildRequest { verb: "restart", who: &args.who, query };
-    if args.dry_run { preview(&args.request, &request) } else { act(&args.request, &request) }
+    let request = ChildRequest { command: "restart", selection: &args.who, query };
+    if args.dry_run { preview(&args.request, &request) } else { send_request(&args.request, &request) }
 }

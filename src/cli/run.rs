@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use super::command;
 use crate::control::places::{Host, Places};
-use crate::control::{BindError, bind::look};
-use crate::daemon::existing::{is_no_copy, keeper_of};
-use crate::daemon::trees::{Trees, absolute, plans, refused, through_links};
-use crate::daemon::trees::{id_of, installed, is_id};
+use crate::control::{BindError, bind::check_available};
+use crate::daemon::existing::{keeper_of, reject_copied_state};
+use crate::daemon::trees::{Trees, absolute, cannot_run_with_settings, plans, through_links};
 #[cfg(feature = "full")]
-use crate::daemon::trees::{unread, variable};
+use crate::daemon::trees::{cannot_read_settings, variable};
+use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id};
 use crate::os;
-use crate::report::{Code, Failure, end, say};
+use crate::report::{Code, Failure, end, print_stderr};
 use crate::settings::{self, Flag, Settings};
 
 /// Start trees and supervise their services
@@ -56,11 +56,11 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    if args.command.is_stray() {
+    if args.command.has_options_without_command() {
         let message = "cannot read the command line: one of the options requires -- COMMAND";
         return Failure::usage(message).hint("see woodward run --help").report();
     }
-    if args.command.is_given() {
+    if args.command.has_command() {
         return command::run(args.command);
     }
     #[cfg(feature = "full")]
@@ -71,7 +71,7 @@ pub fn run(args: Args) -> ExitCode {
     };
     #[cfg(feature = "full")]
     if detached {
-        match crate::operations::detach::begin(&places, &timeout) {
+        match crate::operations::detach::fork_and_wait(&places, &timeout) {
             Ok(None) => {}
             Ok(Some(code)) => return code,
             Err(failure) => return end(Err(failure)),
@@ -83,12 +83,12 @@ pub fn run(args: Args) -> ExitCode {
 
 fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure> {
     args.socket = args.socket.or_else(socket_from_environment);
-    let settings = settings::load(&args.set).map_err(refused)?;
-    settings.doubtful.iter().for_each(|doubt| say(format_args!("warning: {doubt}")));
+    let settings = settings::load(&args.set).map_err(cannot_run_with_settings)?;
+    settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));
     let settings = settings.settings;
     let id = first_id(&mut args.trees, &settings)?;
     // Check an explicit socket before creating anything, so that a refused run leaves nothing behind.
-    args.socket.as_deref().map_or(Ok(()), alone_on)?;
+    args.socket.as_deref().map_or(Ok(()), ensure_socket_is_free)?;
     let init = args.trees.init || std::process::id() == 1;
     let host = Host::here(&settings);
     let places = host.places(&id, args.socket.as_deref(), args.state.as_deref()).map_err(|e| {
@@ -99,12 +99,12 @@ fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure>
         && !host.runtime.iter().take(1).any(|first| places.socket.starts_with(first))
         && args.socket.is_none()
     {
-        say(format_args!("woodward: the socket is {}", places.socket.display()));
+        print_stderr(format_args!("woodward: the socket is {}", places.socket.display()));
     }
-    alone_on(&places.socket)?;
-    is_no_copy(&places.run, &format!("run {id}"))?;
+    ensure_socket_is_free(&places.socket)?;
+    reject_copied_state(&places.run, &format!("run {id}"))?;
     let notify = std::env::var("NOTIFY_SOCKET").ok().filter(|address| !address.is_empty());
-    let daemon = daemon(&args, &places, notify.is_some())?;
+    let daemon = daemon_command(&args, &places, notify.is_some())?;
     let state = places.run.clone();
     Ok((woodward_keeper::Config { daemon, state, notify, init, members: os::members }, places))
 }
@@ -113,9 +113,11 @@ fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure>
 /// the woodward that runs it, so a socket that is already in use is not an error.
 fn socket_from_environment() -> Option<PathBuf> {
     let socket = PathBuf::from(std::env::var_os("WOODWARD_SOCKET").filter(|value| !value.is_empty())?);
-    if alone_on(&socket).is_err_and(|failure| failure.code == Code::TryAgain) {
+    if ensure_socket_is_free(&socket).is_err_and(|failure| failure.code == Code::TryAgain) {
         let socket = socket.display();
-        say(format_args!("warning: ignoring WOODWARD_SOCKET: another woodward is listening on {socket}"));
+        print_stderr(format_args!(
+            "warning: ignoring WOODWARD_SOCKET: another woodward is listening on {socket}"
+        ));
         return None;
     }
     Some(socket)
@@ -127,7 +129,7 @@ fn socket_from_environment() -> Option<PathBuf> {
 /// For a subtree, the name is its path in the form `acs+logging`, which cannot be the ID of a tree.
 fn first_id(trees: &mut Trees, settings: &Settings) -> Result<String, Failure> {
     if trees.files.is_empty() {
-        trees.files = installed(&settings.trees)?;
+        trees.files = installed_tree_files(&settings.trees)?;
     }
     if let Some(at) = &trees.at {
         if trees.files.len() != 1 {
@@ -140,7 +142,7 @@ fn first_id(trees: &mut Trees, settings: &Settings) -> Result<String, Failure> {
         }
         return Ok(at.replace('/', "+"));
     }
-    if let Some(id) = trees.files.first().and_then(|file| id_of(file)) {
+    if let Some(id) = trees.files.first().and_then(|file| literal_tree_id(file)) {
         return Ok(id);
     }
     let (plans, _) = plans(trees)?;
@@ -150,8 +152,8 @@ fn first_id(trees: &mut Trees, settings: &Settings) -> Result<String, Failure> {
 
 /// Returns the run state directory that `woodward run` uses for these trees.
 #[cfg(feature = "full")]
-pub(super) fn state_of(trees: &mut Trees, state: Option<&Path>) -> Result<PathBuf, Failure> {
-    let settings = settings::load(&[]).map_err(unread)?.settings;
+pub(super) fn run_state_directory(trees: &mut Trees, state: Option<&Path>) -> Result<PathBuf, Failure> {
+    let settings = settings::load(&[]).map_err(cannot_read_settings)?.settings;
     let id = first_id(trees, &settings)?;
     let places = Host::here(&settings).places(&id, None, state);
     let failed = |e| Failure::new(Code::NotPermitted, format!("cannot find the run state of {id}: {e}"));
@@ -160,8 +162,8 @@ pub(super) fn state_of(trees: &mut Trees, state: Option<&Path>) -> Result<PathBu
 
 /// Fails if another daemon is listening on `socket`. The daemon binds the socket later, but a second
 /// `woodward run` should fail before it becomes a keeper.
-fn alone_on(socket: &Path) -> Result<(), Failure> {
-    match look(socket) {
+fn ensure_socket_is_free(socket: &Path) -> Result<(), Failure> {
+    match check_available(socket) {
         Ok(()) => Ok(()),
         // The keeper of this daemon was killed. The daemon will exit, or the next keeper will terminate it.
         Err(BindError::Running { pid, .. }) if is_soon_orphan(pid) => Ok(()),
@@ -188,7 +190,7 @@ fn is_orphan(pid: i32) -> bool {
 }
 
 /// Builds the command line of the daemon.
-fn daemon(args: &Args, places: &Places, notified: bool) -> Result<Vec<CString>, Failure> {
+fn daemon_command(args: &Args, places: &Places, notified: bool) -> Result<Vec<CString>, Failure> {
     let failed = |why: String| Failure::new(Code::Failed, format!("cannot run: {why}"));
     let program =
         std::env::current_exe().map_err(|e| failed(format!("cannot find the woodward executable: {e}")))?;

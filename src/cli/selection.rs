@@ -5,7 +5,7 @@ use std::iter::successors;
 
 use glob::{MatchOptions, Pattern};
 
-use super::cluster::not_here;
+use super::cluster::explain_not_found;
 use crate::control::client::{Client, Endpoint};
 use crate::control::target::warn_if_silent;
 use crate::record::format::parent;
@@ -13,7 +13,7 @@ use crate::report::Failure;
 use crate::runtime::view::Row;
 
 /// Makes `*` match only within one component of a path.
-const WHOLE_IDS: MatchOptions = MatchOptions {
+const MATCH_OPTIONS: MatchOptions = MatchOptions {
     case_sensitive: true,
     require_literal_separator: true,
     require_literal_leading_dot: false,
@@ -33,7 +33,7 @@ pub struct Selection {
 
 impl Selection {
     /// Selects the given paths.
-    pub fn of(paths: Vec<String>) -> Selection {
+    pub fn from_paths(paths: Vec<String>) -> Selection {
         Selection { paths, all: false }
     }
 
@@ -52,7 +52,7 @@ impl Selection {
         for asked in &self.paths {
             if !is_pattern(asked) {
                 let located = client.locate_to_change(asked);
-                found.push(located.map_err(|problem| not_here(client, asked, problem))?);
+                found.push(located.map_err(|problem| explain_not_found(client, asked, problem))?);
                 continue;
             }
             let before = found.len();
@@ -89,7 +89,7 @@ pub(super) fn matching<'a>(
     let compiled = Pattern::new(pattern)
         .map_err(|error| Failure::usage(format!("cannot parse the pattern {pattern}: {}", error.msg)))?;
     let ends = |path: &'a str| std::iter::successors(Some(path), |path| Some(path.split_once('/')?.1));
-    let fits = |path: &&'a str| ends(path).any(|end| compiled.matches_with(end, WHOLE_IDS));
+    let fits = |path: &&'a str| ends(path).any(|end| compiled.matches_with(end, MATCH_OPTIONS));
     Ok(paths.filter(fits).collect())
 }
 
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_fits_whole_ids_of_paths_or_of_their_ends() {
+    fn a_pattern_matches_whole_components_of_a_path_or_suffix() {
         let paths = ["site", "site/web0", "site/web1", "site/pool", "site/pool/web2", "shop/db"];
         let check = |pattern: &str, expected: &[&str]| {
             assert_eq!(matching(pattern, paths.into_iter()).unwrap(), expected, "{pattern}");

@@ -2,13 +2,13 @@
 
 use std::process::ExitCode;
 
-use super::apply::{Output, follow};
-use super::cluster::not_here;
+use super::apply::{Output, send_and_follow};
+use super::cluster::explain_not_found;
 use crate::control::client::encode;
 use crate::control::target::Target;
 use crate::daemon::trees::variable;
 use crate::report::{self, Code, Failure};
-use crate::ui::wait::{Timeout, Wait};
+use crate::ui::wait::{Timeout, WaitMonitor};
 
 /// Change the resource limits of a running service
 ///
@@ -47,10 +47,10 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn set(args: &Args) -> Result<Code, Failure> {
-    let wait = Wait::start(&format!("set {}", args.path), &args.timeout);
+    let wait = WaitMonitor::start(&format!("set {}", args.path), &args.timeout);
     let client = args.target.client()?;
     let located = client.locate_to_change(&args.path);
-    let (endpoint, path) = located.map_err(|problem| not_here(&client, &args.path, problem))?;
+    let (endpoint, path) = located.map_err(|problem| explain_not_found(&client, &args.path, problem))?;
     let mut uri = format!("/v1/set?path={}&save={}&dry_run={}", encode(&path), args.save, args.dry_run);
     for (key, value) in &args.values {
         uri.push_str(&format!("&set.{}={}", encode(key), encode(value)));
@@ -58,5 +58,11 @@ fn set(args: &Args) -> Result<Code, Failure> {
     if let Some(text) = &args.message {
         uri.push_str(&format!("&text={}", encode(text)));
     }
-    follow(&client, vec![endpoint], &uri, &Output { json: args.json, wait: true, several: false }, &wait)
+    send_and_follow(
+        &client,
+        vec![endpoint],
+        &uri,
+        &Output { json: args.json, wait: true, several_trees: false },
+        &wait,
+    )
 }

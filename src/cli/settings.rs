@@ -7,9 +7,9 @@ use serde::Serialize;
 
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::Problem;
-use crate::control::target::{Target, hear_each, misread, warn_if_silent};
+use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
 use crate::daemon::alerts;
-use crate::daemon::trees::{unread, variable};
+use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::report::{self, Code, Failure};
 use crate::settings::{self, Flag, Loaded, Setting, keys};
 
@@ -32,17 +32,17 @@ pub struct Args {
 
 /// The settings of a running daemon, or those that a new daemon would use.
 #[derive(Debug, Serialize)]
-struct Sheet {
+struct DaemonSettings {
     /// The trees of the daemon, or empty if no daemon is running.
     trees: Vec<String>,
     /// The socket of the daemon, or `None` if no daemon is running.
     socket: Option<PathBuf>,
-    settings: Vec<Line>,
+    settings: Vec<SettingRow>,
 }
 
 /// One setting of a daemon.
 #[derive(Debug, Serialize)]
-struct Line {
+struct SettingRow {
     #[serde(flatten)]
     setting: Setting,
     /// The value that a new daemon would use, if it differs.
@@ -55,74 +55,91 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// Ends the warning about a daemon that does not respond.
-const MISSING: &str = "its settings are not shown";
+const NO_RESPONSE_NOTE: &str = "its settings are not shown";
 
 fn print(args: &Args) -> Result<Code, Failure> {
-    let mut here = settings::load(&args.set).map_err(unread)?;
+    let mut here = settings::load(&args.set).map_err(cannot_read_settings)?;
     here.said = here.said.into_iter().map(Setting::masked).collect();
     let alerts = alerts::disable_invalid(&mut here.settings);
-    alerts.iter().for_each(|why| report::say(format_args!("warning: {why}")));
+    alerts.iter().for_each(|why| report::print_stderr(format_args!("warning: {why}")));
     let code = if here.ignored().next().is_some() { Code::Config } else { Code::Done };
-    here.doubtful.iter().for_each(|doubt| report::say(format_args!("warning: {doubt}")));
+    here.doubtful.iter().for_each(|doubt| report::print_stderr(format_args!("warning: {doubt}")));
     let sheets = match args.target.client() {
         Ok(client) => {
-            warn_if_silent(&client, MISSING);
-            hear_each(client.endpoints(), MISSING, |endpoint| of_daemon(&client, endpoint, &here))?
+            warn_if_silent(&client, NO_RESPONSE_NOTE);
+            query_each(client.endpoints(), NO_RESPONSE_NOTE, |endpoint| {
+                settings_of_daemon(&client, endpoint, &here)
+            })?
         }
-        Err(failure) if failure.code == Code::NoDaemon && !args.target.is_settled() => vec![of_none(here)],
+        Err(failure) if failure.code == Code::NoDaemon && !args.target.has_explicit_socket() => {
+            vec![settings_without_daemon(here)]
+        }
         Err(failure) => return Err(failure),
     };
     if args.json {
-        let text = serde_json::to_string_pretty(&sheets).map_err(|error| misread(&error))?;
+        let text = serde_json::to_string_pretty(&sheets).map_err(|error| invalid_response(&error))?;
         report::print(&(text + "\n"));
         return Ok(code);
     }
-    let texts: Vec<String> = sheets.iter().map(text).collect();
+    let texts: Vec<String> = sheets.iter().map(format_settings).collect();
     report::print(&texts.join("\n"));
     Ok(code)
 }
 
-fn of_none(here: Loaded) -> Sheet {
-    let settings = here.said.into_iter().map(|setting| Line { setting, now: None }).collect();
-    Sheet { trees: Vec::new(), socket: None, settings }
+fn settings_without_daemon(here: Loaded) -> DaemonSettings {
+    let settings = here.said.into_iter().map(|setting| SettingRow { setting, now: None }).collect();
+    DaemonSettings { trees: Vec::new(), socket: None, settings }
 }
 
-fn of_daemon(client: &Client, endpoint: &Endpoint, here: &Loaded) -> Result<Sheet, Problem> {
+fn settings_of_daemon(
+    client: &Client,
+    endpoint: &Endpoint,
+    here: &Loaded,
+) -> Result<DaemonSettings, Problem> {
     let all: Vec<Setting> = client.get(endpoint, "/v1/settings")?;
     let line = |setting: Setting| {
         // A value from `--set` overrides the files and the environment, so it is not compared with them.
         let now = here.said.iter().find(|now| now.key == setting.key);
         let now = now.filter(|now| now.value != setting.value && setting.origin != "--set").cloned();
-        Line { setting, now }
+        SettingRow { setting, now }
     };
     // A daemon of an older release does not mask passwords.
     let settings = all.into_iter().map(Setting::masked).map(line).collect();
-    Ok(Sheet { trees: endpoint.daemon.trees.clone(), socket: Some(endpoint.socket.clone()), settings })
+    Ok(DaemonSettings {
+        trees: endpoint.daemon.trees.clone(),
+        socket: Some(endpoint.socket.clone()),
+        settings,
+    })
 }
 
-fn text(sheet: &Sheet) -> String {
+fn format_settings(sheet: &DaemonSettings) -> String {
     let mut out = match &sheet.socket {
         Some(socket) => format!("{} at {}\n", sheet.trees.join(", "), socket.display()),
         None => "woodward is not running; a new daemon would use these settings:\n".to_owned(),
     };
     let key = keys::names().map(str::len).max().unwrap_or_default();
-    let value = sheet.settings.iter().map(|line| shown(&line.setting.value).chars().count());
+    let value = sheet.settings.iter().map(|line| value_or_dash(&line.setting.value).chars().count());
     let value = value.max().unwrap_or_default().min(24);
-    for Line { setting, now } in &sheet.settings {
+    for SettingRow { setting, now } in &sheet.settings {
         out.push_str(&format!(
             "  {:<key$}  {:<value$}  {}\n",
             setting.key,
-            shown(&setting.value),
+            value_or_dash(&setting.value),
             setting.origin
         ));
         if let Some(now) = now {
-            out.push_str(&format!("  {:>key$}  {:<value$}  {}\n", "now", shown(&now.value), now.origin));
+            out.push_str(&format!(
+                "  {:>key$}  {:<value$}  {}\n",
+                "now",
+                value_or_dash(&now.value),
+                now.origin
+            ));
         }
     }
     out
 }
 
-fn shown(value: &str) -> &str {
+fn value_or_dash(value: &str) -> &str {
     if value.is_empty() { "-" } else { value }
 }
 
@@ -131,22 +148,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_value_stands_with_its_origin_and_what_it_would_be_now() {
+    fn each_value_is_shown_with_its_origin_and_pending_change() {
         let setting = |value: &str, origin: &str| Setting {
             key: "history_keep".to_owned(),
             value: value.to_owned(),
             origin: origin.to_owned(),
         };
-        let line = Line {
+        let line = SettingRow {
             setting: setting("7", "default"),
             now: Some(setting("3", "/etc/woodward/woodward.toml:4")),
         };
-        let sheet = Sheet {
+        let sheet = DaemonSettings {
             trees: vec!["acs".to_owned()],
             socket: Some(PathBuf::from("/run/woodward/acs.sock")),
             settings: vec![line],
         };
-        insta::assert_snapshot!(text(&sheet), @r"
+        insta::assert_snapshot!(format_settings(&sheet), @r"
         acs at /run/woodward/acs.sock
           history_keep            7  default
                              now  3  /etc/woodward/woodward.toml:4

@@ -4,10 +4,10 @@ use crate::control::client::{Client, Endpoint};
 use crate::control::message::{Problem, Step};
 use crate::control::resolve::listed;
 use crate::control::target::Target;
-use crate::operations::shutdown::{Request, end_watched};
+use crate::operations::shutdown::{Request, shut_down_with_progress};
 use crate::report::{self, Code, Failure};
 use crate::runtime::own_unit::Unit;
-use crate::ui::wait::{self, Timeout, Wait};
+use crate::ui::wait::{self, Timeout, WaitMonitor};
 use std::process::ExitCode;
 
 /// Stop all services in order, then stop woodward itself
@@ -44,8 +44,8 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn shut_down(args: &Args) -> Result<(), Failure> {
-    let wait = Wait::start("shut down", &args.timeout);
-    let stops_unit = stops_unit();
+    let wait = WaitMonitor::start("shut down", &args.timeout);
+    let stops_unit = unit_being_stopped();
     let client = match args.target.client() {
         // woodward has already been shut down, which is why systemd is now stopping its unit.
         Err(failure) if failure.code == Code::NoDaemon && stops_unit.is_some() => return Ok(()),
@@ -53,9 +53,9 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     };
     let request = Request { message: args.message.as_deref(), no_wait: args.no_wait, json: args.json };
     let mut outcome = Ok(());
-    for endpoint in meant(args, &client, stops_unit.as_ref())? {
+    for endpoint in select_daemons(args, &client, stops_unit.as_ref())? {
         // A failure in one daemon must not keep the others from shutting down.
-        let ended = end_watched(&client, endpoint, &request, Some(&wait));
+        let ended = shut_down_with_progress(&client, endpoint, &request, Some(&wait));
         for tree in endpoint.daemon.trees.iter().filter(|_| args.json) {
             let problem = ended.as_ref().err().map(|failure| Problem {
                 hint: failure.hint.clone(),
@@ -73,12 +73,12 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
 
 /// Returns the unit whose `ExecStop=` is running this command, if any. systemd sets `SERVICE_RESULT` in that
 /// case.
-fn stops_unit() -> Option<Unit> {
+fn unit_being_stopped() -> Option<Unit> {
     std::env::var_os("SERVICE_RESULT")?;
-    Unit::around(i32::try_from(std::process::id()).ok()?)
+    Unit::containing(i32::try_from(std::process::id()).ok()?)
 }
 
-fn meant<'c>(
+fn select_daemons<'c>(
     args: &Args,
     client: &'c Client,
     stops_unit: Option<&Unit>,
@@ -89,7 +89,7 @@ fn meant<'c>(
     }
     if let Some(own) = stops_unit.filter(|_| args.trees.is_empty()) {
         // This unit's daemon may have exited already. The daemon of another unit must not be chosen instead.
-        let unit = |endpoint: &Endpoint| Unit::around(i32::try_from(endpoint.daemon.pid).ok()?);
+        let unit = |endpoint: &Endpoint| Unit::containing(i32::try_from(endpoint.daemon.pid).ok()?);
         all.retain(|endpoint| unit(endpoint).is_none_or(|unit| unit == *own));
     }
     // A daemon that does not respond is still running, and may be the intended one.

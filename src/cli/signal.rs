@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, act};
+use super::act::{ChildRequest, RequestArgs, send_request};
 use super::selection::Selection;
 use crate::report::Failure;
 use crate::values::quantities;
@@ -20,13 +20,13 @@ pub struct Args {
 }
 
 /// Parses a signal and returns its full name.
-fn signal(text: &str) -> Result<String, String> {
+fn canonical_signal_name(text: &str) -> Result<String, String> {
     Ok(quantities::signal_name(quantities::signal(text)?))
 }
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    let name = match (signal(&args.signal), signal(&args.path)) {
+    let name = match (canonical_signal_name(&args.signal), canonical_signal_name(&args.path)) {
         (Ok(name), _) => name,
         // The arguments are swapped, in the order that `kill(1)` uses.
         (Err(_), Ok(_)) => {
@@ -37,5 +37,8 @@ pub fn run(args: Args) -> ExitCode {
         (Err(why), Err(_)) => return Failure::usage(format!("cannot signal {}: {why}", args.path)).report(),
     };
     let query = vec![("signal".to_owned(), name)];
-    act(&args.request, &ChildRequest { verb: "signal", who: &Selection::of(vec![args.path]), query })
+    send_request(
+        &args.request,
+        &ChildRequest { command: "signal", selection: &Selection::from_paths(vec![args.path]), query },
+    )
 }

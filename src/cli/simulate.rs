@@ -1,8 +1,8 @@
 //! `woodward simulate`.
 
-use crate::cli::check::{reading_for, variable};
+use crate::cli::check::{read_tree_with_format, variable};
 use crate::report::{self, Code, Failure};
-use crate::simulate::{Fault, resolved, story};
+use crate::simulate::{Fault, resolve_fault_path, run_simulation};
 use crate::tree::Options;
 use crate::ui::style::Style;
 use std::path::PathBuf;
@@ -46,10 +46,13 @@ pub fn run(args: Args) -> ExitCode {
 
 fn simulate(args: Args) -> Result<Code, Failure> {
     let options = Options { vars: args.vars, ..Options::of_this_process() };
-    let (_, plan) = reading_for(&args.file, &options, args.json)?;
-    let faults =
-        args.faults.into_iter().map(|fault| resolved(&plan, fault)).collect::<Result<Vec<_>, _>>()?;
-    let text = story(&plan, faults, args.json);
-    report::print(&if args.json { text } else { Style::here().text(&text) });
+    let (_, plan) = read_tree_with_format(&args.file, &options, args.json)?;
+    let faults = args
+        .faults
+        .into_iter()
+        .map(|fault| resolve_fault_path(&plan, fault))
+        .collect::<Result<Vec<_>, _>>()?;
+    let text = run_simulation(&plan, faults, args.json);
+    report::print(&if args.json { text } else { Style::for_stdout().for_locale(&text) });
     Ok(Code::Done)
 }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, act};
+use super::act::{ChildRequest, RequestArgs, send_request};
 use super::selection::Selection;
 use crate::report::Failure;
 
@@ -12,13 +12,13 @@ pub struct Args {
     #[command(flatten)]
     who: Selection,
     /// Create an instance of a template [repeatable]
-    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = parse_template_argument)]
     args: Vec<(String, String)>,
     #[command(flatten)]
     request: RequestArgs,
 }
 
-fn pair(text: &str) -> Result<(String, String), String> {
+fn parse_template_argument(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((format!("arg.{name}"), value.to_owned())),
         _ => Err("expected NAME=VALUE".to_owned()),
@@ -32,5 +32,5 @@ pub fn run(args: Args) -> ExitCode {
             .hint("give one PATH with its --arg NAME=VALUE options")
             .report();
     }
-    act(&args.request, &ChildRequest { verb: "start", who: &args.who, query: args.args })
+    send_request(&args.request, &ChildRequest { command: "start", selection: &args.who, query: args.args })
 }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, act, preview};
+use super::act::{ChildRequest, RequestArgs, preview, send_request};
 use super::selection::Selection;
 
 /// Stop services; they stay down until `start`
@@ -19,6 +19,6 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    let request = ChildRequest { verb: "stop", who: &args.who, query: Vec::new() };
-    if args.dry_run { preview(&args.request, &request) } else { act(&args.request, &request) }
+    let request = ChildRequest { command: "stop", selection: &args.who, query: Vec::new() };
+    if args.dry_run { preview(&args.request, &request) } else { send_request(&args.request, &request) }
 }

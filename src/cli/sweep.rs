@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::run;
 use crate::control::target::host;
 use crate::daemon::trees::Trees;
-use crate::operations::sweep::ended;
+use crate::operations::sweep::terminate_leftovers;
 use crate::os;
 use crate::report::{Code, Failure, end, print};
 use crate::values::quantities;
@@ -43,17 +43,17 @@ pub fn run(args: Args) -> ExitCode {
 
 fn sweep(mut args: Args) -> Result<(), Failure> {
     if std::env::var("SERVICE_RESULT").is_ok_and(|result| result != "success" && result != "timeout") {
-        if let Ok(state) = run::state_of(&mut args.trees, args.state.as_deref()) {
+        if let Ok(state) = run::run_state_directory(&mut args.trees, args.state.as_deref()) {
             os::make_room(&state);
         }
         print("nothing was stopped: woodward failed, and will take over the services when it restarts\n");
         return Ok(());
     }
-    let state = match left_of_name(&args) {
+    let state = match run_state_by_tree_id(&args) {
         Some(state) => state,
-        None => run::state_of(&mut args.trees, args.state.as_deref())?,
+        None => run::run_state_directory(&mut args.trees, args.state.as_deref())?,
     };
-    match ended(&state, args.within)? {
+    match terminate_leftovers(&state, args.within)? {
         0 => {}
         count => {
             let es = if count == 1 { "" } else { "es" };
@@ -65,7 +65,7 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
 
 /// Returns the run state directory if the argument is the ID of a tree instead of a file. The tree file may
 /// no longer exist.
-fn left_of_name(args: &Args) -> Option<PathBuf> {
+fn run_state_by_tree_id(args: &Args) -> Option<PathBuf> {
     let [name] = &args.trees.files[..] else { return None };
     if name.exists() {
         return None;

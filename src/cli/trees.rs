@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use crate::daemon::trees::installed;
-use crate::daemon::trees::unread;
+use crate::daemon::trees::cannot_read_settings;
+use crate::daemon::trees::installed_tree_files;
 use crate::report::{self, Code, Failure};
 use crate::settings;
 
@@ -20,8 +20,8 @@ pub fn run(_: &Args) -> ExitCode {
 }
 
 fn list() -> Result<Code, Failure> {
-    let trees = settings::load(&[]).map_err(unread)?.settings.trees;
-    let Ok(files) = installed(&trees) else {
+    let trees = settings::load(&[]).map_err(cannot_read_settings)?.settings.trees;
+    let Ok(files) = installed_tree_files(&trees) else {
         report::print(&format!("no tree file in {}\n", trees.display()));
         return Ok(Code::Failed);
     };

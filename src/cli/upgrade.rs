@@ -11,11 +11,11 @@ use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Daemon;
 use crate::control::target::Target;
 use crate::os::clock;
-use crate::report::{Code, Failure, end, print, say};
-use crate::ui::wait::{Timeout, Wait};
+use crate::report::{Code, Failure, end, print, print_stderr};
+use crate::ui::wait::{Timeout, WaitMonitor};
 
 /// The time between two checks of whether the new daemon responds.
-const RETRY_DELAY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the new daemon may take to answer, unless `--timeout` is given.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -37,7 +37,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn upgrade(args: &Args) -> Result<Code, Failure> {
-    let wait = Wait::start("upgrade", &args.timeout);
+    let wait = WaitMonitor::start("upgrade", &args.timeout);
     let cannot = |why: String| Failure::new(Code::Failed, format!("cannot upgrade: {why}"));
     let file = match &args.file {
         Some(file) => std::path::absolute(file),
@@ -50,11 +50,11 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
     let mut code = Code::Done;
     let mut left_out = |failure: Failure| {
         code = failure.code;
-        say(failure);
+        print_stderr(failure);
     };
     for endpoint in client.endpoints() {
         let question = format!("/v1/upgrade?file={}", encode(&file.display().to_string()));
-        wait.for_text(format!("the daemon to test {}", file.display()));
+        wait.waiting_for(format!("the daemon to test {}", file.display()));
         let asked = client.stream(&Method::POST, vec![(endpoint, question)], |_| Ok(()));
         let lives = || client.get::<Daemon>(endpoint, "/v1").is_ok_and(|d| d.pid == endpoint.daemon.pid);
         if let Err(problem) = asked
@@ -64,8 +64,9 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             left_out(problem.into());
             continue;
         }
-        wait.for_text("the new daemon to respond");
-        let Some(daemon) = successor(&client, endpoint, args.timeout.timeout.unwrap_or(TIMEOUT)) else {
+        wait.waiting_for("the new daemon to respond");
+        let Some(daemon) = wait_for_new_daemon(&client, endpoint, args.timeout.timeout.unwrap_or(TIMEOUT))
+        else {
             let why = format!("{}: the new daemon is not responding", endpoint.daemon.trees.join(", "));
             left_out(cannot(why).hint("see the standard error of woodward run"));
             continue;
@@ -87,12 +88,12 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
 }
 
 /// Waits for the daemon that replaces this one. Returns `None` after `timeout`.
-fn successor(client: &Client, endpoint: &Endpoint, timeout: Duration) -> Option<Daemon> {
+fn wait_for_new_daemon(client: &Client, endpoint: &Endpoint, timeout: Duration) -> Option<Daemon> {
     let end = clock::now() + timeout;
     while clock::now() < end {
         match client.get::<Daemon>(endpoint, "/v1") {
             Ok(daemon) if daemon.pid != endpoint.daemon.pid => return Some(daemon),
-            _ => Client::pause(RETRY_DELAY),
+            _ => Client::pause(POLL_INTERVAL),
         }
     }
     None

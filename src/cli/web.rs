@@ -9,12 +9,12 @@ use axum::http::HeaderName;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use sd_notify::NotifyState;
 
-use crate::control::offline::{self, Last};
+use crate::control::offline::{self, LastKnown};
 use crate::control::places::Host;
 use crate::control::target::Target;
-use crate::daemon::trees::{unread, variable};
-use crate::net::renewed::Renewed;
-use crate::report::{self, Code, Failure, say, say_as_it_is};
+use crate::daemon::trees::{cannot_read_settings, variable};
+use crate::net::renewed::Reloadable;
+use crate::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 use crate::settings::{self, Flag, Settings};
 use crate::web::absent::History;
 use crate::web::access::{Access, Entry, Proxy, new_key};
@@ -66,8 +66,8 @@ pub fn run(args: Args) -> ExitCode {
 
 fn web(mut args: Args) -> Result<Code, Failure> {
     args.set.extend(args.listen.take().map(|listen| ("web_listen".to_owned(), listen)));
-    let loaded = settings::load(&args.set).map_err(unread)?;
-    loaded.doubtful.iter().for_each(|doubt| report::say(format_args!("warning: {doubt}")));
+    let loaded = settings::load(&args.set).map_err(cannot_read_settings)?;
+    loaded.doubtful.iter().for_each(|doubt| report::print_stderr(format_args!("warning: {doubt}")));
     let settings = loaded.settings;
     let file = Some(settings.web_accounts.clone()).filter(|file| !file.as_os_str().is_empty());
     let named = file.is_some();
@@ -80,7 +80,7 @@ fn web(mut args: Args) -> Result<Code, Failure> {
             Vec::new()
         };
         if all.is_empty() {
-            say(format_args!("no accounts in {}", file.display()));
+            print_stderr(format_args!("no accounts in {}", file.display()));
         }
         let longest = all.iter().map(|(name, ..)| name.len()).max().unwrap_or(0);
         for (name, role, has_password) in all {
@@ -90,7 +90,7 @@ fn web(mut args: Args) -> Result<Code, Failure> {
         return Ok(Code::Done);
     }
     if let (Some(name), Some(role)) = (&args.add_user, args.role) {
-        let password = if args.no_password { None } else { Some(password(name)?) };
+        let password = if args.no_password { None } else { Some(read_password(name)?) };
         accounts::add(&file, name, role, password.as_deref()).map_err(wrong)?;
         report::print(&format!("saved account {name} with role {} in {}\n", role.name(), file.display()));
         return Ok(Code::Done);
@@ -109,7 +109,7 @@ fn web(mut args: Args) -> Result<Code, Failure> {
             Accounts::open(&file)
                 .map_err(|error| wrong(error).hint("woodward web --add-user NAME --role admin"))?,
         )),
-        false => Entry::Link { key: new_key(), name: own_name() },
+        false => Entry::Link { key: new_key(), name: current_user_name() },
     };
     serve(&settings, entry, args.target.socket(), args.state)
 }
@@ -135,7 +135,10 @@ fn serve(
     let history = (socket.is_none() || state.is_some()).then(|| -> History {
         let host = host.clone();
         Arc::new(move |running| {
-            offline::not_running(&host, state.as_deref(), false, running).iter().map(Last::report).collect()
+            offline::not_running(&host, state.as_deref(), false, running)
+                .iter()
+                .map(LastKnown::report)
+                .collect()
         })
     });
     runtime.block_on(async {
@@ -181,12 +184,12 @@ fn proxy(settings: &Settings) -> Result<Option<Proxy>, Failure> {
         ))
     })?;
     let file = settings.web_proxy_secret.clone();
-    let warn = |why: &str| say(format_args!("warning: {why}"));
-    let secret = Renewed::open(vec![file.clone()], warn, move || secret_of_proxy(&file))?;
+    let warn = |why: &str| print_stderr(format_args!("warning: {why}"));
+    let secret = Reloadable::open(vec![file.clone()], warn, move || read_proxy_secret(&file))?;
     Ok(Some(Proxy { header, secret }))
 }
 
-fn secret_of_proxy(file: &Path) -> Result<String, Failure> {
+fn read_proxy_secret(file: &Path) -> Result<String, Failure> {
     let config = |message: String| Failure::new(Code::Config, message);
     let text = settings::file::text(file).map_err(|error| {
         config(format!("cannot read the proxy secret {}: {error}", file.display()))
@@ -201,21 +204,21 @@ fn secret_of_proxy(file: &Path) -> Result<String, Failure> {
     Ok(secret)
 }
 
-fn own_name() -> String {
+fn current_user_name() -> String {
     let own = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten();
     own.map_or_else(|| "you".to_owned(), |user| user.name)
 }
 
 /// Reads a password from the first line of standard input. On a terminal, prompts for it and turns off the
 /// echo.
-fn password(name: &str) -> Result<String, Failure> {
+fn read_password(name: &str) -> Result<String, Failure> {
     let input = std::io::stdin();
     let cannot = |why: &dyn std::fmt::Display| {
         Failure::new(Code::Failed, format!("cannot read the password of {name}: {why}"))
     };
     let shown = input.is_terminal().then(|| tcgetattr(&input)).transpose().map_err(|error| cannot(&error))?;
     if let Some(shown) = &shown {
-        say_as_it_is(format_args!("password for {name}: "));
+        print_stderr_raw(format_args!("password for {name}: "));
         let mut hidden = shown.clone();
         hidden.local_flags.remove(LocalFlags::ECHO);
         tcsetattr(&input, SetArg::TCSANOW, &hidden).map_err(|error| cannot(&error))?;
@@ -223,7 +226,7 @@ fn password(name: &str) -> Result<String, Failure> {
     let mut line = String::new();
     let read = input.lock().read_line(&mut line);
     if let Some(shown) = &shown {
-        report::say("");
+        report::print_stderr("");
         tcsetattr(&input, SetArg::TCSANOW, shown).map_err(|error| cannot(&error))?;
     }
     read.map_err(|error| cannot(&error))?;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use super::cluster;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::offline;
-use crate::control::target::{Target, hear_each, warn_if_silent};
+use crate::control::target::{Target, query_each, warn_if_silent};
 use crate::os::clock;
 use crate::record::condition::{Condition, Conditions};
 use crate::record::fact::FactLine;
@@ -18,7 +18,7 @@ use crate::record::why::{Known, Why, explain};
 use crate::report::{self, Code, Failure};
 use crate::runtime::view::{Kind, Row, State};
 use crate::ui::svg;
-use crate::values::durations::lasted;
+use crate::values::durations::compact;
 
 /// Explain why a service is in its state and what happens next
 #[derive(clap::Args)]
@@ -44,7 +44,7 @@ pub struct Args {
 pub fn run(args: Args) -> ExitCode {
     report::end(match args.paths.as_slice() {
         [] | [_] => why(&args, args.paths.first().map(String::as_str), &mut |why| print(&args, why)),
-        _ => several(&args),
+        _ => explain_several(&args),
     })
 }
 
@@ -53,7 +53,7 @@ type Output<'a> = &'a mut dyn FnMut(&Why) -> Result<(), Failure>;
 
 /// Explains each path in turn. A path that cannot be explained does not stop the others, and the first failure determines
 /// the exit code.
-fn several(args: &Args) -> Result<Code, Failure> {
+fn explain_several(args: &Args) -> Result<Code, Failure> {
     if args.svg {
         return Err(Failure::usage("cannot draw several incidents in one picture")
             .hint("run `woodward why --svg` once for each path"));
@@ -90,25 +90,25 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
     let client = match args.target.client() {
         Ok(client) => client,
         Err(failure) if failure.code == Code::NoDaemon => {
-            return last_known(args, asked, zone, failure, output);
+            return explain_from_history(args, asked, zone, failure, output);
         }
         Err(failure) => return Err(failure),
     };
     let (endpoint, path) = match asked {
         Some(asked) => match client.locate(asked) {
             Ok(found) => found,
-            Err(unknown) if cluster::place_of_unknown(&client, asked).is_some() => {
-                return Err(cluster::not_here(&client, asked, unknown));
+            Err(unknown) if cluster::locate_remote_in_any(&client, asked).is_some() => {
+                return Err(cluster::explain_not_found(&client, asked, unknown));
             }
-            Err(unknown) => return of_another(args, &client, asked, zone, unknown.into(), output),
+            Err(unknown) => return explain_unknown_path(args, &client, asked, zone, unknown.into(), output),
         },
-        None => foremost(&client)?,
+        None => most_urgent_path(&client)?,
     };
     let why: Why = client.get(endpoint, &format!("/v1/why?path={}&zone={zone}", encode(&path)))?;
     // If the tree has moved to another node, the local history does not describe its current state.
     if !args.json
         && !args.svg
-        && let Some((name, line)) = cluster::place(&client, endpoint, &path)
+        && let Some((name, line)) = cluster::locate_remote(&client, endpoint, &path)
     {
         report::print(&format!(
             "{line}\nwoodward cluster why {name} has the details. Earlier on this node:\n\n"
@@ -119,16 +119,16 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
 }
 
 /// Chooses the path to explain when none is given, across all daemons.
-fn foremost(client: &Client) -> Result<(&Endpoint, String), Failure> {
+fn most_urgent_path(client: &Client) -> Result<(&Endpoint, String), Failure> {
     const MISSING: &str = "its trees may have more urgent problems";
     warn_if_silent(client, MISSING);
-    let told = hear_each(client.endpoints(), MISSING, |endpoint| {
+    let told = query_each(client.endpoints(), MISSING, |endpoint| {
         let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
         let facts: Vec<FactLine> = client.get(endpoint, "/v1/events?n=2000")?;
-        Ok(subject(&rows, &steady(facts)).map(|subject| (endpoint, subject)))
+        Ok(choose_subject(&rows, &steady(facts)).map(|subject| (endpoint, subject)))
     })?;
     // Prefer the most urgent problem, then the most recent event, then the first daemon.
-    let rank = |(_, subject): &(&Endpoint, Subject)| (subject.urgent, subject.at);
+    let rank = |(_, subject): &(&Endpoint, Subject)| (subject.urgency, subject.at);
     let most = told.into_iter().flatten().rev().max_by_key(rank);
     most.map(|(endpoint, subject)| (endpoint, subject.path))
         .ok_or_else(|| Failure::usage("cannot explain anything: no tree is running").hint("woodward status"))
@@ -137,7 +137,7 @@ fn foremost(client: &Client) -> Result<(&Endpoint, String), Failure> {
 /// A candidate for the path to explain.
 struct Subject {
     /// How urgently it needs an operator, where 0 means not at all.
-    urgent: u8,
+    urgency: u8,
     /// The time of its last state change or event, in milliseconds since the Unix epoch.
     at: u64,
     path: String,
@@ -145,8 +145,8 @@ struct Subject {
 
 /// Chooses the child to explain. In order of preference, this is the most urgent problem, the latest failure,
 /// restart or manual stop, or the tree itself.
-fn subject(rows: &[Row], facts: &[FactLine]) -> Option<Subject> {
-    let conditions = Conditions::of(rows.iter().map(Cow::Borrowed), clock::wall());
+fn choose_subject(rows: &[Row], facts: &[FactLine]) -> Option<Subject> {
+    let conditions = Conditions::compute(rows.iter().map(Cow::Borrowed), clock::wall());
     let urgent = |row: &Row| match (conditions.get(row).condition, row.state) {
         // The cause is the service, not the running supervisor above it or the sibling that waits for it.
         (_, State::Up | State::Starting) if row.kind == Kind::Supervisor => 0,
@@ -158,13 +158,13 @@ fn subject(rows: &[Row], facts: &[FactLine]) -> Option<Subject> {
         _ => 0,
     };
     let needs = |row: &Row| Subject {
-        urgent: urgent(row),
+        urgency: urgent(row),
         at: format::from_rfc3339(&row.since).unwrap_or(0),
         path: row.path.clone(),
     };
     // Among equally urgent problems, choose the oldest.
     let first = rows.iter().filter(|row| urgent(row) > 0).map(needs);
-    if let Some(first) = first.max_by_key(|subject| (subject.urgent, std::cmp::Reverse(subject.at))) {
+    if let Some(first) = first.max_by_key(|subject| (subject.urgency, std::cmp::Reverse(subject.at))) {
         return Some(first);
     }
     let there = |path: &str| rows.is_empty() || rows.iter().any(|row| row.path == path);
@@ -178,7 +178,7 @@ fn subject(rows: &[Row], facts: &[FactLine]) -> Option<Subject> {
         _ => false,
     };
     let last = facts.iter().filter(|fact| there(&fact.path)).rfind(happened);
-    let subject = |at, path: &str| Subject { urgent: 0, at, path: path.to_owned() };
+    let subject = |at, path: &str| Subject { urgency: 0, at, path: path.to_owned() };
     last.map(|fact| subject(fact.at, &fact.path)).or_else(|| rows.first().map(|row| subject(0, &row.path)))
 }
 
@@ -209,7 +209,7 @@ fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
 
 /// Handles a path that no running daemon knows. It may belong to a tree whose own daemon is down, in which
 /// case the history is used.
-fn of_another(
+fn explain_unknown_path(
     args: &Args,
     client: &Client,
     asked: &str,
@@ -217,10 +217,10 @@ fn of_another(
     unknown: Failure,
     output: Output<'_>,
 ) -> Result<Code, Failure> {
-    let known = offline::known(args.state.as_deref(), args.target.is_settled());
+    let known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
     match offline::locate(&known, asked) {
         Ok((_, path)) if unknown.code == Code::Usage => {
-            last_known(args, Some(asked), zone, offline::gone(client, &path), output)
+            explain_from_history(args, Some(asked), zone, offline::path_not_running(client, &path), output)
         }
         _ => Err(unknown),
     }
@@ -228,32 +228,43 @@ fn of_another(
 
 /// Prints the explanation from the history, if there is one. Returns `failure` either way, because no daemon
 /// was reached.
-fn last_known(
+fn explain_from_history(
     args: &Args,
     asked: Option<&str>,
     zone: i32,
     failure: Failure,
     output: Output<'_>,
 ) -> Result<Code, Failure> {
-    let known = offline::known(args.state.as_deref(), args.target.is_settled());
-    let Some(seen) = known.iter().map(|last| last.seen).max() else { return Err(failure) };
+    let known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
+    let Some(seen) = known.iter().map(|last| last.last_seen).max() else { return Err(failure) };
     let now = clock::wall();
     let (last, path) = match asked {
         Some(asked) => offline::locate(&known, asked)?,
         // Choose among the trees that ran most recently.
         None => {
-            let latest = known.iter().filter(|last| last.seen == seen);
-            let all = latest.filter_map(|last| Some((last, subject(&last.rows, last.facts())?)));
-            match all.max_by_key(|(_, subject)| (subject.urgent, subject.at)) {
+            let latest = known.iter().filter(|last| last.last_seen == seen);
+            let all =
+                latest.filter_map(|last| Some((last, choose_subject(&last.rows, last.last_run_events())?)));
+            match all.max_by_key(|(_, subject)| (subject.urgency, subject.at)) {
                 Some((last, subject)) => (last, subject.path),
                 None => return Err(failure),
             }
         }
     };
     if !args.json && !args.svg {
-        report::print(&format!("not running; last seen {} ago\n", lasted(now.saturating_sub(last.seen))));
+        report::print(&format!(
+            "not running; last seen {} ago\n",
+            compact(now.saturating_sub(last.last_seen))
+        ));
     }
-    output(&explain(&Known { path: &path, facts: last.facts(), rows: &[], lines: &[], now, zone }))?;
+    output(&explain(&Known {
+        path: &path,
+        facts: last.last_run_events(),
+        rows: &[],
+        lines: &[],
+        now,
+        zone,
+    }))?;
     Err(failure)
 }
 
@@ -262,11 +273,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_path_it_is_about_what_needs_somebody_first() {
+    fn without_a_path_the_most_urgent_child_is_explained() {
         let row = |path: &str, state| Row { state, restarts: 1, ..offline::blank(path) };
         let fact = |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, String::new());
         let facts = [fact(1, "t/a", "ended"), fact(2, "t/b", "ended"), fact(3, "t", "ready")];
-        let about = |rows: &[Row], facts: &[FactLine]| subject(rows, facts).map(|subject| subject.path);
+        let about =
+            |rows: &[Row], facts: &[FactLine]| choose_subject(rows, facts).map(|subject| subject.path);
         let mut rows = vec![row("t", State::Up), row("t/a", State::Up), row("t/b", State::Up)];
         assert_eq!(about(&rows, &[]).as_deref(), Some("t"), "nothing has happened");
         assert_eq!(about(&rows, &facts).as_deref(), Some("t/b"), "what happened last");

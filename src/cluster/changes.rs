@@ -110,7 +110,7 @@ impl Changes {
         view.groups.contains(&new.group)
             && (old.timing == new.timing || has_timing)
             && (is_listed(old) == is_listed(new) || has_list)
-            && self.network.follows(new)
+            && self.network.is_up_to_date(new)
     }
 }
 

@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the cluster task has exited.
 pub(super) async fn publish(cluster: Handle, kernel: crate::runtime::Handle) {
-    while !cluster.asks.is_closed() {
+    while !cluster.requests.is_closed() {
         tokio::time::sleep(POLL_INTERVAL).await;
         let view = cluster.view();
         let mut conditions = None;

@@ -20,27 +20,27 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::os::{ExitStatus, Os};
 use crate::plan::failover::Agent;
-use crate::runtime::command::{self, Ended};
+use crate::runtime::command::{self, Completed};
 
 /// The exit code of `action=status` for a node that is off.
 const OFF: ExitStatus = ExitStatus::Code(2);
 /// The interval between two status queries while waiting for the power to go off.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// An option is secret if its name contains one of these strings.
-const SECRET: [&str; 6] = ["pass", "secret", "token", "key", "auth", "community"];
+const SECRET_NAME_PARTS: [&str; 6] = ["pass", "secret", "token", "key", "auth", "community"];
 
 /// Powers off `node` with the first level of `agents` that succeeds. The error says why each level failed.
 pub async fn fence(os: &Os, node: &str, agents: &[Agent]) -> Result<(), String> {
-    cut(os, node, agents).await.map(drop)
+    power_off(os, node, agents).await.map(drop)
 }
 
 /// Like [`fence`], but returns the agents that succeeded and must switch the node on again (`reboot`).
-pub(super) async fn cut(os: &Os, node: &str, agents: &[Agent]) -> Result<Vec<Agent>, String> {
+pub(super) async fn power_off(os: &Os, node: &str, agents: &[Agent]) -> Result<Vec<Agent>, String> {
     let mut failures = Vec::new();
     for level in levels(node, agents) {
         let mut failed = false;
         for agent in &level {
-            if let Err(why) = switched_off(os, node, agent).await {
+            if let Err(why) = switch_off_and_verify(os, node, agent).await {
                 failures.push(format!("{}: {why}", name(agent)));
                 failed = true;
                 break;
@@ -60,7 +60,7 @@ pub(super) async fn cut(os: &Os, node: &str, agents: &[Agent]) -> Result<Vec<Age
 /// Switches `node` on again with each of `agents`.
 pub(super) async fn switch_on(os: &Os, node: &str, agents: &[Agent]) -> Result<(), String> {
     for agent in agents {
-        let ended = ask(os, node, agent, "on", agent.within).await;
+        let ended = run_action(os, node, agent, "on", agent.within).await;
         let done =
             ended.and_then(|(ended, text)| if ended == ExitStatus::Code(0) { Ok(()) } else { Err(text) });
         done.map_err(|why| format!("{}: {why}", name(agent)))?;
@@ -70,7 +70,7 @@ pub(super) async fn switch_on(os: &Os, node: &str, agents: &[Agent]) -> Result<(
 
 /// Queries one agent for whether `node` has power. This switches nothing.
 pub(super) async fn is_on(os: &Os, node: &str, agent: &Agent, within: Duration) -> Result<bool, String> {
-    match ask(os, node, agent, "status", within.min(agent.within)).await? {
+    match run_action(os, node, agent, "status", within.min(agent.within)).await? {
         (ExitStatus::Code(0), _) => Ok(true),
         (status, _) if status == OFF => Ok(false),
         (_, text) => Err(text),
@@ -78,7 +78,7 @@ pub(super) async fn is_on(os: &Os, node: &str, agent: &Agent, within: Duration) 
 }
 
 /// Runs one action of an agent. Returns its exit status and a description of the result with secrets masked.
-async fn ask(
+async fn run_action(
     os: &Os,
     node: &str,
     agent: &Agent,
@@ -86,12 +86,12 @@ async fn ask(
     within: Duration,
 ) -> Result<(ExitStatus, String), String> {
     let options = Options::read(agent.options_file.as_deref(), node, within).await?;
-    static ASKED: AtomicU64 = AtomicU64::new(0);
+    static CALLS: AtomicU64 = AtomicU64::new(0);
     // The name is unique because another agent may be fencing the same node at this moment.
-    let name = format!("+fence-{node}-{}", ASKED.fetch_add(1, Ordering::Relaxed));
-    let ended = command::run(os, &name, &agent.command, options.with(action).as_bytes(), within).await;
-    let ended = ended.map_err(|why| options.hidden(&format!("action={action}: {why}")))?;
-    Ok((ended.status, options.hidden(&format!("action={action}: {}", ended.describe()))))
+    let name = format!("+fence-{node}-{}", CALLS.fetch_add(1, Ordering::Relaxed));
+    let ended = command::run(os, &name, &agent.command, options.to_input(action).as_bytes(), within).await;
+    let ended = ended.map_err(|why| options.mask_secrets(&format!("action={action}: {why}")))?;
+    Ok((ended.status, options.mask_secrets(&format!("action={action}: {}", ended.describe()))))
 }
 
 /// Returns the agents that can fence `node`, grouped in the order in which they are tried: the numbered
@@ -116,17 +116,18 @@ pub(super) fn name(agent: &Agent) -> &str {
 }
 
 /// Switches `node` off with one agent, and polls its status until the power is off.
-async fn switched_off(os: &Os, node: &str, agent: &Agent) -> Result<(), String> {
+async fn switch_off_and_verify(os: &Os, node: &str, agent: &Agent) -> Result<(), String> {
     let until = Instant::now() + agent.within;
     let options = Options::read(agent.options_file.as_deref(), node, agent.within).await?;
     let asked = async |action: &str| {
         let left = until.saturating_duration_since(Instant::now());
         let name = format!("+fence-{node}");
-        let asked = command::run(os, &name, &agent.command, options.with(action).as_bytes(), left).await;
-        asked.map_err(|why| options.hidden(&format!("action={action}: {why}")))
+        let asked = command::run(os, &name, &agent.command, options.to_input(action).as_bytes(), left).await;
+        asked.map_err(|why| options.mask_secrets(&format!("action={action}: {why}")))
     };
-    let describe =
-        |action: &str, ended: &Ended| options.hidden(&format!("action={action}: {}", ended.describe()));
+    let describe = |action: &str, ended: &Completed| {
+        options.mask_secrets(&format!("action={action}: {}", ended.describe()))
+    };
     let off = asked("off").await?;
     if off.status != ExitStatus::Code(0) {
         return Err(describe("off", &off));
@@ -164,18 +165,18 @@ impl Options {
     /// It does not use tokio's blocking pool, which other work needs too and which panics if no thread can be
     /// created. Here that is an error, and fencing is retried.
     async fn read(file: Option<&Path>, node: &str, within: Duration) -> Result<Options, String> {
-        let Some(file) = file else { return Ok(Options::of("", node)) };
+        let Some(file) = file else { return Ok(Options::parse("", node)) };
         let cannot = |why: String| format!("cannot read its options in {}: {why}", file.display());
         let (path, (tell, told)) = (file.to_owned(), oneshot::channel());
         let reads = std::thread::Builder::new().spawn(move || drop(tell.send(std::fs::read_to_string(path))));
         reads.map_err(|error| cannot(error.to_string()))?;
         let read = timeout(within, told).await.map_err(|_| cannot("timed out".to_owned()))?;
         let text = read.map_err(|error| cannot(error.to_string()))?;
-        Ok(Options::of(&text.map_err(|error| cannot(error.to_string()))?, node))
+        Ok(Options::parse(&text.map_err(|error| cannot(error.to_string()))?, node))
     }
 
     /// Parses `name=value` lines, skipping comments and anything else. The file cannot set the action.
-    fn of(text: &str, node: &str) -> Options {
+    fn parse(text: &str, node: &str) -> Options {
         let mut options: Vec<(String, String)> = text
             .lines()
             .map(str::trim)
@@ -196,7 +197,7 @@ impl Options {
     }
 
     /// Returns the agent's standard input for `action`.
-    fn with(&self, action: &str) -> String {
+    fn to_input(&self, action: &str) -> String {
         let mut text = format!("action={action}\n");
         for (name, value) in &self.0 {
             text += &format!("{name}={value}\n");
@@ -205,10 +206,12 @@ impl Options {
     }
 
     /// Masks the secret option values in an agent's output.
-    fn hidden(&self, words: &str) -> String {
+    fn mask_secrets(&self, words: &str) -> String {
         let mut words = words.to_owned();
         for (name, value) in &self.0 {
-            if !value.is_empty() && SECRET.iter().any(|secret| name.to_lowercase().contains(secret)) {
+            if !value.is_empty()
+                && SECRET_NAME_PARTS.iter().any(|secret| name.to_lowercase().contains(secret))
+            {
                 words = words.replace(value, "***");
             }
         }
@@ -224,18 +227,18 @@ mod tests {
     fn options_name_the_node_and_never_the_action() {
         let text =
             "# of the rack\nip = 10.0.0.9\npasswd=s3cret\nplug={node}-ipmi\naction=reboot\nnonsense\n=x\n";
-        let options = Options::of(text, "h2");
+        let options = Options::parse(text, "h2");
         assert_eq!(
-            options.with("off"),
+            options.to_input("off"),
             "action=off\nip=10.0.0.9\npasswd=s3cret\nplug=h2-ipmi\nnodename=h2\n"
         );
-        assert_eq!(Options::of("", "h2").with("status"), "action=status\nplug=h2\nnodename=h2\n");
+        assert_eq!(Options::parse("", "h2").to_input("status"), "action=status\nplug=h2\nnodename=h2\n");
         assert_eq!(
-            Options::of("nodename={node}.site", "h2").with("off"),
+            Options::parse("nodename={node}.site", "h2").to_input("off"),
             "action=off\nnodename=h2.site\nplug=h2\n"
         );
         assert_eq!(
-            options.hidden("login failed with s3cret at 10.0.0.9"),
+            options.mask_secrets("login failed with s3cret at 10.0.0.9"),
             "login failed with *** at 10.0.0.9"
         );
     }

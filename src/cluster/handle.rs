@@ -15,10 +15,10 @@ use crate::store::{Seat, Store};
 #[derive(Clone)]
 pub struct Handle {
     pub(super) node: Name,
-    pub(super) asks: UnboundedSender<Ask>,
+    pub(super) requests: UnboundedSender<RequestMessage>,
     pub(super) view: Arc<ArcSwap<View>>,
     pub(super) store: Arc<dyn Store>,
-    pub(super) looks: AgentChecks,
+    pub(super) agent_checks: AgentChecks,
 }
 
 impl fmt::Debug for Handle {
@@ -29,7 +29,7 @@ impl fmt::Debug for Handle {
 
 /// A request and the channel for its response.
 #[derive(Debug)]
-pub(super) struct Ask {
+pub(super) struct RequestMessage {
     pub(super) request: Request,
     pub(super) answer: oneshot::Sender<Result<(), String>>,
 }
@@ -52,12 +52,12 @@ impl Handle {
 
     /// Returns the result of the last check of each fence agent.
     pub fn looks(&self) -> Vec<Look> {
-        self.looks.last()
+        self.agent_checks.latest_results()
     }
 
     /// Checks the fence agents for `node` now, without switching its power.
     pub async fn look(&self, node: &str) -> Vec<Look> {
-        self.looks.at(node).await
+        self.agent_checks.check_node(node).await
     }
 
     /// Sends a request and waits for the response. An error is a clause that can follow `cannot ...: `.
@@ -66,7 +66,7 @@ impl Handle {
     pub async fn request(&self, request: Request) -> Result<(), String> {
         let gone = || "the daemon is stopping".to_owned();
         let (answer, answered) = oneshot::channel();
-        self.asks.send(Ask { request, answer }).map_err(|_| gone())?;
+        self.requests.send(RequestMessage { request, answer }).map_err(|_| gone())?;
         answered.await.map_err(|_| gone())?
     }
 }

@@ -6,7 +6,7 @@
 
 use woodward_engine::cluster::Name;
 
-use super::life::Means;
+use super::runner::RunnerContext;
 use crate::os::net::Presence;
 use crate::os::{ExitStatus, TreeGroup, clock};
 use crate::record::fact::FactLine;
@@ -14,12 +14,12 @@ use crate::runtime::command;
 use crate::runtime::groups::pending_hooks::PendingHooks;
 
 /// Runs all pending hooks of a group, in reverse order of its tree file.
-pub(super) async fn run(means: &Means, group: &Name) {
+pub(super) async fn run(means: &RunnerContext, group: &Name) {
     let mut pending = PendingHooks::of_group(&means.run, group);
     if pending.is_empty() {
         return;
     }
-    let Some(plan) = means.kernel.plan_of(group) else { return };
+    let Some(plan) = means.dispatcher.plan_of(group) else { return };
     let position = |hooks: &PendingHooks| {
         let planned = hooks.path.split('#').next();
         plan.workers.iter().position(|worker| Some(worker.path.as_str()) == planned)
@@ -47,7 +47,7 @@ pub(super) async fn run(means: &Means, group: &Name) {
             if let Err(why) = attempt.await {
                 let why = crate::secrets::hide(&plan.secrets, &why);
                 let text = format!("after_stop {}, run after the lease expired: {why}", hook[0]);
-                let record = means.kernel.record();
+                let record = means.dispatcher.record();
                 record.fact(FactLine::note(
                     clock::wall(),
                     0,
@@ -64,7 +64,7 @@ pub(super) async fn run(means: &Means, group: &Name) {
     }
 }
 
-fn confine(means: &Means, directory: Option<&TreeGroup>) -> Result<Presence, String> {
+fn confine(means: &RunnerContext, directory: Option<&TreeGroup>) -> Result<Presence, String> {
     let Some(directory) = directory else { return Ok(Presence::NONE) };
     directory.make().map_err(|error| format!("not run: cannot create its cgroup: {error}"))?;
     means.network.confine(directory).map_err(|error| format!("not run: {error}"))

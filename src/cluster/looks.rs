@@ -48,7 +48,7 @@ pub struct Look {
 #[derive(Clone)]
 pub(super) struct AgentChecks {
     os: Os,
-    kernel: Handle,
+    dispatcher: Handle,
     record: Record,
     me: Name,
     view: Arc<ArcSwap<View>>,
@@ -65,7 +65,7 @@ struct Round {
 
 impl Round {
     /// Returns whether another round is due, because its time has come or because a node or an agent is new.
-    fn is_over(&self, now: Time, nodes: &[Name], agents: &[Agent]) -> bool {
+    fn is_due(&self, now: Time, nodes: &[Name], agents: &[Agent]) -> bool {
         now >= self.next
             || nodes.iter().any(|node| !self.nodes.contains(node))
             || agents.iter().any(|agent| !self.agents.contains(agent))
@@ -75,37 +75,37 @@ impl Round {
 impl AgentChecks {
     pub(super) fn new(
         os: Os,
-        kernel: Handle,
+        dispatcher: Handle,
         record: Record,
         me: Name,
         view: Arc<ArcSwap<View>>,
     ) -> AgentChecks {
-        AgentChecks { os, kernel, record, me, view, last: Arc::default() }
+        AgentChecks { os, dispatcher, record, me, view, last: Arc::default() }
     }
 
     /// Returns the latest results for live nodes. A dead node is left out: the fencing itself reports on it,
     /// and it may have died during the check.
-    pub(super) fn last(&self) -> Vec<Look> {
-        let alive = self.others();
+    pub(super) fn latest_results(&self) -> Vec<Look> {
+        let alive = self.live_peers();
         let looks = self.last.load();
         looks.iter().filter(|look| alive.iter().any(|node| **node == *look.node)).cloned().collect()
     }
 
     /// Checks all agents periodically, forever.
-    pub(super) async fn go_on(self) {
+    pub(super) async fn run(self) {
         let mut round = Round::default();
         loop {
             sleep(FIRST_CHECK).await;
-            let (nodes, agents) = (self.others(), self.agents());
-            if !round.is_over(clock::now(), &nodes, &agents) {
+            let (nodes, agents) = (self.live_peers(), self.agents());
+            if !round.is_due(clock::now(), &nodes, &agents) {
                 continue;
             }
             let mut looks = Vec::new();
             for node in &nodes {
-                looks.extend(self.at(node).await);
+                looks.extend(self.check_node(node).await);
             }
             let bad = looks.iter().any(|look| look.fault.is_some());
-            self.tell(&looks);
+            self.record_changes(&looks);
             self.last.store(Arc::new(looks));
             let next = clock::now() + if bad { RETRY_DELAY } else { CHECK_INTERVAL };
             round = Round { nodes, agents, next };
@@ -114,7 +114,7 @@ impl AgentChecks {
 
     /// Returns the agents of this node's trees, without duplicates.
     fn agents(&self) -> Vec<Agent> {
-        let plans = self.kernel.heads();
+        let plans = self.dispatcher.plan_headers();
         let mut agents: Vec<Agent> = Vec::new();
         for agent in failovers(&plans).flat_map(|failover| &failover.agents) {
             if !agents.contains(agent) {
@@ -125,8 +125,8 @@ impl AgentChecks {
     }
 
     /// Returns the other nodes that send heartbeats and belong to a group with fence agents.
-    fn others(&self) -> Vec<Name> {
-        let (plans, view) = (self.kernel.heads(), self.view.load());
+    fn live_peers(&self) -> Vec<Name> {
+        let (plans, view) = (self.dispatcher.plan_headers(), self.view.load());
         let listed = failovers(&plans).filter(|failover| !failover.agents.is_empty());
         let mut nodes: Vec<Name> = listed.flat_map(|failover| failover.group.nodes.iter().cloned()).collect();
         nodes.sort();
@@ -139,7 +139,7 @@ impl AgentChecks {
     }
 
     /// Checks all agents for `node` concurrently.
-    pub(super) async fn at(&self, node: &str) -> Vec<Look> {
+    pub(super) async fn check_node(&self, node: &str) -> Vec<Look> {
         let agents = self.agents();
         let view = self.view.load_full();
         let beats = view.seen.iter().any(|(of, sight)| **of == *node && matches!(sight, Sight::Fresh { .. }));
@@ -170,8 +170,8 @@ impl AgentChecks {
     }
 
     /// Logs an event for each result that has changed.
-    fn tell(&self, looks: &[Look]) {
-        for text in changes(&self.last.load(), looks) {
+    fn record_changes(&self, looks: &[Look]) {
+        for text in describe_changes(&self.last.load(), looks) {
             self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "fence_agent", text));
             self.record.keep();
         }
@@ -180,7 +180,7 @@ impl AgentChecks {
 
 /// Returns a sentence for each result that differs from `before`. Agents with the same name, as for two power
 /// supplies, are matched by position.
-fn changes(before: &[Look], looks: &[Look]) -> Vec<String> {
+fn describe_changes(before: &[Look], looks: &[Look]) -> Vec<String> {
     let alike = |one: &Look, other: &Look| (&one.node, &one.agent) == (&other.node, &other.agent);
     let mut texts = Vec::new();
     for (at, look) in looks.iter().enumerate() {
@@ -190,7 +190,9 @@ fn changes(before: &[Look], looks: &[Look]) -> Vec<String> {
             (Some(fault), before) if Some(fault) != before => {
                 texts.push(format!("fence agent {} failed its check for {}: {fault}", look.agent, look.node));
             }
-            (None, Some(_)) => texts.push(format!("fence agent {} passed its check for {} again", look.agent, look.node)),
+            (None, Some(_)) => {
+                texts.push(format!("fence agent {} passed its check for {} again", look.agent, look.node))
+            }
             _ => {}
         }
     }
@@ -202,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_agents_of_one_name_each_is_told_when_it_changes_and_only_then() {
+    fn agents_with_the_same_name_are_each_reported_only_on_change() {
         let look = |fault: Option<&str>| Look {
             node: "h2".to_owned(),
             agent: "fence_apc".to_owned(),
@@ -211,13 +213,16 @@ mod tests {
             fault: fault.map(str::to_owned),
         };
         let (well, ill) = ([look(None), look(None)], [look(None), look(Some("no route"))]);
-        assert_eq!(changes(&well, &ill), ["fence agent fence_apc failed its check for h2: no route"]);
-        assert!(changes(&ill, &ill).is_empty());
-        assert_eq!(changes(&ill, &well), ["fence agent fence_apc passed its check for h2 again"]);
+        assert_eq!(
+            describe_changes(&well, &ill),
+            ["fence agent fence_apc failed its check for h2: no route"]
+        );
+        assert!(describe_changes(&ill, &ill).is_empty());
+        assert_eq!(describe_changes(&ill, &well), ["fence agent fence_apc passed its check for h2 again"]);
     }
 
     #[test]
-    fn agents_are_looked_at_soon_for_a_node_that_comes_later_and_when_they_are_new() {
+    fn a_new_node_or_agent_is_checked_early() {
         let agent = |name: &str| Agent {
             command: vec![name.to_owned()],
             options_file: None,
@@ -229,13 +234,13 @@ mod tests {
         let agents = [agent("fence_ipmilan"), agent("fence_apc")];
         let nodes = ["h2", "h3"].map(Name::from);
         let begun = Time(5000);
-        assert!(Round::default().is_over(begun, &[], &[]));
+        assert!(Round::default().is_due(begun, &[], &[]));
         let next = begun + CHECK_INTERVAL;
         let alone = Round { nodes: Vec::new(), agents: agents.to_vec(), next };
-        assert!(alone.is_over(begun, &nodes[..1], &agents), "a node has come");
+        assert!(alone.is_due(begun, &nodes[..1], &agents), "a node has come");
         let both = Round { nodes: nodes.to_vec(), agents: agents[..1].to_vec(), next };
-        assert!(!both.is_over(begun, &nodes[..1], &agents[..1]), "one has gone");
-        assert!(both.is_over(begun, &nodes, &agents), "an agent has come");
-        assert!(both.is_over(next, &nodes, &agents[..1]), "it is time");
+        assert!(!both.is_due(begun, &nodes[..1], &agents[..1]), "one has gone");
+        assert!(both.is_due(begun, &nodes, &agents), "an agent has come");
+        assert!(both.is_due(next, &nodes, &agents[..1]), "it is time");
     }
 }

@@ -22,19 +22,19 @@ pub fn why(why: &Why) -> String {
                 Some(false) => ", and it could not be fenced",
                 None => "",
             };
-            format!("its node was dead: no heartbeat for {}{fenced}", time(*silent))
+            format!("its node was dead: no heartbeat for {}{fenced}", format_millis(*silent))
         }
         Why::Rejoined => "its node rejoined the cluster".to_owned(),
-        Why::GaveUp(words) => with("it gave up", words),
+        Why::GaveUp(words) => with_detail("it gave up", words),
         Why::Late => "it was not ready in time".to_owned(),
         Why::Moved(order) => format!("moved by {}", person(order)),
         Why::Drained(order) => format!("its node is being drained by {}", person(order)),
         Why::Left => "its node was shut down cleanly".to_owned(),
         Why::Failback => "failback to a preferred node".to_owned(),
-        Why::Rollback(words) => with("it did not come up on the preferred node", words),
+        Why::Rollback(words) => with_detail("it did not come up on the preferred node", words),
         Why::Follows(other) => format!("moved because of its `with` or `apart` rule for {other}"),
-        Why::Stopped(words) => with("stopped", words),
-        Why::Broken(words) => with("no node is able to run it", words),
+        Why::Stopped(words) => with_detail("stopped", words),
+        Why::Broken(words) => with_detail("no node is able to run it", words),
     }
 }
 
@@ -75,7 +75,7 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
             ("term_over", format!("the lease ended (term {}): {why}{killed}", term.0))
         }
         Fact::StoreAway { left } => {
-            ("store_away", format!("etcd does not respond; the lease expires in {}", time(*left)))
+            ("store_away", format!("etcd does not respond; the lease expires in {}", format_millis(*left)))
         }
         Fact::StoreBack => ("store_back", "etcd responds again".to_owned()),
         Fact::StoreOlder { revision, seen } => {
@@ -89,7 +89,7 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
             ("name_taken", "this node cannot join the cluster while another running machine has its name".to_owned())
         }
         Fact::NodeDead { node, silent } => {
-            ("node_dead", format!("{node} is dead: no heartbeat for {}", time(*silent)))
+            ("node_dead", format!("{node} is dead: no heartbeat for {}", format_millis(*silent)))
         }
         Fact::NodeBack { node } => ("node_back", format!("{node} is back")),
         Fact::Fenced { node, result: Ok(()) } => ("node_fenced", format!("{node} was fenced")),
@@ -104,22 +104,22 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
             ("group_given", format!("assigned {whom}, epoch {}: {}", epoch.0, why(reason)))
         }
         Fact::Starting { epoch, .. } => ("group_starting", format!("is starting here, epoch {}", epoch.0)),
-        Fact::Active { took, .. } => ("group_active", format!("is up here, after {}", time(*took))),
+        Fact::Active { took, .. } => ("group_active", format!("is up here, after {}", format_millis(*took))),
         Fact::Stopping { .. } => ("group_stopping", "is stopping here".to_owned()),
-        Fact::Down { took, .. } => ("group_down", format!("is down here, after {}", time(*took))),
+        Fact::Down { took, .. } => ("group_down", format!("is down here, after {}", format_millis(*took))),
         Fact::Stuck { .. } => (
             "group_stuck",
             "was killed on this node, but some processes have not exited; other nodes cannot start it until they do".to_owned(),
         ),
-        Fact::Broken { why, .. } => ("group_broken", with("no node is able to run it", why)),
+        Fact::Broken { why, .. } => ("group_broken", with_detail("no node is able to run it", why)),
         Fact::FailbackWaits { to, why, .. } => {
             ("failback_waits", format!("not moving back to the preferred node {to} yet: {why}"))
         }
-        Fact::NotMoved { why, .. } => ("move_refused", with("the move was refused", why)),
+        Fact::NotMoved { why, .. } => ("move_refused", with_detail("the move was refused", why)),
         Fact::Paused { lasts } => {
             let text = format!(
                 "paused for {}: services keep running without etcd, and automatic starts, moves and takeovers are suspended",
-                time(*lasts)
+                format_millis(*lasts)
             );
             ("maintenance", text)
         }
@@ -181,11 +181,11 @@ fn names(names: &[Name]) -> String {
     names.iter().map(|name| &**name).collect::<Vec<_>>().join(", ")
 }
 
-fn with(text: &str, words: &str) -> String {
+fn with_detail(text: &str, words: &str) -> String {
     if words.is_empty() { text.to_owned() } else { format!("{text}: {words}") }
 }
 
-fn time(milliseconds: u64) -> String {
+fn format_millis(milliseconds: u64) -> String {
     span(Duration::from_millis(milliseconds))
 }
 
@@ -195,7 +195,7 @@ mod tests {
     use woodward_engine::cluster::{Epoch, Term};
 
     #[test]
-    fn a_fact_is_told_in_a_clause_and_kept_with_its_fields() {
+    fn an_event_is_logged_with_its_text_and_fields() {
         let given = Fact::Given {
             group: "acs".into(),
             epoch: Epoch(512),
@@ -221,6 +221,9 @@ mod tests {
         let told = lines(&over, "h1", 7, 1);
         let paths: Vec<&str> = told.iter().map(|line| line.path.as_str()).collect();
         assert_eq!(paths, ["", "acs", "grid"]);
-        assert_eq!(told[0].text, "the lease ended (term 4): no heartbeat was confirmed in time; killed: acs, grid");
+        assert_eq!(
+            told[0].text,
+            "the lease ended (term 4): no heartbeat was confirmed in time; killed: acs, grid"
+        );
     }
 }

@@ -32,10 +32,10 @@ mod changes;
 pub mod fence;
 mod handle;
 mod late_hooks;
-mod life;
 pub mod looks;
 pub mod mail;
 pub mod messages;
+mod runner;
 /// The name of [`messages`] in version 0.1.
 #[doc(hidden)]
 pub use messages as words;
@@ -139,13 +139,13 @@ pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result
     let lease = os.lease();
     let found = lease.found();
     let file = SavedFile::new(run.join("cluster.json"));
-    let saved = file.read(os.keeper()).and_then(|saved| saved::still_standing(saved, found.as_ref()));
+    let saved = file.read(os.keeper()).and_then(|saved| saved::with_valid_lease(saved, found.as_ref()));
     let after = found.map(|found| found.term).unwrap_or_default();
     if saved.is_none() && after != Term::default() {
         // The earlier lease may still be valid, but this daemon will not resume it.
         lease.end(after);
     }
-    let after = after.max(file.own());
+    let after = after.max(file.last_term_since_boot());
     let held: HashMap<Name, &Held> =
         saved.iter().flat_map(|saved| &saved.groups).map(|held| (held.group.clone(), held)).collect();
     let mut directories = Vec::new();
@@ -201,7 +201,13 @@ fn open_network(
     let network = Network::open(run, lease.clone(), any, &failovers, held.is_empty())?;
     for (failover, directory) in groups {
         if let Some(held) = held.get(&failover.group.name) {
-            network.find(&failover.group.name, term, directory, failover, held.up && held.stopping.is_none());
+            network.adopt_group(
+                &failover.group.name,
+                term,
+                directory,
+                failover,
+                held.up && held.stopping.is_none(),
+            );
         }
     }
     Ok(network)
@@ -238,13 +244,13 @@ impl Prepared {
         mail: Mail,
     ) -> (Handle, JoinHandle<()>) {
         let node = self.node.clone();
-        let (asks, asked) = unbounded_channel();
+        let (requests, asked) = unbounded_channel();
         let members = store.clone();
         let observed = kernel.clone();
         let (os, of_kernel, of_record) = (self.os.clone(), kernel.clone(), record.clone());
         let (task, view) = task::Task::new(self, kernel, record, store, mail);
         let looks = looks::AgentChecks::new(os, of_kernel, of_record, node.clone(), view.clone());
-        let handle = Handle { node, asks, view, store: members, looks: looks.clone() };
+        let handle = Handle { node, requests, view, store: members, agent_checks: looks.clone() };
         tokio::spawn(conditions::publish(handle.clone(), observed));
         (handle, tokio::spawn(task.run(asked, looks)))
     }

@@ -10,7 +10,7 @@ use woodward_engine::Time;
 use woodward_engine::cluster::{Name, Term};
 
 use crate::os::lease::{Lease, Renewal};
-use crate::os::net::address::{self, Survey};
+use crate::os::net::address::{self, AddressSnapshot};
 use crate::os::net::{Net, NetError, Presence};
 use crate::os::{TreeGroup, clock};
 use crate::plan::failover::{Address, Failover};
@@ -42,16 +42,16 @@ struct Group {
     /// The term that the group is bound to; `None` once its lease has expired.
     term: Option<Term>,
     /// Whether the group's addresses should be up.
-    shown: bool,
+    addresses_up: bool,
     /// The renewals that the keeper was last given.
     bound: Option<Vec<Renewal>>,
     /// The state of each address, in the same order.
-    watches: Vec<Watch>,
+    address_states: Vec<AddressState>,
 }
 
 /// The state of one address between checks.
 #[derive(Clone, Default)]
-struct Watch {
+struct AddressState {
     /// When the host last had an address of its own in the same subnet.
     host_address_seen: Option<Time>,
     /// Why the address is not up, as last reported.
@@ -88,7 +88,7 @@ impl Network {
     }
 
     /// Records the lease's new deadline.
-    pub(super) fn arm(&self, deadline: Time) {
+    pub(super) fn set_deadline(&self, deadline: Time) {
         self.0.deadline.store(deadline.0, Ordering::Relaxed);
     }
 
@@ -102,7 +102,7 @@ impl Network {
     }
 
     /// Puts a group behind the gate and returns what the keeper has to renew.
-    pub(super) fn enter(
+    pub(super) fn add_group(
         &self,
         name: &Name,
         term: Term,
@@ -143,24 +143,25 @@ impl Network {
     }
 
     /// Returns whether [`Network::update`] has seen this configuration, or the group does not run here.
-    pub(super) fn follows(&self, failover: &Failover) -> bool {
+    pub(super) fn is_up_to_date(&self, failover: &Failover) -> bool {
         self.lock()
             .get(&failover.group.name)
             .is_none_or(|group| group.term.is_none() || group.matches(failover))
     }
 
     /// Takes over a group that an earlier daemon left running. `shown` says whether its addresses are up.
-    pub(super) fn find(
+    pub(super) fn adopt_group(
         &self,
         name: &Name,
         term: Term,
         directory: &TreeGroup,
         failover: &Failover,
-        shown: bool,
+        addresses_up: bool,
     ) {
         match self.presence(directory, failover) {
             Ok(presence) => {
-                self.lock().insert(name.clone(), Group { shown, ..Group::new(presence, directory, term) });
+                self.lock()
+                    .insert(name.clone(), Group { addresses_up, ..Group::new(presence, directory, term) });
             }
             Err(error) => tracing::warn!(group = %name, %error, "cannot take over a group's network state"),
         }
@@ -179,7 +180,7 @@ impl Network {
         }
         // This covers every group, because an address may have moved from one to another.
         for (name, group) in groups.iter().filter(|(_, group)| group.term.is_some()) {
-            if let Err(error) = self.with_gate(&groups, || group.presence.admit_open(self.left())) {
+            if let Err(error) = self.with_gate(&groups, || group.presence.admit_open(self.lease_left())) {
                 events.push((name.clone(), error.to_string()));
             }
         }
@@ -195,12 +196,15 @@ impl Network {
         let old = std::mem::replace(&mut group.presence, self.presence(&group.directory, failover)?);
         let watch = |new: &Address| {
             let known = old.addresses().iter().position(|old| old == new);
-            known.map_or_else(|| Watch { is_new: true, ..Watch::default() }, |at| group.watches[at].clone())
+            known.map_or_else(
+                || AddressState { is_new: true, ..AddressState::default() },
+                |at| group.address_states[at].clone(),
+            )
         };
-        group.watches = addresses.iter().map(watch).collect();
+        group.address_states = addresses.iter().map(watch).collect();
         group.bound = None;
         old.addresses().iter().filter(|old| !addresses.contains(old)).try_for_each(address::remove)?;
-        old.give_way_to(&group.presence)
+        old.dismiss_except(&group.presence)
     }
 
     /// Restores missing addresses and keeps the host's own addresses in front of the virtual ones. Returns
@@ -215,11 +219,11 @@ impl Network {
     fn restore_all(&self, groups: &mut Groups) -> Vec<(Name, String)> {
         let (mut survey, mut events) = (None, Vec::new());
         for (name, group) in groups {
-            let Some(term) = group.term.filter(|_| !self.left().is_zero()) else { continue };
+            let Some(term) = group.term.filter(|_| !self.lease_left().is_zero()) else { continue };
             let mut renewals = group.presence.hidden();
             let mut announce = false;
-            let addresses = group.presence.addresses().iter().zip(&mut group.watches);
-            for (address, watch) in addresses.filter(|_| group.shown) {
+            let addresses = group.presence.addresses().iter().zip(&mut group.address_states);
+            for (address, watch) in addresses.filter(|_| group.addresses_up) {
                 match self.restore_one(address, watch, &mut survey) {
                     Ok((renewal, was_missing)) => {
                         renewals.push(renewal);
@@ -251,12 +255,12 @@ impl Network {
     fn restore_one(
         &self,
         address: &Address,
-        watch: &mut Watch,
-        survey: &mut Option<Survey>,
+        watch: &mut AddressState,
+        survey: &mut Option<AddressSnapshot>,
     ) -> Result<(Renewal, bool), String> {
         let text = |error: NetError| error.to_string();
-        let mut taken = survey.take().map_or_else(Survey::take, Ok).map_err(text)?;
-        let condition = taken.condition(address).map_err(text)?;
+        let mut taken = survey.take().map_or_else(AddressSnapshot::take, Ok).map_err(text)?;
+        let condition = taken.state_of(address).map_err(text)?;
         let now = clock::lasting();
         if condition.has_host_address {
             watch.host_address_seen = Some(now);
@@ -277,23 +281,23 @@ impl Network {
         if waits {
             return Err(format!("{address} is down until the host's own address in that subnet is back"));
         }
-        address::put(address, self.left()).map_err(text)?;
+        address::add(address, self.lease_left()).map_err(text)?;
         Ok((address::renewal(address).map_err(text)?, was_missing))
     }
 
     /// Adds a group's addresses, announces them, and has the keeper renew them.
-    pub(super) fn show(&self, name: &Name) -> Result<(), String> {
+    pub(super) fn add_addresses(&self, name: &Name) -> Result<(), String> {
         let mut groups = self.lock();
         let Some(group) = groups.get_mut(name) else { return Ok(()) };
         if group.presence.addresses().is_empty() {
-            group.shown = true;
+            group.addresses_up = true;
             return Ok(());
         }
         let term = group.term.ok_or("the lease has expired")?;
         // After a daemon restart the addresses are already up, and `restore` looks after them.
-        if !group.shown {
-            group.presence.appear(self.left()).map_err(|error| error.to_string())?;
-            group.shown = true;
+        if !group.addresses_up {
+            group.presence.appear(self.lease_left()).map_err(|error| error.to_string())?;
+            group.addresses_up = true;
             let renewals = group.presence.shown().map_err(|error| error.to_string())?;
             self.0.lease.bind(name, term, &renewals).map_err(|error| error.to_string())?;
             group.bound = Some(renewals);
@@ -304,7 +308,7 @@ impl Network {
     }
 
     /// Stops the renewal of a group's addresses, then removes them.
-    pub(super) fn hide(&self, name: &Name) {
+    pub(super) fn withdraw_addresses(&self, name: &Name) {
         let mut groups = self.lock();
         let Some(group) = groups.get_mut(name) else { return };
         let renewals = group.presence.hidden();
@@ -316,7 +320,7 @@ impl Network {
     }
 
     /// Forgets a group that has no processes left.
-    pub(super) fn leave(&self, name: &Name) {
+    pub(super) fn remove_group(&self, name: &Name) {
         let Some(mut group) = self.lock().remove(name) else { return };
         group.remove_addresses(name);
         if let Err(error) = group.presence.dismiss() {
@@ -332,11 +336,11 @@ impl Network {
     }
 
     /// Recreates the gate after another program has removed it. Returns false if no group uses it.
-    pub(super) fn mend_gate(&self) -> Result<bool, NetError> {
+    pub(super) fn restore_gate(&self) -> Result<bool, NetError> {
         let groups = self.lock();
         let is_used = groups.values().any(|group| group.presence.has_gate());
         if is_used {
-            self.raise(&groups)?;
+            self.create_gate(&groups)?;
         }
         Ok(is_used)
     }
@@ -347,13 +351,13 @@ impl Network {
         groups: &Groups,
         operation: impl Fn() -> Result<(), NetError>,
     ) -> Result<(), NetError> {
-        operation().or_else(|_| self.raise(groups).and_then(|()| operation()))
+        operation().or_else(|_| self.create_gate(groups).and_then(|()| operation()))
     }
 
-    fn raise(&self, groups: &Groups) -> Result<(), NetError> {
+    fn create_gate(&self, groups: &Groups) -> Result<(), NetError> {
         let (live, expired): (Vec<&Group>, Vec<&Group>) =
             groups.values().partition(|group| group.term.is_some());
-        self.net()?.mend(&live.iter().map(|group| &group.presence).collect::<Vec<_>>(), self.left())?;
+        self.net()?.mend(&live.iter().map(|group| &group.presence).collect::<Vec<_>>(), self.lease_left())?;
         expired.iter().try_for_each(|group| group.presence.admit())
     }
 
@@ -368,7 +372,7 @@ impl Network {
         Net::new(&self.0.run, &self.0.root)
     }
 
-    fn left(&self) -> Duration {
+    fn lease_left(&self) -> Duration {
         Time(self.0.deadline.load(Ordering::Relaxed)).since(clock::lasting())
     }
 
@@ -379,8 +383,15 @@ impl Network {
 
 impl Group {
     fn new(presence: Presence, directory: &TreeGroup, term: Term) -> Group {
-        let watches = vec![Watch::default(); presence.addresses().len()];
-        Group { presence, directory: directory.clone(), term: Some(term), shown: false, bound: None, watches }
+        let address_states = vec![AddressState::default(); presence.addresses().len()];
+        Group {
+            presence,
+            directory: directory.clone(),
+            term: Some(term),
+            addresses_up: false,
+            bound: None,
+            address_states,
+        }
     }
 
     fn matches(&self, failover: &Failover) -> bool {
@@ -388,7 +399,7 @@ impl Group {
     }
 
     fn remove_addresses(&mut self, name: &Name) {
-        self.shown = false;
+        self.addresses_up = false;
         if let Err(error) = self.presence.vanish() {
             tracing::warn!(group = %name, %error, "cannot remove an address");
         }

@@ -21,13 +21,13 @@ use crate::store::codec::{self, Prefix};
 /// The file, and what was last written to it.
 pub(super) struct SavedFile {
     path: PathBuf,
-    written: Option<Words>,
+    written: Option<SavedJson>,
     /// Whether the last write failed, in which case the file has been removed.
-    lost: bool,
+    write_failed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Words {
+struct SavedJson {
     /// The PID and start time of the keeper.
     keeper: (i32, u64),
     /// The boot ID.
@@ -36,14 +36,14 @@ struct Words {
     term: u64,
     revision: u64,
     seen: u64,
-    groups: Vec<HeldWords>,
+    groups: Vec<HeldGroupJson>,
     /// `beat`, `hold` and `wait` as they are in effect. Older releases do not write them.
     #[serde(default)]
     timing: Option<[Duration; 3]>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct HeldWords {
+struct HeldGroupJson {
     group: String,
     epoch: u64,
     up: bool,
@@ -53,61 +53,61 @@ struct HeldWords {
 
 impl SavedFile {
     pub(super) fn new(path: PathBuf) -> SavedFile {
-        SavedFile { path, written: None, lost: false }
+        SavedFile { path, written: None, write_failed: false }
     }
 
     /// Reads the state that an earlier daemon wrote under this keeper. The caller must get the deadline from
     /// the keeper.
     pub(super) fn read(&self, keeper: i32) -> Option<Saved> {
-        let Words { keeper: writer, term, revision, seen, groups, .. } = self.words()?;
-        (writer == name_of(keeper)).then(|| Saved {
+        let SavedJson { keeper: writer, term, revision, seen, groups, .. } = self.load()?;
+        (writer == process_identity(keeper)).then(|| Saved {
             term: Term(term),
             revision,
             deadline: Time::default(),
             seen,
-            groups: groups.into_iter().map(held).collect(),
+            groups: groups.into_iter().map(decode_held).collect(),
         })
     }
 
     /// Returns the timing that was in effect for the earlier daemon, if it recorded one.
     pub(super) fn timing(&self) -> Option<Timing> {
-        self.words()?.timing.map(|[beat, hold, wait]| Timing { beat, hold, wait })
+        self.load()?.timing.map(|[beat, hold, wait]| Timing { beat, hold, wait })
     }
 
     /// Returns the term of this host's last keeper since boot. That keeper's processes are killed before
     /// anything starts.
-    pub(super) fn own(&self) -> Term {
-        let words = self.words().filter(|words| !words.boot.is_empty() && words.boot == boot());
+    pub(super) fn last_term_since_boot(&self) -> Term {
+        let words = self.load().filter(|words| !words.boot.is_empty() && words.boot == boot());
         words.map(|words| Term(words.term)).unwrap_or_default()
     }
 
-    fn words(&self) -> Option<Words> {
+    fn load(&self) -> Option<SavedJson> {
         serde_json::from_slice(&fs::read(&self.path).ok()?).ok()
     }
 
     /// Writes the state if it has changed. Returns true if this write succeeded after a failed one. Only the
     /// first of consecutive errors is returned.
     pub(super) fn write(&mut self, keeper: i32, saved: Option<Saved>, timing: Timing) -> io::Result<bool> {
-        let words = saved.map(|saved| Words {
-            keeper: name_of(keeper),
+        let words = saved.map(|saved| SavedJson {
+            keeper: process_identity(keeper),
             boot: boot(),
             term: saved.term.0,
             revision: saved.revision,
             seen: saved.seen,
-            groups: saved.groups.into_iter().map(held_words).collect(),
+            groups: saved.groups.into_iter().map(encode_held).collect(),
             timing: Some([timing.beat, timing.hold, timing.wait]),
         });
-        if words == self.written && !self.lost {
+        if words == self.written && !self.write_failed {
             return Ok(false);
         }
-        let put = self.put(words.as_ref()).or_else(|_| {
+        let put = self.replace_file(words.as_ref()).or_else(|_| {
             // With a stale file, the next daemon would run groups that other nodes own by now; without a
             // file, it rejoins. On a full disk, removing the file also frees the space for the second
             // attempt.
             let _ = fs::remove_file(&self.path);
-            self.put(words.as_ref())
+            self.replace_file(words.as_ref())
         });
-        let was_lost = std::mem::replace(&mut self.lost, put.is_err());
+        let was_lost = std::mem::replace(&mut self.write_failed, put.is_err());
         match put {
             Ok(()) => {
                 self.written = words;
@@ -118,7 +118,7 @@ impl SavedFile {
         }
     }
 
-    fn put(&self, words: Option<&Words>) -> io::Result<()> {
+    fn replace_file(&self, words: Option<&SavedJson>) -> io::Result<()> {
         let Some(words) = words else {
             return match fs::remove_file(&self.path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -131,9 +131,9 @@ impl SavedFile {
     }
 }
 
-fn held_words(held: Held) -> HeldWords {
+fn encode_held(held: Held) -> HeldGroupJson {
     let owner = |why| Owner { node: None, from: None, why, by: "".into(), since: 0 };
-    HeldWords {
+    HeldGroupJson {
         group: held.group.to_string(),
         epoch: held.epoch.0,
         up: held.up,
@@ -141,7 +141,7 @@ fn held_words(held: Held) -> HeldWords {
     }
 }
 
-fn held(words: HeldWords) -> Held {
+fn decode_held(words: HeldGroupJson) -> Held {
     let why = |text: String| match Prefix::of("x").read(b"/woodward/x/group/x/owner", text.as_bytes()) {
         Ok((_, Value::Owner(owner))) => owner.why,
         // The group was being stopped, so any reason will do.
@@ -156,7 +156,7 @@ fn held(words: HeldWords) -> Held {
 }
 
 /// Returns `saved` with its deadline, if the keeper holds an unexpired lease for the same term.
-pub(super) fn still_standing(saved: Saved, found: Option<&lease::Held>) -> Option<Saved> {
+pub(super) fn with_valid_lease(saved: Saved, found: Option<&lease::Held>) -> Option<Saved> {
     let found = found.filter(|found| found.term == saved.term && found.fired.is_none())?;
     let deadline = found.deadline.filter(|deadline| *deadline > clock::lasting())?;
     Some(Saved { deadline, ..saved })
@@ -177,7 +177,7 @@ fn boot() -> String {
 }
 
 /// Identifies a process uniquely within this boot, by PID and start time.
-fn name_of(pid: i32) -> (i32, u64) {
+fn process_identity(pid: i32) -> (i32, u64) {
     (pid, clock::started(pid))
 }
 
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_written_is_told_once_and_nothing_older_counts_instead() {
+    fn a_failed_write_is_reported_once_and_leaves_no_stale_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let keeper = i32::try_from(std::process::id()).expect("a process id");
         let mut file = SavedFile::new(dir.path().join("cluster.json"));

@@ -28,11 +28,11 @@ use woodward_engine::cluster::{
 };
 
 use super::changes::Changes;
-use super::handle::Ask;
-use super::life::{Life, Means, Word};
+use super::handle::RequestMessage;
 use super::looks::AgentChecks;
 use super::mail::Mail;
 use super::network::Network;
+use super::runner::{GroupRunner, RunnerContext, RunnerMessage};
 use super::saved::{SavedFile, cautious_timing};
 use super::{Prepared, config, failovers, fence, messages};
 use crate::os::lease::{Lease, LeaseEvent, Refusal};
@@ -62,7 +62,7 @@ pub(super) struct Task {
     node: Name,
     /// The timing in effect, shared with [`Changes`].
     timing: Arc<ArcSwap<Timing>>,
-    kernel: Handle,
+    dispatcher: Handle,
     record: Record,
     store: Arc<dyn Store>,
     mail: Mail,
@@ -73,41 +73,41 @@ pub(super) struct Task {
     settings: Name,
     keeper: i32,
     saved: SavedFile,
-    lives: HashMap<Name, UnboundedSender<Word>>,
+    runners: HashMap<Name, UnboundedSender<RunnerMessage>>,
     /// Each runner holds a read lock while it runs late `after_stop` hooks.
-    cleaning: Arc<RwLock<()>>,
+    late_hooks_lock: Arc<RwLock<()>>,
     /// All background work. A panic in a job is propagated to this task.
     jobs: JoinSet<()>,
     /// The channel for input events from jobs and runners.
-    heard: UnboundedSender<Event>,
-    hearing: UnboundedReceiver<Event>,
+    event_sender: UnboundedSender<Event>,
+    event_receiver: UnboundedReceiver<Event>,
     /// The channel for snapshots of the cluster state.
-    read: UnboundedSender<Snapshot>,
-    reading: UnboundedReceiver<Snapshot>,
+    snapshot_sender: UnboundedSender<Snapshot>,
+    snapshot_receiver: UnboundedReceiver<Snapshot>,
     /// Whether a read of the cluster state is in progress.
-    reads: bool,
+    read_in_progress: bool,
     watch: Option<UnboundedReceiver<Watched>>,
-    leasing: UnboundedReceiver<LeaseEvent>,
+    lease_events: UnboundedReceiver<LeaseEvent>,
     news: UnboundedReceiver<News>,
-    asked: HashMap<ReqId, Asked>,
+    requesters: HashMap<ReqId, Requester>,
     last_request: u64,
     view: Arc<ArcSwap<View>>,
-    left: bool,
+    has_left: bool,
 }
 
 /// The caller that waits for the response to a request.
-enum Asked {
-    Somebody(oneshot::Sender<Result<(), String>>),
+enum Requester {
+    Client(oneshot::Sender<Result<(), String>>),
     /// The caller of `Request::Leave`, which gets its response only when this node has left.
-    Leaver(oneshot::Sender<Result<(), String>>),
-    Nobody,
+    Leave(oneshot::Sender<Result<(), String>>),
+    Internal,
 }
 
 impl Task {
     /// Returns the task and the view that it publishes.
     pub(super) fn new(
         prepared: Prepared,
-        kernel: Handle,
+        dispatcher: Handle,
         record: Record,
         store: Arc<dyn Store>,
         mail: Mail,
@@ -130,7 +130,7 @@ impl Task {
             groups: shared,
         } = prepared;
         let config = Config { lasting, ..config(&node, &plans, after, &settings) };
-        let of_kernel = kernel.clone();
+        let of_kernel = dispatcher.clone();
         lease.on_fired(move |_| of_kernel.term_over());
         let groups: Vec<Name> = config.groups.iter().map(|group| group.name.clone()).collect();
         let running: HashMap<Name, _> = saved
@@ -144,33 +144,33 @@ impl Task {
                 let recorded = file.timing();
                 let timing = recorded.or_else(|| lasting.then(cautious)).unwrap_or(config.timing);
                 lease.resume(recorded.unwrap_or(config.timing).hold);
-                network.arm(saved.deadline);
+                network.set_deadline(saved.deadline);
                 let mut cluster = Cluster::resume(Config { timing, ..config.clone() }, saved, now);
                 cluster.configure(now, config);
                 cluster
             }
             None => Cluster::new(config, now),
         };
-        let (heard, hearing) = unbounded_channel();
-        let (read, reading) = unbounded_channel();
-        let (keeper, leasing) = (os.keeper(), lease.events());
-        let cleaning = Arc::new(RwLock::new(()));
-        let means = Means {
-            cleaning: cleaning.clone(),
+        let (event_sender, event_receiver) = unbounded_channel();
+        let (snapshot_sender, snapshot_receiver) = unbounded_channel();
+        let (keeper, lease_events) = (os.keeper(), lease.events());
+        let late_hooks_lock = Arc::new(RwLock::new(()));
+        let means = RunnerContext {
+            late_hooks_lock: late_hooks_lock.clone(),
             node: node.clone(),
             os: os.clone(),
             lease: lease.clone(),
             network: network.clone(),
-            kernel: kernel.clone(),
+            dispatcher: dispatcher.clone(),
             run,
-            events: heard.clone(),
+            events: event_sender.clone(),
         };
         let mut jobs = JoinSet::new();
-        let mut lives = HashMap::new();
+        let mut runners = HashMap::new();
         for group in groups {
-            let (life, tell) = Life::begin(&group, means.clone(), running.get(&group).copied());
+            let (life, tell) = GroupRunner::launch(&group, means.clone(), running.get(&group).copied());
             jobs.spawn(life);
-            lives.insert(group, tell);
+            runners.insert(group, tell);
         }
         let view = Arc::new(ArcSwap::from_pointee(cluster.view()));
         let timing = Arc::new(ArcSwap::from_pointee(cluster.timing()));
@@ -182,12 +182,12 @@ impl Task {
             timing: timing.clone(),
         }));
         let task = Task {
-            cleaning,
+            late_hooks_lock,
             cluster,
             effects: Vec::new(),
             node,
             timing,
-            kernel,
+            dispatcher,
             record,
             store,
             mail,
@@ -198,50 +198,50 @@ impl Task {
             settings,
             keeper,
             saved: file,
-            lives,
+            runners,
             jobs,
-            heard,
-            hearing,
-            read,
-            reading,
-            reads: false,
+            event_sender,
+            event_receiver,
+            snapshot_sender,
+            snapshot_receiver,
+            read_in_progress: false,
             watch: None,
-            leasing,
+            lease_events,
             news,
-            asked: HashMap::new(),
+            requesters: HashMap::new(),
             last_request: 0,
             view: view.clone(),
-            left: false,
+            has_left: false,
         };
         (task, view)
     }
 
     /// Runs the loop until this node has left the cluster.
-    pub(super) async fn run(mut self, mut asks: UnboundedReceiver<Ask>, looks: AgentChecks) {
-        self.jobs.spawn(looks.go_on());
+    pub(super) async fn run(mut self, mut asks: UnboundedReceiver<RequestMessage>, looks: AgentChecks) {
+        self.jobs.spawn(looks.run());
         // An earlier release may have accepted other addresses without using them.
         self.update_network();
-        self.turn(Event::Tick);
+        self.handle_event(Event::Tick);
         let mut address_check = tokio::time::interval(ADDRESS_CHECK);
         address_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        while !self.left {
+        while !self.has_left {
             tokio::select! {
                 biased;
-                Some(event) = self.leasing.recv() => self.hear_lease(event),
-                Some(event) = self.hearing.recv() => self.turn(event),
-                Some(snapshot) = self.reading.recv() => self.hear_register(snapshot),
-                watched = next(&mut self.watch) => self.hear_store(watched),
-                Some(news) = self.news.recv() => self.hear_kernel(news),
-                Some(ask) = asks.recv() => self.hear_request(ask),
-                Some(done) = self.jobs.join_next() => hear_job(done),
-                () = until(self.cluster.next_deadline()) => self.turn(Event::Tick),
-                _ = address_check.tick() => self.note_network(self.network.restore()),
+                Some(event) = self.lease_events.recv() => self.handle_lease_event(event),
+                Some(event) = self.event_receiver.recv() => self.handle_event(event),
+                Some(snapshot) = self.snapshot_receiver.recv() => self.handle_snapshot(snapshot),
+                watched = next_change(&mut self.watch) => self.handle_watch(watched),
+                Some(news) = self.news.recv() => self.handle_tree_news(news),
+                Some(ask) = asks.recv() => self.handle_request(ask),
+                Some(done) = self.jobs.join_next() => propagate_panic(done),
+                () = sleep_until(self.cluster.next_deadline()) => self.handle_event(Event::Tick),
+                _ = address_check.tick() => self.record_network_events(self.network.restore()),
             }
         }
         // The daemon exits as soon as it has the response, which would kill hooks that are still running.
-        let _idle = self.cleaning.write().await;
-        for (_, asked) in self.asked.drain() {
-            if let Asked::Leaver(answer) = asked {
+        let _idle = self.late_hooks_lock.write().await;
+        for (_, asked) in self.requesters.drain() {
+            if let Requester::Leave(answer) = asked {
                 // The caller may have gone away.
                 let _ = answer.send(Ok(()));
             }
@@ -249,19 +249,19 @@ impl Task {
     }
 
     /// Passes one input event to the engine and carries out the effects.
-    fn turn(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         let mut effects = std::mem::take(&mut self.effects);
         self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
-        self.follow_timing();
+        self.propagate_timing();
         match self.saved.write(self.keeper, self.cluster.saved(), self.cluster.timing()) {
             Ok(false) => {}
             Ok(true) => {
                 let text = "the cluster state for the next daemon can be saved again";
-                self.note("kept_again", text.to_owned());
+                self.record_note("kept_again", text.to_owned());
             }
             Err(error) => {
                 let text = format!("cannot save the cluster state for the next daemon: {error}");
-                self.note("not_kept", text);
+                self.record_note("not_kept", text);
             }
         }
         let told = effects.iter().any(|effect| matches!(effect, Effect::Fact(_)));
@@ -274,7 +274,7 @@ impl Task {
     }
 
     /// Passes a change of the timing in effect on to everything that depends on it.
-    fn follow_timing(&self) {
+    fn propagate_timing(&self) {
         let timing = self.cluster.timing();
         if **self.timing.load() != timing {
             self.timing.store(Arc::new(timing));
@@ -285,10 +285,10 @@ impl Task {
     }
 
     fn update_network(&self) {
-        self.note_network(self.network.update(failovers(&self.kernel.heads())));
+        self.record_network_events(self.network.update(failovers(&self.dispatcher.plan_headers())));
     }
 
-    fn note_network(&self, events: Vec<(Name, String)>) {
+    fn record_network_events(&self, events: Vec<(Name, String)>) {
         for (group, text) in events {
             self.record.fact(FactLine::note(clock::wall(), 0, &group, 0, "network_mended", text));
             self.record.keep();
@@ -297,74 +297,76 @@ impl Task {
 
     fn carry_out(&mut self, effect: Effect) {
         match effect {
-            Effect::Read => self.read_register(),
+            Effect::Read => self.read_cluster_state(),
             Effect::Commit { id, transaction, beat } => {
                 let answer = self.store.commit(transaction, beat);
-                self.later(async move { Event::Answered { id, answer: answer.await } });
+                self.spawn_event(async move { Event::Answered { id, answer: answer.await } });
             }
             Effect::Raise { id, beyond } => {
                 let answer = self.store.raise(beyond);
-                self.later(async move { Event::Answered { id, answer: answer.await } });
+                self.spawn_event(async move { Event::Answered { id, answer: answer.await } });
             }
             Effect::Lengthen { term, hold } => self.lease.lengthen(term, hold),
             Effect::Begin { term } => {
                 if let Err(error) = self.lease.begin(term, self.cluster.timing().hold) {
-                    self.note("unguarded", format!("cannot enforce the lease: {error}"));
-                    self.hear_later(Event::Unguarded);
+                    self.record_note("unguarded", format!("cannot enforce the lease: {error}"));
+                    self.queue_event(Event::Unguarded);
                 }
             }
             Effect::Arm { term, number, deadline } => {
-                self.network.arm(deadline);
-                self.note_network(self.network.restore());
+                self.network.set_deadline(deadline);
+                self.record_network_events(self.network.restore());
                 self.lease.arm(term, number, deadline);
             }
             Effect::End { term } => {
-                self.kernel.term_over();
+                self.dispatcher.term_over();
                 self.lease.end(term);
                 self.network.expire();
             }
-            Effect::Start { group, epoch, term } => self.tell_life(&group, Word::Start { epoch, term }),
-            Effect::Keep { group, epoch } => self.tell_life(&group, Word::Keep { epoch }),
-            Effect::Stop { group, epoch } => self.tell_life(&group, Word::Stop { epoch }),
+            Effect::Start { group, epoch, term } => {
+                self.send_to_runner(&group, RunnerMessage::Start { epoch, term })
+            }
+            Effect::Keep { group, epoch } => self.send_to_runner(&group, RunnerMessage::Keep { epoch }),
+            Effect::Stop { group, epoch } => self.send_to_runner(&group, RunnerMessage::Stop { epoch }),
             Effect::Probe { group } => self.probe(group),
-            Effect::Prepare { group, epoch } => self.prepare(group, epoch),
+            Effect::Prepare { group, epoch } => self.run_before_move(group, epoch),
             Effect::Fence { node, groups } => self.fence(node, &groups),
-            Effect::Reply { id, result } => match self.asked.remove(&id) {
-                Some(Asked::Leaver(answer)) if result.is_ok() => {
-                    self.asked.insert(id, Asked::Leaver(answer));
+            Effect::Reply { id, result } => match self.requesters.remove(&id) {
+                Some(Requester::Leave(answer)) if result.is_ok() => {
+                    self.requesters.insert(id, Requester::Leave(answer));
                 }
                 // The caller may have gone away.
-                Some(Asked::Somebody(answer) | Asked::Leaver(answer)) => drop(answer.send(result)),
-                Some(Asked::Nobody) | None => {}
+                Some(Requester::Client(answer) | Requester::Leave(answer)) => drop(answer.send(result)),
+                Some(Requester::Internal) | None => {}
             },
-            Effect::Left => self.left = true,
+            Effect::Left => self.has_left = true,
             Effect::Fact(fact) => {
                 self.mail.tell(&fact);
-                self.tell(&fact);
+                self.record_fact(&fact);
             }
         }
     }
 
     /// Runs the `probe` command, which checks whether a group could run on this node.
     fn probe(&mut self, group: Name) {
-        let plans = self.kernel.heads();
+        let plans = self.dispatcher.plan_headers();
         let own = failovers(&plans).find(|failover| failover.group.name == group);
         let probe: Vec<Vec<String>> = own.and_then(|failover| failover.probe.clone()).into_iter().collect();
         let (os, name) = (self.os.clone(), format!("+probe-{group}"));
-        self.later(async move {
-            let result = command::succeed(&os, &name, &probe, PROBE_TIMEOUT).await.map_err(|(_, why)| why);
+        self.spawn_event(async move {
+            let result = command::run_all(&os, &name, &probe, PROBE_TIMEOUT).await.map_err(|(_, why)| why);
             Event::Probed { group, result }
         });
     }
 
     /// Runs the `before_move` commands while the group keeps running.
-    fn prepare(&mut self, group: Name, epoch: Epoch) {
-        let plans = self.kernel.heads();
+    fn run_before_move(&mut self, group: Name, epoch: Epoch) {
+        let plans = self.dispatcher.plan_headers();
         let own = failovers(&plans).find(|failover| failover.group.name == group);
         let commands = own.map(|failover| failover.before_move.clone()).unwrap_or_default();
         let (os, name) = (self.os.clone(), format!("+before_move-{group}"));
-        self.later(async move {
-            let done = command::succeed(&os, &name, &commands, HOOK_TIMEOUT).await;
+        self.spawn_event(async move {
+            let done = command::run_all(&os, &name, &commands, HOOK_TIMEOUT).await;
             let result = done.map_err(|(command, why)| format!("before_move: {command}: {why}"));
             Event::Prepared { group, epoch, result }
         });
@@ -372,7 +374,7 @@ impl Task {
 
     /// Fences `node` with the agents of these groups, without duplicates.
     fn fence(&mut self, node: Name, groups: &[Name]) {
-        let plans = self.kernel.heads();
+        let plans = self.dispatcher.plan_headers();
         let of_groups = failovers(&plans).filter(|failover| groups.contains(&failover.group.name));
         let mut agents: Vec<Agent> = Vec::new();
         for agent in of_groups.flat_map(|failover| &failover.agents) {
@@ -380,9 +382,9 @@ impl Task {
                 agents.push(agent.clone());
             }
         }
-        let (os, heard, record) = (self.os.clone(), self.heard.clone(), self.record.clone());
+        let (os, heard, record) = (self.os.clone(), self.event_sender.clone(), self.record.clone());
         self.jobs.spawn(async move {
-            let cut = fence::cut(&os, &node, &agents).await;
+            let cut = fence::power_off(&os, &node, &agents).await;
             let result = cut.as_ref().map(drop).map_err(String::clone);
             // Sending fails only if the task has exited.
             let _ = heard.send(Event::Fenced { node: node.clone(), result });
@@ -397,8 +399,8 @@ impl Task {
     }
 
     /// Runs `outcome` in the background and feeds its result to the loop as an input event.
-    fn later(&mut self, outcome: impl Future<Output = Event> + Send + 'static) {
-        let heard = self.heard.clone();
+    fn spawn_event(&mut self, outcome: impl Future<Output = Event> + Send + 'static) {
+        let heard = self.event_sender.clone();
         self.jobs.spawn(async move {
             // Sending fails only if the task has exited.
             let _ = heard.send(outcome.await);
@@ -409,12 +411,12 @@ impl Task {
     ///
     /// The engine repeats its request until it has a snapshot, so this does not start a second read while one
     /// is in progress.
-    fn read_register(&mut self) {
+    fn read_cluster_state(&mut self) {
         self.watch = None;
-        if std::mem::replace(&mut self.reads, true) {
+        if std::mem::replace(&mut self.read_in_progress, true) {
             return;
         }
-        let (store, read, record) = (self.store.clone(), self.read.clone(), self.record.clone());
+        let (store, read, record) = (self.store.clone(), self.snapshot_sender.clone(), self.record.clone());
         let mut refused = None;
         self.jobs.spawn(async move {
             loop {
@@ -445,144 +447,146 @@ impl Task {
         });
     }
 
-    fn hear_register(&mut self, Snapshot { revision, entries }: Snapshot) {
-        self.reads = false;
+    fn handle_snapshot(&mut self, Snapshot { revision, entries }: Snapshot) {
+        self.read_in_progress = false;
         self.watch = Some(self.store.watch(revision));
-        self.turn(Event::Read { revision, entries });
+        self.handle_event(Event::Read { revision, entries });
     }
 
-    fn hear_store(&mut self, watched: Option<Watched>) {
+    fn handle_watch(&mut self, watched: Option<Watched>) {
         match watched {
-            Some(Watched::Changed { revision, changes }) => self.turn(Event::Changed { revision, changes }),
+            Some(Watched::Changed { revision, changes }) => {
+                self.handle_event(Event::Changed { revision, changes })
+            }
             Some(Watched::Lost) | None => {
                 self.watch = None;
-                self.turn(Event::Lost);
+                self.handle_event(Event::Lost);
             }
         }
     }
 
-    fn hear_lease(&mut self, event: LeaseEvent) {
+    fn handle_lease_event(&mut self, event: LeaseEvent) {
         match event {
             LeaseEvent::Began { means, .. } if !means.real_time => {
                 self.cluster.may_last(means.lengthens);
                 let text = "the keeper has no real-time priority: on a busy host it may kill a group too late when the lease expires";
-                self.note("kills_late", text.to_owned());
+                self.record_note("kills_late", text.to_owned());
             }
             LeaseEvent::Began { means, .. } => self.cluster.may_last(means.lengthens),
-            LeaseEvent::NoWatchdog(why) => self.note("kills_late", why),
+            LeaseEvent::NoWatchdog(why) => self.record_note("kills_late", why),
             LeaseEvent::Armed { number, refused, .. } => {
                 if let Some(refused) = refused {
-                    self.mend(refused);
+                    self.repair_network(refused);
                 }
-                self.turn(Event::Armed { number });
+                self.handle_event(Event::Armed { number });
             }
             LeaseEvent::Fired { term, ahead, .. } => {
-                self.over();
+                self.handle_lease_end();
                 if !ahead.is_zero() {
                     let ahead = u64::try_from(ahead.as_millis()).unwrap_or(u64::MAX);
-                    self.turn(Event::ClockSet { ahead });
+                    self.handle_event(Event::ClockSet { ahead });
                 }
-                self.turn(Event::Fired { term });
+                self.handle_event(Event::Fired { term });
             }
-            LeaseEvent::Unguarded => self.turn(Event::Unguarded),
+            LeaseEvent::Unguarded => self.handle_event(Event::Unguarded),
         }
     }
 
     /// Restores the addresses and the gate after the kernel has refused a renewal, which means that another
     /// program has removed them.
-    fn mend(&self, refused: Refusal) {
+    fn repair_network(&self, refused: Refusal) {
         let Refusal { messages, errno } = refused;
         let why = std::io::Error::from_raw_os_error(errno);
-        self.note_network(self.network.restore());
-        let text = match self.network.mend_gate() {
+        self.record_network_events(self.network.restore());
+        let text = match self.network.restore_gate() {
             Ok(false) => return,
             Ok(true) => format!("{messages} parts of the gate were missing ({why}) and have been restored"),
             Err(error) => {
                 format!("{messages} parts of the gate were missing ({why}) and cannot be restored: {error}")
             }
         };
-        self.note("network_mended", text);
+        self.record_note("network_mended", text);
     }
 
     /// Tells the network and all runners that the lease has ended.
-    fn over(&mut self) {
+    fn handle_lease_end(&mut self) {
         self.network.expire();
-        for life in self.lives.values() {
+        for life in self.runners.values() {
             // A runner exits only together with this task.
-            let _ = life.send(Word::Over);
+            let _ = life.send(RunnerMessage::LeaseEnded);
         }
     }
 
-    fn hear_kernel(&mut self, news: News) {
+    fn handle_tree_news(&mut self, news: News) {
         match news.what {
             Happening::Wanted { by } => {
                 tracing::info!(group = %news.group, by = %by.by, "wanted up");
-                self.ask(Request::Start { group: news.group }, Asked::Nobody);
+                self.submit_request(Request::Start { group: news.group }, Requester::Internal);
             }
             Happening::Replanned => {
-                let plans = self.kernel.heads();
+                let plans = self.dispatcher.plan_headers();
                 let config = config(&self.node, &plans, self.after, &self.settings);
                 self.cluster.configure(clock::lasting(), config);
-                self.turn(Event::Tick);
+                self.handle_event(Event::Tick);
                 self.update_network();
             }
             _ => {
                 let group = news.group.clone();
-                self.tell_life(&group, Word::Tree(news));
+                self.send_to_runner(&group, RunnerMessage::Tree(news));
             }
         }
     }
 
-    fn hear_request(&mut self, Ask { request, answer }: Ask) {
-        fail_on_purpose();
+    fn handle_request(&mut self, RequestMessage { request, answer }: RequestMessage) {
+        panic_if_requested();
         let asked = match request {
-            Request::Leave => Asked::Leaver(answer),
-            _ => Asked::Somebody(answer),
+            Request::Leave => Requester::Leave(answer),
+            _ => Requester::Client(answer),
         };
-        self.ask(request, asked);
+        self.submit_request(request, asked);
     }
 
-    fn ask(&mut self, request: Request, asked: Asked) {
+    fn submit_request(&mut self, request: Request, asked: Requester) {
         self.last_request += 1;
         let id = ReqId(self.last_request);
-        self.asked.insert(id, asked);
-        self.turn(Event::Request { id, request });
+        self.requesters.insert(id, asked);
+        self.handle_event(Event::Request { id, request });
     }
 
-    fn tell_life(&self, group: &Name, word: Word) {
-        if let Some(life) = self.lives.get(group) {
+    fn send_to_runner(&self, group: &Name, word: RunnerMessage) {
+        if let Some(life) = self.runners.get(group) {
             // A runner exits only together with this task.
             let _ = life.send(word);
         }
     }
 
     /// Queues an input event for a later turn.
-    fn hear_later(&self, event: Event) {
+    fn queue_event(&self, event: Event) {
         // This task holds the receiver, so sending cannot fail.
-        let _ = self.heard.send(event);
+        let _ = self.event_sender.send(event);
     }
 
-    fn tell(&self, fact: &Fact) {
+    fn record_fact(&self, fact: &Fact) {
         for line in messages::lines(fact, &self.node, clock::wall(), 0) {
             self.record.fact(line);
         }
     }
 
-    fn note(&self, kind: &str, text: String) {
+    fn record_note(&self, kind: &str, text: String) {
         self.record.fact(FactLine::note(clock::wall(), 0, "", 0, kind, text));
         self.record.keep();
     }
 }
 
 /// Sleeps until `deadline`, or forever if there is none.
-async fn until(deadline: Option<Time>) {
+async fn sleep_until(deadline: Option<Time>) {
     match deadline {
         Some(at) => tokio::time::sleep(at.since(clock::lasting())).await,
         None => pending().await,
     }
 }
 
-async fn next(watch: &mut Option<UnboundedReceiver<Watched>>) -> Option<Watched> {
+async fn next_change(watch: &mut Option<UnboundedReceiver<Watched>>) -> Option<Watched> {
     match watch {
         Some(watch) => watch.recv().await,
         None => pending().await,
@@ -590,7 +594,7 @@ async fn next(watch: &mut Option<UnboundedReceiver<Watched>>) -> Option<Watched>
 }
 
 /// Panics if an end-to-end test asks for it. This does nothing in a release build.
-fn fail_on_purpose() {
+fn panic_if_requested() {
     #[cfg(debug_assertions)]
     if std::env::var("WOODWARD_DEBUG_PANIC").is_ok_and(|at| at == "cluster") {
         panic!("a fault on purpose");
@@ -598,7 +602,7 @@ fn fail_on_purpose() {
 }
 
 /// Resumes the panic of a job that has panicked.
-fn hear_job(done: Result<(), JoinError>) {
+fn propagate_panic(done: Result<(), JoinError>) {
     if let Err(error) = done
         && error.is_panic()
     {

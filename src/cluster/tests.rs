@@ -15,18 +15,18 @@ use super::mail::{Mail, Settings};
 use crate::os::{Os, library};
 use crate::plan::failover::Agent;
 
-struct Bed {
+struct Harness {
     os: Os,
     dir: tempfile::TempDir,
 }
 
-async fn bed() -> Bed {
+async fn harness() -> Harness {
     let dir = tempfile::tempdir().expect("a directory");
     let os = Os::connect(library().expect("a keeper"), dir.path()).await.expect("connected");
-    Bed { os, dir }
+    Harness { os, dir }
 }
 
-impl Bed {
+impl Harness {
     /// Writes a shell script and returns its path. In the script, `$dir` is the harness's directory.
     fn program(&self, name: &str, text: &str) -> String {
         let file = self.dir.path().join(name);
@@ -34,7 +34,7 @@ impl Bed {
         std::fs::write(&file, text).expect("a program can be written");
         std::fs::set_permissions(&file, PermissionsExt::from_mode(0o755)).expect("it can be made executable");
         // A file cannot be executed while any process has it open for writing.
-        crate::os::tests::closed_everywhere();
+        crate::os::tests::wait_for_pending_execs();
         file.display().to_string()
     }
 
@@ -61,7 +61,7 @@ impl Bed {
     }
 
     /// Waits until a file is not empty, and returns its contents.
-    async fn written(&self, name: &str) -> String {
+    async fn wait_for_file(&self, name: &str) -> String {
         let tried = async {
             while self.read(name).is_empty() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -81,8 +81,8 @@ case "$options" in
 esac"#;
 
 #[tokio::test]
-async fn a_fence_agent_reads_its_options_and_is_believed_when_the_node_is_off() {
-    let bed = bed().await;
+async fn a_fence_agent_receives_its_options_and_its_result_is_verified() {
+    let bed = harness().await;
     let options = bed.dir.path().join("options");
     std::fs::write(&options, "ip=10.0.0.9\npasswd=s3cret\nplug={node}-ipmi\n").expect("options");
     let agent = Agent { options_file: Some(options), ..bed.agent("switch", SWITCH) };
@@ -92,8 +92,8 @@ async fn a_fence_agent_reads_its_options_and_is_believed_when_the_node_is_off() 
 }
 
 #[tokio::test]
-async fn agents_are_tried_in_turn_and_a_failed_one_again_the_next_time() {
-    let bed = bed().await;
+async fn agents_are_tried_in_turn_and_failed_ones_are_retried() {
+    let bed = harness().await;
     let broken = bed.agent(
         "broken",
         "[ -e $dir/mended ] && exec $dir/switch; cat >/dev/null; echo x >>$dir/tries; echo 'no route' >&2; exit 1",
@@ -116,8 +116,8 @@ async fn agents_are_tried_in_turn_and_a_failed_one_again_the_next_time() {
 }
 
 #[tokio::test]
-async fn an_agent_that_hangs_lies_or_is_not_there_has_failed_and_tells_no_secret() {
-    let bed = bed().await;
+async fn a_hung_lying_or_missing_agent_fails_without_leaking_secrets() {
+    let bed = harness().await;
     let options = bed.dir.path().join("options");
     std::fs::write(&options, "passwd=s3cret\n").expect("options");
     let hangs = Agent {
@@ -158,8 +158,8 @@ async fn an_agent_that_hangs_lies_or_is_not_there_has_failed_and_tells_no_secret
 }
 
 #[tokio::test]
-async fn agents_of_one_level_must_all_succeed_and_switch_on_again_when_all_are_off() {
-    let bed = bed().await;
+async fn all_agents_of_a_level_must_succeed_before_power_is_restored() {
+    let bed = harness().await;
     let supply = |name: &str, level| {
         Agent {
         level: Some(level),
@@ -174,12 +174,12 @@ async fn agents_of_one_level_must_all_succeed_and_switch_on_again_when_all_are_o
     }
     };
     let agents = [supply("spare", 2), supply("left", 1), supply("right", 1)];
-    let again = super::fence::cut(&bed.os, "h2", &agents).await.expect("both are off");
+    let again = super::fence::power_off(&bed.os, "h2", &agents).await.expect("both are off");
     super::fence::switch_on(&bed.os, "h2", &again).await.expect("both are on");
     let done = "left off\nleft status\nright off\nright status\nleft on\nright on\n";
     assert_eq!(bed.read("done"), done);
     std::fs::write(bed.dir.path().join("right.broken"), "").expect("it breaks");
-    let again = super::fence::cut(&bed.os, "h2", &agents).await.expect("the next level does it");
+    let again = super::fence::power_off(&bed.os, "h2", &agents).await.expect("the next level does it");
     assert_eq!(again.len(), 1);
     std::fs::write(bed.dir.path().join("spare.broken"), "").expect("it breaks");
     let why = fence(&bed.os, "h2", &agents).await.expect_err("one supply is not enough");
@@ -187,8 +187,8 @@ async fn agents_of_one_level_must_all_succeed_and_switch_on_again_when_all_are_o
 }
 
 #[tokio::test]
-async fn an_agent_that_floods_its_output_is_not_held_up() {
-    let bed = bed().await;
+async fn an_agent_that_floods_its_output_does_not_block() {
+    let bed = harness().await;
     let flood =
         bed.agent("flood", "cat >/dev/null; head -c 1000000 /dev/zero | tr '\\0' x; echo; echo bad; exit 1");
     assert_eq!(fence(&bed.os, "h2", &[flood]).await, Err("flood: action=off: exit 1: bad".to_owned()));
@@ -205,7 +205,7 @@ fn settings() -> Settings {
 
 #[tokio::test]
 async fn a_move_is_mailed_and_posted() {
-    let bed = bed().await;
+    let bed = harness().await;
     let sendmail =
         bed.program("sendmail", "echo \"$@\" >$dir/args; cat >$dir/mail.new; mv $dir/mail.new $dir/mail");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -222,7 +222,7 @@ async fn a_move_is_mailed_and_posted() {
     )
     .expect("all is in order");
     mail.tell(&moved());
-    let text = bed.written("mail").await;
+    let text = bed.wait_for_file("mail").await;
     assert!(
         text.starts_with(
             "To: ops@site\nFrom: woodward@h2\nSubject: [woodward site] acs moves from h1 to h2\n"
@@ -247,8 +247,8 @@ async fn a_move_is_mailed_and_posted() {
 }
 
 #[tokio::test]
-async fn a_way_that_hangs_holds_nobody_up_and_what_is_lost_is_counted() {
-    let bed = bed().await;
+async fn a_hung_sendmail_blocks_nothing_and_dropped_alerts_are_counted() {
+    let bed = harness().await;
     let mail = bed.mail_by("cat >/dev/null; sleep 1000");
     // One alert is being delivered, and the rest fill the queue.
     for _ in 0..100 {
@@ -258,8 +258,8 @@ async fn a_way_that_hangs_holds_nobody_up_and_what_is_lost_is_counted() {
 }
 
 #[tokio::test]
-async fn what_goes_on_and_on_is_said_once() {
-    let bed = bed().await;
+async fn a_repeated_event_sends_only_one_alert() {
+    let bed = harness().await;
     let mail = bed.mail_by("grep Subject >>$dir/mails");
     for _ in 0..5 {
         mail.tell(&Fact::Fenced { node: "h1".into(), result: Err("no route".to_owned()) });
@@ -280,8 +280,8 @@ async fn what_goes_on_and_on_is_said_once() {
 }
 
 #[tokio::test]
-async fn each_long_absence_of_the_store_is_told_and_its_end_too() {
-    let bed = bed().await;
+async fn each_long_etcd_outage_and_its_end_are_reported() {
+    let bed = harness().await;
     let mail = bed.mail_by("grep Subject >>$dir/mails");
     let passes = async |time: u64| {
         // Let the spawned task start its timer before the clock advances.
@@ -319,8 +319,8 @@ async fn each_long_absence_of_the_store_is_told_and_its_end_too() {
 
 /// Otherwise a hung disk would stop the node's heartbeats, and the node would lose its groups.
 #[tokio::test]
-async fn an_options_file_that_cannot_be_read_in_time_holds_up_nobody_else() {
-    let bed = bed().await;
+async fn a_hung_options_file_times_out_without_blocking() {
+    let bed = harness().await;
     let fifo = bed.dir.path().join("options");
     nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).expect("a pipe can be made");
     let agent = Agent {
@@ -335,8 +335,8 @@ async fn an_options_file_that_cannot_be_read_in_time_holds_up_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_webhook_that_is_no_address_is_refused() {
-    let bed = bed().await;
+async fn an_invalid_webhook_url_is_refused() {
+    let bed = harness().await;
     let settings = Settings { webhook: Some("ftp://x".to_owned()), ..settings() };
     assert!(Mail::start(settings, bed.os.clone()).is_err_and(|why| why.starts_with("cannot use webhook: ")));
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::plan::container::Engine;
 
 /// The default capabilities of a container's first process. The list is podman's.
-const CAPABILITIES: &[&str] = &[
+const DEFAULT_CAPABILITIES: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
     "CAP_FOWNER",
@@ -25,7 +25,7 @@ const CAPABILITIES: &[&str] = &[
 ];
 
 /// The file in the bundle to which the runtime writes the PID of the container's first process.
-const PID: &str = "pid";
+const PID_FILE: &str = "pid";
 
 /// Returns the directory of a container's bundle.
 pub fn directory(name: &str) -> PathBuf {
@@ -35,11 +35,11 @@ pub fn directory(name: &str) -> PathBuf {
 
 /// Returns the PID of the first process from the container's most recent start.
 pub fn first_process(name: &str) -> Option<i32> {
-    fs::read_to_string(directory(name).join(PID)).ok()?.trim().parse().ok()
+    fs::read_to_string(directory(name).join(PID_FILE)).ok()?.trim().parse().ok()
 }
 
 /// Writes the bundle and returns the command that starts it.
-pub fn make(
+pub fn create(
     engine: Engine,
     name: &str,
     group: Option<&str>,
@@ -49,7 +49,7 @@ pub fn make(
     let cannot = |error: std::io::Error| format!("{}: {error}", directory.display());
     let config = directory.join("config.json");
     fs::create_dir_all(&directory).map_err(cannot)?;
-    let pid = directory.join(PID);
+    let pid = directory.join(PID_FILE);
     for old in [&config, &pid] {
         let _ = fs::remove_file(old);
     }
@@ -90,7 +90,7 @@ fn configure(
     mut words: impl Iterator<Item = String>,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<(), String> {
-    let mut capabilities: Vec<String> = CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
+    let mut capabilities: Vec<String> = DEFAULT_CAPABILITIES.iter().map(|name| (*name).to_owned()).collect();
     spec["process"]["terminal"] = json!(false);
     spec["process"]["noNewPrivileges"] = json!(false);
     spec["root"]["readonly"] = json!(false);
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bundle_does_what_the_words_say() {
+    fn podman_options_are_translated_into_the_oci_spec() {
         let check = |words: &str, at: &str, value: Value| {
             let mut spec = json!({
                 "process": { "env": ["A=1"], "rlimits": [{}], "user": {} }, "mounts": [], "root": {},

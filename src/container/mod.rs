@@ -39,25 +39,25 @@ use crate::os::sidecar::{self, Manager, Process, Running, Side};
 use crate::plan::Plan;
 use crate::plan::container::{Engine, LIMIT, Root, SPEAKS, name_of, own_words};
 use crate::plan::resources::{Controller, Home};
-use crate::report::{Code, Failure, say};
-use crate::systemd::attend::{End, end_by};
+use crate::report::{Code, Failure, print_stderr};
+use crate::systemd::attend::{UnitExit, exit_by_signal};
 use crate::values::quantities;
 
 /// The time between two queries of the container runtime.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The polling interval while waiting for the container to be reparented, which takes only as long as a
 /// process exit.
-const HANDED_OVER: Duration = Duration::from_millis(1);
+const REPARENT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long to wait for the container runtime. If it has not reported the image's stop signal by then,
 /// SIGTERM is used.
-const ANSWERS: Duration = Duration::from_secs(5);
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a runtime command is tried. podman may need several attempts for a container whose monitor was
 /// killed.
-const ATTEMPTS: u32 = 20;
+const MAX_ATTEMPTS: u32 = 20;
 /// The exit code of podman and docker when they could not start the container.
-const NOT_STARTED: u8 = 125;
+const EXIT_NOT_STARTED: u8 = 125;
 /// The container label that identifies the service that owns the container.
-const LABEL: &str = "woodward";
+const OWNER_LABEL: &str = "woodward";
 /// The highest limit on processes that Linux accepts. It stands for "unlimited": runc 1.4 reads 0 as one process, and podman 4
 /// turns -1 into 0.
 const MAX_PIDS: u32 = if cfg!(target_pointer_width = "64") { 1 << 22 } else { 1 << 15 };
@@ -86,14 +86,14 @@ pub struct Args {
     #[arg(long, value_name = "SIGNAL", default_value = "SIGTERM")]
     stop_signal: Signal,
     /// Container runtime: podman, docker, crun or runc
-    #[arg(value_name = "ENGINE", value_parser = engine)]
+    #[arg(value_name = "ENGINE", value_parser = parse_runtime)]
     engine: Engine,
     /// Arguments for the container runtime
     #[arg(last = true, value_name = "WORD")]
     words: Vec<String>,
 }
 
-fn engine(name: &str) -> Result<Engine, String> {
+fn parse_runtime(name: &str) -> Result<Engine, String> {
     Engine::of(name).ok_or_else(|| "expected podman, docker, crun or runc".to_owned())
 }
 
@@ -106,18 +106,18 @@ pub fn run(args: Args) -> ExitCode {
     };
     let container = Container { engine: args.engine, name };
     if args.exec {
-        let is_on_its_way = match args.engine {
-            Engine::Docker => args.early && !container.runs(),
+        let is_starting = match args.engine {
+            Engine::Docker => args.early && !container.is_running(),
             _ => sidecar::has_guests() == Some(false),
         };
-        if is_on_its_way {
+        if is_starting {
             // Fail silently, because the runtime's error message would end up in the service's log.
             return Code::Failed.into();
         }
         let command: Vec<OsString> =
-            container.call(&["exec"]).into_iter().chain(args.words).map(OsString::from).collect();
+            container.runtime_command(&["exec"]).into_iter().chain(args.words).map(OsString::from).collect();
         let error = sidecar::execute(&command, sidecar::OURS);
-        return container.cannot("run a command in", &error.to_string()).report();
+        return container.failure("run a command in", &error.to_string()).report();
     }
     // In a failover group, the kernel kills this process when the keeper dies. A sidecar process then has to
     // kill the container too.
@@ -129,7 +129,7 @@ pub fn run(args: Args) -> ExitCode {
                 sidecar::kill_with(own);
                 return ExitCode::SUCCESS;
             }
-            Err(error) => return container.cannot("monitor", &error.to_string()).report(),
+            Err(error) => return container.failure("monitor", &error.to_string()).report(),
         }
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -138,16 +138,18 @@ pub fn run(args: Args) -> ExitCode {
     };
     let ended = runtime.block_on(async {
         match args.end {
-            true => container.end().await.map(|()| End::Well),
-            false => container.stand(&args.words, args.shutdown.map(|time| (args.stop_signal, time))).await,
+            true => container.clean_up().await.map(|()| UnitExit::Success),
+            false => {
+                container.supervise(&args.words, args.shutdown.map(|time| (args.stop_signal, time))).await
+            }
         }
     });
     // Do not wait for the thread that is blocked waiting for signals.
     runtime.shutdown_background();
     match ended {
-        Ok(End::Code(code)) => ExitCode::from(code),
-        Ok(End::Signal(number)) => end_by(number),
-        Ok(End::Well | End::Stopped | End::Restarted) => ExitCode::SUCCESS,
+        Ok(UnitExit::Code(code)) => ExitCode::from(code),
+        Ok(UnitExit::Signal(number)) => exit_by_signal(number),
+        Ok(UnitExit::Success | UnitExit::Stopped | UnitExit::Restarted) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }
 }
@@ -159,12 +161,12 @@ struct Container {
 
 impl Container {
     /// Returns the runtime command that consists of `words` and the container's name.
-    fn call(&self, words: &[&str]) -> Vec<String> {
-        let own = self.program().into_iter().chain(words.iter().copied().map(str::to_owned));
+    fn runtime_command(&self, words: &[&str]) -> Vec<String> {
+        let own = self.runtime_program().into_iter().chain(words.iter().copied().map(str::to_owned));
         own.chain([self.name.clone()]).collect()
     }
 
-    fn program(&self) -> Vec<String> {
+    fn runtime_program(&self) -> Vec<String> {
         let mut program = vec![self.engine.name().to_owned()];
         if self.engine == Engine::Podman {
             // The systemd cgroup manager would put the container outside the service's cgroup.
@@ -174,22 +176,22 @@ impl Container {
     }
 
     /// Returns whether the runtime reports the container as running. Only used with docker.
-    fn runs(&self) -> bool {
-        let asked = self.call(&["container", "inspect", "--format={{.State.Running}}"]);
+    fn is_running(&self) -> bool {
+        let asked = self.runtime_command(&["container", "inspect", "--format={{.State.Running}}"]);
         let said = Command::new(&asked[0]).args(&asked[1..]).output();
         said.is_ok_and(|said| said.stdout.trim_ascii() == b"true")
     }
 
-    fn cannot(&self, what: &str, why: &str) -> Failure {
+    fn failure(&self, what: &str, why: &str) -> Failure {
         let message = format!("cannot {what} the container {}: {}: {why}", self.name, self.engine.name());
         let failure = Failure::new(Code::Failed, message);
-        match self.is_here() {
+        match self.is_runtime_installed() {
             true => failure,
             false => failure.hint("install it, or set another `engine` in `container`"),
         }
     }
 
-    fn is_here(&self) -> bool {
+    fn is_runtime_installed(&self) -> bool {
         let path = std::env::var("PATH").unwrap_or_default();
         path.split(':').any(|directory| std::path::Path::new(directory).join(self.engine.name()).is_file())
     }
@@ -198,11 +200,15 @@ impl Container {
     ///
     /// `deadline` is a signal and a duration. This process kills itself that long after receiving the signal,
     /// and `contain --end` cleans up.
-    async fn stand(&self, words: &[String], deadline: Option<(Signal, Duration)>) -> Result<End, Failure> {
+    async fn supervise(
+        &self,
+        words: &[String],
+        deadline: Option<(Signal, Duration)>,
+    ) -> Result<UnitExit, Failure> {
         let failed = |what: &str, error: std::io::Error| {
             Failure::new(Code::TryAgain, format!("cannot {what}: {error}"))
         };
-        let mut signals = signals(deadline).map_err(|e| failed("wait for signals", e.into()))?;
+        let mut signals = receive_signals(deadline).map_err(|e| failed("wait for signals", e.into()))?;
         nix::sys::prctl::set_child_subreaper(true)
             .map_err(|e| failed("wait for the container runtime's processes", e.into()))?;
         let group = sidecar::lend();
@@ -211,40 +217,41 @@ impl Container {
             ControlFlow::Continue(words) => words,
             ControlFlow::Break(end) => return Ok(end),
         };
-        let command = self.starting(&words, group.as_deref()).map_err(|why| self.cannot("start", &why))?;
+        let command =
+            self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?;
         let command = with_sockets(command);
         let mut again = true;
         let process = loop {
-            let mut engine = Running::like_this_one(&command).map_err(|why| self.cannot("start", &why))?;
-            let started = self.started(&mut engine, &mut signals, &mut early).await?;
+            let mut engine = Running::like_this_one(&command).map_err(|why| self.failure("start", &why))?;
+            let started = self.wait_for_start(&mut engine, &mut signals, &mut early).await?;
             match started {
                 // The docker client exits only when the container has, so the container has already finished.
-                Started::Gone if self.engine == Engine::Docker => return Ok(End::Well),
-                Started::Gone => break self.left().await,
-                Started::Stays => {
+                StartOutcome::RuntimeExited if self.engine == Engine::Docker => return Ok(UnitExit::Success),
+                StartOutcome::RuntimeExited => break self.inherited_process().await,
+                StartOutcome::Attached => {
                     let pid = engine.pid();
                     // The client is reaped by its PID below, like the processes of the other runtimes.
                     std::mem::forget(engine);
                     break pid;
                 }
-                Started::Stopped(signal) => return Ok(End::Signal(signal as i32)),
-                Started::Failed(code) => {
-                    let by_engine = code == NOT_STARTED || self.engine.is_runtime();
+                StartOutcome::Stopped(signal) => return Ok(UnitExit::Signal(signal as i32)),
+                StartOutcome::Failed(code) => {
+                    let by_engine = code == EXIT_NOT_STARTED || self.engine.is_runtime();
                     let found = match by_engine && early.is_empty() && std::mem::take(&mut again) {
-                        true => self.may_go(&[child_of(group.as_deref())]).await.unwrap_or(None),
+                        true => self.is_removable(&[owner_id(group.as_deref())]).await.unwrap_or(None),
                         false => None,
                     };
                     match found {
-                        None => return Ok(end_with(i32::from(code))),
+                        None => return Ok(decode_exit_code(i32::from(code))),
                         Some(false) => {
                             let hint = "set `name` in `container` to use a different name";
                             return Err(self
-                                .cannot("start", "a running container with that name has another owner")
+                                .failure("start", "a running container with that name has another owner")
                                 .hint(hint));
                         }
                         // The runtime still has a record of an old container, for example after a power loss.
                         Some(true) => {
-                            say(format_args!(
+                            print_stderr(format_args!(
                                 "removing the container {} left by an earlier start",
                                 self.name
                             ));
@@ -257,22 +264,22 @@ impl Container {
                 }
             }
         };
-        if let Some(manager) = Manager::find().filter(|_| !speaks(&words)) {
+        if let Some(manager) = Manager::find().filter(|_| !notifies_readiness(&words)) {
             manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
         }
         let ended = Process::open(process).map_err(|e| failed("monitor the container", e))?;
-        let told = self.told(process);
+        let told = self.signal_target(process);
         tokio::pin!(told);
         let mut known = None;
         loop {
             tokio::select! {
                 () = ended.ended() => break,
                 answer = &mut told, if known.is_none() => known = Some(answer),
-                Some(mut signal) = next(&mut early, &mut signals) => {
+                Some(mut signal) = next_signal(&mut early, &mut signals) => {
                     if known.is_none() {
-                        known = tokio::time::timeout(ANSWERS, &mut told).await.ok();
+                        known = tokio::time::timeout(RUNTIME_TIMEOUT, &mut told).await.ok();
                     }
-                    let (first, stop) = *known.get_or_insert_with(|| (self.likely(process), Signal::SIGTERM));
+                    let (first, stop) = *known.get_or_insert_with(|| (self.guess_first_process(process), Signal::SIGTERM));
                     let ends = matches!(signal, Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT);
                     if signal == Signal::SIGTERM {
                         signal = stop;
@@ -289,9 +296,9 @@ impl Container {
             }
         }
         Ok(match waitpid(Pid::from_raw(process), None) {
-            Ok(WaitStatus::Exited(_, code)) => end_with(code),
-            Ok(WaitStatus::Signaled(_, signal, _)) => End::Signal(signal as i32),
-            _ => End::Code(1),
+            Ok(WaitStatus::Exited(_, code)) => decode_exit_code(code),
+            Ok(WaitStatus::Signaled(_, signal, _)) => UnitExit::Signal(signal as i32),
+            _ => UnitExit::Code(1),
         })
     }
 
@@ -302,9 +309,9 @@ impl Container {
         words: &[String],
         signals: &mut mpsc::UnboundedReceiver<Signal>,
         early: &mut VecDeque<Signal>,
-    ) -> ControlFlow<End, Vec<String>> {
+    ) -> ControlFlow<UnitExit, Vec<String>> {
         // A runtime that is not installed is reported by the attempt to start it.
-        if self.engine.is_runtime() || !self.is_here() {
+        if self.engine.is_runtime() || !self.is_runtime_installed() {
             return ControlFlow::Continue(words.to_vec());
         }
         let (own, arguments) = words.split_at(own_words(words));
@@ -315,13 +322,13 @@ impl Container {
                 named = &mut named => return match named {
                     Ok(arguments) => ControlFlow::Continue([own, &arguments].concat()),
                     Err(why) => {
-                        say(self.cannot("start", &why));
-                        ControlFlow::Break(End::Code(NOT_STARTED))
+                        print_stderr(self.failure("start", &why));
+                        ControlFlow::Break(UnitExit::Code(EXIT_NOT_STARTED))
                     }
                 },
                 Some(signal) = signals.recv() => match signal {
                     Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT => {
-                        return ControlFlow::Break(End::Signal(signal as i32));
+                        return ControlFlow::Break(UnitExit::Signal(signal as i32));
                     }
                     _ => early.push_back(signal),
                 },
@@ -331,28 +338,32 @@ impl Container {
 
     /// Returns the PID that receives signals for the running container, and its stop signal, which the image
     /// may override. `process` is the process whose exit means that the container has exited.
-    async fn told(&self, process: i32) -> (i32, Signal) {
+    async fn signal_target(&self, process: i32) -> (i32, Signal) {
         if self.engine.is_runtime() {
             return (process, Signal::SIGTERM);
         }
-        let asked = self.call(&["container", "inspect", "--format={{.State.Pid}} {{.Config.StopSignal}}"]);
+        let asked =
+            self.runtime_command(&["container", "inspect", "--format={{.State.Pid}} {{.Config.StopSignal}}"]);
         let said = sidecar::asked(&asked).await.unwrap_or_default();
         let (first, stop) = said.trim().split_once(' ').unwrap_or_default();
         let first = first.parse().ok().filter(|_| self.engine == Engine::Podman);
-        (first.unwrap_or_else(|| self.likely(process)), signal_of(stop.trim()).unwrap_or(Signal::SIGTERM))
+        (
+            first.unwrap_or_else(|| self.guess_first_process(process)),
+            parse_signal(stop.trim()).unwrap_or(Signal::SIGTERM),
+        )
     }
 
     /// Resumes a paused container. A paused container does not handle signals, and with cgroup v1 even
     /// SIGKILL does not terminate it. docker resumes it by itself.
     async fn unpause(&self) {
         let verb = if self.engine.is_runtime() { "resume" } else { "unpause" };
-        if let Err(why) = sidecar::asked(&self.call(&[verb])).await {
-            say(self.cannot("unpause", &why));
+        if let Err(why) = sidecar::asked(&self.runtime_command(&[verb])).await {
+            print_stderr(self.failure("unpause", &why));
         }
     }
 
     /// Guesses the container's first process when the runtime does not report it.
-    fn likely(&self, process: i32) -> i32 {
+    fn guess_first_process(&self, process: i32) -> i32 {
         match self.engine {
             Engine::Podman => sidecar::children(process).first().copied().unwrap_or(0),
             _ => process,
@@ -361,39 +372,39 @@ impl Container {
 
     /// Waits until the runtime has started the container or has failed to. Signals that arrive when the
     /// container may already be running are queued in `early`, to be forwarded to it later.
-    async fn started(
+    async fn wait_for_start(
         &self,
         engine: &mut Running,
         signals: &mut mpsc::UnboundedReceiver<Signal>,
         early: &mut VecDeque<Signal>,
-    ) -> Result<Started, Failure> {
+    ) -> Result<StartOutcome, Failure> {
         let pid = Pid::from_raw(engine.pid());
         let running = async {
-            let asked = self.call(&["container", "inspect", "--format={{.State.Running}}"]);
+            let asked = self.runtime_command(&["container", "inspect", "--format={{.State.Running}}"]);
             while self.engine != Engine::Docker
                 || !sidecar::asked(&asked).await.is_ok_and(|said| said.trim() == "true")
             {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::pin!(running);
         loop {
             tokio::select! {
                 ended = engine.ended() => {
-                    let status = ended.map_err(|why| self.cannot("start", &why))?;
+                    let status = ended.map_err(|why| self.failure("start", &why))?;
                     return Ok(match status.code() {
-                        Some(0) => Started::Gone,
-                        Some(code) => Started::Failed(u8::try_from(code).unwrap_or(1)),
-                        None => Started::Failed(u8::try_from(128 + status.signal().unwrap_or(0)).unwrap_or(1)),
+                        Some(0) => StartOutcome::RuntimeExited,
+                        Some(code) => StartOutcome::Failed(u8::try_from(code).unwrap_or(1)),
+                        None => StartOutcome::Failed(u8::try_from(128 + status.signal().unwrap_or(0)).unwrap_or(1)),
                     });
                 }
-                () = &mut running => return Ok(Started::Stays),
+                () = &mut running => return Ok(StartOutcome::Attached),
                 Some(signal) = signals.recv() => match signal {
-                    _ if has_ended(pid) || self.monitor().is_some() => early.push_back(signal),
+                    _ if has_exited(pid) || self.monitor_pid().is_some() => early.push_back(signal),
                     // Do not forward the signal. crun would exit as if another container had the same name,
                     // and runc would swallow it.
                     Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT if self.engine.is_runtime() => {
-                        return Ok(Started::Stopped(signal));
+                        return Ok(StartOutcome::Stopped(signal));
                     }
                     _ => drop(kill(pid, signal)),
                 },
@@ -403,19 +414,19 @@ impl Container {
 
     /// Returns the process that the runtime left behind and whose exit means that the container has exited,
     /// or 0 if there is none.
-    async fn left(&self) -> i32 {
+    async fn inherited_process(&self) -> i32 {
         if !self.engine.is_runtime() {
-            return self.monitor().unwrap_or(0);
+            return self.monitor_pid().unwrap_or(0);
         }
         let Some(first) = bundle::first_process(&self.name) else { return 0 };
         // crun exits before one of its helper processes, which is the container's parent until it exits too.
         let own = std::process::id().cast_signed();
         let handed_over = async {
             while !sidecar::children(own).contains(&first) {
-                tokio::time::sleep(HANDED_OVER).await;
+                tokio::time::sleep(REPARENT_POLL_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(ANSWERS, handed_over).await;
+        let _ = tokio::time::timeout(RUNTIME_TIMEOUT, handed_over).await;
         for other in sidecar::children(own).into_iter().filter(|&child| child != first) {
             let _ = waitpid(Pid::from_raw(other), Some(WaitPidFlag::WNOHANG));
         }
@@ -424,27 +435,30 @@ impl Container {
 
     /// Returns the PID of podman's monitor. The monitor appears shortly before the container runs and before
     /// podman exits.
-    fn monitor(&self) -> Option<i32> {
+    fn monitor_pid(&self) -> Option<i32> {
         let mut children = sidecar::children(std::process::id().cast_signed()).into_iter();
         children.find(|pid| self.engine == Engine::Podman && is_monitor(&pid.to_string()))
     }
 
     /// Returns whether the existing container with this name may be removed, because it is dead or its owner
     /// is one of `names`. Returns `None` if there is no such container.
-    async fn may_go(&self, names: &[String]) -> Result<Option<bool>, String> {
+    async fn is_removable(&self, names: &[String]) -> Result<Option<bool>, String> {
         let state = match self.engine {
             Engine::Podman => "{{.State.ConmonPid}}",
             Engine::Docker => "{{.State.Running}}",
             Engine::Crun | Engine::Runc => {
                 // Any error counts as an unknown container, because the message for that differs between
                 // releases.
-                let Ok(state) = sidecar::asked(&self.call(&["state"])).await else { return Ok(None) };
+                let Ok(state) = sidecar::asked(&self.runtime_command(&["state"])).await else {
+                    return Ok(None);
+                };
                 let is_ours = names.iter().any(|name| state.contains(&format!("\"{name}\"")));
                 return Ok(Some(!state.contains("\"running\"") || is_ours));
             }
         };
-        let format = format!("--format={state} {{{{index .Config.Labels \"{LABEL}\"}}}}");
-        let Some(said) = if_known(&self.call(&["container", "inspect", &format])).await? else {
+        let format = format!("--format={state} {{{{index .Config.Labels \"{OWNER_LABEL}\"}}}}");
+        let Some(said) = query_if_exists(&self.runtime_command(&["container", "inspect", &format])).await?
+        else {
             return Ok(None);
         };
         let (state, label) = said.trim().split_once(' ').unwrap_or((said.trim(), ""));
@@ -456,15 +470,15 @@ impl Container {
     }
 
     /// Removes what is left of the container, including the runtime's record of it. This implements `--end`.
-    async fn end(&self) -> Result<(), Failure> {
+    async fn clean_up(&self) -> Result<(), Failure> {
         let group = sidecar::lent();
         // If no cgroup could be delegated, the container was labeled with the owner ID that needs no cgroup.
-        let mut names = vec![child_of(group.as_deref()), child_of(None)];
+        let mut names = vec![owner_id(group.as_deref()), owner_id(None)];
         names.retain(|name| !name.is_empty());
-        let found = match self.may_go(&names).await {
+        let found = match self.is_removable(&names).await {
             // A runtime that is not installed cannot have started anything.
-            Err(_) if !self.is_here() => Ok(None),
-            Err(_) => patiently(|| self.may_go(&names)).await,
+            Err(_) if !self.is_runtime_installed() => Ok(None),
+            Err(_) => with_retries(|| self.is_removable(&names)).await,
             found => found,
         };
         if found == Ok(Some(true)) {
@@ -476,26 +490,29 @@ impl Container {
         if let Some(group) = group {
             sidecar::clear_v1(&group);
         }
-        found.map(drop).map_err(|why| self.cannot("remove", &why))
+        found.map(drop).map_err(|why| self.failure("remove", &why))
     }
 
     /// Removes the container and keeps its volumes.
     async fn remove(&self) -> Result<(), Failure> {
         let command = match self.engine {
-            Engine::Podman => self.call(&["rm", "--force", "--ignore", "--time=0"]),
-            Engine::Docker => self.call(&["rm", "--force"]),
-            Engine::Crun | Engine::Runc => self.call(&["delete", "--force"]),
+            Engine::Podman => self.runtime_command(&["rm", "--force", "--ignore", "--time=0"]),
+            Engine::Docker => self.runtime_command(&["rm", "--force"]),
+            Engine::Crun | Engine::Runc => self.runtime_command(&["delete", "--force"]),
         };
         // podman does not delete the container from its OCI runtime if the monitor was killed.
         let runtimes = match self.engine {
             Engine::Podman => {
-                let asked =
-                    self.call(&["container", "inspect", "--format={{.OCIRuntime}} delete --force {{.Id}}"]);
+                let asked = self.runtime_command(&[
+                    "container",
+                    "inspect",
+                    "--format={{.OCIRuntime}} delete --force {{.Id}}",
+                ]);
                 sidecar::asked(&asked).await.ok()
             }
             _ => None,
         };
-        patiently(|| if_known(&command)).await.map_err(|why| self.cannot("remove", &why))?;
+        with_retries(|| query_if_exists(&command)).await.map_err(|why| self.failure("remove", &why))?;
         if let Some(command) = runtimes {
             let command: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
             // The OCI runtime may not know the container, so errors are ignored.
@@ -505,22 +522,22 @@ impl Container {
     }
 
     /// Returns the command that starts the container.
-    fn starting(&self, words: &[String], group: Option<&str>) -> Result<Vec<String>, String> {
-        let speaks = speaks(words);
+    fn start_command(&self, words: &[String], group: Option<&str>) -> Result<Vec<String>, String> {
+        let speaks = notifies_readiness(words);
         let (own, words) = words.split_at(own_words(words));
         let limits = own.iter().filter_map(|word| word.strip_prefix(LIMIT));
-        let limits = limits.filter(|limit| self.engine == Engine::Docker || is_of_v1(limit));
+        let limits = limits.filter(|limit| self.engine == Engine::Docker || uses_cgroup_v1(limit));
         let mut own: Vec<String> = limits.map(|limit| format!("--{limit}")).collect();
         if speaks || std::env::var_os("WATCHDOG_USEC").is_some() {
-            own.extend(socket());
+            own.extend(notify_socket_options());
         }
-        own.push(format!("--label={LABEL}={}", child_of(group)));
+        own.push(format!("--label={OWNER_LABEL}={}", owner_id(group)));
         let words = words.iter().cloned();
         if self.engine.is_runtime() {
-            return bundle::make(self.engine, &self.name, group, own.into_iter().chain(words));
+            return bundle::create(self.engine, &self.name, group, own.into_iter().chain(words));
         }
         own.extend(["--rm".to_owned(), format!("--name={}", self.name)]);
-        own.extend(ulimits(self.engine));
+        own.extend(ulimit_options(self.engine));
         if self.engine == Engine::Podman {
             own.extend(
                 ["--detach", "--log-driver=passthrough", "--sdnotify=ignore", "--cgroups=no-conmon"]
@@ -534,12 +551,12 @@ impl Container {
                 own.push(format!("--pids-limit={}", if can_limit { MAX_PIDS } else { 0 }));
             }
         }
-        Ok(self.program().into_iter().chain(["run".to_owned()]).chain(own).chain(words).collect())
+        Ok(self.runtime_program().into_iter().chain(["run".to_owned()]).chain(own).chain(words).collect())
     }
 }
 
 /// Runs a runtime command for a container and returns its output, or `None` if the container does not exist.
-async fn if_known(command: &[String]) -> Result<Option<String>, String> {
+async fn query_if_exists(command: &[String]) -> Result<Option<String>, String> {
     match sidecar::asked(command).await {
         Err(why) if why.to_lowercase().contains("no such container") || why.contains("does not exist") => {
             Ok(None)
@@ -549,12 +566,12 @@ async fn if_known(command: &[String]) -> Result<Option<String>, String> {
 }
 
 /// Calls `ask` up to [`MAX_ATTEMPTS`] times. Returns the first success or the last error.
-async fn patiently<T, F: Future<Output = Result<T, String>>>(ask: impl Fn() -> F) -> Result<T, String> {
-    for _ in 1..ATTEMPTS {
+async fn with_retries<T, F: Future<Output = Result<T, String>>>(ask: impl Fn() -> F) -> Result<T, String> {
+    for _ in 1..MAX_ATTEMPTS {
         if let Ok(answer) = ask().await {
             return Ok(answer);
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     ask().await
 }
@@ -581,13 +598,16 @@ fn is_frozen(pid: i32) -> bool {
 }
 
 /// Returns whether a child process has exited, without reaping it.
-fn has_ended(child: Pid) -> bool {
+fn has_exited(child: Pid) -> bool {
     let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     !matches!(waitid(Id::Pid(child), look), Ok(WaitStatus::StillAlive))
 }
 
 /// Returns the next signal to forward, taking those queued in `early` first.
-async fn next(early: &mut VecDeque<Signal>, signals: &mut mpsc::UnboundedReceiver<Signal>) -> Option<Signal> {
+async fn next_signal(
+    early: &mut VecDeque<Signal>,
+    signals: &mut mpsc::UnboundedReceiver<Signal>,
+) -> Option<Signal> {
     match early.pop_front() {
         Some(signal) => Some(signal),
         None => signals.recv().await,
@@ -606,7 +626,7 @@ fn with_sockets(command: Vec<String>) -> Vec<String> {
 
 /// Returns an ID for the service that owns the container, which is the same at every start. It is derived
 /// from the cgroup of the service or unit, or from the service's path if there is no cgroup.
-fn child_of(group: Option<&str>) -> String {
+fn owner_id(group: Option<&str>) -> String {
     match group {
         Some(group) if group.contains("/woodward-") => sidecar::child_of(group).to_owned(),
         Some(group) => group.to_owned(),
@@ -615,16 +635,16 @@ fn child_of(group: Option<&str>) -> String {
 }
 
 /// Decodes a runtime's exit code. Like shells, runtimes report death by a signal as 128 plus its number.
-fn end_with(code: i32) -> End {
+fn decode_exit_code(code: i32) -> UnitExit {
     match code {
-        0 => End::Well,
-        129..=192 => End::Signal(code - 128),
-        _ => End::Code(u8::try_from(code).unwrap_or(1)),
+        0 => UnitExit::Success,
+        129..=192 => UnitExit::Signal(code - 128),
+        _ => UnitExit::Code(u8::try_from(code).unwrap_or(1)),
     }
 }
 
 /// Parses a signal in the forms that runtimes print: `SIGINT`, `INT` or `2`.
-fn signal_of(text: &str) -> Option<Signal> {
+fn parse_signal(text: &str) -> Option<Signal> {
     match text.parse::<i32>() {
         Ok(number) => Signal::try_from(number).ok(),
         Err(_) => format!("SIG{}", text.trim_start_matches("SIG")).parse().ok(),
@@ -633,11 +653,11 @@ fn signal_of(text: &str) -> Option<Signal> {
 
 /// The result of the runtime's start command.
 #[derive(Clone, Copy)]
-enum Started {
+enum StartOutcome {
     /// The runtime exited successfully. Except with docker, the container is now running.
-    Gone,
+    RuntimeExited,
     /// The container is running, and the runtime's client stays attached to it.
-    Stays,
+    Attached,
     /// The runtime failed with this exit code, and has printed the reason.
     Failed(u8),
     /// This signal requested a stop during the start. Any processes of the container die with this process.
@@ -645,13 +665,13 @@ enum Started {
 }
 
 /// Returns whether the service in the container reports readiness itself.
-fn speaks(words: &[String]) -> bool {
+fn notifies_readiness(words: &[String]) -> bool {
     words[..own_words(words)].iter().any(|word| word == SPEAKS)
 }
 
 /// Runs a runtime command and returns its exit status and standard error. Returns `None` if it is not
 /// installed or does not finish within `time`.
-fn answer(command: &mut Command, time: Duration) -> Option<Output> {
+fn run_with_timeout(command: &mut Command, time: Duration) -> Option<Output> {
     let mut engine =
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().ok()?;
     let ended = async {
@@ -687,7 +707,7 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
             Engine::Docker => String::from_utf8_lossy(&asked.stderr).to_lowercase().contains("no such image"),
             _ => asked.status.code() == Some(1),
         };
-        let Some(asked) = answer(Command::new(name).args(words).arg(image), ANSWERS) else {
+        let Some(asked) = run_with_timeout(Command::new(name).args(words).arg(image), RUNTIME_TIMEOUT) else {
             silent.push(name);
             continue;
         };
@@ -701,7 +721,7 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
 
 /// Returns whether the limit's controller is on cgroup v1. In that case the service's cgroup does not apply
 /// the limit to the container.
-fn is_of_v1(limit: &str) -> bool {
+fn uses_cgroup_v1(limit: &str) -> bool {
     let controller = match limit.split(['-', '=']).next() {
         Some("memory") => Controller::Memory,
         Some("cpu") => Controller::Cpu,
@@ -712,7 +732,7 @@ fn is_of_v1(limit: &str) -> bool {
 
 /// Returns the runtime options that make the notify socket and the watchdog interval available inside the
 /// container.
-fn socket() -> Vec<String> {
+fn notify_socket_options() -> Vec<String> {
     let variable = |name: &str| std::env::var(name).ok().map(|value| (name.to_owned(), value));
     let Some((_, socket)) = variable("NOTIFY_SOCKET").filter(|(_, socket)| socket.starts_with('/')) else {
         return Vec::new();
@@ -724,7 +744,7 @@ fn socket() -> Vec<String> {
 
 /// Returns the `--ulimit` options that give the container the service's resource limits. podman passes on all
 /// except `nofile` and `nproc` by itself.
-fn ulimits(engine: Engine) -> Vec<String> {
+fn ulimit_options(engine: Engine) -> Vec<String> {
     const PASSED: &[(&str, Resource)] = &[
         ("core", Resource::RLIMIT_CORE),
         ("cpu", Resource::RLIMIT_CPU),
@@ -749,7 +769,7 @@ fn ulimits(engine: Engine) -> Vec<String> {
 
 /// Blocks all signals that can be forwarded, and returns a channel that receives them. See
 /// [`Container::supervise`] for `deadline`.
-fn signals(deadline: Option<(Signal, Duration)>) -> nix::Result<mpsc::UnboundedReceiver<Signal>> {
+fn receive_signals(deadline: Option<(Signal, Duration)>) -> nix::Result<mpsc::UnboundedReceiver<Signal>> {
     let mut signals = SigSet::all();
     // The kernel sends these signals about this process itself, so they are not forwarded.
     for own in
@@ -766,7 +786,7 @@ fn signals(deadline: Option<(Signal, Duration)>) -> nix::Result<mpsc::UnboundedR
             if let Some((_, time)) = deadline.filter(|(asks, _)| signal == Ok(*asks)) {
                 runtime.spawn(async move {
                     tokio::time::sleep(time).await;
-                    end_by(Signal::SIGKILL as i32)
+                    exit_by_signal(Signal::SIGKILL as i32)
                 });
             }
             match signal {
@@ -785,7 +805,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_runtime_that_is_to_stop_while_it_starts_does_not_start_again() {
+    async fn a_stop_during_an_oci_start_is_not_treated_as_a_failure() {
         for engine in [Engine::Crun, Engine::Runc] {
             let container = Container { engine, name: "t.web".to_owned() };
             // This process ignores SIGTERM.
@@ -793,15 +813,16 @@ mod tests {
             let mut running = Running::like_this_one(&command).unwrap();
             let (sender, mut signals) = mpsc::unbounded_channel();
             sender.send(Signal::SIGTERM).unwrap();
-            let started = container.started(&mut running, &mut signals, &mut VecDeque::new()).await;
-            assert!(matches!(started, Ok(Started::Stopped(Signal::SIGTERM))), "{engine:?}");
+            let started = container.wait_for_start(&mut running, &mut signals, &mut VecDeque::new()).await;
+            assert!(matches!(started, Ok(StartOutcome::Stopped(Signal::SIGTERM))), "{engine:?}");
         }
     }
 
     #[test]
-    fn an_engine_that_hangs_is_not_waited_for() {
+    fn a_hanging_runtime_command_times_out() {
         let ends = |words: &[&str], time| {
-            let asked = answer(Command::new(words[0]).args(&words[1..]), Duration::from_millis(time));
+            let asked =
+                run_with_timeout(Command::new(words[0]).args(&words[1..]), Duration::from_millis(time));
             asked.map(|output| (output.status.code(), output.stderr))
         };
         assert_eq!(ends(&["sleep", "1000"], 50), None);

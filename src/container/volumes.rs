@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Container, patiently};
+use super::{Container, with_retries};
 use crate::os::sidecar;
 use crate::plan::container::Engine;
-use crate::report::say;
+use crate::report::print_stderr;
 
 /// The long options of `podman run` and `docker run` that take no value.
 const SWITCHES: &[&str] = &[
@@ -63,7 +63,7 @@ const READABLE_LENGTH: usize = 64;
 impl Container {
     /// Returns the arguments of `run` with a named volume in place of each anonymous one. Pulls the image if it is missing.
     pub(crate) async fn with_named_volumes(&self, arguments: &[String]) -> Result<Vec<String>, String> {
-        let mut run = Run::parse(arguments);
+        let mut run = RunArguments::parse(arguments);
         let mut mounted = run.name_anonymous_volumes(&self.name);
         let is_disabled = run.last("--image-volume").is_some_and(|mode| matches!(mode, "ignore" | "tmpfs"));
         let image = run.rest.first().filter(|_| run.last("--rootfs").is_none() && !is_disabled);
@@ -83,12 +83,12 @@ impl Container {
     }
 
     /// Returns the mount points that an image declares with `VOLUME`.
-    async fn image_volumes(&self, image: &str, run: &Run) -> Result<BTreeSet<String>, String> {
+    async fn image_volumes(&self, image: &str, run: &RunArguments) -> Result<BTreeSet<String>, String> {
         let policy = run.last("--pull").unwrap_or("missing");
         let inspect = async |image: &str| {
             self.query(&["image", "inspect", "--format={{json .Config.Volumes}}", image]).await
         };
-        let local = patiently(async || match inspect(image).await {
+        let local = with_retries(async || match inspect(image).await {
             Err(why) if is_unknown_image(&why) => Ok(Err(why)),
             answer => answer.map(Ok),
         });
@@ -96,7 +96,7 @@ impl Container {
             Ok(answer) if !matches!(policy, "always" | "newer") => answer,
             local if policy == "never" => local?,
             local => {
-                say(format_args!("pulling the image {image}"));
+                print_stderr(format_args!("pulling the image {image}"));
                 let options = run.options.iter().filter(|option| PULL_OPTIONS.contains(&&*option.name));
                 let options: Vec<String> = options.map(RunOption::argument).collect();
                 let pull = ["pull", "--quiet"].into_iter().chain(options.iter().map(String::as_str));
@@ -125,7 +125,7 @@ impl Container {
         let mounts = self.query(&["container", "inspect", format, &self.name]).await.unwrap_or_default();
         for (volume, path) in mounts.lines().filter_map(|line| line.split_once(' ')) {
             if volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-                say(format_args!(
+                print_stderr(format_args!(
                     "the old container has data in an anonymous volume; to use it, add \"{volume}:{path}\" to `mounts`"
                 ));
             }
@@ -134,7 +134,7 @@ impl Container {
 
     async fn query(&self, arguments: &[&str]) -> Result<String, String> {
         let arguments = arguments.iter().map(|argument| (*argument).to_owned());
-        sidecar::asked(&self.program().into_iter().chain(arguments).collect::<Vec<_>>()).await
+        sidecar::asked(&self.runtime_program().into_iter().chain(arguments).collect::<Vec<_>>()).await
     }
 }
 
@@ -146,7 +146,7 @@ fn is_unknown_image(error: &str) -> bool {
 }
 
 /// The arguments of `podman run` or `docker run`.
-struct Run {
+struct RunArguments {
     options: Vec<RunOption>,
     /// The image and the command.
     rest: Vec<String>,
@@ -174,8 +174,8 @@ impl RunOption {
     }
 }
 
-impl Run {
-    fn parse(arguments: &[String]) -> Run {
+impl RunArguments {
+    fn parse(arguments: &[String]) -> RunArguments {
         let mut options = Vec::new();
         let mut arguments = arguments.iter().map(String::as_str).peekable();
         while let Some(argument) = arguments.next_if(|argument| argument.starts_with('-')) {
@@ -204,7 +204,7 @@ impl Run {
                 break;
             }
         }
-        Run { options, rest: arguments.map(str::to_owned).collect() }
+        RunArguments { options, rest: arguments.map(str::to_owned).collect() }
     }
 
     fn arguments(&self) -> Vec<String> {
@@ -298,10 +298,10 @@ mod tests {
     }
 
     #[test]
-    fn only_anonymous_volumes_in_front_of_the_image_are_named() {
+    fn only_anonymous_volumes_before_the_image_argument_are_named() {
         let arguments = "--init -e A=1 -itv /a/ --volume=/host:/b:ro --tmpfs /c:size=1m --mount type=volume,dst=/d \
                          --mount=type=bind,src=/host,dst=/e image tool -v /f";
-        let mut run = Run::parse(&arguments.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let mut run = RunArguments::parse(&arguments.split(' ').map(str::to_owned).collect::<Vec<_>>());
         assert_eq!(Vec::from_iter(run.name_anonymous_volumes("db")), ["/a", "/b", "/c", "/d", "/e"]);
         let [a, d] = ["/a", "/d"].map(|path| volume_name("db", path));
         let expected = format!(

@@ -162,11 +162,11 @@ impl DaemonApi for Handle {
     }
 
     async fn caught_up(&self) {
-        self.caught_up().await;
+        self.wait_until_view_is_current().await;
     }
 
     fn heads(&self) -> Vec<Arc<Plan>> {
-        self.heads()
+        self.plan_headers()
     }
 
     fn plan_of(&self, path: &str) -> Option<Arc<Plan>> {
@@ -206,7 +206,8 @@ impl DaemonApi for Handle {
     }
 
     async fn log_stores(&self, paths: &[String]) -> Vec<Store> {
-        let plans: Vec<_> = self.heads().iter().filter_map(|head| self.plan_of(&head.tree.id)).collect();
+        let plans: Vec<_> =
+            self.plan_headers().iter().filter_map(|head| self.plan_of(&head.tree.id)).collect();
         let view = self.view();
         // A template has no row, and its output file is not known before an instance starts.
         let rows: HashSet<&str> = view.rows().map(|row| row.path.as_str()).collect();

@@ -38,7 +38,7 @@ pub enum BindError {
 
 /// How often binding is tried. It can race with a daemon that is removing its socket on exit, or that is just
 /// starting.
-const ATTEMPTS: usize = 10;
+const MAX_ATTEMPTS: usize = 10;
 
 /// Listens on `socket`, with access for its owner and the members of `group`. A stale socket file is removed
 /// first.
@@ -48,7 +48,7 @@ pub fn bind(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindError
         matches!(source.kind(), ErrorKind::NotFound | ErrorKind::AddrInUse)
     };
     let mut last = bind_once(socket, group);
-    for _ in 1..ATTEMPTS {
+    for _ in 1..MAX_ATTEMPTS {
         match last {
             Err(error) if raced(&error) => last = bind_once(socket, group),
             _ => break,
@@ -59,7 +59,7 @@ pub fn bind(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindError
 
 /// Checks whether a daemon could listen on `socket`. Nothing is bound or removed, because the daemon of a
 /// competing `woodward run` may be binding it at this moment.
-pub(crate) fn look(socket: &Path) -> Result<(), BindError> {
+pub(crate) fn check_available(socket: &Path) -> Result<(), BindError> {
     is_stale(socket)?;
     let io = |source| BindError::Io { socket: socket.to_owned(), source };
     SocketAddr::from_pathname(socket).map_err(io)?;
@@ -102,7 +102,7 @@ fn bind_once(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindErro
 }
 
 /// Removes the socket file when dropped, unless another daemon has replaced it in the meantime.
-pub(super) struct Unlink {
+pub(super) struct SocketFileGuard {
     socket: PathBuf,
     file: FileId,
 }
@@ -115,16 +115,16 @@ fn file_id(socket: &Path) -> Option<FileId> {
     Some((meta.ino(), meta.ctime(), meta.ctime_nsec()))
 }
 
-impl Unlink {
+impl SocketFileGuard {
     /// Creates a guard for the file that `listener` is bound to.
-    pub(super) fn of(listener: &tokio::net::UnixListener) -> Option<Unlink> {
+    pub(super) fn for_listener(listener: &tokio::net::UnixListener) -> Option<SocketFileGuard> {
         let socket = listener.local_addr().ok()?.as_pathname()?.to_owned();
         let file = file_id(&socket)?;
-        Some(Unlink { socket, file })
+        Some(SocketFileGuard { socket, file })
     }
 }
 
-impl Drop for Unlink {
+impl Drop for SocketFileGuard {
     fn drop(&mut self) {
         if file_id(&self.socket) == Some(self.file) {
             // An error cannot be reported here, and the next daemon removes a stale socket anyway.
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_is_its_owners_alone() {
+    fn the_socket_is_accessible_only_to_its_owner() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.sock");
         let _listener = bind(&path, None).unwrap();
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_is_let_in_owns_the_socket_with_its_user() {
+    fn the_socket_group_gets_read_and_write_access() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.sock");
         let own = nix::unistd::getegid();
@@ -160,14 +160,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.sock");
         drop(bind(&path, None).unwrap());
-        crate::os::tests::closed_everywhere();
+        crate::os::tests::wait_for_pending_execs();
         assert!(path.exists());
         let _listener = bind(&path, None).unwrap();
         UnixStream::connect(&path).unwrap();
     }
 
     #[test]
-    fn a_second_daemon_names_the_first() {
+    fn a_second_bind_reports_the_pid_of_the_first_daemon() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.sock");
         let _listener = bind(&path, None).unwrap();
@@ -178,23 +178,23 @@ mod tests {
     }
 
     #[test]
-    fn whoever_only_looks_leaves_the_place_to_the_daemon() {
+    fn checking_availability_neither_binds_nor_removes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.sock");
-        look(&path).unwrap();
+        check_available(&path).unwrap();
         assert!(!path.exists());
         let listener = bind(&path, None).unwrap();
-        assert!(matches!(look(&path), Err(BindError::Running { .. })));
+        assert!(matches!(check_available(&path), Err(BindError::Running { .. })));
         drop(listener);
-        crate::os::tests::closed_everywhere();
+        crate::os::tests::wait_for_pending_execs();
         let stale = file_id(&path);
-        look(&path).unwrap();
+        check_available(&path).unwrap();
         assert_eq!(file_id(&path), stale);
-        assert!(matches!(look(&dir.path().join("no/such.sock")), Err(BindError::Io { .. })));
+        assert!(matches!(check_available(&dir.path().join("no/such.sock")), Err(BindError::Io { .. })));
     }
 
     #[test]
-    fn a_file_of_that_name_is_left_alone() {
+    fn a_regular_file_at_the_socket_path_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.sock");
         fs::write(&path, "mine").unwrap();

@@ -9,7 +9,7 @@ use axum::response::Response;
 use super::api::DaemonApi;
 use super::message::Problem;
 use super::params::Params;
-use super::server::{ServerState, json, one};
+use super::server::{ServerState, json, resolve_one};
 use crate::runtime::faults::{Fault, FaultError, Kind};
 
 /// `GET /v1/chaos`: returns the processes of every generation, or `null` without cgroups.
@@ -34,7 +34,7 @@ pub(super) async fn inject<H: DaemonApi>(
     let origin = (number("seed")?.unwrap_or(0), number("n")?.unwrap_or(0));
     params.finish()?;
     let kind = kind.ok_or_else(|| Problem::new(64, "invalid request: `fault=` is missing").hint(names))?;
-    let path = one(&server.daemon, &asked)?;
+    let path = resolve_one(&server.daemon, &asked)?;
     let fault = Fault { path, kind, time: Duration::from_millis(time), pick, origin };
     Ok(json(StatusCode::OK, &server.daemon.inject(&fault).map_err(refused)?))
 }

@@ -138,13 +138,13 @@ impl Client {
     /// Sends a GET request to one daemon and parses the JSON response.
     pub fn get<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
         let answer = get(Method::GET, &endpoint.socket, uri);
-        self.runtime.block_on(answer).map_err(|miss| miss.problem(&endpoint.socket))
+        self.runtime.block_on(answer).map_err(|miss| miss.into_problem(&endpoint.socket))
     }
 
     /// Sends a POST request that completes immediately, and parses the JSON response.
     pub fn post<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
         let answer = get(Method::POST, &endpoint.socket, uri);
-        self.runtime.block_on(answer).map_err(|miss| miss.problem(&endpoint.socket))
+        self.runtime.block_on(answer).map_err(|miss| miss.into_problem(&endpoint.socket))
     }
 
     /// Sends requests to several daemons at once, and calls `line` for each JSON line of their responses.
@@ -162,7 +162,7 @@ impl Client {
                 tokio::spawn(async move {
                     if let Err(miss) = stream(method, &socket, &uri, &sender).await {
                         // The receiver is dropped after the first error, so this send may fail.
-                        let _ = sender.send(Err(miss.problem(&socket))).await;
+                        let _ = sender.send(Err(miss.into_problem(&socket))).await;
                     }
                 });
             }
@@ -219,10 +219,10 @@ impl Answers {
 pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem> {
     match socket {
         Some(socket) => {
-            let endpoint = meet(socket).await.map_err(|miss| miss.problem(socket))?;
+            let endpoint = identify(socket).await.map_err(|miss| miss.into_problem(socket))?;
             Ok(Answers { endpoints: vec![endpoint], silent: None })
         }
-        None => look_around(host).await,
+        None => discover_all(host).await,
     }
 }
 
@@ -230,10 +230,10 @@ pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem
 /// the error for the others.
 pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
     let (mut there, mut away) = (Vec::new(), Vec::new());
-    for (socket, answer) in meet_all(endpoints.iter().map(|one| one.socket.clone()).collect()).await {
+    for (socket, answer) in identify_all(endpoints.iter().map(|one| one.socket.clone()).collect()).await {
         match answer {
             Ok(endpoint) => there.push(endpoint),
-            Err(miss) => away.push(miss.problem(&socket)),
+            Err(miss) => away.push(miss.into_problem(&socket)),
         }
     }
     (there, together(away))
@@ -246,19 +246,20 @@ pub async fn ask_all<T: DeserializeOwned + Send + 'static>(
     uri: &'static str,
 ) -> Vec<Result<T, Problem>> {
     let sockets = endpoints.iter().map(|one| one.socket.clone()).collect();
-    let answers = at_once(sockets, |socket| async move { get(Method::GET, &socket, uri).await }).await;
-    answers.into_iter().map(|(socket, answer)| answer.map_err(|miss| miss.problem(&socket))).collect()
+    let answers =
+        query_concurrently(sockets, |socket| async move { get(Method::GET, &socket, uri).await }).await;
+    answers.into_iter().map(|(socket, answer)| answer.map_err(|miss| miss.into_problem(&socket))).collect()
 }
 
 /// Sends one request to the daemon at `socket` and parses the JSON response.
 pub async fn ask<T: DeserializeOwned>(method: Method, socket: &Path, uri: &str) -> Result<T, Problem> {
-    get(method, socket, uri).await.map_err(|miss| miss.problem(socket))
+    get(method, socket, uri).await.map_err(|miss| miss.into_problem(socket))
 }
 
 /// Sends a request to the daemon at `socket` and returns the response for streaming. There is no timeout,
 /// because some responses take long.
 pub async fn open(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, Problem> {
-    send(method, socket, uri).await.map_err(|miss| miss.problem(socket))
+    send(method, socket, uri).await.map_err(|miss| miss.into_problem(socket))
 }
 
 /// Sends a request to the daemon at `socket` and forwards the lines of the response, until it ends or the
@@ -269,18 +270,18 @@ pub async fn follow(
     uri: &str,
     lines: &mpsc::Sender<Result<String, Problem>>,
 ) -> Result<(), Problem> {
-    stream(method, socket, uri, lines).await.map_err(|miss| miss.problem(socket))
+    stream(method, socket, uri, lines).await.map_err(|miss| miss.into_problem(socket))
 }
 
 /// Forwards the lines of a response, until it ends or the receiver is dropped.
 pub async fn lines(answer: Response<Incoming>, lines: &mpsc::Sender<Result<String, Problem>>) {
     // An error only means that the daemon has gone away, which ends the stream too.
-    let _ = hand_on(answer.into_body(), lines).await;
+    let _ = forward_lines(answer.into_body(), lines).await;
 }
 
 /// Returns the error for a daemon that has not responded for `time`.
 pub async fn silent(socket: &Path, time: Duration) -> Problem {
-    Miss::Silent(time, daemon_at(socket).await).problem(socket)
+    RequestError::TimedOut(time, replaceable_daemon_pid(socket).await).into_problem(socket)
 }
 
 /// Percent-encodes `text` for use in a URL. The characters that are common in paths stay as they are.
@@ -298,27 +299,27 @@ pub fn encode(text: &str) -> String {
 }
 
 /// Why a request failed.
-enum Miss {
+enum RequestError {
     Connect(std::io::Error),
     /// The daemon did not respond for this long. The second field is its PID, if known.
-    Silent(Duration, Option<i32>),
+    TimedOut(Duration, Option<i32>),
     /// The daemon exited or was replaced before its response was complete.
-    Gone,
-    Broken(String),
+    Disconnected,
+    InvalidResponse(String),
     Refused(Problem),
 }
 
-impl Miss {
-    fn problem(self, socket: &Path) -> Problem {
+impl RequestError {
+    fn into_problem(self, socket: &Path) -> Problem {
         let socket = socket.display();
         match self {
-            Miss::Refused(problem) => problem,
-            Miss::Connect(error) if error.kind() == ErrorKind::PermissionDenied => Problem::new(
+            RequestError::Refused(problem) => problem,
+            RequestError::Connect(error) if error.kind() == ErrorKind::PermissionDenied => Problem::new(
                 NOT_PERMITTED,
                 format!("cannot access the daemon at {socket}: it belongs to another user"),
             )
             .hint("run the command as that user or as root"),
-            Miss::Connect(error) => {
+            RequestError::Connect(error) => {
                 let why = match error.kind() {
                     ErrorKind::NotFound => "no such socket".to_owned(),
                     ErrorKind::ConnectionRefused => "no process is listening on it".to_owned(),
@@ -327,7 +328,7 @@ impl Miss {
                 Problem::new(NO_DAEMON, format!("cannot reach a daemon at {socket}: {why}"))
                     .hint("start one with woodward run FILE, or choose another --socket")
             }
-            Miss::Silent(time, pid) => {
+            RequestError::TimedOut(time, pid) => {
                 let time = humantime::format_duration(time);
                 let error = format!("no response from the daemon at {socket}: silent for {time}");
                 let hint = pid.map(|pid| {
@@ -337,9 +338,11 @@ impl Miss {
                 });
                 Problem { hint, ..Problem::new(TRY_AGAIN, error) }
             }
-            Miss::Gone => Problem::new(TRY_AGAIN, format!("lost the connection to the daemon at {socket}"))
-                .hint("try again; after a crash or an upgrade, a new daemon starts within moments"),
-            Miss::Broken(why) => {
+            RequestError::Disconnected => {
+                Problem::new(TRY_AGAIN, format!("lost the connection to the daemon at {socket}"))
+                    .hint("try again; after a crash or an upgrade, a new daemon starts within moments")
+            }
+            RequestError::InvalidResponse(why) => {
                 Problem::new(TRY_AGAIN, format!("invalid response from the daemon at {socket}: {why}"))
             }
         }
@@ -347,16 +350,18 @@ impl Miss {
 }
 
 /// Queries every socket of the host for its trees.
-async fn look_around(host: &Host) -> Result<Answers, Problem> {
+async fn discover_all(host: &Host) -> Result<Answers, Problem> {
     let mut endpoints: Vec<Endpoint> = Vec::new();
     let mut others = Vec::new();
     let mut silent = Vec::new();
-    for (socket, answer) in meet_all(host.sockets()).await {
+    for (socket, answer) in identify_all(host.sockets()).await {
         match answer {
             Ok(endpoint) => endpoints.push(endpoint),
-            Err(Miss::Connect(error)) if error.kind() == ErrorKind::PermissionDenied => others.push(socket),
-            Err(Miss::Connect(_)) => {}
-            Err(miss) => silent.push(miss.problem(&socket)),
+            Err(RequestError::Connect(error)) if error.kind() == ErrorKind::PermissionDenied => {
+                others.push(socket)
+            }
+            Err(RequestError::Connect(_)) => {}
+            Err(miss) => silent.push(miss.into_problem(&socket)),
         }
     }
     for (at, one) in endpoints.iter().enumerate() {
@@ -364,7 +369,9 @@ async fn look_around(host: &Host) -> Result<Answers, Problem> {
             if let Some(id) = one.daemon.trees.iter().find(|id| other.daemon.trees.contains(id)) {
                 let (one, other) = (one.socket.display(), other.socket.display());
                 let error = format!("{id} is ambiguous: both {one} and {other} have a tree with that id");
-                return Err(Problem::new(USAGE, error).hint("choose one with --socket PATH or WOODWARD_SOCKET"));
+                return Err(
+                    Problem::new(USAGE, error).hint("choose one with --socket PATH or WOODWARD_SOCKET")
+                );
             }
         }
     }
@@ -393,16 +400,19 @@ pub fn together(problems: Vec<Problem>) -> Option<Problem> {
     problems.into_iter().reduce(|first, next| Problem { error: first.error + "\n" + &next.error, ..first })
 }
 
-async fn meet_all(sockets: Vec<PathBuf>) -> Vec<(PathBuf, Result<Endpoint, Miss>)> {
-    at_once(sockets, |socket| async move { meet(&socket).await }).await
+async fn identify_all(sockets: Vec<PathBuf>) -> Vec<(PathBuf, Result<Endpoint, RequestError>)> {
+    query_concurrently(sockets, |socket| async move { identify(&socket).await }).await
 }
 
 /// Queries all sockets concurrently, and returns the results in the same order. Once one daemon has
 /// responded, the others get a shorter timeout.
-async fn at_once<T: Send + 'static, A: Future<Output = Result<T, Miss>> + Send + 'static>(
+async fn query_concurrently<
+    T: Send + 'static,
+    A: Future<Output = Result<T, RequestError>> + Send + 'static,
+>(
     sockets: Vec<PathBuf>,
     ask: impl Fn(PathBuf) -> A,
-) -> Vec<(PathBuf, Result<T, Miss>)> {
+) -> Vec<(PathBuf, Result<T, RequestError>)> {
     let mut asked = JoinSet::new();
     for (at, socket) in sockets.iter().cloned().enumerate() {
         let answer = ask(socket);
@@ -426,7 +436,7 @@ async fn at_once<T: Send + 'static, A: Future<Output = Result<T, Miss>> + Send +
     for (at, socket) in sockets.into_iter().enumerate() {
         let answer = match answers.remove(&at) {
             Some(answer) => answer,
-            None => Err(Miss::Silent(TIMEOUT_BESIDE_OTHERS, daemon_at(&socket).await)),
+            None => Err(RequestError::TimedOut(TIMEOUT_BESIDE_OTHERS, replaceable_daemon_pid(&socket).await)),
         };
         all.push((socket, answer));
     }
@@ -435,26 +445,27 @@ async fn at_once<T: Send + 'static, A: Future<Output = Result<T, Miss>> + Send +
 
 /// Returns the PID of the process that listens on `socket`, if it is a daemon that a keeper would replace.
 /// Returns `None` for a program that embeds woodward.
-async fn daemon_at(socket: &Path) -> Option<i32> {
+async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
     let pid = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
     let words = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut words = words.split(|byte| *byte == 0).skip(1);
     (words.next()? == b"daemon" && words.next()? == b"--socket").then_some(pid)
 }
 
-async fn meet(socket: &Path) -> Result<Endpoint, Miss> {
+async fn identify(socket: &Path) -> Result<Endpoint, RequestError> {
     Ok(Endpoint { socket: socket.to_owned(), daemon: get(Method::GET, socket, "/v1").await? })
 }
 
-async fn get<T: DeserializeOwned>(method: Method, socket: &Path, uri: &str) -> Result<T, Miss> {
+async fn get<T: DeserializeOwned>(method: Method, socket: &Path, uri: &str) -> Result<T, RequestError> {
     let answer = async {
         let response = send(method, socket, uri).await?;
-        let body = response.into_body().collect().await.map_err(broken)?;
-        serde_json::from_slice(&body.to_bytes()).map_err(|error| Miss::Broken(error.to_string()))
+        let body = response.into_body().collect().await.map_err(classify_error)?;
+        serde_json::from_slice(&body.to_bytes())
+            .map_err(|error| RequestError::InvalidResponse(error.to_string()))
     };
     match timeout(TIMEOUT, answer).await {
         Ok(answer) => answer,
-        Err(_) => Err(Miss::Silent(TIMEOUT, daemon_at(socket).await)),
+        Err(_) => Err(RequestError::TimedOut(TIMEOUT, replaceable_daemon_pid(socket).await)),
     }
 }
 
@@ -463,14 +474,17 @@ async fn stream(
     socket: &Path,
     uri: &str,
     lines: &mpsc::Sender<Result<String, Problem>>,
-) -> Result<(), Miss> {
-    hand_on(send(method, socket, uri).await?.into_body(), lines).await
+) -> Result<(), RequestError> {
+    forward_lines(send(method, socket, uri).await?.into_body(), lines).await
 }
 
-async fn hand_on(mut body: Incoming, lines: &mpsc::Sender<Result<String, Problem>>) -> Result<(), Miss> {
+async fn forward_lines(
+    mut body: Incoming,
+    lines: &mpsc::Sender<Result<String, Problem>>,
+) -> Result<(), RequestError> {
     let mut rest = Vec::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(broken)?;
+        let frame = frame.map_err(classify_error)?;
         let Ok(data) = frame.into_data() else { continue };
         rest.extend_from_slice(&data);
         let Some(end) = rest.iter().rposition(|byte| *byte == b'\n') else { continue };
@@ -487,44 +501,44 @@ async fn hand_on(mut body: Incoming, lines: &mpsc::Sender<Result<String, Problem
 
 /// Classifies a connection error. On a local socket, anything other than a parse error means that the daemon
 /// has gone away.
-fn broken(error: hyper::Error) -> Miss {
+fn classify_error(error: hyper::Error) -> RequestError {
     if error.is_parse() && !error.is_incomplete_message() {
-        Miss::Broken(error.to_string())
+        RequestError::InvalidResponse(error.to_string())
     } else {
-        Miss::Gone
+        RequestError::Disconnected
     }
 }
 
 /// Sends one request on a new connection. An unsuccessful response is turned into its [`Problem`].
-async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, Miss> {
+async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
     if let Err(exceeded) = crate::input::limits::REQUEST_URL.check(uri.len()) {
-        return Err(Miss::Refused(Problem::new(64, format!("cannot send the request: {exceeded}"))));
+        return Err(RequestError::Refused(Problem::new(64, format!("cannot send the request: {exceeded}"))));
     }
     let stream = loop {
         match UnixStream::connect(socket).await {
             // The daemon's listen backlog is full, because it has not accepted connections for a while.
             Err(error) if error.kind() == ErrorKind::WouldBlock => sleep(RETRY_DELAY).await,
-            connected => break connected.map_err(Miss::Connect)?,
+            connected => break connected.map_err(RequestError::Connect)?,
         }
     };
     let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(classify_error)?;
     tokio::spawn(connection);
     let request = Request::builder()
         .method(method)
         .uri(uri)
         .header(hyper::header::HOST, "w")
         .body(Empty::<Bytes>::new())
-        .map_err(|error| Miss::Broken(error.to_string()))?;
-    let response = sender.send_request(request).await.map_err(broken)?;
+        .map_err(|error| RequestError::InvalidResponse(error.to_string()))?;
+    let response = sender.send_request(request).await.map_err(classify_error)?;
     if response.status().is_success() {
         return Ok(response);
     }
     let status = response.status();
-    let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
+    let body = response.into_body().collect().await.map_err(classify_error)?.to_bytes();
     Err(match serde_json::from_slice(&body) {
-        Ok(problem) => Miss::Refused(problem),
-        Err(_) => Miss::Broken(format!("HTTP status {status}")),
+        Ok(problem) => RequestError::Refused(problem),
+        Err(_) => RequestError::InvalidResponse(format!("HTTP status {status}")),
     })
 }
 
@@ -533,15 +547,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_not_called_unknown_while_a_daemon_is_silent() {
+    fn an_unknown_path_reports_the_unresponsive_daemon() {
         let runtime = Builder::new_current_thread().build().unwrap();
-        let silent = Miss::Silent(TIMEOUT, None).problem(Path::new("/run/woodward/acs.sock"));
+        let silent = RequestError::TimedOut(TIMEOUT, None).into_problem(Path::new("/run/woodward/acs.sock"));
         let client = Client { runtime, endpoints: Vec::new(), silent: Some(silent.clone()) };
         assert_eq!(client.locate("acs").unwrap_err(), silent);
     }
 
     #[test]
-    fn a_short_path_changes_nothing_while_another_daemon_is_silent() {
+    fn changes_need_a_full_path_while_a_daemon_is_unresponsive() {
         use std::io::{Read, Write};
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("w.sock");
@@ -555,7 +569,8 @@ mod tests {
         });
         let daemon = r#"{"woodward":"0.1.0","pid":1,"host":"h","started":"","trees":["shop"],"dropped":0}"#;
         let daemon: Daemon = serde_json::from_str(daemon).unwrap();
-        let silent = Some(Miss::Silent(TIMEOUT, None).problem(Path::new("/run/woodward/site.sock")));
+        let silent =
+            Some(RequestError::TimedOut(TIMEOUT, None).into_problem(Path::new("/run/woodward/site.sock")));
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let mut client = Client { runtime, endpoints: vec![Endpoint { socket, daemon }], silent };
         let path = |found: Result<(&Endpoint, String), Problem>| found.map(|(_, path)| path);
@@ -568,7 +583,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_answers_is_found_and_everybody_who_hangs_is_named() {
+    async fn discovery_finds_responsive_daemons_and_names_hung_ones() {
         use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, UnixAddr, bind, listen, socket};
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let dir = tempfile::tempdir().unwrap();
@@ -602,7 +617,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_daemon_that_ends_while_it_is_followed_went_away_and_said_nothing_wrong() {
+    async fn a_daemon_exit_during_streaming_is_a_lost_connection() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("w.sock");
@@ -625,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_no_surprises() {
+    fn special_characters_are_percent_encoded() {
         assert_eq!(encode("acs/bl:MOUNT"), "acs/bl:MOUNT");
         assert_eq!(encode("pool/w#1"), "pool/w%231");
         assert_eq!(encode("a b&c=ä"), "a%20b%26c%3D%C3%A4");

@@ -12,24 +12,24 @@ use std::path::Path;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
 /// Returns whether a daemon in another container is listening on this socket.
-pub(super) fn is_of_another(socket: &Path) -> bool {
+pub(super) fn is_foreign_socket(socket: &Path) -> bool {
     let peer = UnixStream::connect(socket).ok().and_then(|stream| getsockopt(&stream, PeerCredentials).ok());
-    peer.is_some_and(|peer| !is_here(peer.pid()))
+    peer.is_some_and(|peer| !is_in_this_container(peer.pid()))
 }
 
 /// Returns whether a keeper in another container has locked this run state.
-pub(super) fn has_another(run: &Path) -> bool {
+pub(super) fn is_foreign_run_state(run: &Path) -> bool {
     let Ok(file) = File::open(run.join("keeper.pid")) else { return false };
     if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
         return false;
     }
     // The kernel lists only the locks of processes in this PID namespace.
     let (Ok(locks), Ok(meta)) = (fs::read_to_string("/proc/locks"), file.metadata()) else { return false };
-    !holders(&locks, meta.ino()).any(is_here)
+    !lock_holders(&locks, meta.ino()).any(is_in_this_container)
 }
 
 /// Returns the PIDs that hold a lock on this inode, given the contents of `/proc/locks`.
-fn holders(locks: &str, inode: u64) -> impl Iterator<Item = i32> {
+fn lock_holders(locks: &str, inode: u64) -> impl Iterator<Item = i32> {
     let of = format!(":{inode}");
     locks.lines().filter_map(move |line| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -41,7 +41,7 @@ fn holders(locks: &str, inode: u64) -> impl Iterator<Item = i32> {
 }
 
 /// Returns whether the process is in this container. A PID of 0 means that it is outside this PID namespace.
-fn is_here(pid: i32) -> bool {
+fn is_in_this_container(pid: i32) -> bool {
     let root = |path: &str| fs::metadata(path).ok().map(|root| (root.dev(), root.ino()));
     // A process whose root directory cannot be inspected counts as local.
     pid != 0 && root(&format!("/proc/{pid}/root/")).is_none_or(|theirs| Some(theirs) == root("/"))
@@ -52,24 +52,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_answers_and_locks_here_is_of_this_container() {
+    fn a_local_listener_and_lock_are_not_foreign() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("sock");
-        assert!(!is_of_another(&socket) && !has_another(dir.path()), "nobody is there");
+        assert!(!is_foreign_socket(&socket) && !is_foreign_run_state(dir.path()), "nobody is there");
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         let lock = File::create(dir.path().join("keeper.pid")).unwrap();
-        assert!(!has_another(dir.path()), "nobody has locked it");
+        assert!(!is_foreign_run_state(dir.path()), "nobody has locked it");
         lock.lock().unwrap();
-        assert!(!is_of_another(&socket) && !has_another(dir.path()));
+        assert!(!is_foreign_socket(&socket) && !is_foreign_run_state(dir.path()));
     }
 
     #[test]
-    fn only_locks_of_that_file_count() {
+    fn only_locks_on_the_given_inode_count() {
         let locks = "1: FLOCK  ADVISORY  WRITE 18480 fe:00:5425416 0 EOF\n\
                      2: POSIX  ADVISORY  WRITE 7 00:1a:416 0 EOF\n\
                      3: FLOCK  ADVISORY  WRITE 12 00:1a:416 0 EOF\n\
                      3: -> FLOCK  ADVISORY  WRITE 13 00:1a:416 0 EOF\n";
-        assert_eq!(holders(locks, 416).collect::<Vec<_>>(), [12]);
-        assert_eq!(holders(locks, 16).count(), 0);
+        assert_eq!(lock_holders(locks, 416).collect::<Vec<_>>(), [12]);
+        assert_eq!(lock_holders(locks, 16).count(), 0);
     }
 }

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use super::api::DaemonApi;
 use super::message::{Dropped, Problem};
 use super::params::Params;
-use super::server::{ServerState, json, one, one_or_all};
+use super::server::{ServerState, json, resolve_one, resolve_one_or_all};
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
@@ -43,7 +43,7 @@ pub(super) async fn events<H: DaemonApi>(
     let n = params.parsed("n", "a number", |text| text.parse::<usize>().ok())?;
     let follow = params.flag("follow")?;
     params.finish()?;
-    let top = one_or_all(&server.daemon, asked)?;
+    let top = resolve_one_or_all(&server.daemon, asked)?;
     let record = &server.daemon;
     // Subscribe before reading the stored events, so that none is missed. Duplicates are recognized by `seq`.
     let receiver = record.follow_facts();
@@ -53,7 +53,7 @@ pub(super) async fn events<H: DaemonApi>(
     facts.retain(|fact| since.is_none_or(|since| fact.at >= since));
     facts.drain(..facts.len() - n.unwrap_or(usize::MAX).min(facts.len()));
     if !follow {
-        return Ok(json(StatusCode::OK, &plain(&facts)));
+        return Ok(json(StatusCode::OK, &without_arcs(&facts)));
     }
     let last = facts.last().map(|fact| fact.seq);
     let wanted =
@@ -76,7 +76,7 @@ pub(super) async fn logs<H: DaemonApi>(
     let receiver = record.follow_lines();
     let lines = record.lines(&tops, n);
     if !follow {
-        return Ok(json(StatusCode::OK, &plain(&lines)));
+        return Ok(json(StatusCode::OK, &without_arcs(&lines)));
     }
     let of = |line: &Line| (line.path.clone(), line.stream.clone());
     let shown: HashMap<(String, Option<String>), Arc<Line>> =
@@ -102,7 +102,7 @@ pub(super) async fn log_stores<H: DaemonApi>(
 /// Resolves a comma-separated list of paths. An empty list selects everything.
 fn full_paths<H: DaemonApi>(daemon: &H, asked: &str) -> Result<Vec<String>, Problem> {
     let paths = asked.split(',').filter(|path| !path.is_empty());
-    let tops = paths.map(|path| one(daemon, path)).collect::<Result<Vec<_>, _>>()?;
+    let tops = paths.map(|path| resolve_one(daemon, path)).collect::<Result<Vec<_>, _>>()?;
     Ok(if tops.is_empty() { vec![String::new()] } else { tops })
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn comes_after(line: &Line, last: &Line) -> bool {
 }
 
 /// Dereferences the `Arc`s, so that the items can be serialized.
-fn plain<T>(items: &[Arc<T>]) -> Vec<&T> {
+fn without_arcs<T>(items: &[Arc<T>]) -> Vec<&T> {
     items.iter().map(|item| &**item).collect()
 }
 
@@ -127,7 +127,7 @@ fn stream<T: Serialize + Send + Sync + 'static>(
     wanted: impl Fn(&T) -> bool + Send + 'static,
     dropped: Arc<AtomicU64>,
 ) -> Response {
-    let (sender, body) = lines();
+    let (sender, body) = json_lines_response();
     tokio::spawn(async move {
         let mut batch = Batch::default();
         for item in &first {
@@ -135,14 +135,14 @@ fn stream<T: Serialize + Send + Sync + 'static>(
         }
         // Send the first batch even if it is empty, so that the follower knows that it is connected.
         if sender.send(batch.take()).await.is_ok() {
-            pump(receiver, wanted, &sender, &dropped).await;
+            forward_batches(receiver, wanted, &sender, &dropped).await;
         }
     });
     body
 }
 
 /// Sends batches until the follower disconnects or the record is closed.
-async fn pump<T: Serialize>(
+async fn forward_batches<T: Serialize>(
     mut receiver: broadcast::Receiver<Arc<T>>,
     wanted: impl Fn(&T) -> bool,
     sender: &mpsc::Sender<Bytes>,
@@ -202,24 +202,24 @@ impl Batch {
 }
 
 /// Returns a streaming response of JSON lines, and the channel that feeds its body.
-pub(crate) fn lines() -> (mpsc::Sender<Bytes>, Response) {
+pub(crate) fn json_lines_response() -> (mpsc::Sender<Bytes>, Response) {
     let (sender, receiver) = mpsc::channel(MAX_PENDING_BATCHES);
-    let body = Body::new(Lines { receiver });
+    let body = Body::new(ChannelBody { receiver });
     (sender, ([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
 /// Serializes `item` as one JSON line.
-pub(super) fn line<T: Serialize>(item: &T) -> Bytes {
+pub(super) fn json_line<T: Serialize>(item: &T) -> Bytes {
     let mut batch = Batch::default();
     batch.push(item);
     batch.take()
 }
 
-struct Lines {
+struct ChannelBody {
     receiver: mpsc::Receiver<Bytes>,
 }
 
-impl hyper::body::Body for Lines {
+impl hyper::body::Body for ChannelBody {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_sees_the_end_of_a_line_and_a_child_whose_numbers_begin_anew() {
+    fn completed_lines_and_new_generations_are_new_to_a_follower() {
         let line = |generation, seq, text: &str| Line {
             seq,
             at: 0,

@@ -38,8 +38,6 @@
 mod api;
 #[cfg(feature = "full")]
 mod apply;
-#[cfg(feature = "full")]
-mod ask;
 pub mod bind;
 #[cfg(feature = "full")]
 mod chaos;
@@ -47,6 +45,8 @@ mod chaos;
 pub mod client;
 #[cfg(feature = "full")]
 pub mod cluster;
+#[cfg(feature = "full")]
+mod commands;
 mod container;
 #[cfg(feature = "full")]
 mod follow;
@@ -92,7 +92,7 @@ pub use bind::{BindError, bind};
 #[cfg(feature = "full")]
 pub(crate) use follow::comes_after;
 #[cfg(feature = "web")]
-pub(crate) use follow::lines;
+pub(crate) use follow::json_lines_response;
 #[cfg(feature = "full")]
 pub use server::{ServerConfig, serve};
 #[cfg(not(feature = "full"))]

@@ -24,19 +24,19 @@ pub const MAX_TREE_AGE: u64 = 7 * 86_400_000;
 
 /// The last known state of one tree.
 #[derive(Clone, Debug)]
-pub struct Last {
+pub struct LastKnown {
     /// All readable events, oldest first.
-    pub all: Vec<FactLine>,
+    pub all_events: Vec<FactLine>,
     /// The index of the first event of the tree's last run.
-    begin: usize,
+    last_run_start: usize,
     /// The status rows after the last event.
     pub rows: Vec<Row>,
     /// The time of the daemon's last event, in milliseconds since the Unix epoch.
-    pub seen: u64,
+    pub last_seen: u64,
 }
 
 /// Builds a status row by replaying events.
-pub(crate) struct Folded {
+pub(crate) struct RowBuilder {
     /// The row after the events so far.
     pub row: Row,
     /// The incident that the row's reason comes from.
@@ -47,63 +47,63 @@ pub(crate) struct Folded {
 ///
 /// `elsewhere` means that a socket was given explicitly. The default histories may then belong to another
 /// daemon, so only the history in `state` is used.
-pub fn known(state: Option<&Path>, elsewhere: bool) -> Vec<Last> {
+pub fn known_trees(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown> {
     if elsewhere && state.is_none() {
         return Vec::new();
     }
     target::host()
         .kept(state)
         .into_values()
-        .filter_map(|kept| Some(Last::each(facts(&kept)?, kept.run.as_deref())))
+        .filter_map(|kept| Some(LastKnown::split_by_tree(read_events(&kept)?, kept.run.as_deref())))
         .flatten()
         .collect()
 }
 
 /// Returns the trees that ran lately and are not among `running`. Histories of running trees are not read.
-pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: &[String]) -> Vec<Last> {
+pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: &[String]) -> Vec<LastKnown> {
     if elsewhere && state.is_none() {
         return Vec::new();
     }
     let is_running = |id: &str| running.iter().any(|tree| format::is_within(tree, id));
     let kept = host.kept(state).into_iter().filter(|(id, _)| !is_running(id));
-    kept.filter_map(|(_, kept)| Some(Last::each(facts(&kept)?, kept.run.as_deref())))
+    kept.filter_map(|(_, kept)| Some(LastKnown::split_by_tree(read_events(&kept)?, kept.run.as_deref())))
         .flatten()
         .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
-        .filter(|last| clock::wall().saturating_sub(last.seen) <= MAX_TREE_AGE)
+        .filter(|last| clock::wall().saturating_sub(last.last_seen) <= MAX_TREE_AGE)
         .collect()
 }
 
 /// Returns the rows of those trees that gave up.
-pub fn failed<'a>(trees: impl IntoIterator<Item = &'a Last>) -> Report {
+pub fn failed<'a>(trees: impl IntoIterator<Item = &'a LastKnown>) -> Report {
     let mut failed = Report::default();
-    let reports = trees.into_iter().map(Last::report);
+    let reports = trees.into_iter().map(LastKnown::report);
     reports.filter(|report| report.condition() == Condition::Failed).for_each(|report| failed.extend(report));
     failed
 }
 
 /// Reads all stored events of a tree, with their times corrected for changes of the clock.
-pub fn facts(kept: &Kept) -> Option<Vec<FactLine>> {
+pub fn read_events(kept: &Kept) -> Option<Vec<FactLine>> {
     history::read_with(kept.history.as_deref(), kept.run.as_deref()).ok().map(steady)
 }
 
 /// Returns the error for a known tree whose daemon is not running, although other daemons are.
-pub fn absent() -> Failure {
+pub fn daemon_not_running() -> Failure {
     Failure::new(Code::NoDaemon, "cannot reach its daemon: it is not running").hint("woodward run FILE")
 }
 
 /// Returns the error for a path that is in a history but that no daemon has. Either its daemon is not
 /// running, or the path was removed from the running tree.
-pub fn gone(client: &Client, path: &str) -> Failure {
+pub fn path_not_running(client: &Client, path: &str) -> Failure {
     let tree = path.split('/').next().unwrap_or(path);
     if path != tree && client.locate(tree).is_ok_and(|(_, found)| found == tree) {
         let message = format!("cannot find {path}: it is no longer part of the running tree");
         return Failure::new(Code::NoDaemon, message).hint("run `woodward status --all` to list all paths");
     }
-    absent()
+    daemon_not_running()
 }
 
 /// Resolves `asked` to one tree and a full path in it.
-pub fn locate<'a>(known: &'a [Last], asked: &str) -> Result<(&'a Last, String), Failure> {
+pub fn locate<'a>(known: &'a [LastKnown], asked: &str) -> Result<(&'a LastKnown, String), Failure> {
     let paths = || known.iter().flat_map(|last| last.rows.iter().map(|row| row.path.as_str()));
     let found = resolve::candidates(asked, paths());
     match found.as_slice() {
@@ -129,14 +129,14 @@ pub fn locate<'a>(known: &'a [Last], asked: &str) -> Result<(&'a Last, String), 
 
 /// Returns whether `pid` belongs to the service `path`, judging by `WOODWARD_PATH` in its environment. A
 /// process that has overwritten its environment is not recognized.
-fn is_marked(pid: i32, path: &str) -> bool {
+fn belongs_to_service(pid: i32, path: &str) -> bool {
     let wanted = format!("WOODWARD_PATH={path}");
     std::fs::read(format!("/proc/{pid}/environ"))
         .is_ok_and(|environ| environ.split(|byte| *byte == 0).any(|entry| entry == wanted.as_bytes()))
 }
 
 /// Returns the IDs of the trees that the daemon was last running, in start order.
-fn together(facts: &[FactLine]) -> Vec<String> {
+fn trees_of_last_run(facts: &[FactLine]) -> Vec<String> {
     // The flag is whether the tree has finished.
     let mut trees: Vec<(&str, bool)> = Vec::new();
     for fact in facts {
@@ -159,14 +159,14 @@ fn together(facts: &[FactLine]) -> Vec<String> {
     trees.into_iter().map(|(tree, _)| tree.to_owned()).collect()
 }
 
-impl Last {
+impl LastKnown {
     /// Splits a daemon's history by tree. Each tree gets its own events and those about woodward itself. The
     /// first tree also gets the events of trees from earlier runs.
-    fn each(all: Vec<FactLine>, run: Option<&Path>) -> Vec<Last> {
-        let trees = together(&all);
-        let Some(seen) = all.last().map(|fact| fact.at) else { return Vec::new() };
+    fn split_by_tree(all: Vec<FactLine>, run: Option<&Path>) -> Vec<LastKnown> {
+        let trees = trees_of_last_run(&all);
+        let Some(last_seen) = all.last().map(|fact| fact.at) else { return Vec::new() };
         if trees.len() < 2 {
-            return Last::of(all, run).into_iter().collect();
+            return LastKnown::from_events(all, run).into_iter().collect();
         }
         let mut parts = vec![Vec::new(); trees.len()];
         for fact in all {
@@ -177,19 +177,25 @@ impl Last {
                 parts[whose.unwrap_or(0)].push(fact);
             }
         }
-        let last = |part| Some(Last { seen, ..Last::of(part, run)? });
+        let last = |part| Some(LastKnown { last_seen, ..LastKnown::from_events(part, run)? });
         parts.into_iter().filter_map(last).collect()
     }
 
     /// Builds the last known state from a tree's events, or returns `None` if there are none. `run` is the
     /// run state directory, where the keeper records the running processes.
-    fn of(all: Vec<FactLine>, run: Option<&Path>) -> Option<Last> {
+    fn from_events(all_events: Vec<FactLine>, run: Option<&Path>) -> Option<LastKnown> {
         let root = |fact: &FactLine| !fact.path.contains('/');
         // Each run of a tree begins with the start of its root.
-        let begin = all.iter().rposition(|fact| root(fact) && fact.is(FactKind::Starting)).unwrap_or(0);
-        let seen = all.last()?.at;
-        let mut last = Last { rows: rows(&all[begin..]), all, begin, seen };
-        last.settle(&run.map(woodward_keeper::noted).unwrap_or_default());
+        let last_run_start =
+            all_events.iter().rposition(|fact| root(fact) && fact.is(FactKind::Starting)).unwrap_or(0);
+        let last_seen = all_events.last()?.at;
+        let mut last = LastKnown {
+            rows: replay_rows(&all_events[last_run_start..]),
+            all_events,
+            last_run_start,
+            last_seen,
+        };
+        last.reconcile_with_processes(&run.map(woodward_keeper::noted).unwrap_or_default());
         if let Some(cause) = last.cause_of_failure() {
             last.rows[0].reason = Some(format!("{GAVE_UP}{cause}"));
         }
@@ -197,39 +203,40 @@ impl Last {
     }
 
     /// Returns the event that ended the last run of the tree, if its daemon recorded one.
-    pub fn end(&self) -> Option<&FactLine> {
+    pub fn end_event(&self) -> Option<&FactLine> {
         let root = &self.rows.first()?.path;
-        self.facts().iter().rfind(|fact| fact.is(FactKind::TreeEnded) && fact.path == *root)
+        self.last_run_events().iter().rfind(|fact| fact.is(FactKind::TreeEnded) && fact.path == *root)
     }
 
     fn cause_of_failure(&self) -> Option<String> {
-        let end = self.end()?;
-        let recorded = condition::cause_of_end(end)?;
+        let end = self.end_event()?;
+        let recorded = condition::tree_failure_cause(end)?;
         // Earlier releases did not record the cause, so the last failure of a service stands in for it.
         let is_failure = |fact: &&FactLine| {
             matches!(fact.kind(), FactKind::Ended | FactKind::StartFailed | FactKind::Sick)
                 && !fact.flag("asked")
                 && self.rows.iter().any(|row| row.path == fact.path && row.kind != Kind::Supervisor)
         };
-        let inferred = end.word("cause").is_none().then(|| self.facts().iter().rfind(is_failure)).flatten();
+        let inferred =
+            end.word("cause").is_none().then(|| self.last_run_events().iter().rfind(is_failure)).flatten();
         Some(inferred.map_or(recorded.to_owned(), |fact| format!("{}: {}", fact.path, fact.outcome())))
     }
 
     /// Returns the rows with their conditions. These are unknown if the daemon disappeared while the tree ran.
     pub fn report(&self) -> Report {
-        let report = Report::assess(self.rows.clone(), self.seen);
-        if self.end().is_some() { report } else { report.into_unknown() }
+        let report = Report::assess(self.rows.clone(), self.last_seen);
+        if self.end_event().is_some() { report } else { report.into_unknown() }
     }
 
     /// Corrects the rows for the absence of a daemon: a service with a live process is up, and nothing is
     /// starting, stopping or waiting.
-    fn settle(&mut self, noted: &[Noted]) {
+    fn reconcile_with_processes(&mut self, noted: &[Noted]) {
         // If two processes have the same name, the first one wins.
         let noted: HashMap<&str, i32> =
             noted.iter().rev().map(|noted| (noted.name.as_str(), noted.pid)).collect();
         for row in self.rows.iter_mut().filter(|row| row.kind != Kind::Supervisor) {
             let known = noted.get(row.path.as_str()).copied();
-            row.pid = known.or_else(|| row.pid.filter(|pid| is_marked(*pid, &row.path)));
+            row.pid = known.or_else(|| row.pid.filter(|pid| belongs_to_service(*pid, &row.path)));
             row.next = None;
             match (row.pid, row.state) {
                 (Some(_), _) => row.state = State::Up,
@@ -252,27 +259,27 @@ impl Last {
     }
 
     /// Returns the number of rows whose process is still alive.
-    pub fn living(rows: &[Row]) -> usize {
+    pub fn count_live_processes(rows: &[Row]) -> usize {
         rows.iter().filter(|row| row.pid.is_some()).count()
     }
 
     /// Returns the events of the last run, oldest first.
-    pub fn facts(&self) -> &[FactLine] {
-        &self.all[self.begin..]
+    pub fn last_run_events(&self) -> &[FactLine] {
+        &self.all_events[self.last_run_start..]
     }
 }
 
 /// Replays events into status rows. Each supervisor precedes its children, and siblings are in order of first
 /// appearance.
-pub fn rows(facts: &[FactLine]) -> Vec<Row> {
+pub fn replay_rows(facts: &[FactLine]) -> Vec<Row> {
     let mut order: Vec<&str> = Vec::new();
-    let mut folded: HashMap<&str, Folded> = HashMap::new();
+    let mut folded: HashMap<&str, RowBuilder> = HashMap::new();
     for fact in facts.iter().filter(|fact| !fact.path.is_empty()) {
         let row = folded.entry(&fact.path).or_insert_with(|| {
             order.push(&fact.path);
-            Folded::new(&fact.path)
+            RowBuilder::new(&fact.path)
         });
-        row.fold(fact);
+        row.apply_event(fact);
     }
     let mut rows: HashMap<&str, Row> = folded.into_iter().map(|(path, folded)| (path, folded.row)).collect();
     let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
@@ -298,14 +305,14 @@ pub fn rows(facts: &[FactLine]) -> Vec<Row> {
     sorted
 }
 
-impl Folded {
+impl RowBuilder {
     /// Creates a blank row.
-    pub fn new(path: &str) -> Folded {
-        Folded { row: blank(path), incident: 0 }
+    pub fn new(path: &str) -> RowBuilder {
+        RowBuilder { row: blank(path), incident: 0 }
     }
 
     /// Updates the row with an event. The reasons match those that a running daemon shows.
-    pub fn fold(&mut self, fact: &FactLine) {
+    pub fn apply_event(&mut self, fact: &FactLine) {
         let row = &mut self.row;
         row.generation = row.generation.max(fact.generation);
         let by = |did: &str| format!("{did} {}", fact.by_whom());
@@ -382,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_run_is_folded_into_rows() {
+    fn the_last_run_is_replayed_into_rows() {
         let mut at = 0;
         let mut fact = |path: &str, generation, kind: &str, text: &str| {
             at += 1000;
@@ -399,7 +406,7 @@ mod tests {
             fact("t/g/b", 6, "ended", "ended: exit 1"),
             fact("t/g/b", 6, "restart", "one_for_one: restart 1"),
         ];
-        let last = Last::of(facts, None).unwrap();
+        let last = LastKnown::from_events(facts, None).unwrap();
         let seen: Vec<_> = last.rows.iter().map(|row| (row.path.as_str(), row.kind, row.state)).collect();
         assert_eq!(
             seen,
@@ -413,16 +420,17 @@ mod tests {
         let reasons: Vec<_> = last.rows.iter().map(|row| row.reason.as_deref()).collect();
         assert_eq!(reasons, [None, Some("exited while no daemon was running"), None, Some("exit 1")]);
         assert_eq!(last.rows[3].restarts, 1);
-        assert_eq!(last.seen, 9000);
+        assert_eq!(last.last_seen, 9000);
     }
 
     #[test]
-    fn each_tree_of_a_daemon_is_known_as_a_whole() {
+    fn a_shared_history_is_split_by_tree() {
         let fact = |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, String::new());
         let of = |facts: &[FactLine]| {
-            let all = Last::each(facts.to_vec(), None).into_iter();
-            let paths = |last: Last| last.rows.into_iter().map(|row| row.path).collect::<Vec<_>>().join(" ");
-            all.map(|last| (last.seen, paths(last))).collect::<Vec<_>>()
+            let all = LastKnown::split_by_tree(facts.to_vec(), None).into_iter();
+            let paths =
+                |last: LastKnown| last.rows.into_iter().map(|row| row.path).collect::<Vec<_>>().join(" ");
+            all.map(|last| (last.last_seen, paths(last))).collect::<Vec<_>>()
         };
         let mut facts = vec![
             fact(1, "", "daemon_started"),
@@ -443,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_that_does_not_run_waits_for_nothing() {
+    fn a_tree_that_is_not_running_has_no_pending_retries() {
         let fact =
             |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, "ended: exit 1".to_owned());
         let facts = vec![
@@ -453,13 +461,13 @@ mod tests {
             fact(4, "t/b", "parked").with("until", 9),
             fact(5, "t", "ended"),
         ];
-        let last = Last::of(facts, None).unwrap();
+        let last = LastKnown::from_events(facts, None).unwrap();
         let seen: Vec<_> = last.rows.iter().map(|row| (row.state, row.next.as_deref())).collect();
         assert_eq!(seen, [(State::Stopped, None), (State::Stopped, None), (State::Parked, None)]);
     }
 
     #[test]
-    fn a_pid_of_somebody_else_is_not_ours() {
-        assert!(!is_marked(std::process::id().cast_signed(), "t/a"));
+    fn an_unrelated_process_is_not_attributed_to_a_service() {
+        assert!(!belongs_to_service(std::process::id().cast_signed(), "t/a"));
     }
 }

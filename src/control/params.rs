@@ -59,7 +59,7 @@ impl Params {
     }
 
     /// Removes all parameters of the form `PREFIX.name=value`, and returns their names and values.
-    pub(super) fn all_below(&mut self, prefix: &str) -> Vec<(String, String)> {
+    pub(super) fn take_prefixed(&mut self, prefix: &str) -> Vec<(String, String)> {
         let mut found = Vec::new();
         self.0.retain(|(name, value)| match name.strip_prefix(prefix).and_then(|n| n.strip_prefix('.')) {
             Some(name) => {

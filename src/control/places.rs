@@ -30,7 +30,7 @@ use crate::settings::Settings;
 
 /// Separates a tree's ID from the number that distinguishes it from the same ID in another container. It
 /// cannot occur in an ID.
-const ALIKE: char = '~';
+const DUPLICATE_SEPARATOR: char = '~';
 /// The maximum number of containers that can share a directory and run trees with the same ID.
 const MAX_CONTAINERS: usize = 64;
 
@@ -98,14 +98,14 @@ impl Host {
                 from("XDG_STATE_HOME").or_else(home).map(|dir| dir.join("woodward")),
             )
         };
-        let others = elsewhere(uid, from("XDG_RUNTIME_DIR").as_deref());
+        let others = extra_search_dirs(uid, from("XDG_RUNTIME_DIR").as_deref());
         let set = |directory: &PathBuf| Some(directory.clone()).filter(|dir| !dir.as_os_str().is_empty());
         let named = set(&settings.runtime_directory);
         let state = set(&settings.state_directory).or(state);
         match named {
             Some(runtime) => Host { uid, runtime: vec![runtime], named: true, others, state },
             None => {
-                let runtime = first.into_iter().chain(shared(uid)).collect();
+                let runtime = first.into_iter().chain(fallback_dirs(uid)).collect();
                 Host { uid, runtime, named: false, others, state }
             }
         }
@@ -129,11 +129,11 @@ impl Host {
         state: Option<&Path>,
     ) -> Result<Places, PlacesError> {
         let (run, history) = match state {
-            Some(dir) => (self.private(&dir.join(id).join("run"))?, dir.join(id).join("history")),
+            Some(dir) => (self.create_private_dir(&dir.join(id).join("run"))?, dir.join(id).join("history")),
             None => {
                 let dir = self.runtime_dir()?;
                 let name = self.free_name(&dir, id);
-                (self.private(&dir.join(name))?, self.state.clone().unwrap_or_default().join(id))
+                (self.create_private_dir(&dir.join(name))?, self.state.clone().unwrap_or_default().join(id))
             }
         };
         let history = (state.is_some() || self.state.is_some()).then_some(history);
@@ -146,7 +146,7 @@ impl Host {
                 }
             },
             run,
-            history: history.and_then(|dir| match self.private(&dir) {
+            history: history.and_then(|dir| match self.create_private_dir(&dir) {
                 Ok(dir) => Some(dir),
                 // The disk may have space again later. The daemon then creates the directory and reports what
                 // was lost.
@@ -160,10 +160,10 @@ impl Host {
     /// container that shares the directory uses the ID.
     fn free_name(&self, dir: &Path, id: &str) -> String {
         let taken = |name: &String| {
-            container::has_another(&dir.join(name))
-                || container::is_of_another(&dir.join(format!("{name}.sock")))
+            container::is_foreign_run_state(&dir.join(name))
+                || container::is_foreign_socket(&dir.join(format!("{name}.sock")))
         };
-        let further = (2..=MAX_CONTAINERS).map(|n| format!("{id}{ALIKE}{n}"));
+        let further = (2..=MAX_CONTAINERS).map(|n| format!("{id}{DUPLICATE_SEPARATOR}{n}"));
         let mut names = std::iter::once(id.to_owned()).chain(further);
         let free = if self.named { None } else { names.find(|name| !taken(name)) };
         free.unwrap_or_else(|| id.to_owned())
@@ -173,15 +173,17 @@ impl Host {
     /// root's. Sockets of other containers in world-writable locations are skipped.
     pub fn sockets(&self) -> Vec<PathBuf> {
         let of = |dir: PathBuf| {
-            let everybodys = self.is_everybodys(&dir);
-            sockets(&dir).into_iter().filter(move |socket| !(everybodys && container::is_of_another(socket)))
+            let everybodys = self.is_shared_location(&dir);
+            sockets(&dir)
+                .into_iter()
+                .filter(move |socket| !(everybodys && container::is_foreign_socket(socket)))
         };
         self.searched().into_iter().flat_map(of).collect()
     }
 
     /// Returns whether `dir` is in a world-writable location, which several containers may share.
-    fn is_everybodys(&self, dir: &Path) -> bool {
-        !self.named && shared(self.uid).any(|shared| shared == dir)
+    fn is_shared_location(&self, dir: &Path) -> bool {
+        !self.named && fallback_dirs(self.uid).any(|shared| shared == dir)
     }
 
     /// Returns the stored data of current and past daemons, keyed by the ID of each daemon's first tree.
@@ -205,8 +207,8 @@ impl Host {
         for dir in runs {
             let run = if below.is_empty() { dir.clone() } else { dir.join(below) };
             let Some(name) = name(&dir).filter(|_| run.join("facts").exists()) else { continue };
-            let id = name.split(ALIKE).next().unwrap_or_default().to_owned();
-            if !container::has_another(&run) {
+            let id = name.split(DUPLICATE_SEPARATOR).next().unwrap_or_default().to_owned();
+            if !container::is_foreign_run_state(&run) {
                 found.entry(id).or_default().run.get_or_insert(run);
             }
         }
@@ -217,7 +219,7 @@ impl Host {
     fn runtime_dir(&self) -> Result<PathBuf, PlacesError> {
         let mut last = None;
         for dir in &self.runtime {
-            match self.usable(dir) {
+            match self.prepare_runtime_dir(dir) {
                 Ok(()) => return Ok(dir.clone()),
                 Err(source) => last = Some(PlacesError { directory: dir.clone(), source }),
             }
@@ -230,8 +232,8 @@ impl Host {
 
     /// Creates `dir` if necessary, and checks that it is usable. Root's directory is world-readable, so that
     /// other users can be told who owns a daemon.
-    fn usable(&self, dir: &Path) -> io::Result<()> {
-        let mode = if self.is_open(dir) { 0o755 } else { 0o700 };
+    fn prepare_runtime_dir(&self, dir: &Path) -> io::Result<()> {
+        let mode = if self.is_world_readable(dir) { 0o755 } else { 0o700 };
         if self.named {
             DirBuilder::new().mode(mode).recursive(true).create(dir)?;
         } else if !dir.is_dir() {
@@ -243,17 +245,17 @@ impl Host {
                 made => made?,
             }
         }
-        self.owned(dir)?;
+        self.secure_dir(dir)?;
         access(dir, AccessFlags::W_OK | AccessFlags::X_OK).map_err(io::Error::from)
     }
 
     /// Returns whether other users may list the directory.
-    fn is_open(&self, dir: &Path) -> bool {
+    fn is_world_readable(&self, dir: &Path) -> bool {
         self.named || dir == Path::new(SYSTEM)
     }
 
     /// Creates a directory and its parents with mode 0700, and checks that it is writable.
-    fn private(&self, dir: &Path) -> Result<PathBuf, PlacesError> {
+    fn create_private_dir(&self, dir: &Path) -> Result<PathBuf, PlacesError> {
         let made = DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -267,7 +269,7 @@ impl Host {
 
     /// Checks the owner and mode of `dir`, and makes it private if it should be. In a world-writable
     /// location, another user could have created it first.
-    fn owned(&self, dir: &Path) -> io::Result<()> {
+    fn secure_dir(&self, dir: &Path) -> io::Result<()> {
         let meta = fs::symlink_metadata(dir)?;
         if !meta.is_dir() || meta.uid() != self.uid {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it belongs to another user"));
@@ -275,7 +277,7 @@ impl Host {
         if self.named && meta.permissions().mode() & 0o022 != 0 {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it is writable by other users"));
         }
-        if !self.is_open(dir) && meta.permissions().mode() & 0o077 != 0 {
+        if !self.is_world_readable(dir) && meta.permissions().mode() & 0o077 != 0 {
             fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
         }
         Ok(())
@@ -291,7 +293,7 @@ fn is_full(error: &io::Error) -> bool {
 ///
 /// `session` is `$XDG_RUNTIME_DIR`. It is unset under `sudo` and cron, and belongs to another user after
 /// `su`. In those cases the user's own session directory is searched too.
-fn elsewhere(uid: u32, session: Option<&Path>) -> Vec<PathBuf> {
+fn extra_search_dirs(uid: u32, session: Option<&Path>) -> Vec<PathBuf> {
     let is_own = |dir: &Path| fs::metadata(dir).is_ok_and(|meta| meta.uid() == uid);
     let own = uid != 0 && !session.is_some_and(is_own);
     let own = own.then(|| PathBuf::from(format!("/run/user/{uid}/woodward")));
@@ -300,7 +302,7 @@ fn elsewhere(uid: u32, session: Option<&Path>) -> Vec<PathBuf> {
 
 /// Returns the fallback directories in world-writable locations, for a user without a usable runtime
 /// directory.
-fn shared(uid: u32) -> impl Iterator<Item = PathBuf> {
+fn fallback_dirs(uid: u32) -> impl Iterator<Item = PathBuf> {
     ["/tmp", "/dev/shm", "/dev"].into_iter().map(move |dir| PathBuf::from(format!("{dir}/woodward-{uid}")))
 }
 
@@ -371,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_put_there_by_somebody_is_refused() {
+    fn a_symlink_as_runtime_directory_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join("link");
         std::os::unix::fs::symlink(dir.path(), &link).unwrap();
@@ -380,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn state_takes_run_state_and_history() {
+    fn the_state_option_relocates_run_state_and_history() {
         let dir = tempfile::tempdir().unwrap();
         let host = host(&[&dir.path().join("run")], None);
         let state = dir.path().join("state");
@@ -396,18 +398,18 @@ mod tests {
     }
 
     #[test]
-    fn without_a_session_that_of_the_user_is_looked_into() {
+    fn the_users_runtime_directory_is_searched_without_a_session() {
         let dir = tempfile::tempdir().unwrap();
         let (own, stranger) = (geteuid().as_raw(), 4711);
         let both = [PathBuf::from("/run/user/4711/woodward"), PathBuf::from(SYSTEM)];
-        assert_eq!(elsewhere(stranger, None), both);
-        assert_eq!(elsewhere(stranger, Some(dir.path())), both);
-        assert_eq!(elsewhere(own, Some(dir.path())), [PathBuf::from(SYSTEM)]);
-        assert_eq!(elsewhere(0, None), [PathBuf::from(SYSTEM)]);
+        assert_eq!(extra_search_dirs(stranger, None), both);
+        assert_eq!(extra_search_dirs(stranger, Some(dir.path())), both);
+        assert_eq!(extra_search_dirs(own, Some(dir.path())), [PathBuf::from(SYSTEM)]);
+        assert_eq!(extra_search_dirs(0, None), [PathBuf::from(SYSTEM)]);
     }
 
     #[test]
-    fn a_directory_that_was_named_is_used_or_refused() {
+    fn a_configured_directory_has_no_fallback() {
         let dir = tempfile::tempdir().unwrap();
         let mut settings = Settings { runtime_directory: dir.path().join("a/b"), ..Settings::default() };
         settings.state_directory = dir.path().join("state");
@@ -422,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unwritable_history_is_done_without() {
+    fn an_unwritable_history_directory_is_not_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         fs::write(&file, "").unwrap();

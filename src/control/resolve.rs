@@ -38,13 +38,13 @@ pub fn nearest<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Opt
     let wanted = asked.rsplit('/').next().unwrap_or(asked);
     let (distance, path) = paths
         .into_iter()
-        .map(|path| (distance(wanted, last(path)), path))
+        .map(|path| (edit_distance(wanted, last(path)), path))
         .min_by_key(|(distance, _)| *distance)?;
     (distance <= 1 + wanted.chars().count() / 4).then_some(path)
 }
 
 /// Returns the edit distance, counting insertions, deletions, substitutions and swaps of adjacent characters.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];
     for i in 0..=a.len() {
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_full_or_a_unique_end() {
+    fn a_path_matches_in_full_or_by_suffix() {
         check("acs/logging/channel", &["acs/logging/channel"]);
         check("channel", &["acs/logging/channel"]);
         check("x/logger", &["acs/x/logger"]);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_ids_count() {
+    fn only_whole_components_match() {
         check("hannel", &[]);
         check("ging/channel", &[]);
         check("", &[]);
@@ -93,13 +93,13 @@ mod tests {
     }
 
     #[test]
-    fn a_list_fits_a_screen() {
+    fn a_long_list_is_truncated() {
         assert_eq!(listed(&["a", "b"]), "\n  a\n  b");
         assert!(listed(&["a"; 25]).ends_with("\n  a\n  and 15 more"));
     }
 
     #[test]
-    fn a_near_word_is_hinted() {
+    fn a_similar_path_is_suggested() {
         assert_eq!(nearest("chanel", PATHS.iter().copied()), Some("acs/logging/channel"));
         assert_eq!(nearest("acs/wbe", ["acs/web"].into_iter()), Some("acs/web"));
         assert_eq!(nearest("completely", PATHS.iter().copied()), None);

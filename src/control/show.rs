@@ -12,7 +12,7 @@ use woodward_engine::spec::{self, Child, Children, Kind, Shutdown};
 use super::api::DaemonApi;
 use super::message::{Problem, Run, Shown};
 use super::params::Params;
-use super::server::{ServerState, aside, json, one};
+use super::server::{ServerState, json, resolve_one, run_blocking};
 use super::siblings;
 use crate::os::clock;
 use crate::plan::resources::LIMITS;
@@ -24,10 +24,10 @@ use crate::record::kinds::FactKind;
 use crate::secrets::{hide, hide_arguments};
 
 /// The number of runs shown.
-const RUNS: usize = 5;
+const MAX_RUNS: usize = 5;
 
 /// The number of output lines shown.
-const LINES: usize = 10;
+const MAX_LINES: usize = 10;
 
 /// `GET /v1/show/PATH`.
 pub(super) async fn show<H: DaemonApi>(
@@ -36,7 +36,7 @@ pub(super) async fn show<H: DaemonApi>(
     params: Params,
 ) -> Result<Response, Problem> {
     params.finish()?;
-    let path = one(&server.daemon, &asked)?;
+    let path = resolve_one(&server.daemon, &asked)?;
     server.daemon.read_out(std::slice::from_ref(&path)).await;
     let view = server.daemon.view();
     let running = view.row(&path).and_then(|row| Some((row.generation, row.pid?)));
@@ -44,9 +44,9 @@ pub(super) async fn show<H: DaemonApi>(
     // Reading the memory usage can block, because the kernel may walk the whole address space or wait for a
     // change to it.
     let memory =
-        aside(move || running.and_then(|(generation, pid)| daemon.memory(&of, generation, pid))).await;
+        run_blocking(move || running.and_then(|(generation, pid)| daemon.memory(&of, generation, pid))).await;
     let plan = server.daemon.plan_of(&path);
-    let planned = plan.as_deref().and_then(|plan| Planned::of(plan, &path));
+    let planned = plan.as_deref().and_then(|plan| ChildPlan::find(plan, &path));
     let record = &server.daemon;
     let shown = Shown {
         path: path.clone(),
@@ -54,18 +54,22 @@ pub(super) async fn show<H: DaemonApi>(
         description: planned
             .as_ref()
             .and_then(|planned| planned.description.map(|text| hide(planned.secrets, text))),
-        command: planned.as_ref().map(Planned::command).unwrap_or_default(),
+        command: planned.as_ref().map(ChildPlan::command).unwrap_or_default(),
         memory,
         settings: planned
             .as_ref()
             .map(|planned| planned.settings(&record.set_values(&path)))
             .unwrap_or_default(),
-        runs: runs(&record.steady_facts(&path), &path),
-        lines: record.lines(std::slice::from_ref(&path), LINES).iter().map(|line| (**line).clone()).collect(),
-        goes_along: siblings::goes_along(plan.as_deref(), &path),
-        stays_up: siblings::stays_up(plan.as_deref(), &path),
+        runs: last_runs(&record.steady_facts(&path), &path),
+        lines: record
+            .lines(std::slice::from_ref(&path), MAX_LINES)
+            .iter()
+            .map(|line| (**line).clone())
+            .collect(),
+        goes_along: siblings::restarted_together(plan.as_deref(), &path),
+        stays_up: siblings::unaffected_dependents(plan.as_deref(), &path),
     };
-    let conditions = Conditions::of(view.rows().map(Cow::Borrowed), clock::wall());
+    let conditions = Conditions::compute(view.rows().map(Cow::Borrowed), clock::wall());
     let rows: Vec<Status<'_>> =
         shown.rows.iter().map(|row| Status { row, verdict: conditions.get(row) }).collect();
     let mut response = serde_json::json!(shown);
@@ -74,7 +78,7 @@ pub(super) async fn show<H: DaemonApi>(
 }
 
 /// The parts of the plan that describe one path.
-struct Planned<'a> {
+struct ChildPlan<'a> {
     child: Option<&'a Child>,
     supervisor: Option<&'a spec::Supervisor>,
     worker: Option<&'a WorkerPlan>,
@@ -83,14 +87,14 @@ struct Planned<'a> {
     secrets: &'a [String],
 }
 
-impl<'a> Planned<'a> {
+impl<'a> ChildPlan<'a> {
     /// Looks up `path` in the plan. For an instance, returns the plan of its template.
-    fn of(plan: &'a Plan, path: &str) -> Option<Planned<'a>> {
+    fn find(plan: &'a Plan, path: &str) -> Option<ChildPlan<'a>> {
         let ids = path.split('/').skip(1);
         let described = |path: &str| {
             plan.supervisors.iter().find(|s| s.path == path).and_then(|s| s.description.as_deref())
         };
-        let mut planned = Planned {
+        let mut planned = ChildPlan {
             child: None,
             supervisor: Some(&plan.tree.root),
             worker: None,
@@ -128,18 +132,22 @@ impl<'a> Planned<'a> {
             let period = span(std::time::Duration::from_secs(supervisor.period.into()));
             say(
                 "limit",
-                format!("{} in {period}, then {}", supervisor.intensity, exhausted(supervisor.exhausted)),
+                format!(
+                    "{} in {period}, then {}",
+                    supervisor.intensity,
+                    exhausted_name(supervisor.exhausted)
+                ),
             );
         }
         if let Some(child) = self.child {
-            say("restart", word(&child.restart));
+            say("restart", restart_type_name(&child.restart));
             if let Kind::Worker(worker) = &child.kind {
                 if let Some(limit) = &worker.limit {
                     let period = span(std::time::Duration::from_secs(limit.period.into()));
                     let text = format!(
                         "own limit of {} in {period}, then {}",
                         limit.intensity,
-                        exhausted(limit.exhausted)
+                        exhausted_name(limit.exhausted)
                     );
                     say("limit", text);
                 }
@@ -149,7 +157,7 @@ impl<'a> Planned<'a> {
                 }
             }
             if let Some(health) = self.worker.and_then(|worker| worker.health.as_ref()) {
-                say("checks", checks(health));
+                say("checks", describe_health_check(health));
             }
             if let Some(resources) = self.worker.map(|worker| &worker.resources) {
                 for limit in LIMITS.iter() {
@@ -182,7 +190,7 @@ impl<'a> Planned<'a> {
     }
 }
 
-fn exhausted(what: spec::Exhausted) -> &'static str {
+fn exhausted_name(what: spec::Exhausted) -> &'static str {
     match what {
         spec::Exhausted::Escalate => "escalate",
         spec::Exhausted::Park => "park",
@@ -192,7 +200,7 @@ fn exhausted(what: spec::Exhausted) -> &'static str {
     }
 }
 
-fn word(restart: &spec::Restart) -> String {
+fn restart_type_name(restart: &spec::Restart) -> String {
     match restart {
         spec::Restart::Permanent => "permanent",
         spec::Restart::Transient => "transient",
@@ -202,7 +210,7 @@ fn word(restart: &spec::Restart) -> String {
 }
 
 /// Describes a health check, such as `tcp 127.0.0.1:3201 every 10s, 3 misses`.
-fn checks(health: &Health) -> String {
+fn describe_health_check(health: &Health) -> String {
     let what = match &health.check {
         Check::Watchdog(time) => return format!("watchdog {}", span(*time)),
         Check::Probe(probe) => fact::probe(probe),
@@ -212,13 +220,13 @@ fn checks(health: &Health) -> String {
 }
 
 /// Returns the last runs of `path` itself, reconstructed from its events.
-fn runs(facts: &[Arc<FactLine>], path: &str) -> Vec<Run> {
-    let mut runs: VecDeque<Run> = VecDeque::with_capacity(RUNS + 1);
+fn last_runs(facts: &[Arc<FactLine>], path: &str) -> Vec<Run> {
+    let mut runs: VecDeque<Run> = VecDeque::with_capacity(MAX_RUNS + 1);
     for fact in facts.iter().filter(|fact| fact.path == path && fact.generation > 0) {
         match fact.kind() {
             FactKind::Starting => {
                 runs.push_back(Run { generation: fact.generation, started: fact.at, ended: None, how: None });
-                if runs.len() > RUNS {
+                if runs.len() > MAX_RUNS {
                     runs.pop_front();
                 }
             }
@@ -256,7 +264,7 @@ mod tests {
             backoff: None,
             kind: Kind::Worker(spec::Worker::default()),
         };
-        let planned = Planned {
+        let planned = ChildPlan {
             child: Some(&child),
             supervisor: None,
             worker: Some(&worker),
@@ -276,7 +284,7 @@ mod tests {
         let mut facts: Vec<_> =
             (1..=6).flat_map(|n| [fact(n, "starting", ""), fact(n, "ended", "ended: exit 1")]).collect();
         facts.push(fact(7, "starting", ""));
-        let runs = runs(&facts, "t/a");
+        let runs = last_runs(&facts, "t/a");
         assert_eq!(runs.iter().map(|run| run.generation).collect::<Vec<_>>(), [3, 4, 5, 6, 7]);
         assert_eq!(runs[0].how.as_deref(), Some("exit 1"));
         assert_eq!(runs[4].ended, None);

@@ -16,14 +16,14 @@ pub(super) async fn shut_down<H: DaemonApi>(
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
 ) -> Result<Response, Problem> {
-    let who = peer.who(&mut params);
+    let who = peer.requester(&mut params);
     params.finish()?;
     if server.upgrades.is_none() {
         let problem = Problem::new(64, "cannot shut down: woodward is embedded in another program");
         return Err(problem.hint("stop that program, or stop services with woodward stop PATH"));
     }
     if let Some(own_unit) = &server.own_unit {
-        own_unit.goes_down().await.map_err(|(unit, why)| {
+        own_unit.prepare_shutdown().await.map_err(|(unit, why)| {
             let message =
                 format!("systemd would restart {unit}, and does not allow this daemon to stop it: {why}");
             Problem::new(77, format!("cannot shut down: {message}")).hint(unit.command("stop"))
@@ -32,12 +32,14 @@ pub(super) async fn shut_down<H: DaemonApi>(
     let mut facts = server.daemon.follow_facts();
     // A cluster node hands its failover groups over before it stops anything.
     server.daemon.end(Some(who).filter(|_| server.cluster.is_none()));
-    let (sender, response) = follow::lines();
+    let (sender, response) = follow::json_lines_response();
     tokio::spawn(async move {
         loop {
             match facts.recv().await {
                 // If the client disconnects, the stream ends but the shutdown continues.
-                Ok(fact) if sender.send(follow::line(&Step::Fact((*fact).clone()))).await.is_err() => return,
+                Ok(fact) if sender.send(follow::json_line(&Step::Fact((*fact).clone()))).await.is_err() => {
+                    return;
+                }
                 Ok(_) | Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => return,
             }

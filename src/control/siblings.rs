@@ -7,13 +7,13 @@ use crate::plan::Plan;
 
 /// Returns the full paths of the siblings that a crash of `path` also restarts, in start order. Temporary
 /// siblings are omitted, because they are only stopped.
-pub(super) fn goes_along(plan: Option<&Plan>, path: &str) -> Vec<String> {
+pub(super) fn restarted_together(plan: Option<&Plan>, path: &str) -> Vec<String> {
     siblings(plan, path, Supervisor::restart_group)
 }
 
 /// Returns the full paths of the siblings that depend on `path` through `after`, directly or not. They keep
 /// running when it is stopped manually.
-pub(super) fn stays_up(plan: Option<&Plan>, path: &str) -> Vec<String> {
+pub(super) fn unaffected_dependents(plan: Option<&Plan>, path: &str) -> Vec<String> {
     siblings(plan, path, |supervisor, at| dependents(at, &after(supervisor.list())))
 }
 
@@ -26,7 +26,7 @@ fn siblings(
 ) -> Vec<String> {
     let found = || {
         let (parent, id) = path.rsplit_once('/')?;
-        let supervisor = supervisor(plan?, parent)?;
+        let supervisor = find_supervisor(plan?, parent)?;
         let Children::List(children) = &supervisor.children else { return None };
         let at = children.iter().position(|child| *child.id == *id)?;
         let others = which(supervisor, at).into_iter().filter(|&other| other != at);
@@ -36,7 +36,7 @@ fn siblings(
     found().unwrap_or_default()
 }
 
-fn supervisor<'a>(plan: &'a Plan, path: &str) -> Option<&'a Supervisor> {
+fn find_supervisor<'a>(plan: &'a Plan, path: &str) -> Option<&'a Supervisor> {
     let mut supervisor = &plan.tree.root;
     for id in path.split('/').skip(1) {
         let child = supervisor.list().iter().find(|child| *child.id == *id)?;
@@ -85,10 +85,10 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_drags_along_what_a_crash_would() {
+    fn a_restart_affects_the_same_siblings_as_a_crash() {
         let check = |strategy, order, expected: &[&str]| {
             let plan = plan(strategy, order);
-            assert_eq!(goes_along(Some(&plan), "t/in/a"), expected, "{strategy:?} {order:?}");
+            assert_eq!(restarted_together(Some(&plan), "t/in/a"), expected, "{strategy:?} {order:?}");
         };
         check(Strategy::OneForOne, Order::Listed, &[]);
         check(Strategy::OneForAll, Order::Listed, &["t/in/b", "t/in/c", "t/in/d"]);
@@ -97,11 +97,11 @@ mod tests {
     }
 
     #[test]
-    fn those_after_a_stopped_child_stay_up() {
+    fn dependents_of_a_stopped_child_keep_running() {
         let plan = plan(Strategy::OneForOne, Order::Dependencies);
-        assert_eq!(stays_up(Some(&plan), "t/in/a"), ["t/in/b", "t/in/d"]);
-        assert_eq!(stays_up(Some(&plan), "t/in/d"), [""; 0]);
-        assert_eq!(stays_up(Some(&plan), "t"), [""; 0]);
-        assert_eq!(stays_up(Some(&plan), "t/no/such"), [""; 0]);
+        assert_eq!(unaffected_dependents(Some(&plan), "t/in/a"), ["t/in/b", "t/in/d"]);
+        assert_eq!(unaffected_dependents(Some(&plan), "t/in/d"), [""; 0]);
+        assert_eq!(unaffected_dependents(Some(&plan), "t"), [""; 0]);
+        assert_eq!(unaffected_dependents(Some(&plan), "t/no/such"), [""; 0]);
     }
 }

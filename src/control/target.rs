@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::control::client::{self, Client};
 use crate::control::message::Problem;
 use crate::control::places::Host;
-use crate::report::{Code, Failure, say};
+use crate::report::{Code, Failure, print_stderr};
 use crate::settings::{self, Settings};
 
 /// The `--socket` option of every command that talks to a daemon.
@@ -33,7 +33,7 @@ impl Target {
     }
 
     /// Returns whether a socket was given, by `--socket` or `WOODWARD_SOCKET`.
-    pub fn is_settled(&self) -> bool {
+    pub fn has_explicit_socket(&self) -> bool {
         self.socket().is_some()
     }
 
@@ -49,7 +49,7 @@ impl Target {
 pub fn host() -> Host {
     let settings = settings::load(&[]).map_or_else(
         |refused| {
-            say(format_args!(
+            print_stderr(format_args!(
                 "{refused}\nwarning: cannot read the settings; looking for daemons in the default directories"
             ));
             Settings::default()
@@ -62,21 +62,21 @@ pub fn host() -> Host {
 /// Warns about daemons that do not respond, for a command that covers all daemons. `what` states the
 /// consequence.
 pub fn warn_if_silent(client: &Client, what: &str) {
-    warn_of(client.silent(), what);
+    warn_about_silent(client.silent(), what);
 }
 
 /// Like [`warn_if_silent`], for a caller that already has the error.
-pub fn warn_of(silent: Option<&Problem>, what: &str) {
+pub fn warn_about_silent(silent: Option<&Problem>, what: &str) {
     let Some(silent) = silent else { return };
-    silent.error.lines().for_each(|error| say(format_args!("warning: {error}; {what}")));
+    silent.error.lines().for_each(|error| print_stderr(format_args!("warning: {error}; {what}")));
     if let Some(hint) = &silent.hint {
-        say(format_args!("hint: {hint}"));
+        print_stderr(format_args!("hint: {hint}"));
     }
 }
 
 /// Queries several daemons and collects their responses. A daemon that has become unreachable only causes a
 /// warning, unless no daemon responds.
-pub fn hear_each<Q, T>(
+pub fn query_each<Q, T>(
     questions: impl IntoIterator<Item = Q>,
     what: &str,
     ask: impl Fn(Q) -> Result<T, Problem>,
@@ -96,7 +96,7 @@ pub fn hear_each<Q, T>(
     match client::together(away) {
         Some(away) if all.is_empty() => Err(away),
         away => {
-            warn_of(away.as_ref(), what);
+            warn_about_silent(away.as_ref(), what);
             Ok(all)
         }
     }
@@ -118,6 +118,6 @@ impl From<Problem> for Failure {
 
 /// Returns the error for a response that cannot be parsed. It comes from another version of woodward, or from
 /// another program.
-pub fn misread(error: &serde_json::Error) -> Problem {
+pub fn invalid_response(error: &serde_json::Error) -> Problem {
     Problem::new(75, format!("cannot parse the daemon's response: {error}"))
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::api::DaemonApi;
 use super::message::Problem;
 use super::params::Params;
-use super::server::{ServerState, json, one, one_or_all};
+use super::server::{ServerState, json, resolve_one, resolve_one_or_all};
 use crate::os::clock;
 use crate::record::availability::{self, Asked};
 use crate::record::steady::steady;
@@ -20,8 +20,8 @@ pub(super) async fn availability<H: DaemonApi>(
     mut params: Params,
 ) -> Result<Response, Problem> {
     let asked = params.take("path");
-    let path = one_or_all(&server.daemon, asked)?;
-    computed(&server.daemon, path, params, availability::availability).await
+    let path = resolve_one_or_all(&server.daemon, asked)?;
+    compute_from_history(&server.daemon, path, params, availability::availability).await
 }
 
 /// `GET /v1/stretches?path=&since=`: returns the intervals in which one path was up or down.
@@ -29,11 +29,11 @@ pub(super) async fn stretches<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
 ) -> Result<Response, Problem> {
-    let path = one(&server.daemon, &params.required("path")?)?;
-    computed(&server.daemon, path, params, availability::stretches).await
+    let path = resolve_one(&server.daemon, &params.required("path")?)?;
+    compute_from_history(&server.daemon, path, params, availability::stretches).await
 }
 
-async fn computed<H: DaemonApi, T: Serialize + Send + 'static>(
+async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(
     daemon: &H,
     path: String,
     mut params: Params,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::api::DaemonApi;
 use super::message::Problem;
 use super::params::Params;
-use super::server::{ServerState, json, one_or_all};
+use super::server::{ServerState, json, resolve_one_or_all};
 use crate::os::usage::Usage;
 use crate::record::format::is_within;
 use crate::record::tally::Restarted;
@@ -45,7 +45,7 @@ pub(super) async fn usage<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let asked = params.take("path");
     params.finish()?;
-    let top = one_or_all(&server.daemon, asked)?;
+    let top = resolve_one_or_all(&server.daemon, asked)?;
     let read = move || {
         let view = server.daemon.view();
         let rows = view.rows().filter(|row| is_within(&row.path, &top));

@@ -10,31 +10,31 @@ use crate::runtime::view::{Kind, Row, State};
 
 /// The child that has to change before another child can be up.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Cause<'a> {
+pub(crate) enum Blocker<'a> {
     /// The child is starting, stopping or backing off, so waiting can succeed.
-    Moving(&'a Row),
+    InTransition(&'a Row),
     /// The child is parked or stopped, so waiting is pointless.
     Stuck(&'a Row),
 }
 
 /// Rows, indexed by path.
-pub(crate) struct Rows<'a> {
+pub(crate) struct RowIndex<'a> {
     by_path: HashMap<&'a str, &'a Row>,
     /// For each supervisor, the child that is most likely to block its siblings.
     busy_child: HashMap<&'a str, &'a Row>,
 }
 
-impl<'a> Rows<'a> {
+impl<'a> RowIndex<'a> {
     /// Indexes rows that are in start order.
-    pub(crate) fn new(rows: impl IntoIterator<Item = &'a Row>) -> Rows<'a> {
-        let mut index = Rows { by_path: HashMap::new(), busy_child: HashMap::new() };
+    pub(crate) fn new(rows: impl IntoIterator<Item = &'a Row>) -> RowIndex<'a> {
+        let mut index = RowIndex { by_path: HashMap::new(), busy_child: HashMap::new() };
         for row in rows {
             index.by_path.insert(&row.path, row);
             if let Some(above) = parent(&row.path)
-                && (is_moving(row) || row.state == State::Parked)
+                && (is_in_transition(row) || row.state == State::Parked)
             {
                 let busy = index.busy_child.entry(above).or_insert(row);
-                if !is_moving(busy) && is_moving(row) {
+                if !is_in_transition(busy) && is_in_transition(row) {
                     *busy = row;
                 }
             }
@@ -49,46 +49,46 @@ impl<'a> Rows<'a> {
 
     /// Follows dependencies, siblings and supervisors to the child that blocks `row`. That may be `row`
     /// itself.
-    pub(crate) fn cause(&self, mut row: &'a Row) -> Cause<'a> {
+    pub(crate) fn find_blocker(&self, mut row: &'a Row) -> Blocker<'a> {
         // The limit only matters for rows that contradict each other.
         for _ in 0..=self.by_path.len() {
             row = match row.state {
-                State::Parked => return Cause::Stuck(row),
+                State::Parked => return Blocker::Stuck(row),
                 State::Stopped => {
                     // The children of a supervisor that is not running are shown as stopped.
                     let above = std::iter::successors(parent(&row.path), |path| parent(path));
                     let mut above = above.filter_map(|path| self.get(path));
                     match above.find(|above| above.state != State::Stopped) {
                         Some(above) if above.state != State::Up => above,
-                        _ => return Cause::Stuck(row),
+                        _ => return Blocker::Stuck(row),
                     }
                 }
                 State::Waiting => match row.waits_for.as_deref().and_then(|path| self.get(path)) {
-                    Some(needed) if needed.state == State::Stopped => return Cause::Stuck(needed),
+                    Some(needed) if needed.state == State::Stopped => return Blocker::Stuck(needed),
                     Some(needed) => needed,
                     None => match parent(&row.path).and_then(|above| self.busy_child.get(above)) {
                         Some(sibling) => sibling,
-                        None => return Cause::Stuck(row),
+                        None => return Blocker::Stuck(row),
                     },
                 },
-                State::Starting | State::Stopping => match self.moving_child(&row.path) {
+                State::Starting | State::Stopping => match self.child_in_transition(&row.path) {
                     Some(child) => child,
                     None => break,
                 },
                 State::Up | State::Done | State::Backoff => break,
             };
         }
-        Cause::Moving(row)
+        Blocker::InTransition(row)
     }
 
     /// Returns a child of the supervisor at `path` that is starting, stopping or backing off.
-    pub(crate) fn moving_child(&self, path: &str) -> Option<&'a Row> {
-        self.busy_child.get(path).copied().filter(|row| is_moving(row))
+    pub(crate) fn child_in_transition(&self, path: &str) -> Option<&'a Row> {
+        self.busy_child.get(path).copied().filter(|row| is_in_transition(row))
     }
 }
 
 /// Returns whether the state of `row` will change without an operator.
-pub(crate) fn is_moving(row: &Row) -> bool {
+pub(crate) fn is_in_transition(row: &Row) -> bool {
     matches!(row.state, State::Starting | State::Stopping | State::Backoff)
 }
 

@@ -1,7 +1,7 @@
 //! Sets up the daemon's alerts. An alert setting that is wrong is reported, and never keeps services from starting.
 
-use super::member::mail_of;
-use crate::alert::{Post, host::Watch};
+use super::member::alert_settings;
+use crate::alert::{Alerter, host::AlertWatcher};
 use crate::os::{Os, clock};
 use crate::record::Record;
 use crate::record::fact::FactLine;
@@ -10,7 +10,7 @@ use crate::settings::Settings;
 
 /// Turns off each alert channel whose settings are invalid, and returns the reasons. The other channel keeps working.
 pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {
-    let alerts = mail_of(settings, "");
+    let alerts = alert_settings(settings, "");
     let mut reasons = Vec::new();
     if let Some(why) = alerts.mail_error() {
         settings.mail_to.clear();
@@ -29,11 +29,11 @@ pub(super) fn watch(
     os: &Os,
     record: &Record,
     clustered: bool,
-) -> Result<Option<Watch>, Failure> {
+) -> Result<Option<AlertWatcher>, Failure> {
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    let post = Post::start(mail_of(settings, settings.node(&host)), os.clone())
+    let post = Alerter::start(alert_settings(settings, settings.node(&host)), os.clone())
         .map_err(|why| Failure::new(Code::Config, format!("cannot run: {why}")))?;
-    if !post.is_used() {
+    if !post.has_channels() {
         return Ok(None);
     }
     let events = record.clone();
@@ -42,5 +42,5 @@ pub(super) fn watch(
         events.fact(FactLine::note(clock::wall(), 0, "", 0, "settings_refused", text));
         events.keep();
     });
-    Ok(Some(Watch::start(post, record.clone(), clustered)))
+    Ok(Some(AlertWatcher::start(post, record.clone(), clustered)))
 }

@@ -7,21 +7,21 @@ use crate::plan::{Output, Plan, Probe, WorkerPlan};
 
 /// The most descriptors that the keeper reserves for starts. With a limit below about 4000, it reserves a
 /// fraction of the limit.
-const FOR_STARTS: u64 = 1152;
+const RESERVED_FOR_STARTS: u64 = 1152;
 /// The most descriptors held by requests that wait for the keeper, and the number that the keeper uses
 /// itself.
-const BESIDE: (u64, u64) = (128, 32);
+const OVERHEAD: (u64, u64) = (128, 32);
 
 /// Returns a warning with a hint if these trees are too large. It first raises the descriptor limit, as a run
 /// would.
-pub(crate) fn exceeded(plans: &[Plan]) -> Option<String> {
+pub(crate) fn warning(plans: &[Plan]) -> Option<String> {
     // If the limit cannot be raised, the current one is checked.
     let _ = woodward_keeper::raise_descriptors();
     let (allowed, _) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
-    too_many(plans.iter().flat_map(|plan| &plan.workers), allowed)
+    warning_for_limit(plans.iter().flat_map(|plan| &plan.workers), allowed)
 }
 
-fn too_many<'w>(workers: impl Iterator<Item = &'w WorkerPlan>, allowed: u64) -> Option<String> {
+fn warning_for_limit<'w>(workers: impl Iterator<Item = &'w WorkerPlan>, allowed: u64) -> Option<String> {
     let (services, theirs) = workers.fold((0, 0), |(n, all), worker| (n + 1, all + descriptors(worker)));
     if services > SLOTS as u64 {
         return Some(format!(
@@ -29,9 +29,9 @@ fn too_many<'w>(workers: impl Iterator<Item = &'w WorkerPlan>, allowed: u64) -> 
              hint: split the services into several trees and run a separate woodward for each"
         ));
     }
-    let needed = theirs + services.min(BESIDE.0) + BESIDE.1;
-    let enough = (needed + FOR_STARTS).next_multiple_of(1000);
-    (needed + FOR_STARTS.min(allowed * 9 / 32) > allowed).then(|| {
+    let needed = theirs + services.min(OVERHEAD.0) + OVERHEAD.1;
+    let enough = (needed + RESERVED_FOR_STARTS).next_multiple_of(1000);
+    (needed + RESERVED_FOR_STARTS.min(allowed * 9 / 32) > allowed).then(|| {
         format!(
             "warning: cannot run {services} services at once: the limit of {allowed} file descriptors is too low\n\
              hint: run `ulimit -Hn {enough}` as root before starting woodward, or set LimitNOFILE={enough} in its unit"
@@ -55,28 +55,28 @@ mod tests {
     use super::*;
     use crate::tree::{self, Options, files::Files};
 
-    fn said(keys: &str, services: usize, allowed: u64) -> Option<String> {
+    fn warn(keys: &str, services: usize, allowed: u64) -> Option<String> {
         let file = std::path::Path::new("/t.toml");
         let files =
             Files::of(file, &format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = \"sleep 1\"\n{keys}"));
         let (plan, _) = tree::load(file, &Options { files, ..Options::default() }).expect("a tree");
-        too_many(std::iter::repeat_n(&plan.workers[0], services), allowed)
+        warning_for_limit(std::iter::repeat_n(&plan.workers[0], services), allowed)
     }
 
     #[test]
-    fn output_that_is_captured_takes_descriptors() {
-        assert_eq!(said("output = \"null\"", 10_000, 20_000), None);
-        assert_eq!(said("", 6000, 20_000), None);
-        assert_eq!(said("", 100, 1024), None);
-        let warning = said("", 8000, 20_000).expect("three for each");
+    fn captured_output_counts_toward_the_descriptor_limit() {
+        assert_eq!(warn("output = \"null\"", 10_000, 20_000), None);
+        assert_eq!(warn("", 6000, 20_000), None);
+        assert_eq!(warn("", 100, 1024), None);
+        let warning = warn("", 8000, 20_000).expect("three for each");
         assert!(warning.contains("8000 services") && warning.contains("ulimit -Hn 26000"), "{warning}");
-        assert_eq!(said("", 8000, 26_000), None, "as the hint says");
-        assert!(said("stderr = \"separate\"", 6000, 20_000).is_some());
+        assert_eq!(warn("", 8000, 26_000), None, "as the hint says");
+        assert!(warn("stderr = \"separate\"", 6000, 20_000).is_some());
     }
 
     #[test]
-    fn no_limit_of_descriptors_makes_the_table_of_the_keeper_larger() {
-        assert_eq!(said("", SLOTS, 1 << 20), None);
-        assert!(said("", SLOTS + 1, 1 << 20).is_some_and(|warning| warning.contains("16384 processes")));
+    fn a_high_descriptor_limit_does_not_raise_the_process_limit() {
+        assert_eq!(warn("", SLOTS, 1 << 20), None);
+        assert!(warn("", SLOTS + 1, 1 << 20).is_some_and(|warning| warning.contains("16384 processes")));
     }
 }

@@ -9,7 +9,7 @@ use crate::report::{Code, Failure};
 
 /// Fails if `state` is a copy of another woodward's run state, such as a restored backup. That woodward's
 /// services would be mistaken for leftover processes.
-pub(crate) fn is_no_copy(state: &Path, what: &str) -> Result<(), Failure> {
+pub(crate) fn reject_copied_state(state: &Path, what: &str) -> Result<(), Failure> {
     let Some(pid) = os::original_of(state) else { return Ok(()) };
     let at = state.display();
     let message = format!("cannot {what}: {at} is a copy of the run state of another woodward, pid {pid}");
@@ -20,8 +20,9 @@ pub(crate) fn is_no_copy(state: &Path, what: &str) -> Result<(), Failure> {
 /// Returns the PID of the `woodward run` process: the parent of `daemon` if it runs the same program, and
 /// otherwise `daemon` itself.
 pub(crate) fn keeper_of(daemon: i32) -> i32 {
-    let program =
-        |pid: i32| std::fs::read_link(format!("/proc/{pid}/exe")).ok().map(|exe| installed_at(&exe));
+    let program = |pid: i32| {
+        std::fs::read_link(format!("/proc/{pid}/exe")).ok().map(|exe| without_deleted_suffix(&exe))
+    };
     let stat = std::fs::read_to_string(format!("/proc/{daemon}/stat")).unwrap_or_default();
     let parent = stat.rsplit(')').next().and_then(|rest| rest.split_ascii_whitespace().nth(1)?.parse().ok());
     match parent {
@@ -32,7 +33,7 @@ pub(crate) fn keeper_of(daemon: i32) -> i32 {
 
 /// Removes the ` (deleted)` suffix from the target of `/proc/PID/exe`. After a package upgrade, the keeper
 /// runs the deleted file while a restarted daemon runs the new one.
-fn installed_at(exe: &Path) -> PathBuf {
+fn without_deleted_suffix(exe: &Path) -> PathBuf {
     let path = exe.as_os_str().as_bytes();
     OsStr::from_bytes(path.strip_suffix(b" (deleted)").unwrap_or(path)).into()
 }
@@ -42,9 +43,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_the_same_after_an_upgrade_of_its_package() {
+    fn a_replaced_executable_counts_as_the_same_program() {
         for exe in ["/usr/bin/woodward", "/usr/bin/woodward (deleted)"] {
-            assert_eq!(installed_at(Path::new(exe)), Path::new("/usr/bin/woodward"));
+            assert_eq!(without_deleted_suffix(Path::new(exe)), Path::new("/usr/bin/woodward"));
         }
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct Joined {
 
 /// Validates the cluster settings and recovers the state that an earlier daemon left. Returns `None` if no
 /// tree has `[failover]`.
-pub(super) async fn of(
+pub(super) async fn prepare(
     plans: &[Plan],
     settings: &Settings,
     at: Option<&str>,
@@ -56,33 +56,33 @@ pub(super) async fn of(
         return Err(wrong(why).hint("set etcd = [\"http://10.0.0.1:2379\", ...] in woodward.toml"));
     }
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    let node: Name = name(settings, &host, plans).into();
+    let node: Name = node_name(settings, &host, plans).into();
     if node.is_empty() || node.contains('/') {
         return Err(
             wrong(format!("\"{node}\" is not a valid node name")).hint("set node = \"h1\" in woodward.toml")
         );
     }
     let beat = first.failover.as_ref().map_or(Timing::NORMAL, |failover| failover.timing).beat;
-    let password_file = file(&settings.etcd_password_file);
-    let store = Etcd::open_with_password_file(store(settings, beat)?, password_file)
+    let password_file = optional_path(&settings.etcd_password_file);
+    let store = Etcd::open_with_password_file(etcd_settings(settings, beat)?, password_file)
         .map_err(|error| wrong(error.to_string()))?;
     let prepared = cluster::prepare(os, run, &node, plans).await.map_err(|problem| {
         let failure = Failure::new(Code::NotPermitted, problem.to_string());
         problem.hint().map_or(failure.clone(), |hint| failure.hint(hint))
     })?;
     if !settings.watchdog_device.as_os_str().is_empty() {
-        watchdog(os, settings, first)?;
+        enable_watchdog(os, settings, first)?;
     }
     let watchdog = !settings.watchdog_device.as_os_str().is_empty();
     let site = crate::plan::failover::Site { members: settings.etcd.0.len(), watchdog };
-    let prepared = prepared.with_settings(&version(settings)).with_site(site);
-    let mail = Mail::start(mail_of(settings, &node), os.clone()).map_err(wrong)?;
+    let prepared = prepared.with_settings(&shared_settings_hash(settings)).with_site(site);
+    let mail = Mail::start(alert_settings(settings, &node), os.clone()).map_err(wrong)?;
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))
 }
 
 /// Returns this node's name: the `node` setting, or else the host name. If the host name and exactly one
 /// entry of `nodes` differ only in case or in having a domain, that entry is used.
-fn name(settings: &Settings, host: &str, plans: &[Plan]) -> String {
+fn node_name(settings: &Settings, host: &str, plans: &[Plan]) -> String {
     let listed: BTreeSet<&str> = plans
         .iter()
         .filter_map(|plan| plan.failover.as_ref())
@@ -104,7 +104,7 @@ fn name(settings: &Settings, host: &str, plans: &[Plan]) -> String {
 }
 
 /// Returns a hash of the settings that should be the same on all nodes of a cluster.
-fn version(settings: &Settings) -> String {
+fn shared_settings_hash(settings: &Settings) -> String {
     let mut members = settings.etcd.0.clone();
     members.sort();
     let alike = [members.join(" "), settings.etcd_user.clone(), settings.mail_to.clone()].join("\n");
@@ -115,7 +115,7 @@ fn version(settings: &Settings) -> String {
 }
 
 /// Returns the settings for email and webhook alerts.
-pub(super) fn mail_of(settings: &Settings, node: &str) -> mail::Settings {
+pub(super) fn alert_settings(settings: &Settings, node: &str) -> mail::Settings {
     let to = settings.mail_to.split(',').map(str::trim).filter(|to| !to.is_empty());
     mail::Settings {
         to: to.map(str::to_owned).collect(),
@@ -129,28 +129,28 @@ pub(super) fn mail_of(settings: &Settings, node: &str) -> mail::Settings {
 }
 
 /// Returns the path of a setting, or `None` if the setting is empty.
-fn file(path: &Path) -> Option<PathBuf> {
+fn optional_path(path: &Path) -> Option<PathBuf> {
     Some(path.to_owned()).filter(|path| !path.as_os_str().is_empty())
 }
 
 /// Returns the settings for the connection to etcd.
-fn store(settings: &Settings, beat: std::time::Duration) -> Result<etcd::Settings, Failure> {
+fn etcd_settings(settings: &Settings, beat: std::time::Duration) -> Result<etcd::Settings, Failure> {
     let tls = Files {
-        ca: file(&settings.etcd_ca),
-        certificate: file(&settings.etcd_certificate),
-        key: file(&settings.etcd_key),
+        ca: optional_path(&settings.etcd_ca),
+        certificate: optional_path(&settings.etcd_certificate),
+        key: optional_path(&settings.etcd_key),
     };
     let any = tls.ca.is_some() || tls.certificate.is_some();
     Ok(etcd::Settings {
         members: settings.etcd.0.clone(),
         cluster: settings.cluster.as_str().into(),
         beat,
-        user: user(settings)?,
+        user: etcd_user(settings)?,
         tls: any.then_some(tls),
     })
 }
 
-fn user(settings: &Settings) -> Result<Option<etcd::User>, Failure> {
+fn etcd_user(settings: &Settings) -> Result<Option<etcd::User>, Failure> {
     if settings.etcd_user.is_empty() {
         return Ok(None);
     }
@@ -168,7 +168,7 @@ fn user(settings: &Settings) -> Result<Option<etcd::User>, Failure> {
 
 /// Hands the watchdog device to the keeper. The device resets the host if the keeper cannot kill the services
 /// of an expired lease.
-fn watchdog(os: &Os, settings: &Settings, first: &Plan) -> Result<(), Failure> {
+fn enable_watchdog(os: &Os, settings: &Settings, first: &Plan) -> Result<(), Failure> {
     let timing = first.failover.as_ref().map_or(Timing::NORMAL, |failover| failover.timing);
     let timeout = timing.wait.saturating_sub(timing.hold);
     os.lease().use_watchdog(&settings.watchdog_device, timeout).map_err(|error| {
@@ -184,8 +184,8 @@ impl Member {
     }
 
     /// Starts the cluster task.
-    pub(super) fn join(self, kernel: Handle, record: Record) -> Joined {
-        let (handle, task) = self.prepared.start(kernel, record, self.store, self.mail);
+    pub(super) fn join(self, dispatcher: Handle, record: Record) -> Joined {
+        let (handle, task) = self.prepared.start(dispatcher, record, self.store, self.mail);
         Joined { handle, task }
     }
 }
@@ -211,7 +211,7 @@ mod tests {
     use crate::tree::{self, Options};
 
     #[test]
-    fn a_host_is_known_by_its_name_with_and_without_its_domain() {
+    fn a_host_matches_its_node_name_with_or_without_a_domain() {
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
         let text = "id = \"g\"\n[failover]\nnodes = [\"gas01\", \"gas02.site.org\", \"vote.a.org\", \"vote.b.org\"]\n\
                     [[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n";
@@ -227,9 +227,9 @@ mod tests {
             ("vote", "vote"),
             ("gas03.site.org", "gas03.site.org"),
         ] {
-            assert_eq!(name(&settings, host, &plans), node, "{host}");
+            assert_eq!(node_name(&settings, host, &plans), node, "{host}");
         }
         settings.node = "gas09".to_owned();
-        assert_eq!(name(&settings, "gas01", &plans), "gas09", "the setting takes precedence");
+        assert_eq!(node_name(&settings, "gas01", &plans), "gas09", "the setting takes precedence");
     }
 }

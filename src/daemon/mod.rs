@@ -40,7 +40,7 @@ use crate::os::{self, Os, clock};
 use crate::plan::{Plan, accounts};
 use crate::record::fact::FactLine;
 use crate::record::{Places, Record};
-use crate::report::{Code, Failure, say};
+use crate::report::{Code, Failure, print_stderr};
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::faults::Faults;
 use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
@@ -52,19 +52,19 @@ use crate::runtime::{self, Ends, Handle, KernelConfig, Who};
 use crate::settings::{self, Chaos, Flag, Loaded, Setting, Settings};
 use crate::tree::Options;
 use member::{Joined, Member};
-use trees::{Trees, refused};
+use trees::{Trees, cannot_run_with_settings};
 use trial::Successor;
 
 /// After this much of a shutdown, the daemon prints which services it is waiting for.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const SLOW_SHUTDOWN_NOTICE: Duration = Duration::from_secs(2);
 /// The minimum interval between two status updates to the service manager. Memory trimming polls at the same
 /// interval.
-const PAUSE: Duration = Duration::from_secs(1);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// While services start or stop, the daemon sends `EXTEND_TIMEOUT_USEC` at this interval, each time for three
 /// intervals.
-const EXTEND: Duration = Duration::from_secs(10);
+const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a failing daemon may take to flush its events. It is short because the next daemon is waiting.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The daemon itself, started by its keeper.
 #[cfg_attr(feature = "full", derive(clap::Args))]
@@ -92,7 +92,7 @@ pub fn run(args: Args) -> ExitCode {
     let others: SigSet =
         [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGXFSZ].into_iter().collect();
     let _ = others.thread_block();
-    let runtime = match os::runtime::lasting() {
+    let runtime = match os::runtime::long_lived() {
         Ok(runtime) => runtime,
         Err(e) => return Failure::new(Code::TryAgain, format!("cannot run: {e}")).report(),
     };
@@ -124,7 +124,7 @@ async fn daemon(args: Args) -> ExitCode {
     // Once the trees are running, a failure of this daemon must not stop them.
     let running = Cell::new(!os.found().is_empty());
     let record = OnceCell::new();
-    match live(args, &os, &running, &record).await {
+    match supervise(args, &os, &running, &record).await {
         Ok(code) => {
             os.exit(code);
             // Exit without running destructors. The operator is waiting, and Linux reclaims the memory of
@@ -134,7 +134,7 @@ async fn daemon(args: Args) -> ExitCode {
         Err(failure) => {
             if let Some(record) = record.get() {
                 // The unwritten events may explain the failure.
-                let _ = tokio::time::timeout(LAST_WORDS, record.flush()).await;
+                let _ = tokio::time::timeout(FLUSH_TIMEOUT, record.flush()).await;
             }
             if !running.get() {
                 os.exit(failure.code.number());
@@ -145,7 +145,7 @@ async fn daemon(args: Args) -> ExitCode {
 }
 
 /// How a daemon that started successfully exits.
-enum End {
+enum DaemonExit {
     /// All trees have terminated, and woodward exits with this code.
     Code(u8),
     /// An upgrade hands over to this binary.
@@ -153,31 +153,36 @@ enum End {
 }
 
 /// Checks that the trees and settings can be loaded the way the next daemon of this run would load them.
-pub(crate) fn could_run(args: &Args) -> Result<(), Failure> {
+pub(crate) fn check_startup(args: &Args) -> Result<(), Failure> {
     match Applied::kept(&args.run) {
-        Some(applied) => as_applied(&applied)?,
+        Some(applied) => load_applied_trees(&applied)?,
         None => trees::plans(&args.trees)?,
     };
-    let loaded = settings::load(&args.set).map_err(refused)?;
-    group(&loaded.settings).map(drop)
+    let loaded = settings::load(&args.set).map_err(cannot_run_with_settings)?;
+    socket_group(&loaded.settings).map(drop)
 }
 
 /// Starts the trees and supervises them until they terminate. Returns the exit code.
-async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -> Result<u8, Failure> {
-    let running = runs.get();
+async fn supervise(
+    args: Args,
+    os: &Os,
+    trees_running: &Cell<bool>,
+    opened_record: &OnceCell<Record>,
+) -> Result<u8, Failure> {
+    let running = trees_running.get();
     let cannot = |what: &str, e: std::io::Error| Failure::new(Code::TryAgain, format!("cannot {what}: {e}"));
     let signals = os.signals();
-    let Begun { plans, warnings, applied, follows } = begin(&args, running)?;
+    let InitialTrees { plans, warnings, applied, is_successor } = load_initial_trees(&args, running)?;
     if !running {
-        warnings.iter().for_each(say);
-        capacity::exceeded(&plans).inspect(|warning| say(warning));
-        trees::pinned_directory(&plans).inspect(|warning| say(warning));
+        warnings.iter().for_each(print_stderr);
+        capacity::warning(&plans).inspect(|warning| print_stderr(warning));
+        trees::pinned_directory(&plans).inspect(|warning| print_stderr(warning));
     }
-    let (loaded, spoilt) = settings(&args, follows)?;
+    let (loaded, settings_error) = load_settings(&args, is_successor)?;
     let settings = loaded.settings.clone();
-    let mut refused = Vec::from_iter(spoilt.into_iter().chain(loaded.ignored().cloned()));
-    let group = match group(&settings) {
-        Err(failure) if follows => {
+    let mut refused = Vec::from_iter(settings_error.into_iter().chain(loaded.ignored().cloned()));
+    let group = match socket_group(&settings) {
+        Err(failure) if is_successor => {
             refused.push(failure.message);
             None
         }
@@ -190,14 +195,14 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
         settings
     };
     if !running {
-        trees::strict(&plans, &settings)?;
+        trees::check_strict_groups(&plans, &settings)?;
     }
-    let member = member::of(&plans, &settings, args.trees.at.as_deref(), os, &args.run).await?;
+    let member = member::prepare(&plans, &settings, args.trees.at.as_deref(), os, &args.run).await?;
     let evict_within = settings.evict_within();
     let places = Places { settings: settings.clone(), ..Places::new(args.run.clone(), args.history.clone()) };
     let record = Record::open(places, Some(os.clone()));
     let record = record.map_err(|e| cannot("keep records", e))?;
-    let _ = kept.set(record.clone());
+    let _ = opened_record.set(record.clone());
     // A subscriber is already set only if this runs twice in one process, as in a test.
     let _ = tracing::dispatcher::set_global_default(record.diagnostics());
     for why in refused {
@@ -221,14 +226,14 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
         run: Some(args.run.clone()),
         evict_within,
         applied,
-        groups: member.as_ref().map_or_else(|| given_token(&plans, &args.run), Member::groups),
+        groups: member.as_ref().map_or_else(|| groups_from_external_token(&plans, &args.run), Member::groups),
         tasks: Tasks::default(),
     };
     #[cfg(feature = "full")]
     let watch = alerts::watch(&settings, os, &kernel_config.record, member.is_some())?;
-    let (upgrades, wishes) = unbounded_channel();
+    let (upgrades, upgrade_requests) = unbounded_channel();
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has its records and its socket");
-    runs.set(true);
+    trees_running.set(true);
     let (handle, ended) = runtime::start(kernel_config, plans).await;
     #[cfg(feature = "full")]
     watch.iter().for_each(|watch| watch.observe(&handle));
@@ -239,7 +244,7 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
     let known = Arc::new((args.set.clone(), loaded.said.clone()));
     let server_config = ServerConfig {
         group,
-        settings: used(&args, loaded.said),
+        settings: effective_settings(&args, loaded.said),
         upgrades: Some(upgrades),
         #[cfg(feature = "full")]
         cluster: cluster.clone(),
@@ -248,24 +253,24 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
     };
     let server = tokio::spawn(serve(handle.clone(), listener, server_config));
     let leave = cluster.map(|cluster| Box::pin(Joined::leave(cluster)));
-    let obey = obey(handle.clone(), signals, os.clone(), args.trees.init, leave, known);
-    tokio::spawn(trim(handle.clone()));
-    let tell = args.notified.then(|| tokio::spawn(tell(handle.clone(), os.clone())));
+    let obey = handle_signals(handle.clone(), signals, os.clone(), args.trees.init, leave, known);
+    tokio::spawn(trim_memory_after_changes(handle.clone()));
+    let tell = args.notified.then(|| tokio::spawn(notify_service_manager(handle.clone(), os.clone())));
 
     let end = tokio::select! {
         // If the trees have terminated, their result takes precedence over any other branch that is ready.
         biased;
         ends = ended => {
             let ends = ends.map_err(|_| Failure::new(Code::TryAgain, "cannot continue: the daemon's dispatcher failed"))?;
-            End::Code(code(&ends))
+            DaemonExit::Code(exit_code(&ends))
         }
-        file = upgraded(wishes, os) => End::Replaced(file),
+        file = wait_for_upgrade(upgrade_requests, os) => DaemonExit::Replaced(file),
         _ = obey => return Err(Failure::new(Code::TryAgain, "cannot continue: the keeper has exited")),
-        () = failed(&mut joined) => {
+        () = cluster_failed(&mut joined) => {
             return Err(Failure::new(Code::TryAgain, "cannot continue: this node's cluster task failed"));
         }
     };
-    if let End::Code(_) = end {
+    if let DaemonExit::Code(_) = end {
         os.notify(&[NotifyState::Stopping]);
         notify.close();
     }
@@ -274,20 +279,20 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
     // Dropping the server removes its socket.
     let _ = server.await;
     #[cfg(feature = "full")]
-    if let (Some(watch), End::Code(_)) = (watch, &end) {
+    if let (Some(watch), DaemonExit::Code(_)) = (watch, &end) {
         watch.finish().await;
     }
     handle.record().close().await;
     match end {
-        End::Code(code) => {
+        DaemonExit::Code(code) => {
             #[cfg(feature = "full")]
             own_unit.stop().await;
             Ok(code)
         }
-        End::Replaced(successor) => {
+        DaemonExit::Replaced(successor) => {
             handle.record().save_line_times();
             if successor.is_first_release {
-                os.move_back();
+                os.move_to_legacy_layout();
             }
             os.replace(successor.file);
             // Exit at once, as if killed. Services keep writing, and output that has been read but not yet
@@ -299,7 +304,7 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
 
 /// Returns the failover state of a daemon that is not in a woodward cluster. An external cluster manager may
 /// have passed it a fencing token.
-fn given_token(plans: &[Plan], run: &Path) -> Groups {
+fn groups_from_external_token(plans: &[Plan], run: &Path) -> Groups {
     let Some(epoch) = std::env::var(GIVEN_TOKEN).ok().and_then(|text| text.parse().ok()) else {
         return Groups::default();
     };
@@ -314,10 +319,10 @@ fn given_token(plans: &[Plan], run: &Path) -> Groups {
 
 /// Handles upgrade requests until a binary passes its trial run, and returns that binary. Each client gets a
 /// reply.
-async fn upgraded(mut wishes: UnboundedReceiver<Upgrade>, os: &Os) -> Successor {
+async fn wait_for_upgrade(mut requests: UnboundedReceiver<Upgrade>, os: &Os) -> Successor {
     loop {
-        let Some(Upgrade { file, answer }) = wishes.recv().await else { std::future::pending().await };
-        let tried = trial::of(&file, os).await;
+        let Some(Upgrade { file, answer }) = requests.recv().await else { std::future::pending().await };
+        let tried = trial::test_binary(&file, os).await;
         // The upgrade proceeds even if the client has disconnected.
         match tried {
             Ok(file) => {
@@ -332,16 +337,16 @@ async fn upgraded(mut wishes: UnboundedReceiver<Upgrade>, os: &Os) -> Successor 
 }
 
 /// The trees that this daemon starts with.
-struct Begun {
+struct InitialTrees {
     plans: Vec<Plan>,
     warnings: Vec<Diagnostic>,
     applied: Applied,
     /// Whether this daemon continues an earlier daemon's run. That can be so with no service running, as on a
     /// standby node or during a backoff.
-    follows: bool,
+    is_successor: bool,
 }
 
-fn as_applied(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
+fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
     let files = applied.sources().iter().map(|source| (source.file.as_path(), source.vars.as_slice()));
     trees::read(files, &applied.options_as_seen())
 }
@@ -352,11 +357,16 @@ fn as_applied(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure
 /// Services that are found running are compared with the files as in an apply. The files are then read with
 /// the environment and host name that the run started with, so that a different login or systemd invocation
 /// restarts nothing.
-fn begin(args: &Args, running: bool) -> Result<Begun, Failure> {
+fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTrees, Failure> {
     let earlier = Applied::kept(&args.run);
     if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
-        let (plans, _) = as_applied(applied)?;
-        return Ok(Begun { plans, warnings: Vec::new(), applied: applied.clone(), follows: true });
+        let (plans, _) = load_applied_trees(applied)?;
+        return Ok(InitialTrees {
+            plans,
+            warnings: Vec::new(),
+            applied: applied.clone(),
+            is_successor: true,
+        });
     }
     let options = match earlier.as_ref().filter(|_| running) {
         Some(earlier) => Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() },
@@ -365,7 +375,7 @@ fn begin(args: &Args, running: bool) -> Result<Begun, Failure> {
     let files = args.trees.files.iter().map(|file| (file.as_path(), args.trees.vars.as_slice()));
     let (plans, warnings) = match trees::read(files, &options) {
         Ok(read) => read,
-        Err(failure) => return as_before(earlier.filter(|_| running), failure),
+        Err(failure) => return fall_back_to_applied(earlier.filter(|_| running), failure),
     };
     let of = |(file, plan): (&PathBuf, &Plan)| Source {
         id: plan.tree.id.to_string(),
@@ -385,29 +395,29 @@ fn begin(args: &Args, running: bool) -> Result<Begun, Failure> {
         }
         // Running services need supervision even if the disk is full. The next daemon will read the tree
         // files again.
-        say(message);
+        print_stderr(message);
     }
-    Ok(Begun { plans, warnings, applied, follows: running })
+    Ok(InitialTrees { plans, warnings, applied, is_successor: running })
 }
 
 /// Falls back to the last applied configuration if the tree files have become invalid, because running
 /// services still need supervision.
-fn as_before(earlier: Option<Applied>, failure: Failure) -> Result<Begun, Failure> {
+fn fall_back_to_applied(earlier: Option<Applied>, failure: Failure) -> Result<InitialTrees, Failure> {
     let Some((applied, (plans, _))) = earlier.and_then(|earlier| {
-        let plans = as_applied(&earlier).ok()?;
+        let plans = load_applied_trees(&earlier).ok()?;
         Some((earlier.taken_over(), plans))
     }) else {
         return Err(failure);
     };
-    say("the last applied configuration stays in effect; fix the file, then run woodward apply");
+    print_stderr("the last applied configuration stays in effect; fix the file, then run woodward apply");
     // If saving fails, the next daemon takes this fallback too.
     let _ = applied.keep();
-    Ok(Begun { plans, warnings: Vec::new(), applied, follows: true })
+    Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true })
 }
 
 /// Loads the settings. If they have become invalid, a daemon that follows another uses the previous daemon's
 /// settings, and also returns a warning.
-fn settings(args: &Args, follows: bool) -> Result<(Loaded, Option<String>), Failure> {
+fn load_settings(args: &Args, follows: bool) -> Result<(Loaded, Option<String>), Failure> {
     let kept = args.run.join("settings.json");
     let why = match settings::load(&args.set) {
         Ok(loaded) => {
@@ -423,12 +433,12 @@ fn settings(args: &Args, follows: bool) -> Result<(Loaded, Option<String>), Fail
     let last = || settings::again(&serde_json::from_slice::<Vec<Setting>>(&std::fs::read(&kept).ok()?).ok()?);
     match last().filter(|_| follows) {
         Some(loaded) => Ok((loaded, Some(format!("keeping the previous settings: {}", why.0.join("; "))))),
-        None => Err(refused(why)),
+        None => Err(cannot_run_with_settings(why)),
     }
 }
 
 /// Returns the Unix group that may use the control socket in addition to its owner.
-fn group(settings: &Settings) -> Result<Option<Gid>, Failure> {
+fn socket_group(settings: &Settings) -> Result<Option<Gid>, Failure> {
     let name = &settings.socket_group;
     if name.is_empty() {
         return Ok(None);
@@ -445,7 +455,7 @@ fn group(settings: &Settings) -> Result<Option<Gid>, Failure> {
 }
 
 /// Returns the settings in effect, followed by the paths that are derived from them and from flags.
-fn used(args: &Args, mut all: Vec<Setting>) -> Vec<Setting> {
+fn effective_settings(args: &Args, mut all: Vec<Setting>) -> Vec<Setting> {
     let text = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
     let places =
         [("socket", Some(&args.socket)), ("run state", Some(&args.run)), ("history", args.history.as_ref())];
@@ -476,7 +486,7 @@ fn report_unauthorized(record: Record) -> impl FnMut(UnauthorizedSender) + Send 
 
 /// Returns woodward's exit code: that of the first essential child, otherwise 1 if a tree gave up, otherwise
 /// 0.
-fn code(ends: &Ends) -> u8 {
+fn exit_code(ends: &Ends) -> u8 {
     let essential = ends.iter().find_map(|(_, how)| match how {
         TreeEnd::Essential(exit) => Some(*exit),
         _ => None,
@@ -494,7 +504,7 @@ fn code(ends: &Ends) -> u8 {
 
 /// Resolves if this node's cluster task fails. Services keep running, and the next daemon rejoins the
 /// cluster.
-async fn failed(joined: &mut Option<Joined>) {
+async fn cluster_failed(joined: &mut Option<Joined>) {
     match joined {
         Some(joined) => joined.failed().await,
         None => std::future::pending().await,
@@ -503,7 +513,7 @@ async fn failed(joined: &mut Option<Joined>) {
 
 /// Handles the signals that the keeper forwards. The first stop signal makes the node leave its cluster and
 /// starts an orderly shutdown; the second kills everything. Returns when the keeper has exited.
-async fn obey(
+async fn handle_signals(
     handle: Handle,
     mut signals: UnboundedReceiver<i32>,
     os: Os,
@@ -513,27 +523,27 @@ async fn obey(
 ) {
     loop {
         match signals.recv().await {
-            Some(signal) if signals::stops(signal) => break,
+            Some(signal) if signals::is_shutdown(signal) => break,
             Some(libc::SIGHUP) => {
                 if init {
-                    signals::pass_on(&handle, libc::SIGHUP).await;
+                    signals::forward(&handle, libc::SIGHUP).await;
                 }
-                drop(tokio::spawn(reload(handle.clone(), os.clone(), known.clone())));
+                drop(tokio::spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone())));
             }
-            Some(signal) if signals::pass_on(&handle, signal).await => break,
+            Some(signal) if signals::forward(&handle, signal).await => break,
             Some(_) => {}
             None => return,
         }
     }
     os.notify(&[NotifyState::Stopping]);
-    let mut impatient = false;
+    let mut kill_requested = false;
     if let Some(mut leave) = leave {
-        impatient = loop {
+        kill_requested = loop {
             tokio::select! {
                 () = &mut leave => break false,
                 signal = signals.recv() => match signal {
                     Some(libc::SIGHUP) => {}
-                    Some(signal) if signals::stops(signal) || signals::pass_on(&handle, signal).await => break true,
+                    Some(signal) if signals::is_shutdown(signal) || signals::forward(&handle, signal).await => break true,
                     Some(_) => {}
                     None => return,
                 },
@@ -541,28 +551,28 @@ async fn obey(
         };
     }
     handle.shut_down(Who { by: "a signal".to_owned(), text: None });
-    if impatient {
+    if kill_requested {
         handle.kill_all();
     }
-    let patience = tokio::time::sleep(TIMEOUT);
-    tokio::pin!(patience);
+    let notice_timer = tokio::time::sleep(SLOW_SHUTDOWN_NOTICE);
+    tokio::pin!(notice_timer);
     let mut told = false;
     loop {
         tokio::select! {
             signal = signals.recv() => match signal {
                 Some(libc::SIGHUP) => {}
-                Some(signal) if signals::stops(signal) || signals::pass_on(&handle, signal).await => handle.kill_all(),
+                Some(signal) if signals::is_shutdown(signal) || signals::forward(&handle, signal).await => handle.kill_all(),
                 Some(_) => {}
                 None => return,
             },
             () = &mut patience, if !told => {
-                let waited_for = waited_for(&handle);
+                let waited_for = stopping_services(&handle);
                 told = !waited_for.is_empty();
                 if told {
-                    say(format_args!("waiting for {waited_for}; send the signal again to kill"));
+                    print_stderr(format_args!("waiting for {waited_for}; send the signal again to kill"));
                 }
                 // Try again later, in case no service was stopping or the view did not show it yet.
-                patience.as_mut().reset(tokio::time::Instant::now() + TIMEOUT);
+                patience.as_mut().reset(tokio::time::Instant::now() + SLOW_SHUTDOWN_NOTICE);
             }
         }
     }
@@ -570,14 +580,14 @@ async fn obey(
 
 /// Handles SIGHUP: applies every tree again from the file it was last read from, prints the result and
 /// notifies the service manager.
-async fn reload(handle: Handle, os: Os, known: Arc<(Vec<Flag>, Vec<Setting>)>) {
+async fn apply_on_sighup(handle: Handle, os: Os, known: Arc<(Vec<Flag>, Vec<Setting>)>) {
     // systemd ignores a `RELOADING=1` whose timestamp is older than its signal.
     let now = NotifyState::monotonic_usec_now();
     os.notify(&[Some(NotifyState::Reloading), now.ok()].into_iter().flatten().collect::<Vec<_>>());
     match handle.apply(None, Vec::new(), false, Who { by: "SIGHUP".to_owned(), text: None }).await {
         Ok(reloads) => {
             for reload in reloads {
-                say(format_args!("applied {}: {}", reload.forecast.tree, reload.forecast.count()));
+                print_stderr(format_args!("applied {}: {}", reload.forecast.tree, reload.forecast.count()));
                 if let Some(done) = reload.done {
                     // A tree that terminates in the meantime reports that itself.
                     let _ = done.await;
@@ -585,21 +595,21 @@ async fn reload(handle: Handle, os: Os, known: Arc<(Vec<Flag>, Vec<Setting>)>) {
             }
         }
         Err(refused) => {
-            say(&refused);
+            print_stderr(&refused);
             let text = refused.to_string();
             let last = text.lines().last().unwrap_or_default().to_owned();
             handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "apply_refused", last));
             handle.record().keep();
         }
     }
-    let told = tokio::task::spawn_blocking(move || tell_of_settings(&known.0, &known.1));
+    let told = tokio::task::spawn_blocking(move || warn_about_changed_settings(&known.0, &known.1));
     // The task only reads the settings files.
     let _ = told.await;
     os.notify(&[NotifyState::Ready]);
 }
 
 /// Warns about settings that have changed on disk, because a daemon reads its settings only at startup.
-fn tell_of_settings(flags: &[Flag], known: &[Setting]) {
+fn warn_about_changed_settings(flags: &[Flag], known: &[Setting]) {
     match settings::load(flags) {
         Ok(Loaded { said, .. }) => {
             let is_other = |now: &&Setting| {
@@ -608,17 +618,17 @@ fn tell_of_settings(flags: &[Flag], known: &[Setting]) {
             let changed: Vec<&str> = said.iter().filter(is_other).map(|now| now.key.as_str()).collect();
             if !changed.is_empty() {
                 let changed = changed.join(", ");
-                say(format_args!(
+                print_stderr(format_args!(
                     "changed settings are not in effect yet: {changed}; run woodward upgrade to apply them"
                 ));
             }
         }
-        Err(refused) => say(format_args!("warning: {refused}")),
+        Err(refused) => print_stderr(format_args!("warning: {refused}")),
     }
 }
 
 /// Lists the services that are stopping, for example `acs/a, acs/b, acs/c and 7 more`.
-fn waited_for(handle: &Handle) -> String {
+fn stopping_services(handle: &Handle) -> String {
     let view = handle.view();
     let mut rows = view.rows().filter(|row| row.state == State::Stopping && row.strategy.is_none());
     let first: Vec<&str> = rows.by_ref().take(3).map(|row| row.path.as_str()).collect();
@@ -630,19 +640,19 @@ fn waited_for(handle: &Handle) -> String {
 
 /// Reports the status to the service manager with sd_notify, and extends its timeout while services are
 /// starting or stopping.
-async fn tell(handle: Handle, os: Os) {
+async fn notify_service_manager(handle: Handle, os: Os) {
     let mut facts = handle.record().follow_facts();
     let mut last = String::new();
     loop {
         // The view lags slightly behind the events, and the next event may not come for days.
-        handle.caught_up().await;
-        let (line, settled) = head(&handle);
+        handle.wait_until_view_is_current().await;
+        let (line, settled) = status_line(&handle);
         if line != last {
             os.notify(&[NotifyState::Status(&line)]);
             last = line;
         }
         if !settled {
-            os.notify(&[NotifyState::ExtendTimeoutUsec(3 * EXTEND.as_micros() as u32)]);
+            os.notify(&[NotifyState::ExtendTimeoutUsec(3 * EXTEND_INTERVAL.as_micros() as u32)]);
         }
         let fact = facts.recv();
         if settled {
@@ -652,33 +662,33 @@ async fn tell(handle: Handle, os: Os) {
             }
         } else {
             // Either an event or the timeout calls for a new notification.
-            let _ = tokio::time::timeout(EXTEND, fact).await;
+            let _ = tokio::time::timeout(EXTEND_INTERVAL, fact).await;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(STATUS_INTERVAL).await;
         facts = facts.resubscribe();
     }
 }
 
 /// Returns unused memory to the OS when all services are up, or after a minute at the latest, and again after
 /// each apply.
-async fn trim(handle: Handle) {
+async fn trim_memory_after_changes(handle: Handle) {
     for _ in 0..60 {
-        tokio::time::sleep(PAUSE).await;
-        if head(&handle).1 {
+        tokio::time::sleep(STATUS_INTERVAL).await;
+        if status_line(&handle).1 {
             break;
         }
     }
     loop {
         woodward_keeper::trim_memory();
-        handle.reloaded().await;
+        handle.wait_for_next_apply().await;
         // The reply to the apply is still being read.
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(STATUS_INTERVAL).await;
     }
 }
 
 /// Returns a one-line summary of all trees, and whether nothing is starting or stopping.
-fn head(handle: &Handle) -> (String, bool) {
-    let (up, all, settled) = handle.count();
+fn status_line(handle: &Handle) -> (String, bool) {
+    let (up, all, settled) = handle.service_counts();
     (format!("{up} of {all} up"), settled)
 }
 
@@ -687,7 +697,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_spoilt_meanwhile_do_not_end_a_daemon_that_follows_another_without_services() {
+    fn a_successor_daemon_survives_invalid_settings_even_without_running_services() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("t.toml");
         std::fs::write(&file, "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n").expect("a file");
@@ -700,15 +710,17 @@ mod tests {
             notified: false,
         };
         let start = |set: &str| {
-            let begun = begin(&args(set), false).unwrap_or_else(|failure| panic!("{failure}"));
-            settings(&args(set), begun.follows).map(|(_, why)| why.is_some()).map_err(|failure| failure.code)
+            let begun = load_initial_trees(&args(set), false).unwrap_or_else(|failure| panic!("{failure}"));
+            load_settings(&args(set), begun.is_successor)
+                .map(|(_, why)| why.is_some())
+                .map_err(|failure| failure.code)
         };
         assert_eq!(start("chaos=perhaps"), Err(Code::Config), "there is no earlier daemon");
         std::fs::remove_file(dir.path().join("applied.json")).expect("what it kept");
         assert_eq!(start("chaos=on"), Ok(false));
         assert_eq!(start("chaos=perhaps"), Ok(true));
         let full = Args { run: dir.path().join("nowhere"), ..args("chaos=on") };
-        assert!(begin(&full, false).is_err());
-        assert!(begin(&full, true).is_ok(), "services that were found are looked after");
+        assert!(load_initial_trees(&full, false).is_err());
+        assert!(load_initial_trees(&full, true).is_ok(), "services that were found are looked after");
     }
 }

@@ -29,23 +29,24 @@ use crate::runtime::Handle;
 const HALT: i32 = 37;
 
 /// Returns whether the signal requests a shutdown.
-pub(super) fn stops(signal: i32) -> bool {
+pub(super) fn is_shutdown(signal: i32) -> bool {
     matches!(signal, libc::SIGTERM | libc::SIGINT | libc::SIGPWR | HALT)
 }
 
 /// Forwards a signal to the essential services. Returns `true` if it is a SIGQUIT that no service handles,
 /// which requests a shutdown.
-pub(super) async fn pass_on(handle: &Handle, signal: i32) -> bool {
-    static TOLD: AtomicBool = AtomicBool::new(false);
+pub(super) async fn forward(handle: &Handle, signal: i32) -> bool {
+    static REPORTED: AtomicBool = AtomicBool::new(false);
     if matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU | libc::SIGCONT) {
         return false;
     }
     let mut reached = false;
-    for path in handle.plans().iter().flat_map(|plan| essential(&plan.tree)) {
+    for path in handle.plans().iter().flat_map(|plan| essential_paths(&plan.tree)) {
         // Go through the dispatcher, because the view may not yet show a service that has just started.
         reached |= handle.pass_on(&path, signal).await;
     }
-    if !reached && !matches!(signal, libc::SIGHUP | libc::SIGQUIT) && !TOLD.swap(true, Ordering::Relaxed) {
+    if !reached && !matches!(signal, libc::SIGHUP | libc::SIGQUIT) && !REPORTED.swap(true, Ordering::Relaxed)
+    {
         let text = format!("signal {signal} was not forwarded: no essential service is running");
         handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "signal", text));
         handle.record().keep();
@@ -54,7 +55,7 @@ pub(super) async fn pass_on(handle: &Handle, signal: i32) -> bool {
 }
 
 /// Returns the paths of a tree's essential services.
-fn essential(tree: &spec::Tree) -> Vec<String> {
+fn essential_paths(tree: &spec::Tree) -> Vec<String> {
     fn collect(above: &str, supervisor: &spec::Supervisor, into: &mut Vec<String>) {
         let spec::Children::List(children) = &supervisor.children else { return };
         for child in children {

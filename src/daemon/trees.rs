@@ -6,7 +6,7 @@ use crate::diagnostic::source::is_toml;
 use crate::diagnostic::{Diagnostic, Severity};
 use crate::plan::failover::{self, Site};
 use crate::plan::{Plan, sockets, together};
-use crate::report::{Code, Failure, say};
+use crate::report::{Code, Failure, print_stderr};
 use crate::settings::{Refused, Settings};
 use crate::tree::{self, Options};
 use crate::values::encoding;
@@ -64,7 +64,7 @@ pub(crate) fn read<'t>(
     let errors = all.iter().filter(|d| d.severity == Severity::Error).count();
     let config = |message| Failure::new(Code::Config, message);
     if errors > 0 {
-        all.iter().for_each(say);
+        all.iter().for_each(print_stderr);
         let s = if errors == 1 { "" } else { "s" };
         return Err(config(format!("cannot run: {errors} error{s}; nothing was started")));
     }
@@ -89,8 +89,8 @@ pub(crate) fn read<'t>(
 }
 
 /// Refuses a `strict` group on a host that does not offer what it asks for, and says which failure would split it.
-pub(crate) fn strict(plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
-    let splits: Vec<String> = plans.iter().flat_map(|plan| splits(plan, settings)).collect();
+pub(crate) fn check_strict_groups(plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
+    let splits: Vec<String> = plans.iter().flat_map(|plan| split_brain_risks(plan, settings)).collect();
     match splits.is_empty() {
         true => Ok(()),
         false => {
@@ -102,7 +102,7 @@ pub(crate) fn strict(plans: &[Plan], settings: &Settings) -> Result<(), Failure>
 }
 
 /// What keeps a `strict` group from this host.
-pub(crate) fn splits(plan: &Plan, settings: &Settings) -> Vec<String> {
+pub(crate) fn split_brain_risks(plan: &Plan, settings: &Settings) -> Vec<String> {
     let Some(failover) = &plan.failover else { return Vec::new() };
     let watchdog = !settings.watchdog_device.as_os_str().is_empty();
     let site = Site { members: settings.etcd.0.len(), watchdog };
@@ -111,20 +111,20 @@ pub(crate) fn splits(plan: &Plan, settings: &Settings) -> Vec<String> {
 }
 
 /// Settings that cannot be used, for who would start something by them.
-pub(crate) fn refused(refused: Refused) -> Failure {
-    wrong(&refused, |errors| format!("cannot run: {errors} in the settings; nothing was started"))
+pub(crate) fn cannot_run_with_settings(refused: Refused) -> Failure {
+    settings_failure(&refused, |errors| format!("cannot run: {errors} in the settings; nothing was started"))
 }
 
 /// The same for who only wants to know what they say.
 #[cfg(feature = "full")]
-pub(crate) fn unread(refused: Refused) -> Failure {
-    wrong(&refused, |errors| format!("cannot read the settings: {errors}"))
+pub(crate) fn cannot_read_settings(refused: Refused) -> Failure {
+    settings_failure(&refused, |errors| format!("cannot read the settings: {errors}"))
 }
 
-fn wrong(refused: &Refused, say: impl Fn(&str) -> String) -> Failure {
+fn settings_failure(refused: &Refused, summary: impl Fn(&str) -> String) -> Failure {
     let n = refused.0.len();
     let errors = if n == 1 { "1 error".to_owned() } else { format!("{n} errors") };
-    let message = format!("{refused}\n{}", say(&errors));
+    let message = format!("{refused}\n{}", summary(&errors));
     Failure::new(Code::Config, message).hint("fix the settings, then check them with woodward settings")
 }
 
@@ -137,7 +137,7 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
 /// After `cd current`, `site.toml` means `current/site.toml`, also when the link later points to another release.
 pub(crate) fn through_links(file: &Path) -> PathBuf {
     match linked_directory() {
-        Some(directory) if !climbs(file) => absolute(&directory.join(file)),
+        Some(directory) if !has_parent_component(file) => absolute(&directory.join(file)),
         _ => file.to_owned(),
     }
 }
@@ -145,11 +145,11 @@ pub(crate) fn through_links(file: &Path) -> PathBuf {
 /// Returns `$PWD` if it names the current directory through a symbolic link.
 fn linked_directory() -> Option<PathBuf> {
     let (logical, physical) = (PathBuf::from(std::env::var_os("PWD")?), std::env::current_dir().ok()?);
-    let is_link = logical.is_absolute() && !climbs(&logical) && logical != physical;
+    let is_link = logical.is_absolute() && !has_parent_component(&logical) && logical != physical;
     (is_link && logical.canonicalize().ok()? == physical).then_some(logical)
 }
 
-fn climbs(path: &Path) -> bool {
+fn has_parent_component(path: &Path) -> bool {
     path.components().any(|part| part == Component::ParentDir)
 }
 
@@ -169,7 +169,7 @@ pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
 
 /// Returns the ID in a tree file, if it is a literal without variables. Errors in the rest of the file are
 /// ignored, so that a tree started from an earlier version of it can still be found.
-pub(crate) fn id_of(file: &Path) -> Option<String> {
+pub(crate) fn literal_tree_id(file: &Path) -> Option<String> {
     let text = encoding::decode(&crate::input::read(file).ok()?).ok()?;
     let (table, _) = toml::de::DeTable::parse_recoverable(&text);
     let (_, id) = table.get_ref().iter().find(|(key, _)| key.get_ref() == "id")?;
@@ -182,7 +182,7 @@ pub(crate) fn is_id(text: &str) -> bool {
 }
 
 /// Returns the tree files in the directory `trees`, sorted by name. Fails if there are none.
-pub(crate) fn installed(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
+pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut files = match crate::input::list(trees) {
         Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
             return Err(Failure::new(Code::Config, format!("cannot read {}: {error}", trees.display())));
@@ -205,11 +205,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_editor_has_left_beside_a_tree_is_none() {
+    fn editor_lock_files_are_not_tree_files() {
         let trees = tempfile::tempdir().expect("a directory");
         std::fs::write(trees.path().join("site.toml"), "").expect("written");
         std::os::unix::fs::symlink("user@host.4711", trees.path().join(".#site.toml")).expect("a link");
-        let found = installed(trees.path()).ok();
+        let found = installed_tree_files(trees.path()).ok();
         assert_eq!(found, Some(vec![trees.path().join("site.toml")]));
     }
 }

@@ -31,7 +31,7 @@ const READY: &str = "woodward can take over:";
 
 /// The line printed before [`READY`]. A binary that omits it is the first release, which uses a different
 /// cgroup layout.
-const FINDS: &str = "woodward finds services in groups of their own";
+const NEW_CGROUP_LAYOUT: &str = "woodward finds services in groups of their own";
 
 /// A binary that has passed its trial run.
 pub struct Successor {
@@ -43,17 +43,22 @@ pub struct Successor {
 
 /// Runs `woodward trial`, which checks whether this binary could take over.
 pub fn run(args: super::Args) -> ExitCode {
-    end(super::could_run(&args).and_then(|()| {
+    end(super::check_startup(&args).and_then(|()| {
         let table = woodward_keeper::look(&args.run);
-        let failed = |e| Failure::new(Code::Failed, format!("cannot take over: cannot read the keeper's process table: {e}"));
+        let failed = |e| {
+            Failure::new(
+                Code::Failed,
+                format!("cannot take over: cannot read the keeper's process table: {e}"),
+            )
+        };
         table.map_err(failed)?;
-        report::print(&format!("{FINDS}\n{READY} {}\n", woodward_keeper::LANGUAGE));
+        report::print(&format!("{NEW_CGROUP_LAYOUT}\n{READY} {}\n", woodward_keeper::LANGUAGE));
         Ok(Code::Done)
     }))
 }
 
 /// Runs the trial of the binary `file`. Returns the open file if it can take over, and the reason otherwise.
-pub async fn of(file: &Path, os: &Os) -> Result<Successor, Problem> {
+pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
     let cannot = |why: String| Problem::new(1, format!("cannot upgrade to {}: {why}", file.display()));
     let path = file.to_owned();
     let open = move || {
@@ -124,7 +129,7 @@ pub async fn of(file: &Path, os: &Os) -> Result<Successor, Problem> {
         Err(_) => format!("its trial run did not finish within {} s", TIMEOUT.as_secs()),
         Ok(Err(error)) => error.replace(&name.0, &name.1),
         Ok(Ok(Some(ExitStatus::Code(0)))) if output.lines().any(|line| line == ready) => {
-            let is_first_release = !output.lines().any(|line| line == FINDS);
+            let is_first_release = !output.lines().any(|line| line == NEW_CGROUP_LAYOUT);
             return Ok(Successor { file: opened.into(), is_first_release });
         }
         Ok(Ok(Some(ExitStatus::Code(0)))) => {

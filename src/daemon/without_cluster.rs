@@ -19,7 +19,7 @@ pub(super) struct Joined {
     pub(super) handle: Infallible,
 }
 
-pub(super) async fn of(
+pub(super) async fn prepare(
     plans: &[Plan],
     _: &Settings,
     _: Option<&str>,

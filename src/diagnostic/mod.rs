@@ -121,7 +121,7 @@ impl fmt::Display for Diagnostic {
         let gutter = place.line.to_string().len().max(2);
         if let Some((line, width)) = &self.excerpt {
             let line = crate::secrets::hide_in_place(line);
-            let (line, before) = window(&line, place.column as usize - 1);
+            let (line, before) = visible_part(&line, place.column as usize - 1);
             let carets =
                 "^".repeat((*width as usize).min(line.chars().count().saturating_sub(before)).max(1));
             write!(f, "\n{:>gutter$} | {line}\n{:gutter$} | {:before$}{carets}", place.line, "", "")?;
@@ -140,7 +140,7 @@ impl fmt::Display for Diagnostic {
 
 /// Returns the part of `line` to display, and the new offset of `column` in it. A long line is shown from
 /// shortly before the column. Tabs become spaces so that the carets line up.
-fn window(line: &str, column: usize) -> (String, usize) {
+fn visible_part(line: &str, column: usize) -> (String, usize) {
     const MAX_WIDTH: usize = 160;
     let clean = |c: char| match c {
         c if c.is_control() => ' ',
@@ -165,10 +165,10 @@ pub struct Report {
     pub sources: Sources,
     /// Whether the tree is being checked rather than run. See [`Report::error_if_strict`].
     pub strict: bool,
-    found: Vec<(Option<Span>, Diagnostic)>,
+    diagnostics: Vec<(Option<Span>, Diagnostic)>,
     seen: HashSet<(Option<Span>, String)>,
     /// The latest dropped diagnostic, kept only so that the caller has something to add a hint to.
-    again: Option<Diagnostic>,
+    discarded: Option<Diagnostic>,
     errors: usize,
     stopped: bool,
 }
@@ -181,7 +181,7 @@ impl Report {
 
     /// Reports a configuration that cannot work. It is an error when a tree is checked, but only a warning
     /// when services may be running from that tree.
-    pub fn useless(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
+    pub fn error_if_strict(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
         let severity = if self.strict { Severity::Error } else { Severity::Warning };
         self.add(severity, Some(span), message.into())
     }
@@ -192,12 +192,12 @@ impl Report {
     }
 
     /// Reports a problem that exists only on this host. See [`Severity::Host`].
-    pub fn host(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
+    pub fn host_problem(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
         self.add(Severity::Host, Some(span), message.into())
     }
 
     /// Reports a diagnostic that has no position in a file.
-    pub fn placeless(&mut self, severity: Severity, message: impl Into<String>) -> &mut Diagnostic {
+    pub fn without_span(&mut self, severity: Severity, message: impl Into<String>) -> &mut Diagnostic {
         self.add(severity, None, message.into())
     }
 
@@ -220,21 +220,21 @@ impl Report {
 
     /// Returns the source files and all diagnostics, sorted by file and position.
     pub fn finish(mut self) -> (Sources, Vec<Diagnostic>) {
-        self.found.sort_by_key(|(span, _)| *span);
-        (self.sources, self.found.into_iter().map(|(_, d)| d).collect())
+        self.diagnostics.sort_by_key(|(span, _)| *span);
+        (self.sources, self.diagnostics.into_iter().map(|(_, d)| d).collect())
     }
 
     fn add(&mut self, severity: Severity, span: Option<Span>, message: String) -> &mut Diagnostic {
         let mut diagnostic = Diagnostic::new(severity, message);
         if self.stopped || !self.seen.insert((span, diagnostic.message.clone())) {
-            return self.again.insert(diagnostic);
+            return self.discarded.insert(diagnostic);
         }
         if severity == Severity::Error
             && let Err(exceeded) = limits::ERRORS.add(&mut self.errors, 1)
         {
             self.stopped = true;
-            self.found.push((None, Diagnostic::new(severity, exceeded.to_string())));
-            return self.again.insert(diagnostic);
+            self.diagnostics.push((None, Diagnostic::new(severity, exceeded.to_string())));
+            return self.discarded.insert(diagnostic);
         }
         if let Some(span) = span {
             diagnostic.place = Some(self.sources.place(span));
@@ -242,8 +242,8 @@ impl Report {
                 .then(|| self.sources.line(span))
                 .filter(|(line, _)| line.len() <= MAX_EXCERPT);
         }
-        self.found.push((span, diagnostic));
-        let last = self.found.len() - 1;
-        &mut self.found[last].1
+        self.diagnostics.push((span, diagnostic));
+        let last = self.diagnostics.len() - 1;
+        &mut self.diagnostics[last].1
     }
 }

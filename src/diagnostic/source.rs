@@ -35,25 +35,25 @@ pub struct Source {
 /// Maps paths for a tree that is read from one directory but will run from another. The files next to the
 /// tree move with it.
 #[derive(Clone, Debug)]
-pub struct Moved {
+pub struct Relocation {
     from: PathBuf,
     to: PathBuf,
 }
 
-impl Moved {
+impl Relocation {
     /// Returns the mapping that moves the directory of the tree file `file` to `to`.
-    pub fn new(file: &Path, to: &Path) -> Moved {
-        Moved { from: resolved(&directory(file)), to: to.to_path_buf() }
+    pub fn new(file: &Path, to: &Path) -> Relocation {
+        Relocation { from: resolved(&directory(file)), to: to.to_path_buf() }
     }
 
     /// Returns the path that a file will have after the move.
-    pub fn then(&self, path: &Path) -> PathBuf {
+    pub fn destination(&self, path: &Path) -> PathBuf {
         let itself = resolved(path);
         itself.strip_prefix(&self.from).map_or_else(|_| path.to_path_buf(), |rest| join(&self.to, rest))
     }
 
     /// Returns the current path of a file, given its path after the move.
-    pub fn now(&self, path: &Path) -> PathBuf {
+    pub fn origin(&self, path: &Path) -> PathBuf {
         path.strip_prefix(&self.to).map_or_else(|_| path.to_path_buf(), |rest| join(&self.from, rest))
     }
 }
@@ -82,7 +82,7 @@ pub struct Sources {
     files: Vec<Source>,
     /// The offsets of the line starts in each file. A position is looked up for every key, and files can have
     /// thousands of lines.
-    lines: Vec<Vec<usize>>,
+    line_starts: Vec<Vec<usize>>,
 }
 
 /// A position in a file. Lines and columns start at 1, and columns count characters.
@@ -107,7 +107,7 @@ impl Sources {
     /// Adds a file and returns its ID.
     pub fn add(&mut self, source: Source) -> FileId {
         let starts = source.text.match_indices('\n').map(|(at, _)| at + 1);
-        self.lines.push(std::iter::once(0).chain(starts).collect());
+        self.line_starts.push(std::iter::once(0).chain(starts).collect());
         self.files.push(source);
         FileId(u32::try_from(self.files.len() - 1).unwrap_or(u32::MAX))
     }
@@ -125,28 +125,28 @@ impl Sources {
     /// Returns the line and column where a span starts.
     pub fn place(&self, span: Span) -> Place {
         let file = self.file(span.file);
-        let at = floor(&file.text, span.start as usize);
-        let lines = &self.lines[span.file.0 as usize];
+        let at = floor_char_boundary(&file.text, span.start as usize);
+        let lines = &self.line_starts[span.file.0 as usize];
         let line = lines.partition_point(|start| *start <= at);
         let column = file.text[lines[line - 1]..at].chars().count() + 1;
-        Place { file: file.name.clone(), line: count(line), column: count(column) }
+        Place { file: file.name.clone(), line: saturating_u32(line), column: saturating_u32(column) }
     }
 
     /// Returns the line in which a span starts, and the number of characters of that line that the span
     /// covers (at least 1).
     pub fn line(&self, span: Span) -> (String, u32) {
         let text = &self.file(span.file).text;
-        let start = floor(text, span.start as usize);
+        let start = floor_char_boundary(text, span.start as usize);
         let line_start = text[..start].rfind('\n').map_or(0, |at| at + 1);
         let line_end = text[start..].find('\n').map_or(text.len(), |at| start + at);
-        let end = floor(text, span.end as usize).clamp(start, line_end);
-        let width = count(text[start..end].trim_end().chars().count()).max(1);
+        let end = floor_char_boundary(text, span.end as usize).clamp(start, line_end);
+        let width = saturating_u32(text[start..end].trim_end().chars().count()).max(1);
         (text[line_start..line_end].trim_end().to_owned(), width)
     }
 }
 
 /// Returns the nearest character boundary at or before `at`.
-fn floor(text: &str, at: usize) -> usize {
+fn floor_char_boundary(text: &str, at: usize) -> usize {
     let mut at = at.min(text.len());
     while !text.is_char_boundary(at) {
         at -= 1;
@@ -154,6 +154,6 @@ fn floor(text: &str, at: usize) -> usize {
     at
 }
 
-fn count(n: usize) -> u32 {
+fn saturating_u32(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::plan::{Check, Health, Probe};
-use crate::runtime::task::{Ask, OWN};
+use crate::runtime::task::{CHECK_PREFIX, CheckFn};
 
 /// A readiness or health check that calls a closure. Create it with [`check()`].
 ///
 /// The timing methods apply only when it is passed to [`Child::health`](super::Child::health).
 #[derive(Clone)]
 pub struct OwnCheck {
-    ask: Ask,
+    closure: CheckFn,
     every: Duration,
     timeout: Duration,
     misses: u32,
@@ -23,18 +23,18 @@ pub struct OwnCheck {
 /// A readiness condition for [`Child::ready`](super::Child::ready). It converts from a [`Probe`] or from the
 /// result of [`check()`].
 #[derive(Clone, Debug)]
-pub struct Condition(pub(super) Asked<Probe>);
+pub struct Condition(pub(super) CheckSpec<Probe>);
 
 /// A health check for [`Child::health`](super::Child::health). It converts from a [`Health`] or from the
 /// result of [`check()`].
 #[derive(Clone, Debug)]
-pub struct Checks(pub(super) Asked<Health>);
+pub struct Checks(pub(super) CheckSpec<Health>);
 
 /// The definition of a probe or health check, with its closure if it has one.
 #[derive(Clone)]
-pub(super) struct Asked<T> {
-    pub(super) what: T,
-    pub(super) own: Option<Ask>,
+pub(super) struct CheckSpec<T> {
+    pub(super) definition: T,
+    pub(super) closure: Option<CheckFn>,
 }
 
 /// Creates a readiness or health check from an async closure. The check passes if the closure returns `Ok`.
@@ -51,7 +51,7 @@ where
     E: Display,
 {
     OwnCheck {
-        ask: asked(ask),
+        closure: box_check(ask),
         every: Duration::from_secs(10),
         timeout: Duration::from_secs(3),
         misses: 3,
@@ -59,7 +59,7 @@ where
     }
 }
 
-pub(super) fn asked<F, E>(ask: impl Fn() -> F + Send + Sync + 'static) -> Ask
+pub(super) fn box_check<F, E>(ask: impl Fn() -> F + Send + Sync + 'static) -> CheckFn
 where
     F: Future<Output = Result<(), E>> + Send + 'static,
     E: Display,
@@ -97,34 +97,35 @@ impl OwnCheck {
 }
 
 impl From<Probe> for Condition {
-    fn from(what: Probe) -> Condition {
-        Condition(Asked { what, own: None })
+    fn from(definition: Probe) -> Condition {
+        Condition(CheckSpec { definition, closure: None })
     }
 }
 
 impl From<OwnCheck> for Condition {
     fn from(check: OwnCheck) -> Condition {
-        Condition(Asked { what: own("ready"), own: Some(check.ask) })
+        Condition(CheckSpec { definition: closure_probe("ready"), closure: Some(check.closure) })
     }
 }
 
 impl From<Health> for Checks {
-    fn from(what: Health) -> Checks {
-        Checks(Asked { what, own: None })
+    fn from(definition: Health) -> Checks {
+        Checks(CheckSpec { definition, closure: None })
     }
 }
 
 impl From<OwnCheck> for Checks {
     fn from(check: OwnCheck) -> Checks {
-        let OwnCheck { ask, every, timeout, misses, start_after } = check;
-        let health = Health { check: Check::Probe(own("health")), every, timeout, misses, start_after };
-        Checks(Asked { what: health, own: Some(ask) })
+        let OwnCheck { closure: ask, every, timeout, misses, start_after } = check;
+        let health =
+            Health { check: Check::Probe(closure_probe("health")), every, timeout, misses, start_after };
+        Checks(CheckSpec { definition: health, closure: Some(ask) })
     }
 }
 
 /// Returns the probe that represents a closure in a plan: a command of the form `@NAME`.
-fn own(name: &str) -> Probe {
-    Probe::Exec(vec![format!("{OWN}{name}")])
+fn closure_probe(name: &str) -> Probe {
+    Probe::Exec(vec![format!("{CHECK_PREFIX}{name}")])
 }
 
 impl Debug for OwnCheck {
@@ -136,8 +137,8 @@ impl Debug for OwnCheck {
     }
 }
 
-impl<T: Debug> Debug for Asked<T> {
+impl<T: Debug> Debug for CheckSpec<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.what.fmt(f)
+        self.definition.fmt(f)
     }
 }

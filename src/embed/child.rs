@@ -13,7 +13,7 @@ use crate::plan::{
     Check, Health, Output, Plan, Probe, Resources, Sandbox, SupervisorPlan, WorkerPlan, outline,
 };
 use crate::runtime::branch::Branch;
-use crate::runtime::task::{Ask, Body, Context, OWN, Outcome, Tasks};
+use crate::runtime::task::{Body, CHECK_PREFIX, CheckFn, Context, Outcome, Tasks};
 use spec::{AutoShutdown, Backoff, Exhausted, InitialStart, Order, Restart, Shutdown, Strategy};
 
 /// The definition of a child of a supervisor. Use it through the aliases [`Service`], [`Task`] and
@@ -30,7 +30,7 @@ pub struct Child<K> {
     shutdown: Shutdown,
     after: Vec<String>,
     backoff: Option<Backoff>,
-    is: K,
+    kind: K,
 }
 
 /// A child that is an operating system process.
@@ -61,7 +61,7 @@ pub struct Work {
     plan: WorkerPlan,
     worker: spec::Worker,
     /// The check closures, each with its name in the plan.
-    checks: Vec<(String, Ask)>,
+    checks: Vec<(String, CheckFn)>,
 }
 
 /// Implemented by the kinds of child that can have readiness and health checks: those of [`Service`] and
@@ -102,7 +102,7 @@ pub enum AnyChild {
 }
 
 impl<K> Child<K> {
-    fn of(id: impl Into<String>, is: K, shutdown: Shutdown) -> Child<K> {
+    fn with_kind(id: impl Into<String>, kind: K, shutdown: Shutdown) -> Child<K> {
         Child {
             id: id.into(),
             description: None,
@@ -111,7 +111,7 @@ impl<K> Child<K> {
             shutdown,
             after: Vec::new(),
             backoff: None,
-            is,
+            kind,
         }
     }
 
@@ -178,10 +178,10 @@ impl<K: Worker> Child<K> {
     /// By default, a child is ready as soon as it has started.
     pub fn ready(mut self, condition: impl Into<Condition>, within: Duration) -> Self {
         let Condition(condition) = condition.into();
-        let work = self.is.work();
-        work.plan.ready = Some(condition.what);
+        let work = self.kind.work();
+        work.plan.ready = Some(condition.definition);
         work.worker.ready.within = Some(within);
-        work.checks.extend(condition.own.map(|ask| (format!("{OWN}ready"), ask)));
+        work.checks.extend(condition.closure.map(|ask| (format!("{CHECK_PREFIX}ready"), ask)));
         self
     }
 
@@ -192,9 +192,9 @@ impl<K: Worker> Child<K> {
     /// earlier one.
     pub fn health(mut self, checks: impl Into<Checks>) -> Self {
         let Checks(checks) = checks.into();
-        let work = self.is.work();
-        work.plan.health = Some(checks.what);
-        work.checks.extend(checks.own.map(|ask| (format!("{OWN}health"), ask)));
+        let work = self.kind.work();
+        work.plan.health = Some(checks.definition);
+        work.checks.extend(checks.closure.map(|ask| (format!("{CHECK_PREFIX}health"), ask)));
         self
     }
 
@@ -224,13 +224,13 @@ impl Child<Process> {
             ..spec::Worker::default()
         };
         let shutdown = Shutdown::Time(Duration::from_secs(5));
-        Child::of(id, Process(Work { plan, worker, checks: Vec::new() }), shutdown)
+        Child::with_kind(id, Process(Work { plan, worker, checks: Vec::new() }), shutdown)
     }
 
     /// Sets an environment variable of the service, in addition to those that it inherits.
     pub fn environment(mut self, name: impl Into<String>, value: impl Into<String>) -> Service {
         let (name, value) = (name.into(), value.into());
-        let environment = Arc::make_mut(&mut self.is.0.plan.environment);
+        let environment = Arc::make_mut(&mut self.kind.0.plan.environment);
         environment.retain(|(known, _)| *known != name);
         environment.push((name, value));
         environment.sort();
@@ -250,7 +250,7 @@ impl Child<Process> {
 
     /// Changes the service's [`WorkerPlan`] directly, for options that have no method of their own.
     pub fn plan(mut self, change: impl FnOnce(&mut WorkerPlan)) -> Service {
-        let Work { plan, worker, .. } = &mut self.is.0;
+        let Work { plan, worker, .. } = &mut self.kind.0;
         change(plan);
         worker.ends.stop_signal = plan.stop.signal;
         self
@@ -270,7 +270,7 @@ impl Child<Routine> {
     {
         let plan = WorkerPlan { task: true, output: Output::Null, ..WorkerPlan::default() };
         let work = Box::new(Work { plan, ..Work::default() });
-        Child::of(id, Routine { body: routine(body), work }, Shutdown::Time(Duration::from_secs(5)))
+        Child::with_kind(id, Routine { body: box_body(body), work }, Shutdown::Time(Duration::from_secs(5)))
     }
 
     /// Makes the task ready only when it calls [`Context::ready`], which it must do `within` this time. By
@@ -281,7 +281,7 @@ impl Child<Routine> {
 }
 
 /// Boxes a task function for the dispatcher.
-pub(super) fn routine<F>(body: impl Fn(Context) -> F + Send + Sync + 'static) -> Body
+pub(super) fn box_body<F>(body: impl Fn(Context) -> F + Send + Sync + 'static) -> Body
 where
     F: Future<Output = Outcome> + Send + 'static,
 {
@@ -292,12 +292,12 @@ impl Child<Group> {
     /// Creates a supervisor without children.
     pub fn new(id: impl Into<String>) -> Supervisor {
         let flags = spec::Supervisor::default();
-        Child::of(id, Group { flags, children: Vec::new() }, Shutdown::Infinity)
+        Child::with_kind(id, Group { flags, children: Vec::new() }, Shutdown::Infinity)
     }
 
     /// Appends a child. Children start in the order in which they are added, and stop in reverse order.
     pub fn child(mut self, child: impl Into<AnyChild>) -> Supervisor {
-        self.is.children.push(child.into());
+        self.kind.children.push(child.into());
         self
     }
 
@@ -307,7 +307,7 @@ impl Child<Group> {
     /// as a template. Nothing runs until you call
     /// [`Control::start_instance`](super::Control::start_instance).
     pub fn strategy(mut self, strategy: Strategy) -> Supervisor {
-        self.is.flags.strategy = strategy;
+        self.kind.flags.strategy = strategy;
         self
     }
 
@@ -316,29 +316,29 @@ impl Child<Group> {
     ///
     /// `period` is rounded down to whole seconds, with a minimum of 1 s.
     pub fn intensity(mut self, intensity: u32, period: Duration) -> Supervisor {
-        self.is.flags.intensity = intensity;
-        self.is.flags.period = u32::try_from(period.as_secs()).unwrap_or(u32::MAX).max(1);
+        self.kind.flags.intensity = intensity;
+        self.kind.flags.period = u32::try_from(period.as_secs()).unwrap_or(u32::MAX).max(1);
         self
     }
 
     /// Sets whether the supervisor shuts down when its [significant](Child::significant) children exit
     /// normally. The default is [`AutoShutdown::Never`].
     pub fn auto_shutdown(mut self, auto_shutdown: AutoShutdown) -> Supervisor {
-        self.is.flags.auto_shutdown = auto_shutdown;
+        self.kind.flags.auto_shutdown = auto_shutdown;
         self
     }
 
     /// Sets what happens if a child's first start fails. The default is [`InitialStart::Fail`], which makes
     /// the supervisor's own start fail.
     pub fn initial_start(mut self, initial_start: InitialStart) -> Supervisor {
-        self.is.flags.initial_start = initial_start;
+        self.kind.flags.initial_start = initial_start;
         self
     }
 
     /// Sets what happens when the supervisor exceeds its restart limit. The default is
     /// [`Exhausted::Escalate`].
     pub fn exhausted(mut self, exhausted: Exhausted) -> Supervisor {
-        self.is.flags.exhausted = exhausted;
+        self.kind.flags.exhausted = exhausted;
         self
     }
 }
@@ -374,9 +374,9 @@ impl Debug for Work {
 }
 
 /// Validates a tree and converts it into a plan. Its task functions and checks are added to `tasks`.
-pub(super) fn plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<Plan, BuildError> {
+pub(super) fn to_plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<Plan, BuildError> {
     let mut builder = Planner::default();
-    name(&tree.id, &tree.id)?;
+    validate_id(&tree.id, &tree.id)?;
     let root = builder.supervisor(tree, &tree.id)?;
     let shutdown = match tree.shutdown {
         Shutdown::Time(time) => Some(time),
@@ -384,7 +384,7 @@ pub(super) fn plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<Plan, BuildEr
     };
     let tree = spec::Tree { id: tree.id.as_str().into(), root, shutdown, seed: 0 };
     let Planner { workers, supervisors, mut branch } = builder;
-    branch.give(tasks);
+    branch.register_tasks(tasks);
     Ok(Plan {
         tree,
         workers,
@@ -401,7 +401,7 @@ pub(super) fn plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<Plan, BuildEr
 
 /// Validates a child and converts it into a subtree that can be added below the supervisor at the path
 /// `above`.
-pub(super) fn branch(child: &AnyChild, above: &str) -> Result<Branch, BuildError> {
+pub(super) fn to_branch(child: &AnyChild, above: &str) -> Result<Branch, BuildError> {
     let mut builder = Planner::default();
     let child = builder.child(child, above)?;
     let Planner { workers, branch, .. } = builder;
@@ -422,13 +422,13 @@ impl Planner {
         let wrong = |why: String| Err(BuildError { path: path.to_owned(), why });
         self.supervisors.push(SupervisorPlan { path: path.to_owned(), description: of.description.clone() });
         let mut children: Vec<spec::Child> = Vec::new();
-        for child in &of.is.children {
+        for child in &of.kind.children {
             let made = self.child(child, path)?;
             if children.iter().any(|known| known.id == made.id) {
                 return wrong(format!("two children are called {:?}", made.id));
             }
             let can_end =
-                made.restart != Restart::Permanent && of.is.flags.auto_shutdown != AutoShutdown::Never;
+                made.restart != Restart::Permanent && of.kind.flags.auto_shutdown != AutoShutdown::Never;
             if made.significant && !can_end {
                 return wrong(format!(
                     "{:?} is significant, but it is permanent or its supervisor has no auto_shutdown",
@@ -437,14 +437,16 @@ impl Planner {
             }
             children.push(made);
         }
-        if of.is.flags.strategy == Strategy::SimpleOneForOne {
+        if of.kind.flags.strategy == Strategy::SimpleOneForOne {
             let template = children.pop().filter(|child| children.is_empty() && is_worker(child));
             return match template {
                 Some(child) => {
                     let children = spec::Children::Template(Box::new(child));
-                    Ok(spec::Supervisor { children, ..of.is.flags.clone() })
+                    Ok(spec::Supervisor { children, ..of.kind.flags.clone() })
                 }
-                None => wrong("simple_one_for_one needs exactly one service or task as its template".to_owned()),
+                None => {
+                    wrong("simple_one_for_one needs exactly one service or task as its template".to_owned())
+                }
             };
         }
         let unknown = |id: &&str| !children.iter().any(|child| *child.id == **id);
@@ -455,8 +457,8 @@ impl Planner {
             return wrong("its children have a dependency cycle".to_owned());
         }
         let ordered = children.iter().any(|child| !child.after.is_empty());
-        let order = if ordered { Order::Dependencies } else { of.is.flags.order };
-        Ok(spec::Supervisor { order, children: spec::Children::List(children), ..of.is.flags.clone() })
+        let order = if ordered { Order::Dependencies } else { of.kind.flags.order };
+        Ok(spec::Supervisor { order, children: spec::Children::List(children), ..of.kind.flags.clone() })
     }
 
     fn child(&mut self, child: &AnyChild, above: &str) -> Result<spec::Child, BuildError> {
@@ -466,18 +468,18 @@ impl Planner {
             AnyChild::Supervisor(child) => &child.id,
         };
         let path = format!("{above}/{id}");
-        name(id, &path)?;
+        validate_id(id, &path)?;
         Ok(match child {
             AnyChild::Supervisor(child) => child.spec(spec::Kind::Supervisor(self.supervisor(child, &path)?)),
             AnyChild::Service(child) => {
-                if child.is.0.plan.command.is_empty() {
+                if child.kind.0.plan.command.is_empty() {
                     return Err(BuildError { path, why: "its command is empty".to_owned() });
                 }
-                child.spec(self.worker(path, &child.description, &child.is.0))
+                child.spec(self.worker(path, &child.description, &child.kind.0))
             }
             AnyChild::Task(child) => {
-                self.branch.bodies.push((path.clone(), child.is.body.clone()));
-                child.spec(self.worker(path, &child.description, &child.is.work))
+                self.branch.bodies.push((path.clone(), child.kind.body.clone()));
+                child.spec(self.worker(path, &child.description, &child.kind.work))
             }
         })
     }
@@ -499,7 +501,7 @@ fn is_worker(child: &spec::Child) -> bool {
 }
 
 /// Checks that an ID has the same syntax as in tree files.
-fn name(id: &str, path: &str) -> Result<(), BuildError> {
+fn validate_id(id: &str, path: &str) -> Result<(), BuildError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "_.:@-".contains(c);
     match !id.is_empty() && id.chars().all(allowed) {
         true => Ok(()),

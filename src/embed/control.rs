@@ -17,7 +17,7 @@ use crate::record::format::is_within;
 use crate::runtime::{Closed, Handle, InstanceError};
 
 /// The user name under which requests through this API appear in events.
-const BY: &str = "the program";
+const REQUESTER: &str = "the program";
 
 /// A handle that inspects and controls a running tree. Get it from
 /// [`Running::control`](super::Running::control).
@@ -28,7 +28,7 @@ const BY: &str = "the program";
 pub struct Control {
     pub(super) handle: Handle,
     /// The sender is dropped when the tree is no longer supervised.
-    pub(super) life: watch::Receiver<()>,
+    pub(super) supervised: watch::Receiver<()>,
 }
 
 /// The error of a [`Control`] operation. It is displayed as, for example,
@@ -52,7 +52,7 @@ impl Control {
     /// # Errors
     /// Fails if there is no such child, if its start fails, or if the tree is stopping.
     pub async fn start_child_again(&self, path: &str) -> Result<(), Refused> {
-        self.ask("start", path, path, Verb::Start).await
+        self.request("start", path, path, Verb::Start).await
     }
 
     /// Stops a child and keeps it down until [`Control::start_child_again`] is called. Returns when the child
@@ -61,7 +61,7 @@ impl Control {
     /// # Errors
     /// Fails if there is no such child or if the tree is stopping.
     pub async fn stop_child(&self, path: &str) -> Result<(), Refused> {
-        self.ask("stop", path, path, Verb::Stop { with_dependents: false }).await
+        self.request("stop", path, path, Verb::Stop { with_dependents: false }).await
     }
 
     /// Restarts a child, together with the siblings that its crash would restart. This does not count toward
@@ -71,7 +71,7 @@ impl Control {
     /// Fails if there is no such child, if it is stopped or held, if its start fails, or if the tree is
     /// stopping.
     pub async fn restart(&self, path: &str) -> Result<(), Refused> {
-        self.ask("restart", path, path, Verb::Restart { only: false }).await
+        self.request("restart", path, path, Verb::Restart { only: false }).await
     }
 
     /// Suspends automatic restarts at and below `path`, for example during maintenance. Running children are
@@ -83,7 +83,7 @@ impl Control {
     /// Fails if there is no such child or if the tree is stopping.
     pub async fn hold(&self, path: &str, time: Option<Duration>) -> Result<(), Refused> {
         let until = time.map(|time| self.handle.now() + time);
-        self.ask("hold", path, path, Verb::Hold { until }).await
+        self.request("hold", path, path, Verb::Hold { until }).await
     }
 
     /// Ends a [hold](Control::hold), and starts the children that would have been restarted during it.
@@ -91,7 +91,7 @@ impl Control {
     /// # Errors
     /// Fails if there is no such child or if the tree is stopping.
     pub async fn release(&self, path: &str) -> Result<(), Refused> {
-        self.ask("release", path, path, Verb::Release).await
+        self.request("release", path, path, Verb::Release).await
     }
 
     /// Adds a service, task or supervisor as the last child of the supervisor at the given path, and starts
@@ -105,13 +105,13 @@ impl Control {
     /// or if its start fails. The child is not added in that case.
     pub async fn start_child(&self, supervisor: &str, child: impl Into<AnyChild>) -> Result<(), Refused> {
         let refused = |path: String, why: String| Refused { verb: "start", path, why };
-        let branch = child::branch(&child.into(), supervisor)
+        let branch = child::to_branch(&child.into(), supervisor)
             .map_err(|BuildError { path, why }| refused(path, why))?;
         let id = branch.child.as_ref().map(|child| child.id.to_string()).unwrap_or_default();
         let path = format!("{supervisor}/{id}");
         let mut facts = self.handle.record().follow_facts();
-        let reply = self.handle.start_child(supervisor, branch, who()).await;
-        self.judge("start", &path, reply, &mut facts)
+        let reply = self.handle.start_child(supervisor, branch, requester()).await;
+        self.reply_to_result("start", &path, reply, &mut facts)
     }
 
     /// Starts an instance of the template of a `simple_one_for_one` supervisor, and returns the instance's
@@ -132,12 +132,13 @@ impl Control {
             arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let verb = "start an instance of";
         let mut facts = self.handle.record().follow_facts();
-        let (reply, instance) = match self.handle.start_named_instance(supervisor, &arguments, who()).await {
-            Ok((reply, instance)) => (Ok(reply), instance),
-            Err(InstanceError::Closed(closed)) => (Err(closed), None),
-            Err(InstanceError::Arguments { path, why }) => return Err(Refused { verb, path, why }),
-        };
-        self.judge(verb, supervisor, reply, &mut facts)?;
+        let (reply, instance) =
+            match self.handle.start_named_instance(supervisor, &arguments, requester()).await {
+                Ok((reply, instance)) => (Ok(reply), instance),
+                Err(InstanceError::Closed(closed)) => (Err(closed), None),
+                Err(InstanceError::Arguments { path, why }) => return Err(Refused { verb, path, why }),
+            };
+        self.reply_to_result(verb, supervisor, reply, &mut facts)?;
         Ok(instance.unwrap_or_default())
     }
 
@@ -150,11 +151,11 @@ impl Control {
             let why = "it is the root; stop the tree instead".to_owned();
             return Err(Refused { verb: "remove", path: path.to_owned(), why });
         };
-        self.ask("remove", path, above, Verb::TerminateChild(id.into())).await?;
+        self.request("remove", path, above, Verb::TerminateChild(id.into())).await?;
         match id.contains('#') {
             // An instance is removed automatically when it is terminated.
             true => Ok(()),
-            false => self.ask("remove", path, above, Verb::DeleteChild(id.into())).await,
+            false => self.request("remove", path, above, Verb::DeleteChild(id.into())).await,
         }
     }
 
@@ -163,8 +164,10 @@ impl Control {
     pub async fn ready(&self) -> bool {
         let mut statuses = self.statuses();
         loop {
-            let Some(view) = self.next(&mut statuses).await else { return false };
-            if is_over(&view) || view.rows().any(|row| row.state == State::Parked && row.next.is_none()) {
+            let Some(view) = self.next_status(&mut statuses).await else { return false };
+            if has_terminated(&view)
+                || view.rows().any(|row| row.state == State::Parked && row.next.is_none())
+            {
                 return false;
             }
             if view.version > 0 && view.rows().all(is_settled) {
@@ -176,18 +179,18 @@ impl Control {
     /// Waits until the tree has terminated for any reason, or is no longer supervised.
     pub async fn over(&self) {
         let mut statuses = self.statuses();
-        while let Some(view) = self.next(&mut statuses).await {
-            if is_over(&view) {
+        while let Some(view) = self.next_status(&mut statuses).await {
+            if has_terminated(&view) {
                 return;
             }
         }
     }
 
     /// Returns the next status, or `None` if the tree is no longer supervised.
-    async fn next(&self, statuses: &mut Statuses) -> Option<Arc<View>> {
+    async fn next_status(&self, statuses: &mut Statuses) -> Option<Arc<View>> {
         tokio::select! {
             biased;
-            () = end(&self.life) => None,
+            () = supervision_ended(&self.supervised) => None,
             view = statuses.next() => Some(view),
         }
     }
@@ -205,19 +208,19 @@ impl Control {
 
     /// Returns a stream of the events from now on, such as starts, exits and restarts.
     pub fn events(&self) -> Events {
-        Events { facts: self.handle.record().follow_facts(), life: self.life.clone() }
+        Events { facts: self.handle.record().follow_facts(), supervised: self.supervised.clone() }
     }
 
     /// Sends a request to the child or supervisor at `to`. `verb` and `path` are used in the error.
-    async fn ask(&self, verb: &'static str, path: &str, to: &str, what: Verb) -> Result<(), Refused> {
+    async fn request(&self, verb: &'static str, path: &str, to: &str, what: Verb) -> Result<(), Refused> {
         let mut facts = self.handle.record().follow_facts();
-        let reply = self.handle.request(to, what, who()).await;
-        self.judge(verb, path, reply, &mut facts)
+        let reply = self.handle.request(to, what, requester()).await;
+        self.reply_to_result(verb, path, reply, &mut facts)
     }
 
     /// Converts a reply into a result. The reason for a failed start is taken from the events since the
     /// request.
-    fn judge(
+    fn reply_to_result(
         &self,
         verb: &'static str,
         path: &str,
@@ -235,7 +238,8 @@ impl Control {
                         }
                     }
                 });
-                let own = facts.filter(|fact| is_within(&fact.path, path)).filter_map(|fact| failure(&fact));
+                let own =
+                    facts.filter(|fact| is_within(&fact.path, path)).filter_map(|fact| start_failure(&fact));
                 own.last().map_or_else(|| ErrorKind::StartFailed.clause().to_owned(), |(_, why)| why)
             }
             Ok(Reply::Error(kind)) => kind.clause().to_owned(),
@@ -253,25 +257,25 @@ fn is_settled(row: &Row) -> bool {
     row.is_as_planned() || done
 }
 
-fn is_over(view: &View) -> bool {
+fn has_terminated(view: &View) -> bool {
     view.rows().next().is_some_and(|root| matches!(root.state, State::Stopped | State::Parked))
 }
 
 /// Returns the path and the reason if this event reports a child's own failed start, as opposed to a failure
 /// below a supervisor.
-pub(super) fn failure(fact: &Event) -> Option<(String, String)> {
+pub(super) fn start_failure(fact: &Event) -> Option<(String, String)> {
     let own = fact.kind == "start_failed" && fact.word("why") != Some("child");
     let why = fact.text.strip_prefix("start failed: ").unwrap_or(&fact.text);
     own.then(|| (fact.path.clone(), why.to_owned()))
 }
 
-fn who() -> Who {
-    Who { by: BY.to_owned(), text: None }
+fn requester() -> Who {
+    Who { by: REQUESTER.to_owned(), text: None }
 }
 
 /// Resolves when the tree is no longer supervised.
-async fn end(life: &watch::Receiver<()>) {
-    let mut life = life.clone();
+async fn supervision_ended(supervised: &watch::Receiver<()>) {
+    let mut life = supervised.clone();
     while life.changed().await.is_ok() {}
 }
 
@@ -279,7 +283,7 @@ async fn end(life: &watch::Receiver<()>) {
 #[derive(Debug)]
 pub struct Events {
     facts: broadcast::Receiver<Arc<Event>>,
-    life: watch::Receiver<()>,
+    supervised: watch::Receiver<()>,
 }
 
 impl Events {
@@ -290,7 +294,7 @@ impl Events {
             let next = tokio::select! {
                 biased;
                 next = self.facts.recv() => next,
-                () = end(&self.life) => return None,
+                () = supervision_ended(&self.supervised) => return None,
             };
             match next {
                 Ok(event) => return Some(event),
@@ -312,7 +316,7 @@ impl Statuses {
     /// latest one, so intermediate states can be skipped.
     pub async fn next(&mut self) -> Arc<View> {
         if let Some(version) = self.version {
-            self.handle.changed(version).await;
+            self.handle.wait_for_new_view(version).await;
         }
         let view = self.handle.view();
         self.version = Some(view.version);

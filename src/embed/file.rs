@@ -34,14 +34,18 @@ pub(super) fn read(file: &Path, variables: &[(&str, &str)]) -> Result<Plan, Read
 
 /// Assigns each function in `bodies` to the task with that ID or path. Fails unless every task ends up with
 /// exactly one function.
-pub(super) fn fill(plan: &Plan, bodies: Vec<(String, Body)>, tasks: &mut Tasks) -> Result<(), BuildError> {
+pub(super) fn assign_tasks(
+    plan: &Plan,
+    bodies: Vec<(String, Body)>,
+    tasks: &mut Tasks,
+) -> Result<(), BuildError> {
     let error = |path: &str, why: String| Err(BuildError { path: path.to_owned(), why });
     let paths = || plan.workers.iter().filter(|worker| worker.task).map(|worker| worker.path.as_str());
     for (child, body) in bodies {
         let is_it = |path: &&str| *path == child || path.rsplit('/').next() == Some(&child);
         let found: Vec<&str> = paths().filter(is_it).collect();
         match found[..] {
-            [path] if tasks.has(path) => {
+            [path] if tasks.contains(path) => {
                 return error(path, "the program defines two tasks for it".to_owned());
             }
             [path] => tasks.add(path, body),
@@ -65,7 +69,7 @@ pub(super) fn fill(plan: &Plan, bodies: Vec<(String, Body)>, tasks: &mut Tasks) 
             }
         }
     }
-    let missing: Vec<&str> = paths().filter(|path| !tasks.has(path)).collect();
+    let missing: Vec<&str> = paths().filter(|path| !tasks.contains(path)).collect();
     match missing[..] {
         [] => Ok(()),
         [path] => error(path, "it is a task, but the program does not define it".to_owned()),

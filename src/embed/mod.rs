@@ -90,7 +90,7 @@ mod check;
 mod child;
 mod control;
 mod file;
-mod kept;
+mod fingerprints;
 mod running;
 #[cfg(test)]
 mod tests;
@@ -132,18 +132,18 @@ pub struct BuildError {
 /// Create a builder from a [`Supervisor`] with [`Builder::new`], or from a tree file with [`Builder::read`].
 /// Then call [`Builder::start`].
 pub struct Builder {
-    tree: Tree,
+    tree: TreeSource,
     /// The functions for the tasks of a tree file, each with the ID or path of its task.
     bodies: Vec<(String, Body)>,
     tasks: Tasks,
-    places: Places,
+    options: RunOptions,
     /// Receives the [`Control`] before [`Builder::start`] returns.
-    steers: Option<Steers>,
+    on_control: Option<ControlCallback>,
 }
 
-type Steers = Box<dyn FnOnce(Control) + Send + Sync>;
+type ControlCallback = Box<dyn FnOnce(Control) + Send + Sync>;
 
-enum Tree {
+enum TreeSource {
     /// A tree that was built in code.
     Built(Box<Supervisor>),
     /// A tree that was read from a file.
@@ -152,7 +152,7 @@ enum Tree {
 
 /// Where the tree keeps its state, events and control socket.
 #[derive(Debug, Default)]
-struct Places {
+struct RunOptions {
     directory: Option<PathBuf>,
     outlives: bool,
     history: Option<PathBuf>,
@@ -164,14 +164,14 @@ struct Places {
 struct Prepared {
     plan: Plan,
     tasks: Tasks,
-    places: Places,
+    options: RunOptions,
 }
 
 impl Builder {
     /// Creates a builder for a tree that is defined in code. The ID of the root supervisor is the name of the
     /// tree and the first part of every path.
     pub fn new(tree: Supervisor) -> Builder {
-        Builder::of(Tree::Built(Box::new(tree)))
+        Builder::from_source(TreeSource::Built(Box::new(tree)))
     }
 
     /// Creates a builder from a tree file in the format of `woodward run`. The defaults are those of tree
@@ -195,11 +195,18 @@ impl Builder {
     /// Fails if the file cannot be read, or if the file or a variable is invalid. The error lists every
     /// problem with its location.
     pub fn read_with(file: impl AsRef<Path>, variables: &[(&str, &str)]) -> Result<Builder, ReadError> {
-        file::read(file.as_ref(), variables).map(|plan| Builder::of(Tree::Read(Box::new(plan))))
+        file::read(file.as_ref(), variables)
+            .map(|plan| Builder::from_source(TreeSource::Read(Box::new(plan))))
     }
 
-    fn of(tree: Tree) -> Builder {
-        Builder { tree, bodies: Vec::new(), tasks: Tasks::default(), places: Places::default(), steers: None }
+    fn from_source(tree: TreeSource) -> Builder {
+        Builder {
+            tree,
+            bodies: Vec::new(),
+            tasks: Tasks::default(),
+            options: RunOptions::default(),
+            on_control: None,
+        }
     }
 
     /// Supplies the function for a `kind = "task"` child of a tree file. `child` is the task's ID, or its
@@ -215,7 +222,7 @@ impl Builder {
     where
         F: Future<Output = Outcome> + Send + 'static,
     {
-        self.bodies.push((child.into(), child::routine(body)));
+        self.bodies.push((child.into(), child::box_body(body)));
         self
     }
 
@@ -229,7 +236,7 @@ impl Builder {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.tasks.add_check(&format!("{}{name}", crate::runtime::task::OWN), check::asked(ask));
+        self.tasks.add_check(&format!("{}{name}", crate::runtime::task::CHECK_PREFIX), check::box_check(ask));
         self
     }
 
@@ -238,7 +245,7 @@ impl Builder {
     /// By default, a private directory is created in the system's temporary directory and removed when the
     /// tree has stopped.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Builder {
-        self.places.directory = Some(directory.into());
+        self.options.directory = Some(directory.into());
         self
     }
 
@@ -251,28 +258,28 @@ impl Builder {
     /// To stop the services, call [`Running::stop`], or send SIGTERM to the keeper, whose PID is in
     /// `keeper.pid` in that directory. Killing the keeper also terminates them.
     pub fn outlive(mut self, directory: impl Into<PathBuf>) -> Builder {
-        self.places.outlives = true;
+        self.options.outlives = true;
         self.directory(directory)
     }
 
     /// Stores the event history in this directory, so that it survives the program. By default, no history is
     /// kept.
     pub fn history(mut self, directory: impl Into<PathBuf>) -> Builder {
-        self.places.history = Some(directory.into());
+        self.options.history = Some(directory.into());
         self
     }
 
     /// Opens a control socket at this path, so that commands such as `woodward status --socket FILE` work on
     /// the tree. By default, there is no socket.
     pub fn socket(mut self, file: impl Into<PathBuf>) -> Builder {
-        self.places.socket = Some(file.into());
+        self.options.socket = Some(file.into());
         self
     }
 
     /// Sets whether events and service output are printed to standard error when journald is not available.
     /// The default is `false`.
     pub fn console(mut self, console: bool) -> Builder {
-        self.places.console = console;
+        self.options.console = console;
         self
     }
 
@@ -280,7 +287,7 @@ impl Builder {
     /// returns and may need it.
     #[doc(hidden)]
     pub fn steered_by(mut self, steers: impl FnOnce(Control) + Send + Sync + 'static) -> Builder {
-        self.steers = Some(Box::new(steers));
+        self.on_control = Some(Box::new(steers));
         self
     }
 
@@ -298,22 +305,22 @@ impl Builder {
     }
 
     fn prepare(self) -> Result<Prepared, BuildError> {
-        let Builder { tree, bodies, mut tasks, places, .. } = self;
+        let Builder { tree, bodies, mut tasks, options, .. } = self;
         let plan = match tree {
-            Tree::Built(tree) => child::plan(&tree, &mut tasks)?,
-            Tree::Read(plan) => *plan,
+            TreeSource::Built(tree) => child::to_plan(&tree, &mut tasks)?,
+            TreeSource::Read(plan) => *plan,
         };
-        file::fill(&plan, bodies, &mut tasks)?;
-        Ok(Prepared { plan, tasks, places })
+        file::assign_tasks(&plan, bodies, &mut tasks)?;
+        Ok(Prepared { plan, tasks, options })
     }
 }
 
 impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tree: &dyn fmt::Debug = match &self.tree {
-            Tree::Built(tree) => tree,
-            Tree::Read(plan) => plan,
+            TreeSource::Built(tree) => tree,
+            TreeSource::Read(plan) => plan,
         };
-        f.debug_struct("Builder").field("tree", tree).field("places", &self.places).finish_non_exhaustive()
+        f.debug_struct("Builder").field("tree", tree).field("places", &self.options).finish_non_exhaustive()
     }
 }

@@ -26,13 +26,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use woodward_engine::effect::TreeEnd;
 
-use super::control::{Control, failure};
-use super::kept::{self, Kept};
+use super::control::{Control, start_failure};
+use super::fingerprints::{self, Fingerprints};
 use super::{BuildError, Builder, Prepared};
 use crate::control::{BindError, ServerConfig, bind, serve};
-use crate::os::asked;
-use crate::os::hosted::{self, NoKeeper, Ways};
+use crate::os::hosted::{self, KeeperError, KeeperOptions};
 use crate::os::notify::NotifyServer;
+use crate::os::stop_signals;
 use crate::os::{self, Os};
 use crate::record::view::{Kind, Row, State, View};
 use crate::record::{Places, Record, Who};
@@ -44,7 +44,7 @@ use crate::runtime::{self, Ends, Handle, KernelConfig};
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for the keeper to exit once it has no services left.
-const KEEPER_ENDS: Duration = Duration::from_secs(10);
+const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The error of [`Builder::start`].
 #[derive(Debug, thiserror::Error)]
@@ -97,37 +97,37 @@ pub struct Running {
     /// Dropping this sender tells the supervision thread that the tree is no longer needed.
     needed: Option<oneshot::Sender<()>>,
     /// Closed by the supervision thread when it has finished cleaning up.
-    gone: oneshot::Receiver<()>,
+    thread_exited: oneshot::Receiver<()>,
 }
 
 pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
-    let steers = builder.steers.take();
+    let steers = builder.on_control.take();
     let prepared = builder.prepare()?;
-    prepared.tasks.run_on(tokio::runtime::Handle::current());
+    prepared.tasks.set_runtime(tokio::runtime::Handle::current());
     let root = prepared.plan.tree.id.to_string();
     let (begun, begins) = oneshot::channel();
     let (supervised, life) = watch::channel(());
     let (needed, unneeded) = oneshot::channel();
     let (end, ended) = oneshot::channel();
-    let (going, gone) = oneshot::channel::<()>();
+    let (going, thread_exited) = oneshot::channel::<()>();
     let thread = std::thread::Builder::new().name("woodward".to_owned()).spawn(move || {
         let _going = going;
         // A C program does not ignore SIGPIPE, so a write to a disconnected client would kill it. Threads
         // that this one starts inherit the mask, and the program's own threads keep theirs.
         let _ = SigSet::from(Signal::SIGPIPE).thread_block();
-        host(prepared, begun, unneeded, Ending { end, supervised });
+        run_thread(prepared, begun, unneeded, EndChannels { end, supervised });
     });
-    thread.map_err(failed("start a thread"))?;
-    let Begun { handle, known, kept } =
-        begins.await.map_err(|_| failed("start the dispatcher")(io::Error::other("it has failed")))??;
-    let control = Control { handle, life };
+    thread.map_err(io_error("start a thread"))?;
+    let Started { handle, last_old_event, fingerprints } =
+        begins.await.map_err(|_| io_error("start the dispatcher")(io::Error::other("it has failed")))??;
+    let control = Control { handle, supervised: life };
     if let Some(steers) = steers {
         steers(control.clone());
     }
-    let running = Running { control, end: None, ended, needed: Some(needed), gone };
-    match running.first_start(&root, known).await {
+    let running = Running { control, end: None, ended, needed: Some(needed), thread_exited };
+    match running.wait_for_first_start(&root, last_old_event).await {
         Ok(()) => {
-            kept.iter().try_for_each(Kept::write).map_err(failed("save the run state"))?;
+            fingerprints.iter().try_for_each(Fingerprints::write).map_err(io_error("save the run state"))?;
             Ok(running)
         }
         Err(error) => {
@@ -139,42 +139,42 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
 }
 
 /// The message that the supervision thread sends when the dispatcher has started.
-struct Begun {
+struct Started {
     handle: Handle,
     /// The sequence number of the last event from an earlier program.
-    known: u64,
+    last_old_event: u64,
     /// Set if the services outlive this program.
-    kept: Option<Kept>,
+    fingerprints: Option<Fingerprints>,
 }
 
 /// The channels that announce the termination of the tree.
-struct Ending {
+struct EndChannels {
     end: oneshot::Sender<TreeEnd>,
     /// Dropped when the tree terminates or the keeper is lost.
     supervised: watch::Sender<()>,
 }
 
-fn failed(what: &'static str) -> impl Fn(io::Error) -> StartError {
+fn io_error(what: &'static str) -> impl Fn(io::Error) -> StartError {
     move |source| StartError::Io { what, source }
 }
 
 /// The body of the supervision thread.
-fn host(
+fn run_thread(
     prepared: Prepared,
-    begun: oneshot::Sender<Result<Begun, StartError>>,
+    begun: oneshot::Sender<Result<Started, StartError>>,
     unneeded: oneshot::Receiver<()>,
-    ending: Ending,
+    ending: EndChannels,
 ) {
-    let outlives = prepared.places.outlives;
-    let directory = Directory::open(prepared.places.directory.as_deref())
-        .map_err(failed("create the directory of the run state"));
+    let outlives = prepared.options.outlives;
+    let directory = Directory::open(prepared.options.directory.as_deref())
+        .map_err(io_error("create the directory of the run state"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let (directory, runtime) = match (directory, runtime.map_err(failed("start a runtime"))) {
+    let (directory, runtime) = match (directory, runtime.map_err(io_error("start a runtime"))) {
         (Ok(directory), Ok(runtime)) => (directory, runtime),
         (Err(error), _) | (_, Err(error)) => return drop(begun.send(Err(error))),
     };
     let keeper = runtime.block_on(async {
-        let (tree, started) = match Hosted::begin(prepared, &directory).await {
+        let (tree, started) = match Hosted::start(prepared, &directory).await {
             Ok(begun) => begun,
             Err(error) => {
                 // The caller may have dropped the `start` future.
@@ -191,7 +191,7 @@ fn host(
     runtime.shutdown_background();
     match keeper {
         Some(keeper) if keeper == std::process::id() as i32 => os::sweep(&directory.path),
-        Some(keeper) => hosted::gone(keeper, KEEPER_ENDS),
+        Some(keeper) => hosted::wait_for_exit(keeper, KEEPER_EXIT_TIMEOUT),
         None => {}
     }
 }
@@ -206,39 +206,43 @@ struct Hosted {
 }
 
 impl Hosted {
-    async fn begin(prepared: Prepared, directory: &Directory) -> Result<(Hosted, Begun), StartError> {
-        let Prepared { plan, tasks, places } = prepared;
+    async fn start(prepared: Prepared, directory: &Directory) -> Result<(Hosted, Started), StartError> {
+        let Prepared { plan, tasks, options } = prepared;
         let state = &directory.path;
-        let ways = Ways { keeps: places.outlives, removes: directory.ours };
+        let ways = KeeperOptions { keep_services: options.outlives, remove_state: directory.is_temporary };
         let keeper = match hosted::start(state, ways) {
             Ok(keeper) => keeper,
-            Err(NoKeeper::Taken) => return Err(StartError::Taken(state.clone())),
-            Err(NoKeeper::Impossible(error)) if places.outlives => {
-                return Err(failed("start a keeper that outlives this program")(error));
+            Err(KeeperError::StateInUse) => return Err(StartError::Taken(state.clone())),
+            Err(KeeperError::CannotExecute(error)) if options.outlives => {
+                return Err(io_error("start a keeper that outlives this program")(error));
             }
             // Fall back to a keeper thread. Services then stop only if the program exits in an orderly way.
-            Err(NoKeeper::Impossible(_)) => os::library().map_err(failed("start the keeper's thread"))?,
+            Err(KeeperError::CannotExecute(_)) => {
+                os::library().map_err(io_error("start the keeper's thread"))?
+            }
         };
-        let os = Os::connect(keeper, state).await.map_err(|error| match places.outlives {
+        let os = Os::connect(keeper, state).await.map_err(|error| match options.outlives {
             // A keeper serves only one program at a time.
             true => StartError::Taken(state.clone()),
-            false => failed("reach the keeper")(error),
+            false => io_error("reach the keeper")(error),
         })?;
-        let record_places = Places { console: places.console, ..Places::new(state.clone(), places.history) };
+        let record_places =
+            Places { console: options.console, ..Places::new(state.clone(), options.history) };
         let record =
-            Record::open(record_places, Some(os.clone())).map_err(failed("open the history and logs"))?;
-        let known = record.facts("").last().map_or(0, |fact| fact.seq);
+            Record::open(record_places, Some(os.clone())).map_err(io_error("open the history and logs"))?;
+        let last_old_event = record.facts("").last().map_or(0, |fact| fact.seq);
         let notify = NotifyServer::open(&os, &state.join("notify"), |_| ());
-        let notify = notify.map_err(failed("listen for sd_notify"))?;
-        let listener = match &places.socket {
+        let notify = notify.map_err(io_error("listen for sd_notify"))?;
+        let listener = match &options.socket {
             Some(socket) => {
-                Some(UnixListener::from_std(bind(socket, None)?).map_err(failed("listen on the socket"))?)
+                Some(UnixListener::from_std(bind(socket, None)?).map_err(io_error("listen on the socket"))?)
             }
             None => None,
         };
-        let (applied, kept) = match places.outlives {
+        let (applied, fingerprints) = match options.outlives {
             true => {
-                let (applied, kept) = kept::compare(state, &plan).map_err(failed("save the run state"))?;
+                let (applied, kept) =
+                    fingerprints::compare(state, &plan).map_err(io_error("save the run state"))?;
                 (applied, Some(kept))
             }
             false => Default::default(),
@@ -248,7 +252,7 @@ impl Hosted {
             os: os.clone(),
             notify: Some(notify),
             record,
-            run: places.outlives.then(|| state.clone()),
+            run: options.outlives.then(|| state.clone()),
             evict_within: EVICTION_TIMEOUT,
             applied,
             groups: Groups::default(),
@@ -257,11 +261,11 @@ impl Hosted {
         let (handle, ended) = runtime::start(kernel_config, vec![plan]).await;
         if ended.is_empty() {
             // Wait for the dispatcher's first turn, which publishes the tree.
-            handle.changed(0).await;
+            handle.wait_for_new_view(0).await;
         }
         let serve = |listener| tokio::spawn(serve(handle.clone(), listener, ServerConfig::default()));
         let server = listener.map(serve);
-        let begun = Begun { handle: handle.clone(), known, kept };
+        let begun = Started { handle: handle.clone(), last_old_event, fingerprints };
         Ok((Hosted { os, handle, ended, server }, begun))
     }
 
@@ -271,7 +275,7 @@ impl Hosted {
         self,
         outlives: bool,
         mut unneeded: oneshot::Receiver<()>,
-        ending: Ending,
+        ending: EndChannels,
         state: &Path,
     ) -> bool {
         let Hosted { os, handle, ended, server } = self;
@@ -324,7 +328,7 @@ impl Hosted {
             let _ = server.await;
         }
         handle.record().close().await;
-        os.leave(over);
+        os.disconnect(over);
         // The callbacks of the services hold on to threads and descriptors of this tree, and the program may
         // start many trees.
         handle.view().rows().for_each(|row| os.forget(&row.path));
@@ -352,18 +356,18 @@ impl Running {
 
     /// Waits until the tree has started as far as it can without waiting for readiness. Events up to the
     /// sequence number `known` belong to an earlier program and are ignored.
-    async fn first_start(&self, root: &str, known: u64) -> Result<(), StartError> {
+    async fn wait_for_first_start(&self, root: &str, known: u64) -> Result<(), StartError> {
         let mut statuses = self.control.statuses();
         loop {
             let view = statuses.next().await;
             let mut facts = self.handle().record().facts(root);
             facts.retain(|fact| fact.seq > known);
             if facts.iter().any(|fact| fact.kind == "start_failed" && fact.path == root) {
-                let first = facts.iter().rev().find_map(|fact| failure(fact));
+                let first = facts.iter().rev().find_map(|fact| start_failure(fact));
                 let (path, why) = first.unwrap_or_else(|| (root.to_owned(), "its start failed".to_owned()));
                 return Err(StartError::First { path, why });
             }
-            if has_begun(&view) {
+            if has_started(&view) {
                 return Ok(());
             }
         }
@@ -391,7 +395,7 @@ impl Running {
         let end = self.ended().await;
         self.needed = None;
         // The receiver fails when the thread drops its sender, which means that the thread is done.
-        let _ = (&mut self.gone).await;
+        let _ = (&mut self.thread_exited).await;
         end
     }
 
@@ -403,7 +407,7 @@ impl Running {
     /// # Errors
     /// Fails if the supervision thread failed or the keeper was killed.
     pub async fn stop_on_signals(mut self) -> Result<TreeEnd, Lost> {
-        let Ok(mut signals) = asked::stops() else {
+        let Ok(mut signals) = stop_signals::subscribe() else {
             // The program is out of descriptors. A signal then still terminates it, and the services with it.
             let _ = self.ended().await;
             return self.stop().await;
@@ -433,7 +437,7 @@ impl Deref for Running {
 
 /// Returns whether the initial start has settled: every child that is not waiting for another's readiness has
 /// been executed, and no failed start is still being handled.
-fn has_begun(view: &View) -> bool {
+fn has_started(view: &View) -> bool {
     let workers = || view.rows().filter(|row| row.kind != Kind::Supervisor);
     let is_on_its_way = |row: &Row| match row.state {
         State::Starting => row.pid.is_none() && row.kind != Kind::Task,
@@ -455,23 +459,23 @@ fn has_begun(view: &View) -> bool {
 struct Directory {
     path: PathBuf,
     /// Whether the directory is a temporary one, which is removed on drop.
-    ours: bool,
+    is_temporary: bool,
 }
 
 impl Directory {
     fn open(wanted: Option<&Path>) -> io::Result<Directory> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         if let Some(path) = wanted {
-            make(path, true)?;
+            create_private_directory(path, true)?;
             // The path must be absolute, because the keeper may have a different working directory.
-            return Ok(Directory { path: fs::canonicalize(path)?, ours: false });
+            return Ok(Directory { path: fs::canonicalize(path)?, is_temporary: false });
         }
         loop {
             let count = COUNT.fetch_add(1, Ordering::Relaxed);
             let name = format!("woodward-{}-{count}", std::process::id());
             let path = std::env::temp_dir().join(name);
-            match make(&path, false) {
-                Ok(()) => return Ok(Directory { path, ours: true }),
+            match create_private_directory(&path, false) {
+                Ok(()) => return Ok(Directory { path, is_temporary: true }),
                 // An earlier process with the same PID left this directory behind.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
@@ -481,13 +485,13 @@ impl Directory {
 }
 
 /// Creates a directory that only its owner can access. Anyone with write access could impersonate a service.
-fn make(path: &Path, recursive: bool) -> io::Result<()> {
+fn create_private_directory(path: &Path, recursive: bool) -> io::Result<()> {
     DirBuilder::new().mode(0o700).recursive(recursive).create(path)
 }
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        if self.ours {
+        if self.is_temporary {
             // A failure only leaves files in the system's temporary directory.
             let _ = fs::remove_dir_all(&self.path);
         }

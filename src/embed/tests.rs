@@ -27,7 +27,7 @@ async fn wait(running: &Running, what: &str, condition: impl Fn(&Running) -> boo
 }
 
 /// Returns a task that runs until it is requested to stop.
-fn patient(id: &str) -> Task {
+fn idle_task(id: &str) -> Task {
     Task::new(id, |task: Context| async move {
         task.stopped().await;
         Ok(())
@@ -51,12 +51,12 @@ fn crashes_once(id: &str, crash: impl Fn() -> Outcome + Send + Sync + 'static) -
 }
 
 #[tokio::test]
-async fn tasks_and_services_are_children_of_equal_right() {
+async fn tasks_and_services_follow_the_same_restart_rules() {
     let tree = Supervisor::new("t")
         .strategy(Strategy::OneForAll)
         .intensity(3, Duration::from_secs(60))
         .child(Service::new("service", ["sleep", "1000"]))
-        .child(patient("task"));
+        .child(idle_task("task"));
     let running = start(tree).await;
     assert!(running.ready().await);
     let (service, task) = (row(&running, "t/service"), row(&running, "t/task"));
@@ -75,7 +75,7 @@ async fn tasks_and_services_are_children_of_equal_right() {
 }
 
 #[tokio::test]
-async fn an_error_and_a_panic_of_a_task_are_crashes_with_a_reason() {
+async fn a_task_error_or_panic_is_a_crash_with_a_reason() {
     async fn check(crash: impl Fn() -> Outcome + Send + Sync + 'static, reason: &str) {
         let running = start(Supervisor::new("t").child(crashes_once("task", crash))).await;
         wait(&running, "the restart", |running| {
@@ -116,7 +116,7 @@ async fn a_task_that_does_not_stop_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_task_says_itself_when_it_is_ready_and_what_it_does() {
+async fn a_task_reports_its_own_readiness_and_status() {
     let (go, gone) = tokio::sync::watch::channel(false);
     let slow = Task::new("slow", move |task: Context| {
         let mut gone = gone.clone();
@@ -130,7 +130,7 @@ async fn a_task_says_itself_when_it_is_ready_and_what_it_does() {
     });
     let tree = Supervisor::new("t")
         .child(slow.notifies(crate::wait::timeout()))
-        .child(patient("next").after(["slow"]));
+        .child(idle_task("next").after(["slow"]));
     let running = start(tree).await;
     wait(&running, "its words", |running| {
         row(running, "t/slow").status_text.as_deref() == Some("warming up")
@@ -144,19 +144,21 @@ async fn a_task_says_itself_when_it_is_ready_and_what_it_does() {
 }
 
 #[tokio::test]
-async fn a_tree_ends_by_itself_when_it_gives_up_or_its_significant_child_is_done() {
+async fn a_tree_terminates_on_giving_up_or_when_a_significant_child_finishes() {
     let bad = Task::new("bad", |_| async { Err("always".into()) });
     let mut running = start(Supervisor::new("t").intensity(2, crate::wait::timeout()).child(bad)).await;
     assert_eq!(running.ended().await, Ok(TreeEnd::GaveUp));
     let done = Task::new("done", |_| async { Ok(()) }).restart(Restart::Transient).significant();
-    let tree =
-        Supervisor::new("t").auto_shutdown(AutoShutdown::AnySignificant).child(patient("other")).child(done);
+    let tree = Supervisor::new("t")
+        .auto_shutdown(AutoShutdown::AnySignificant)
+        .child(idle_task("other"))
+        .child(done);
     let mut running = start(tree).await;
     assert_eq!(running.ended().await, Ok(TreeEnd::Shutdown));
 }
 
 #[tokio::test]
-async fn a_tree_that_has_ended_by_itself_can_be_stopped() {
+async fn a_tree_that_has_already_terminated_can_be_stopped() {
     let bad = Task::new("bad", |_| async { Err("always".into()) });
     let mut running = start(Supervisor::new("t").child(bad)).await;
     assert_eq!((running.ended().await, running.ended().await), (Ok(TreeEnd::GaveUp), Ok(TreeEnd::GaveUp)));
@@ -164,7 +166,7 @@ async fn a_tree_that_has_ended_by_itself_can_be_stopped() {
 }
 
 #[tokio::test]
-async fn a_tree_that_has_been_stopped_has_nothing_open_in_the_program() {
+async fn a_stopped_tree_leaves_no_open_files_in_the_program() {
     let running = start(Supervisor::new("t").child(Service::new("service", ["sleep", "1000"]))).await;
     let pid = row(&running, "t/service").pid.unwrap();
     let output = std::fs::read_link(format!("/proc/{pid}/fd/1")).unwrap();
@@ -188,9 +190,9 @@ async fn a_tree_that_has_been_stopped_has_nothing_open_in_the_program() {
 }
 
 #[tokio::test]
-async fn a_start_fails_with_the_reason_of_the_first_start() {
+async fn start_reports_the_child_that_failed_and_why() {
     let tree = Supervisor::new("t")
-        .child(patient("task"))
+        .child(idle_task("task"))
         .child(Supervisor::new("s").child(Service::new("mount", ["no-such-program"])));
     match Builder::new(tree).start().await {
         Err(StartError::First { path, why }) => {
@@ -202,16 +204,17 @@ async fn a_start_fails_with_the_reason_of_the_first_start() {
 }
 
 #[tokio::test]
-async fn a_tree_can_be_steered_before_its_start_is_over() {
+async fn the_control_is_available_before_start_returns() {
     let (steer, steered) = std::sync::mpsc::channel();
-    let tree = Supervisor::new("t").child(patient("task")).child(Service::new("mount", ["no-such-program"]));
+    let tree =
+        Supervisor::new("t").child(idle_task("task")).child(Service::new("mount", ["no-such-program"]));
     let steers = move |control: Control| steer.send(control).unwrap();
     assert!(Builder::new(tree).steered_by(steers).start().await.is_err());
     assert!(!steered.try_recv().unwrap().ready().await, "it was there, and is over");
 }
 
 #[tokio::test]
-async fn a_start_that_failed_once_is_no_reason_of_the_next_one() {
+async fn a_failed_start_does_not_affect_the_next_start() {
     let directory = tempfile::tempdir().unwrap();
     let start = |program: &str| {
         let tree = Supervisor::new("t").child(Service::new("mount", [program, "1000"]));
@@ -222,9 +225,9 @@ async fn a_start_that_failed_once_is_no_reason_of_the_next_one() {
 }
 
 #[tokio::test]
-async fn a_task_that_has_done_its_work_counts_as_done() {
+async fn a_transient_task_that_returns_ok_is_done() {
     let done = Task::new("done", |_| async { Ok(()) }).restart(Restart::Transient);
-    let running = start(Supervisor::new("t").child(done).child(patient("task"))).await;
+    let running = start(Supervisor::new("t").child(done).child(idle_task("task"))).await;
     wait(&running, "its work", |running| row(running, "t/done").state == State::Done).await;
     assert!(running.ready().await);
     running.stop_child("t/task").await.unwrap();
@@ -233,15 +236,15 @@ async fn a_task_that_has_done_its_work_counts_as_done() {
 }
 
 #[tokio::test]
-async fn a_task_that_is_silent_or_fails_its_checks_is_restarted() {
+async fn a_task_that_misses_its_watchdog_or_health_checks_is_restarted() {
     let short = Duration::from_millis(200);
     let silent = Task::new("silent", |task: Context| async move {
         task.alive();
         std::future::pending().await
     });
-    let sick = patient("sick").health(check(|| async { Err("no light") }).every(short / 4).misses(2));
+    let sick = idle_task("sick").health(check(|| async { Err("no light") }).every(short / 4).misses(2));
     let slow = std::sync::atomic::AtomicU32::new(0);
-    let late = patient("late").ready(
+    let late = idle_task("late").ready(
         check(move || {
             let tries = slow.fetch_add(1, Ordering::SeqCst);
             async move { if tries < 3 { Err("not yet") } else { Ok(()) } }
@@ -264,7 +267,7 @@ async fn a_task_that_is_silent_or_fails_its_checks_is_restarted() {
 
 /// `join` blocks the only thread that runs tasks, while a second thread watches the status.
 #[tokio::test]
-async fn a_task_that_blocks_its_thread_is_given_up_and_holds_up_nobody() {
+async fn a_blocked_task_is_abandoned_without_delaying_supervision() {
     let silent = Task::new("silent", |_| std::future::pending());
     let stop = Shutdown::Time(Duration::from_millis(50));
     let tree = Supervisor::new("t")
@@ -295,8 +298,8 @@ async fn a_task_that_blocks_its_thread_is_given_up_and_holds_up_nobody() {
 }
 
 #[tokio::test]
-async fn children_are_steered_added_and_removed_while_it_runs() {
-    let running = start(Supervisor::new("t").child(patient("task")).child(Supervisor::new("s"))).await;
+async fn children_can_be_controlled_added_and_removed_at_run_time() {
+    let running = start(Supervisor::new("t").child(idle_task("task")).child(Supervisor::new("s"))).await;
     // Subscribe only when the tree is ready, so that the events of its start are not included.
     assert!(running.ready().await);
     let mut events = running.events();
@@ -314,9 +317,9 @@ async fn children_are_steered_added_and_removed_while_it_runs() {
 
     running.start_child("t/s", Service::new("service", ["sleep", "1000"])).await.unwrap();
     assert!(row(&running, "t/s/service").pid.is_some());
-    running.start_child("t/s", Supervisor::new("more").child(patient("one"))).await.unwrap();
+    running.start_child("t/s", Supervisor::new("more").child(idle_task("one"))).await.unwrap();
     running.restart("t/s/more/one").await.unwrap();
-    let twice = running.start_child("t/s", patient("service")).await.unwrap_err().to_string();
+    let twice = running.start_child("t/s", idle_task("service")).await.unwrap_err().to_string();
     assert_eq!(twice, "cannot start t/s/service: it is already running");
     let missing = running.start_child("t/s", Service::new("bad", ["no-such-program"])).await.unwrap_err();
     assert!(missing.to_string().starts_with("cannot start t/s/bad: no-such-program: not found"), "{missing}");
@@ -346,7 +349,7 @@ async fn instances_of_a_template_have_arguments() {
 }
 
 #[tokio::test]
-async fn a_service_has_a_sandbox_here_too() {
+async fn an_embedded_service_runs_in_its_sandbox() {
     let sandbox = Sandbox { no_new_privileges: true, ..Sandbox::default() };
     let running =
         start(Supervisor::new("t").child(Service::new("s", ["sleep", "1000"]).sandbox(sandbox))).await;
@@ -364,7 +367,7 @@ async fn a_service_has_a_sandbox_here_too() {
 }
 
 #[tokio::test]
-async fn a_tree_file_has_its_tasks_and_checks_filled_in() {
+async fn the_program_supplies_the_tasks_and_checks_of_a_tree_file() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = r#"
         id = "site"
@@ -404,10 +407,10 @@ async fn a_tree_file_has_its_tasks_and_checks_filled_in() {
 }
 
 #[tokio::test]
-async fn a_socket_answers_the_verbs() {
+async fn the_control_socket_accepts_connections_until_the_tree_stops() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("w.sock");
-    let running = Builder::new(Supervisor::new("t").child(patient("task")));
+    let running = Builder::new(Supervisor::new("t").child(idle_task("task")));
     let running = running.directory(directory.path().join("run")).socket(&socket).start().await.unwrap();
     assert!(running.ready().await);
     tokio::net::UnixStream::connect(&socket).await.unwrap();
@@ -416,7 +419,7 @@ async fn a_socket_answers_the_verbs() {
 }
 
 #[tokio::test]
-async fn trees_that_make_no_sense_are_not_started() {
+async fn invalid_trees_are_not_started() {
     async fn check(tree: Supervisor, message: &str) {
         match Builder::new(tree).start().await {
             Err(error) => assert_eq!(error.to_string(), message),
@@ -424,25 +427,26 @@ async fn trees_that_make_no_sense_are_not_started() {
         }
     }
     let t = || Supervisor::new("t");
-    check(t().child(patient("a")).child(patient("a")), "cannot build t: two children are called \"a\"").await;
+    check(t().child(idle_task("a")).child(idle_task("a")), "cannot build t: two children are called \"a\"")
+        .await;
     check(
-        t().child(patient("a/b")),
+        t().child(idle_task("a/b")),
         "cannot build t/a/b: \"a/b\" is not a valid id; allowed: letters, digits and _.:@-",
     )
     .await;
     check(t().child(Service::new("a", [] as [&str; 0])), "cannot build t/a: its command is empty").await;
     check(
-        t().child(patient("a").after(["b"])),
+        t().child(idle_task("a").after(["b"])),
         "cannot build t: a child must start after \"b\", which does not exist",
     )
     .await;
     check(
-        t().child(patient("a").after(["b"])).child(patient("b").after(["a"])),
+        t().child(idle_task("a").after(["b"])).child(idle_task("b").after(["a"])),
         "cannot build t: its children have a dependency cycle",
     )
     .await;
     check(
-        t().child(Supervisor::new("s").child(patient("a").significant())),
+        t().child(Supervisor::new("s").child(idle_task("a").significant())),
         "cannot build t/s: \"a\" is significant, but it is permanent or its supervisor has no auto_shutdown",
     )
     .await;

@@ -12,12 +12,12 @@ use std::fmt::{self, Display};
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::restart::{self, Window};
+use crate::restart::{self, RestartWindow};
 use crate::spec::{Backoff, Exhausted, Limit, Restart};
 use crate::time::Time;
 
 /// Pairs of a second and the number of restarts in that second, oldest first.
-type Runs = Vec<(u64, u32)>;
+type RestartCounts = Vec<(u64, u32)>;
 
 /// The restart budget of one supervisor, with the restart history of its children.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,34 +27,34 @@ pub struct Account {
     /// The supervisor has already been asked to stop.
     pub closing: bool,
     /// Restarts that count against the supervisor.
-    restarts: Runs,
+    restarts: RestartCounts,
     /// The number of crashes so far. Crashes are numbered in sequence.
     crashes: u64,
-    members: BTreeMap<String, Member>,
+    members: BTreeMap<String, ChildRecord>,
 }
 
 /// The restart history of a child that has been started.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Member {
+struct ChildRecord {
     terms: Terms,
     /// The value of systemd's restart counter that was recorded last.
     counted: u32,
     /// When the child was last allowed to start.
-    begun: Time,
+    started_at: Time,
     /// The number of restarts since the backoff was last reset.
     tries: u32,
     /// Restarts that count against the child's own limit.
-    restarts: Runs,
+    restarts: RestartCounts,
     /// The number of the child's last crash.
-    crash: u64,
+    last_crash: u64,
     /// When the last crash happened.
-    at: Time,
+    crashed_at: Time,
     /// When the backoff after the last crash ends.
-    until: Time,
+    backoff_until: Time,
     /// The supervisor's crash count when the child last asked to start.
-    answered: u64,
+    crashes_seen: u64,
     /// The child has been ready at least once.
-    up: bool,
+    was_ready: bool,
     parked: bool,
 }
 
@@ -116,8 +116,11 @@ impl Account {
 
     /// Records the first start of a child and decides whether it may proceed.
     pub fn admit(&mut self, name: &str, terms: Terms, now: Time) -> Answer {
-        let answered = self.crashes;
-        self.members.insert(name.to_owned(), Member { terms, begun: now, answered, ..Member::default() });
+        let crashes_seen = self.crashes;
+        self.members.insert(
+            name.to_owned(),
+            ChildRecord { terms, started_at: now, crashes_seen, ..ChildRecord::default() },
+        );
         if self.over { Answer::Skip } else { Answer::Start(now) }
     }
 
@@ -136,7 +139,7 @@ impl Account {
             let mut new = look.restarts.checked_sub(member.counted).unwrap_or(look.restarts);
             // The counter may have been reset in between. If it is not zero when the child asks to start,
             // this start is an automatic restart.
-            if name == asked && new == 0 && look.restarts > 0 && member.crash <= member.answered {
+            if name == asked && new == 0 && look.restarts > 0 && member.last_crash <= member.crashes_seen {
                 new = 1;
             }
             member.counted = look.restarts;
@@ -145,8 +148,8 @@ impl Account {
             }
             self.crashes += 1;
             crashed.push(name.clone());
-            self.over |= member.crashed(name, new, look, &mut self.restarts, now);
-            member.crash = self.crashes;
+            self.over |= member.record_crash(name, new, look, &mut self.restarts, now);
+            member.last_crash = self.crashes;
         }
         if self.over {
             return Vec::new();
@@ -169,13 +172,14 @@ impl Account {
         let (Some(member), Some(look)) = (self.members.get(name), looks.get(name)) else {
             return (Answer::Start(now), Vec::new());
         };
-        let own = member.crash > member.answered;
-        let others: Vec<&Member> = (look.with.iter().filter_map(|with| self.members.get(with)))
-            .filter(|other| other.crash > member.answered)
+        let own = member.last_crash > member.crashes_seen;
+        let others: Vec<&ChildRecord> = (look.with.iter().filter_map(|with| self.members.get(with)))
+            .filter(|other| other.last_crash > member.crashes_seen)
             .collect();
         // A child that was already down was not stopped by this crash.
-        let along = others.iter().any(|other| look.down >= other.at);
-        let waits = others.iter().copied().chain(own.then_some(member)).map(|member| member.until).max();
+        let along = others.iter().any(|other| look.down >= other.crashed_at);
+        let waits =
+            others.iter().copied().chain(own.then_some(member)).map(|member| member.backoff_until).max();
         let by_hand = !own && others.is_empty();
         let (parked, over) = (member.parked, self.over);
         let stopped = |(other, look): (&String, &Look)| {
@@ -187,11 +191,11 @@ impl Account {
             looks.iter().filter(|_| by_hand && !over).filter_map(stopped).filter(|o| o != name).collect();
         let answered = self.crashes;
         let Some(member) = self.members.get_mut(name) else { return (Answer::Skip, Vec::new()) };
-        member.answered = answered;
+        member.crashes_seen = answered;
         if by_hand {
             // A manual start unparks the child and resets its backoff, which also releases siblings that wait
             // for that backoff.
-            (member.parked, member.tries, member.until) = (false, 0, now);
+            (member.parked, member.tries, member.backoff_until) = (false, 0, now);
             if parked {
                 member.restarts.clear();
             }
@@ -205,25 +209,26 @@ impl Account {
             _ => Answer::Start(waits.unwrap_or(now).max(now)),
         };
         if let Answer::Start(at) = answer {
-            member.begun = at;
+            member.started_at = at;
         }
         (answer, with)
     }
 
     /// Records that a child has become ready.
     pub fn is_up(&mut self, name: &str) {
-        self.members.entry(name.to_owned()).or_default().up = true;
+        self.members.entry(name.to_owned()).or_default().was_ready = true;
     }
 
     /// Returns whether a child has been ready at least once.
     pub fn was_up(&self, name: &str) -> bool {
-        self.members.get(name).is_some_and(|member| member.up)
+        self.members.get(name).is_some_and(|member| member.was_ready)
     }
 
     /// Returns whether all of these children have been ready at least once. A supervisor that retries its
     /// initial start only needs to have been started.
     pub fn were_all_up<'n>(&self, mut names: impl Iterator<Item = &'n str>) -> bool {
-        names.all(|name| self.members.get(name).is_some_and(|member| member.up || member.terms.retries))
+        names
+            .all(|name| self.members.get(name).is_some_and(|member| member.was_ready || member.terms.retries))
     }
 
     /// Returns how often a child has been restarted since its backoff was last reset.
@@ -232,27 +237,38 @@ impl Account {
     }
 }
 
-impl Member {
+impl ChildRecord {
     /// Counts `new` restarts and updates the backoff. Returns whether the supervisor must give up.
-    fn crashed(&mut self, name: &str, new: u32, look: &Look, of_all: &mut Runs, now: Time) -> bool {
-        let ran = look.left > self.begun;
-        self.at = if ran { look.left } else { self.begun };
-        self.until = now;
+    fn record_crash(
+        &mut self,
+        name: &str,
+        new: u32,
+        look: &Look,
+        supervisor_restarts: &mut RestartCounts,
+        now: Time,
+    ) -> bool {
+        let ran = look.left > self.started_at;
+        self.crashed_at = if ran { look.left } else { self.started_at };
+        self.backoff_until = now;
         if let Some(backoff) = &self.terms.backoff {
-            if ran && look.ready >= self.begun && look.left.since(look.ready) >= backoff.reset_after {
+            if ran && look.ready >= self.started_at && look.left.since(look.ready) >= backoff.reset_after {
                 self.tries = 0;
             }
             let from = if ran { look.left } else { now };
-            self.until = from + restart::delay(backoff, self.tries, restart::salt(0, name));
+            self.backoff_until =
+                from + restart::backoff_delay(backoff, self.tries, restart::jitter_salt(0, name));
         }
         self.tries = self.tries.saturating_add(1);
         match &self.terms.limit {
             Some(limit) => {
-                let many = exceeds(&mut self.restarts, new, (limit.intensity, limit.period), now);
+                let many = count_exceeds_limit(&mut self.restarts, new, (limit.intensity, limit.period), now);
                 self.parked |= many && limit.exhausted == Exhausted::Park;
                 many && limit.exhausted != Exhausted::Park
             }
-            None => self.terms.intensity.is_some_and(|most| exceeds(of_all, new, most, now)),
+            None => self
+                .terms
+                .intensity
+                .is_some_and(|most| count_exceeds_limit(supervisor_restarts, new, most, now)),
         }
     }
 }
@@ -262,14 +278,22 @@ impl Terms {
     /// that case, so the delay is at least one second.
     pub fn pause(&self, name: &str, restarts: u32) -> Duration {
         let n = restarts.saturating_sub(1);
-        let delay = self.backoff.as_ref().map(|backoff| restart::delay(backoff, n, restart::salt(0, name)));
+        let delay = self
+            .backoff
+            .as_ref()
+            .map(|backoff| restart::backoff_delay(backoff, n, restart::jitter_salt(0, name)));
         delay.unwrap_or_default().max(Duration::from_secs(1))
     }
 }
 
 /// Adds `new` restarts to `runs`. Returns whether there are now more than `intensity` within `period`.
-fn exceeds(runs: &mut Runs, new: u32, (intensity, period): (u32, u32), now: Time) -> bool {
-    let mut window = Window::from_runs(runs.iter().copied());
+fn count_exceeds_limit(
+    runs: &mut RestartCounts,
+    new: u32,
+    (intensity, period): (u32, u32),
+    now: Time,
+) -> bool {
+    let mut window = RestartWindow::from_runs(runs.iter().copied());
     let many = (0..new).fold(0, |_, _| window.add(now, period));
     *runs = window.runs().collect();
     many > intensity
@@ -302,9 +326,9 @@ impl FromStr for Terms {
         let mut terms = Terms::default();
         for word in text.split_whitespace() {
             let known = match word.split_once('=') {
-                Some(("intensity", value)) => many(value).map(|most| terms.intensity = Some(most)),
-                Some(("backoff", value)) => backoff(value).map(|backoff| terms.backoff = Some(backoff)),
-                Some(("limit", value)) => limit(value).map(|limit| terms.limit = Some(limit)),
+                Some(("intensity", value)) => parse_intensity(value).map(|most| terms.intensity = Some(most)),
+                Some(("backoff", value)) => parse_backoff(value).map(|backoff| terms.backoff = Some(backoff)),
+                Some(("limit", value)) => parse_limit(value).map(|limit| terms.limit = Some(limit)),
                 None if word == "retries" => {
                     terms.retries = true;
                     Some(())
@@ -317,36 +341,36 @@ impl FromStr for Terms {
     }
 }
 
-fn many(text: &str) -> Option<(u32, u32)> {
+fn parse_intensity(text: &str) -> Option<(u32, u32)> {
     let (most, period) = text.split_once('/')?;
     Some((most.parse().ok()?, period.strip_suffix('s')?.parse().ok()?))
 }
 
-fn time(text: &str) -> Option<Duration> {
+fn parse_millis(text: &str) -> Option<Duration> {
     text.strip_suffix("ms")?.parse().ok().map(Duration::from_millis)
 }
 
-fn backoff(text: &str) -> Option<Backoff> {
+fn parse_backoff(text: &str) -> Option<Backoff> {
     let words: Vec<&str> = text.split(',').collect();
     let [immediate, first, factor, max, jitter, reset] = words[..] else { return None };
     Some(Backoff {
         immediate: immediate.parse().ok()?,
-        first: time(first)?,
+        first: parse_millis(first)?,
         factor: factor.parse().ok()?,
-        max: time(max)?,
+        max: parse_millis(max)?,
         jitter_percent: jitter.parse().ok()?,
-        reset_after: time(reset)?,
+        reset_after: parse_millis(reset)?,
     })
 }
 
-fn limit(text: &str) -> Option<Limit> {
+fn parse_limit(text: &str) -> Option<Limit> {
     let mut words = text.split(',');
-    let (intensity, period) = many(words.next()?)?;
+    let (intensity, period) = parse_intensity(words.next()?)?;
     let mut limit = Limit { intensity, period, exhausted: Exhausted::Escalate, retry_after: None };
     for word in words {
         match word {
             "park" => limit.exhausted = Exhausted::Park,
-            other => limit.retry_after = Some(time(other)?),
+            other => limit.retry_after = Some(parse_millis(other)?),
         }
     }
     Some(limit)
@@ -356,18 +380,22 @@ fn limit(text: &str) -> Option<Limit> {
 impl Display for Account {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (over, closing) = (u8::from(self.over), u8::from(self.closing));
-        writeln!(f, "{over}\t{closing}\t{}\t{}", self.crashes, shown(&self.restarts))?;
+        writeln!(f, "{over}\t{closing}\t{}\t{}", self.crashes, format_counts(&self.restarts))?;
         for (name, m) in &self.members {
-            let (up, parked) = (u8::from(m.up), u8::from(m.parked));
-            write!(f, "{name}\t{}\t{}\t{}\t{}\t", m.terms, m.counted, m.begun.0, m.tries)?;
-            write!(f, "{}\t{}\t{}\t{}\t{up}\t{parked}\t", m.crash, m.at.0, m.until.0, m.answered)?;
-            writeln!(f, "{}", shown(&m.restarts))?;
+            let (up, parked) = (u8::from(m.was_ready), u8::from(m.parked));
+            write!(f, "{name}\t{}\t{}\t{}\t{}\t", m.terms, m.counted, m.started_at.0, m.tries)?;
+            write!(
+                f,
+                "{}\t{}\t{}\t{}\t{up}\t{parked}\t",
+                m.last_crash, m.crashed_at.0, m.backoff_until.0, m.crashes_seen
+            )?;
+            writeln!(f, "{}", format_counts(&m.restarts))?;
         }
         Ok(())
     }
 }
 
-fn shown(runs: &Runs) -> String {
+fn format_counts(runs: &RestartCounts) -> String {
     runs.iter().map(|(second, n)| format!("{second}:{n}")).collect::<Vec<_>>().join(" ")
 }
 
@@ -378,51 +406,51 @@ impl FromStr for Account {
         let wrong = |line: &str| format!("\"{line}\" is not a valid line of a restart record");
         let mut lines = text.lines();
         let head = lines.next().unwrap_or_default();
-        let mut account = read_head(head).ok_or_else(|| wrong(head))?;
+        let mut account = parse_supervisor_line(head).ok_or_else(|| wrong(head))?;
         for line in lines {
-            let (name, member) = read_member(line).ok_or_else(|| wrong(line))?;
+            let (name, member) = parse_child_line(line).ok_or_else(|| wrong(line))?;
             account.members.insert(name, member);
         }
         Ok(account)
     }
 }
 
-fn read_head(line: &str) -> Option<Account> {
+fn parse_supervisor_line(line: &str) -> Option<Account> {
     let words: Vec<&str> = line.split('\t').collect();
     let [over, closing, crashes, restarts] = words[..] else { return None };
     Some(Account {
         over: over == "1",
         closing: closing == "1",
-        restarts: runs(restarts)?,
+        restarts: parse_counts(restarts)?,
         crashes: crashes.parse().ok()?,
         members: BTreeMap::new(),
     })
 }
 
-fn read_member(line: &str) -> Option<(String, Member)> {
+fn parse_child_line(line: &str) -> Option<(String, ChildRecord)> {
     let words: Vec<&str> = line.split('\t').collect();
     let [name, terms, counted, begun, tries, crash, at, until, answered, up, parked, restarts] = words[..]
     else {
         return None;
     };
     let number = |word: &str| word.parse::<u64>().ok();
-    let member = Member {
+    let member = ChildRecord {
         terms: terms.parse().ok()?,
         counted: counted.parse().ok()?,
-        begun: Time(number(begun)?),
+        started_at: Time(number(begun)?),
         tries: tries.parse().ok()?,
-        restarts: runs(restarts)?,
-        crash: number(crash)?,
-        at: Time(number(at)?),
-        until: Time(number(until)?),
-        answered: number(answered)?,
-        up: up == "1",
+        restarts: parse_counts(restarts)?,
+        last_crash: number(crash)?,
+        crashed_at: Time(number(at)?),
+        backoff_until: Time(number(until)?),
+        crashes_seen: number(answered)?,
+        was_ready: up == "1",
         parked: parked == "1",
     };
     Some((name.to_owned(), member))
 }
 
-fn runs(text: &str) -> Option<Runs> {
+fn parse_counts(text: &str) -> Option<RestartCounts> {
     let one = |word: &str| {
         let (second, n) = word.split_once(':')?;
         Some((second.parse().ok()?, n.parse().ok()?))
@@ -434,7 +462,12 @@ fn runs(text: &str) -> Option<Runs> {
 mod tests {
     use super::*;
 
-    fn look(restart: Restart, restarts: u32, with: &[&str], (ready, left, down): (u64, u64, u64)) -> Look {
+    fn unit_state(
+        restart: Restart,
+        restarts: u32,
+        with: &[&str],
+        (ready, left, down): (u64, u64, u64),
+    ) -> Look {
         Look {
             restart,
             restarts,
@@ -458,27 +491,29 @@ mod tests {
         account
     }
 
-    fn looks(all: &[(&str, Look)]) -> BTreeMap<String, Look> {
+    fn unit_states(all: &[(&str, Look)]) -> BTreeMap<String, Look> {
         all.iter().map(|(name, look)| ((*name).to_owned(), look.clone())).collect()
     }
 
     #[test]
-    fn one_restart_too_many_is_not_carried_out() {
+    fn a_restart_beyond_the_limit_is_refused() {
         let mut account = account(&["a"], "intensity=1/10s");
         for (n, answer) in [(1, Answer::Start(Time(3000))), (2, Answer::GiveUp)] {
-            let looks =
-                looks(&[("a", look(Restart::Permanent, n, &[], (1000, 1999 + u64::from(n) * 500, 2000)))]);
+            let looks = unit_states(&[(
+                "a",
+                unit_state(Restart::Permanent, n, &[], (1000, 1999 + u64::from(n) * 500, 2000)),
+            )]);
             account.notice("a", &looks, Time(3000));
             assert_eq!(account.answer("a", &looks, Time(3000)).0, answer);
         }
     }
 
     #[test]
-    fn the_first_of_a_group_counts_and_only_who_crashed_gives_up() {
+    fn only_the_crashed_member_of_a_group_gives_up() {
         let mut account = account(&["a", "b"], "intensity=0/10s");
-        let dragged = look(Restart::Permanent, 0, &["b"], (1000, 2000, 2001));
-        let crashed = look(Restart::Permanent, 1, &["a"], (1000, 1999, 2002));
-        let looks = looks(&[("a", dragged), ("b", crashed)]);
+        let dragged = unit_state(Restart::Permanent, 0, &["b"], (1000, 2000, 2001));
+        let crashed = unit_state(Restart::Permanent, 1, &["a"], (1000, 1999, 2002));
+        let looks = unit_states(&[("a", dragged), ("b", crashed)]);
         account.notice("a", &looks, Time(2003));
         assert_eq!(account.answer("a", &looks, Time(2003)).0, Answer::Skip);
         account.notice("b", &looks, Time(2004));
@@ -486,14 +521,14 @@ mod tests {
     }
 
     #[test]
-    fn a_start_by_hand_ends_the_back_off_for_the_whole_group() {
+    fn a_manual_start_ends_the_backoff_of_the_whole_group() {
         let mut account = account(&["a", "b"], "intensity=9/10s backoff=0,500ms,2,9000ms,0,60000ms");
-        let dragged = look(Restart::Permanent, 0, &["a"], (1000, 2000, 2001));
-        let crashed = look(Restart::Permanent, 1, &[], (1000, 1999, 2002));
-        let both = looks(&[("a", crashed.clone()), ("b", dragged.clone())]);
+        let dragged = unit_state(Restart::Permanent, 0, &["a"], (1000, 2000, 2001));
+        let crashed = unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2002));
+        let both = unit_states(&[("a", crashed.clone()), ("b", dragged.clone())]);
         account.notice("a", &both, Time(2003));
         assert_eq!(account.answer("a", &both, Time(2003)).0, Answer::Start(Time(2499)));
-        let both = looks(&[("a", Look { restarts: 0, ..crashed }), ("b", dragged)]);
+        let both = unit_states(&[("a", Look { restarts: 0, ..crashed }), ("b", dragged)]);
         account.notice("a", &both, Time(2010));
         assert_eq!(account.answer("a", &both, Time(2010)).0, Answer::Start(Time(2010)));
         account.notice("b", &both, Time(2011));
@@ -501,19 +536,25 @@ mod tests {
     }
 
     #[test]
-    fn a_group_waits_for_the_back_off_of_who_crashed() {
+    fn a_group_waits_for_the_backoff_of_the_crashed_child() {
         let mut account = account(&["a", "b"], "intensity=9/10s backoff=0,500ms,2,9000ms,0,60000ms");
-        let dragged = look(Restart::Permanent, 0, &["b"], (1000, 2000, 2001));
-        let looks = looks(&[("a", dragged), ("b", look(Restart::Permanent, 1, &["a"], (1000, 1999, 2002)))]);
+        let dragged = unit_state(Restart::Permanent, 0, &["b"], (1000, 2000, 2001));
+        let looks = unit_states(&[
+            ("a", dragged),
+            ("b", unit_state(Restart::Permanent, 1, &["a"], (1000, 1999, 2002))),
+        ]);
         account.notice("a", &looks, Time(2003));
         assert_eq!(account.answer("a", &looks, Time(2003)).0, Answer::Start(Time(2499)));
     }
 
     #[test]
-    fn a_temporary_child_ends_with_its_group_and_starts_by_hand() {
+    fn a_temporary_child_skips_a_group_restart_but_starts_manually() {
         let mut account = account(&["a", "b"], "intensity=9/10s");
-        let crashed = look(Restart::Permanent, 1, &[], (1000, 1999, 2000));
-        let looks = looks(&[("a", crashed), ("b", look(Restart::Temporary, 0, &["a"], (1000, 2000, 2001)))]);
+        let crashed = unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2000));
+        let looks = unit_states(&[
+            ("a", crashed),
+            ("b", unit_state(Restart::Temporary, 0, &["a"], (1000, 2000, 2001))),
+        ]);
         account.notice("a", &looks, Time(2002));
         account.answer("a", &looks, Time(2002));
         assert_eq!(account.answer("b", &looks, Time(2003)).0, Answer::Skip);
@@ -521,11 +562,13 @@ mod tests {
     }
 
     #[test]
-    fn who_was_stopped_with_it_starts_with_it_by_hand() {
+    fn a_manual_start_also_starts_the_siblings_that_were_stopped() {
         let mut account = account(&["a", "b"], "intensity=9/10s");
-        let down =
-            |with: &[&str]| Look { lives: false, ..look(Restart::Permanent, 0, with, (1000, 2000, 2001)) };
-        let looks = looks(&[("a", down(&[])), ("b", down(&["a"]))]);
+        let down = |with: &[&str]| Look {
+            lives: false,
+            ..unit_state(Restart::Permanent, 0, with, (1000, 2000, 2001))
+        };
+        let looks = unit_states(&[("a", down(&[])), ("b", down(&["a"]))]);
         assert!(account.notice("a", &looks, Time(3000)).is_empty());
         assert_eq!(
             account.answer("a", &looks, Time(3000)),
@@ -534,22 +577,23 @@ mod tests {
     }
 
     #[test]
-    fn a_parked_child_stays_down_until_a_person_starts_it() {
+    fn a_parked_child_stays_down_until_started_manually() {
         let mut account = account(&["a"], "limit=0/10s,park");
-        let crashed = looks(&[("a", look(Restart::Permanent, 1, &[], (1000, 1999, 2000)))]);
+        let crashed = unit_states(&[("a", unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2000)))]);
         account.notice("a", &crashed, Time(2001));
         assert_eq!(account.answer("a", &crashed, Time(2001)).0, Answer::Park);
-        let by_hand = looks(&[("a", look(Restart::Permanent, 0, &[], (1000, 1999, 2000)))]);
+        let by_hand = unit_states(&[("a", unit_state(Restart::Permanent, 0, &[], (1000, 1999, 2000)))]);
         account.notice("a", &by_hand, Time(5000));
         assert_eq!(account.answer("a", &by_hand, Time(5000)).0, Answer::Start(Time(5000)));
     }
 
     #[test]
-    fn what_is_kept_is_read_back() {
+    fn an_account_survives_a_round_trip_through_text() {
         let terms = "intensity=3/10s backoff=1,100ms,2,30000ms,10,60000ms limit=3/60s,park,300000ms retries";
         assert_eq!(terms.parse::<Terms>().unwrap().to_string(), terms);
         let mut account = account(&["t-a\\x2db.service"], terms);
-        let looks = looks(&[("t-a\\x2db.service", look(Restart::Permanent, 2, &[], (1000, 1999, 2000)))]);
+        let looks =
+            unit_states(&[("t-a\\x2db.service", unit_state(Restart::Permanent, 2, &[], (1000, 1999, 2000)))]);
         account.notice("t-a\\x2db.service", &looks, Time(2001));
         account.is_up("t-a\\x2db.service");
         assert_eq!(account.to_string().parse::<Account>().unwrap(), account);

@@ -16,13 +16,13 @@
 //! | not saved | ready or started, as reported | started |
 //! | not in the plan, or meant to be down | returned to the embedder, which kills it | forgotten |
 
-use crate::child::{ChildIx, Want};
+use crate::child::{ChildIx, DesiredState};
 use crate::effect::TreeEnd;
 use crate::event::{Exit, Gen, Key, PathId, Reason};
 use crate::fact::Incident;
 use crate::node::Phase;
-use crate::place::{FOREST, Past};
-use crate::restore::Memory;
+use crate::paths::{FOREST, PathHistory};
+use crate::restore::RestoreInput;
 use crate::spec;
 use crate::timers::Alarm;
 use crate::view::Hold;
@@ -173,10 +173,10 @@ impl SavedWindow {
 impl Engine {
     /// Returns everything that a new engine needs to continue from here.
     pub fn save(&self) -> Saved {
-        let ids = self.places.iter().map(|(id, _)| id);
+        let ids = self.paths.iter().map(|(id, _)| id);
         let whole = |id| {
             let mut saved = self.saved(id)?;
-            saved.window.runs = self.window_runs(id, usize::MAX);
+            saved.window.runs = self.latest_window_entries(id, usize::MAX);
             Some(saved)
         };
         Saved {
@@ -189,10 +189,10 @@ impl Engine {
     /// Returns the state to save for one path, with only the latest entry of its restart window. Returns
     /// `None` if there is nothing to save any more.
     pub fn saved(&self, id: PathId) -> Option<SavedPath> {
-        if id == FOREST || !self.places.contains(id) {
+        if id == FOREST || !self.paths.contains(id) {
             return None;
         }
-        let place = &self.places[id];
+        let place = &self.paths[id];
         let sticky = place.sticky.as_deref().cloned().unwrap_or_default();
         let past = place.child.map_or_else(|| place.past(), |c| self.child[c].past);
         let is_nothing = place.child.is_none()
@@ -201,9 +201,9 @@ impl Engine {
         if is_nothing {
             return None;
         }
-        let len = self.window_of(id).map_or(0, |window| window.runs().count());
+        let len = self.restart_window(id).map_or(0, |window| window.runs().count());
         Some(SavedPath {
-            path: self.places.spell(id),
+            path: self.paths.spell(id),
             hold: sticky.hold,
             stopped: sticky.stopped,
             parked: sticky.parked,
@@ -214,7 +214,7 @@ impl Engine {
             exit: past.exit,
             reason: past.reason,
             instances: place.instances,
-            window: SavedWindow { len, runs: self.window_runs(id, 1) },
+            window: SavedWindow { len, runs: self.latest_window_entries(id, 1) },
             child: place.child.map(|c| self.saved_child(c)),
         })
     }
@@ -223,14 +223,15 @@ impl Engine {
         let child = &self.child[c];
         let node = &self.nodes[child.node];
         let seq = |x: ChildIx| self.child[x].seq;
-        let listed = |slots: Option<&crate::listed::Slots>| slots.is_some_and(|slots| slots.contains(c, seq));
+        let listed =
+            |slots: Option<&crate::listed::ChildStack>| slots.is_some_and(|slots| slots.contains(c, seq));
         SavedChild {
             state: child.st,
-            wanted: child.want == Want::Up,
+            wanted: child.want == DesiredState::Up,
             incident: child.incident,
             at: child.at,
             was_ready: child.was_ready,
-            until: self.is_armed(c).then_some(child.deadline),
+            until: self.has_timer(c).then_some(child.deadline),
             n: child.past.tries,
             delay: child.extensions.as_ref().map_or(Duration::ZERO, |extensions| extensions.delay),
             sick: child.is_sick(),
@@ -241,26 +242,26 @@ impl Engine {
                 let node = &self.nodes[n];
                 let ending = match node.phase {
                     Phase::Opening | Phase::Gone => return None,
-                    Phase::Boot | Phase::Run => None,
+                    Phase::Starting | Phase::Running => None,
                     Phase::Ending(reason) => Some(reason),
                 };
-                let (boots, gave_up) = (node.phase == Phase::Boot, node.gave_up.is_some());
+                let (boots, gave_up) = (node.phase == Phase::Starting, node.gave_up.is_some());
                 Some(SavedSupervisor { boots, ready: node.ready, ending, gave_up })
             }),
             end: self.trees.iter().find(|tree| tree.root == c).and_then(|tree| tree.end),
         }
     }
 
-    fn window_of(&self, id: PathId) -> Option<&crate::restart::Window> {
-        let c = self.places[id].child?;
+    fn restart_window(&self, id: PathId) -> Option<&crate::restart::RestartWindow> {
+        let c = self.paths[id].child?;
         match self.child[c].sub {
             Some(n) => Some(&self.nodes[n].window),
             None => self.child[c].extensions.as_ref().map(|b| &b.window),
         }
     }
 
-    fn window_runs(&self, id: PathId, most: usize) -> Vec<(u64, u32)> {
-        let Some(window) = self.window_of(id) else { return Vec::new() };
+    fn latest_window_entries(&self, id: PathId, most: usize) -> Vec<(u64, u32)> {
+        let Some(window) = self.restart_window(id) else { return Vec::new() };
         let runs: Vec<(u64, u32)> = window.runs().rev().take(most).collect();
         runs.into_iter().rev().collect()
     }
@@ -284,14 +285,14 @@ impl Engine {
         self.begin_turn(now, effects);
         self.reserve_generations(saved.last_generation);
         self.reserve_incidents(saved.last_incident);
-        self.cause = self.new_incident();
+        self.current_incident = self.new_incident();
         let name = tree.id.clone();
         let left = self.insert_tree(tree).map(|root| {
-            let mut memory = Memory::default();
-            self.remember(&name, saved, &mut memory);
-            self.child[root].past = self.places[self.child[root].path].take_past();
+            let mut memory = RestoreInput::default();
+            self.load_saved_paths(&name, saved, &mut memory);
+            self.child[root].past = self.paths[self.child[root].path].take_past();
             let mut left: Vec<Found> =
-                found.into_iter().filter_map(|found| self.expect(&name, found, &mut memory)).collect();
+                found.into_iter().filter_map(|found| self.assign_found(&name, found, &mut memory)).collect();
             self.set_expected_trials();
             self.restore_tree(root, &mut memory);
             left.extend(memory.left().filter(|found| !matches!(found.fate, Fate::Ended(_))));
@@ -301,14 +302,14 @@ impl Engine {
         left
     }
 
-    fn remember(&mut self, tree: &str, saved: &Saved, memory: &mut Memory) {
+    fn load_saved_paths(&mut self, tree: &str, saved: &Saved, memory: &mut RestoreInput) {
         let mine = |path: &str| path.split('/').next() == Some(tree);
         for past in saved.paths.iter().filter(|p| mine(&p.path)) {
-            let place = self.places.find(&past.path).or_else(|| self.place_of_instance(&past.path));
+            let place = self.paths.find(&past.path).or_else(|| self.intern_instance_path(&past.path));
             let Some(id) = place else { continue };
-            let place = &mut self.places[id];
+            let place = &mut self.paths[id];
             place.instances = place.instances.max(past.instances);
-            place.remember(Past {
+            place.remember(PathHistory {
                 started: past.started,
                 restarts: past.restarts,
                 generation: past.generation,
@@ -317,7 +318,7 @@ impl Engine {
                 reason: past.reason,
                 ..place.past()
             });
-            self.places.stick(id, |s| (s.hold, s.stopped, s.parked) = (past.hold, past.stopped, past.parked));
+            self.paths.stick(id, |s| (s.hold, s.stopped, s.parked) = (past.hold, past.stopped, past.parked));
             if let Some(Hold { until: Some(until) }) = past.hold {
                 self.timers.set(until, Alarm::Release(id));
             }
@@ -326,13 +327,13 @@ impl Engine {
     }
 
     /// Assigns a found process to its path. Returns the process instead if it is alive and not wanted.
-    fn expect(&mut self, tree: &str, found: Found, memory: &mut Memory) -> Option<Found> {
+    fn assign_found(&mut self, tree: &str, found: Found, memory: &mut RestoreInput) -> Option<Found> {
         self.reserve_generations(found.generation);
         let mine = found.path.split('/').next() == Some(tree);
-        let place = self.places.find(&found.path).or_else(|| self.place_of_instance(&found.path));
-        let place = place.filter(|&id| mine && self.is_worker_of_plan(id));
+        let place = self.paths.find(&found.path).or_else(|| self.intern_instance_path(&found.path));
+        let place = place.filter(|&id| mine && self.is_planned_worker(id));
         match place {
-            Some(id) if memory.knows(id, found.generation) || !self.places.is_kept_down(id) => {
+            Some(id) if memory.knows(id, found.generation) || !self.paths.is_kept_down(id) => {
                 memory.found.insert(id, found);
                 None
             }
@@ -342,24 +343,24 @@ impl Engine {
 
     /// Returns the ID of `path` if it names an instance of a planned pool, and creates its record if
     /// necessary.
-    fn place_of_instance(&mut self, path: &str) -> Option<PathId> {
+    fn intern_instance_path(&mut self, path: &str) -> Option<PathId> {
         let (above, name) = path.rsplit_once('/')?;
         let (template, number) = name.split_once('#')?;
-        let pool = self.places.find(above)?;
-        let item = self.planned_at(pool)?;
+        let pool = self.paths.find(above)?;
+        let item = self.spec_at(pool)?;
         let number: u32 = number.parse().ok()?;
         if !item.supervisor().is_some_and(|sup| sup.is_pool() && *sup.items[0].id == *template) {
             return None;
         }
-        let instances = &mut self.places[pool].instances;
+        let instances = &mut self.paths[pool].instances;
         *instances = (*instances).max(number);
-        Some(self.places.intern(pool, &name.into(), true))
+        Some(self.paths.intern(pool, &name.into(), true))
     }
 
-    fn is_worker_of_plan(&self, id: PathId) -> bool {
-        match self.planned_at(id) {
+    fn is_planned_worker(&self, id: PathId) -> bool {
+        match self.spec_at(id) {
             Some(item) => item.worker().is_some(),
-            None => self.places[id].name.contains('#'),
+            None => self.paths[id].name.contains('#'),
         }
     }
 }

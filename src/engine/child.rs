@@ -19,10 +19,10 @@
 use crate::effect::ErrorKind;
 use crate::event::{Exit, Gen, Key, PathId};
 use crate::fact::{Fact, Incident, What};
-use crate::node::{Node, NodeIx, WaitOf};
-use crate::place::{FOREST, Past};
-use crate::plan::Item;
-use crate::restart::Window;
+use crate::node::{Node, NodeIx, WaitKind};
+use crate::paths::{FOREST, PathHistory};
+use crate::plan::ChildSpec;
+use crate::restart::RestartWindow;
 use crate::spec::{Ends, Restart, Shutdown, Worker};
 use crate::time::Time;
 use crate::timers::{Alarm, TimerId};
@@ -36,7 +36,7 @@ use std::time::Duration;
 pub(crate) struct ChildIx(pub u32);
 
 /// Marks the end of a list of siblings.
-pub(crate) const NOBODY: ChildIx = ChildIx(u32::MAX);
+pub(crate) const NO_CHILD: ChildIx = ChildIx(u32::MAX);
 
 /// The state of a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ impl ChildStatus {
 
 /// Whether a child should be started again once it is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Want {
+pub(crate) enum DesiredState {
     Up,
     Down,
 }
@@ -135,18 +135,18 @@ pub(crate) struct Child {
     pub key: Key,
     /// The key that the next generation will run.
     pub wanted_key: Key,
-    pub traits: Traits,
+    pub traits: SpecSummary,
     /// The child's path is already on the list of changed paths.
     pub dirty: bool,
-    pub past: Past,
-    pub item: Arc<Item>,
+    pub past: PathHistory,
+    pub item: Arc<ChildSpec>,
     pub prev: ChildIx,
     pub next: ChildIx,
     /// The position among its siblings in start order. A later sibling has a greater number.
     pub seq: u32,
     /// The running incarnation, if this child is a supervisor.
     pub sub: Option<NodeIx>,
-    pub want: Want,
+    pub want: DesiredState,
     /// In dependency order, the child is marked to stop.
     pub mark: bool,
     /// The child has been ready at least once in this incarnation of its supervisor.
@@ -165,7 +165,7 @@ pub(crate) struct Extensions {
     /// down.
     pub delay: Duration,
     /// The restarts that count against the child's own limit.
-    pub window: Window,
+    pub window: RestartWindow,
     /// The generation whose failed health check the supervisor has acted on. It is considered hung until it
     /// exits.
     pub sick: Gen,
@@ -178,7 +178,7 @@ pub(crate) struct Extensions {
 
 /// The parts of a specification that are needed at every exit, copied for fast access.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Traits {
+pub(crate) struct SpecSummary {
     pub restart: Restart,
     pub significant: bool,
     pub supervisor: bool,
@@ -186,13 +186,13 @@ pub(crate) struct Traits {
     pub plain: bool,
 }
 
-impl Traits {
-    fn new(item: &Item) -> Traits {
+impl SpecSummary {
+    fn new(item: &ChildSpec) -> SpecSummary {
         let plain = |worker: &Worker| {
             let ends = Ends { stop_signal: worker.ends.stop_signal, ..Ends::default() };
             *worker == Worker { ends, ..Worker::default() }
         };
-        Traits {
+        SpecSummary {
             restart: item.restart,
             significant: item.significant,
             supervisor: item.supervisor().is_some(),
@@ -242,7 +242,7 @@ impl Child {
     }
 
     /// Returns whether this child keeps its supervisor from becoming ready.
-    fn is_unready(&self) -> bool {
+    fn blocks_supervisor_readiness(&self) -> bool {
         !self.was_ready
             && matches!(
                 self.st,
@@ -303,32 +303,38 @@ impl IndexMut<ChildIx> for Children {
 impl Engine {
     /// Sets the state of a child; nothing else may write it. Also updates the supervisor's counters, marks
     /// the child as changed, and wakes the supervisor if necessary.
-    pub(crate) fn set(&mut self, c: ChildIx, st: ChildStatus) {
+    pub(crate) fn set_state(&mut self, c: ChildIx, st: ChildStatus) {
         let child = &mut self.child[c];
         let node = &mut self.nodes[child.node];
-        let before = (child.st.is_live(), child.is_live_significant(), child.is_unready());
+        let before = (child.st.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
         child.past.trial = child.trial_at(self.now);
         child.st = st;
         if let ChildStatus::Up { ready: true } = st {
             child.was_ready = true;
         }
-        let after = (child.st.is_live(), child.is_live_significant(), child.is_unready());
-        count(&mut node.live, before.0, after.0);
-        count(&mut node.live_significant, before.1, after.1);
-        count(&mut node.unready, before.2, after.2);
+        let after = (child.st.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
+        adjust_counter(&mut node.live, before.0, after.0);
+        adjust_counter(&mut node.live_significant, before.1, after.1);
+        adjust_counter(&mut node.unready, before.2, after.2);
         node.notice(c);
         let (n, wanted) = (child.node, node.wants_to_look());
         child.past.since = self.now;
-        self.touch(c);
+        self.mark_dirty(c);
         if wanted {
             self.wake(n);
         }
     }
 
     /// Puts a new child at the end of the start order.
-    pub(crate) fn add_child(&mut self, n: NodeIx, item: Arc<Item>, path: PathId, st: ChildStatus) -> ChildIx {
+    pub(crate) fn add_child(
+        &mut self,
+        n: NodeIx,
+        item: Arc<ChildSpec>,
+        path: PathId,
+        st: ChildStatus,
+    ) -> ChildIx {
         let node = &mut self.nodes[n];
-        let past = self.places[path].take_past();
+        let past = self.paths[path].take_past();
         node.last_seq += 1;
         node.len += 1;
         let key = item.key;
@@ -337,19 +343,19 @@ impl Engine {
             path,
             st: ChildStatus::Down,
             generation: past.generation,
-            traits: Traits::new(&item),
+            traits: SpecSummary::new(&item),
             dirty: false,
             past,
             item,
-            incident: self.cause,
+            incident: self.current_incident,
             at: self.now,
             prev: node.last,
-            next: NOBODY,
+            next: NO_CHILD,
             seq: node.last_seq,
             key,
             wanted_key: key,
             sub: None,
-            want: Want::Up,
+            want: DesiredState::Up,
             mark: false,
             was_ready: false,
             timer: TimerId::default(),
@@ -357,50 +363,50 @@ impl Engine {
             edges: None,
             extensions: None,
         });
-        if node.last == NOBODY {
+        if node.last == NO_CHILD {
             node.first = c;
         } else {
             self.child[node.last].next = c;
         }
         node.last = c;
-        self.places[path].child = Some(c);
-        self.set(c, st);
+        self.paths[path].child = Some(c);
+        self.set_state(c, st);
         c
     }
 
     /// Replaces the specification of a child and updates the counters of its supervisor.
-    pub(crate) fn replace_item(&mut self, c: ChildIx, item: Arc<Item>) {
+    pub(crate) fn replace_spec(&mut self, c: ChildIx, item: Arc<ChildSpec>) {
         let child = &mut self.child[c];
         let before = child.is_live_significant();
-        child.traits = Traits::new(&item);
+        child.traits = SpecSummary::new(&item);
         child.item = item;
         let after = child.is_live_significant();
-        count(&mut self.nodes[child.node].live_significant, before, after);
+        adjust_counter(&mut self.nodes[child.node].live_significant, before, after);
     }
 
     /// Forgets a child and its specification.
     pub(crate) fn drop_child(&mut self, c: ChildIx) {
         // No later event could answer these requests.
-        self.answer(c, |of| of == WaitOf::Gone, Reply::Ok);
-        self.answer(c, |_| true, Reply::Error(ErrorKind::StartFailed));
-        self.set(c, ChildStatus::Down);
-        self.disarm(c);
+        self.reply_to_waiters(c, |of| of == WaitKind::Stopped, Reply::Ok);
+        self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::StartFailed));
+        self.set_state(c, ChildStatus::Down);
+        self.cancel_timer(c);
         self.unlink_edges(c);
         let Child { node: n, prev, next, path, past, .. } = self.child[c];
         let node = &mut self.nodes[n];
         node.len -= 1;
         node.forget(c);
-        if prev == NOBODY {
+        if prev == NO_CHILD {
             node.first = next;
         } else {
             self.child[prev].next = next;
         }
-        if next == NOBODY {
+        if next == NO_CHILD {
             node.last = prev;
         } else {
             self.child[next].prev = prev;
         }
-        self.places.vacate(path, c, past);
+        self.paths.vacate(path, c, past);
         self.child[c].generation = Gen(0);
         self.child.free(c);
     }
@@ -408,17 +414,17 @@ impl Engine {
     /// Drops all children of a supervisor that has exited.
     pub(crate) fn drop_all_children(&mut self, n: NodeIx) {
         for c in self.list_children(n) {
-            self.disarm(c);
-            self.places.vacate(self.child[c].path, c, self.child[c].past);
+            self.cancel_timer(c);
+            self.paths.vacate(self.child[c].path, c, self.child[c].past);
             self.child[c].generation = Gen(0);
             self.child.free(c);
         }
         // The rows of children that were dropped earlier change too.
-        for below in self.places.all_below(self.nodes[n].path) {
-            self.places.touch(below);
+        for below in self.paths.all_below(self.nodes[n].path) {
+            self.paths.touch(below);
         }
         let node = &mut self.nodes[n];
-        (node.first, node.last, node.len) = (NOBODY, NOBODY, 0);
+        (node.first, node.last, node.len) = (NO_CHILD, NO_CHILD, 0);
     }
 
     /// Returns the children of a supervisor in start order.
@@ -427,7 +433,7 @@ impl Engine {
             child: &self.child,
             front: self.nodes[n].first,
             back: self.nodes[n].last,
-            left: self.nodes[n].len,
+            remaining: self.nodes[n].len,
         }
     }
 
@@ -437,45 +443,45 @@ impl Engine {
     }
 
     /// Sets the timer of a child, replacing any previous one.
-    pub(crate) fn arm(&mut self, c: ChildIx, at: Time, alarm: Alarm) {
-        self.disarm(c);
+    pub(crate) fn set_timer(&mut self, c: ChildIx, at: Time, alarm: Alarm) {
+        self.cancel_timer(c);
         let timer = self.timers.set(at, alarm);
         (self.child[c].timer, self.child[c].deadline) = (timer, at);
-        self.touch(c);
+        self.mark_dirty(c);
     }
 
-    pub(crate) fn disarm(&mut self, c: ChildIx) {
+    pub(crate) fn cancel_timer(&mut self, c: ChildIx) {
         if self.child[c].timer != TimerId::default() {
             self.child[c].timer = TimerId::default();
             self.timers.forget();
-            self.touch(c);
+            self.mark_dirty(c);
         }
     }
 
     /// Notes that the child's row or saved state has changed.
-    pub(crate) fn touch(&mut self, c: ChildIx) {
+    pub(crate) fn mark_dirty(&mut self, c: ChildIx) {
         if !std::mem::replace(&mut self.child[c].dirty, true) {
-            self.places.touch(self.child[c].path);
+            self.paths.touch(self.child[c].path);
         }
     }
 
     /// Emits a [`Fact`] about a child for the history.
-    pub(crate) fn fact(&mut self, c: ChildIx, what: What) {
+    pub(crate) fn record_fact(&mut self, c: ChildIx, what: What) {
         let child = &self.child[c];
         let fact = Fact { incident: child.incident, path: child.path, generation: child.generation, what };
         self.effects.push(Effect::Fact(fact));
     }
 
     pub(crate) fn is_held(&self, c: ChildIx) -> bool {
-        self.places.is_held(self.child[c].path)
+        self.paths.is_held(self.child[c].path)
     }
 
     pub(crate) fn node_of(&self, c: ChildIx) -> &Node {
         &self.nodes[self.child[c].node]
     }
 
-    pub(crate) fn is_tree(&self, c: ChildIx) -> bool {
-        self.places[self.child[c].path].parent == FOREST
+    pub(crate) fn is_root(&self, c: ChildIx) -> bool {
+        self.paths[self.child[c].path].parent == FOREST
     }
 
     /// Returns whether the supervisor drops this child once it is down, as it does with temporary children
@@ -485,7 +491,7 @@ impl Engine {
     }
 }
 
-fn count(counter: &mut u32, before: bool, after: bool) {
+fn adjust_counter(counter: &mut u32, before: bool, after: bool) {
     *counter = *counter + u32::from(after) - u32::from(before);
 }
 
@@ -493,13 +499,13 @@ struct Siblings<'a> {
     child: &'a Children,
     front: ChildIx,
     back: ChildIx,
-    left: u32,
+    remaining: u32,
 }
 
 impl Iterator for Siblings<'_> {
     type Item = ChildIx;
     fn next(&mut self) -> Option<ChildIx> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         let c = self.front;
         self.front = self.child[c].next;
         Some(c)
@@ -508,7 +514,7 @@ impl Iterator for Siblings<'_> {
 
 impl DoubleEndedIterator for Siblings<'_> {
     fn next_back(&mut self) -> Option<ChildIx> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         let c = self.back;
         self.back = self.child[c].prev;
         Some(c)

@@ -11,11 +11,11 @@
 //! parent handles the exit of a supervisor like that of any other child, so escalation needs no mechanism of
 //! its own.
 
-use crate::child::{ChildIx, ChildStatus, Stop, Traits, Want};
+use crate::child::{ChildIx, ChildStatus, DesiredState, SpecSummary, Stop};
 use crate::effect::ErrorKind;
 use crate::event::{Exit, FailedStart, PathId};
 use crate::fact::What;
-use crate::node::{FOREST_NODE, Msg, NodeIx, WaitOf};
+use crate::node::{FOREST_NODE, Msg, NodeIx, WaitKind};
 use crate::restart::{self, Verdict};
 use crate::spec::{AutoShutdown, Exhausted, Limit, Restart, Strategy};
 use crate::time::Time;
@@ -25,69 +25,69 @@ use std::time::Duration;
 
 impl Engine {
     /// Handles the message that a child exited without being asked to.
-    pub(crate) fn ended_by_itself(&mut self, n: NodeIx, c: ChildIx) {
+    pub(crate) fn handle_unrequested_exit(&mut self, n: NodeIx, c: ChildIx) {
         let ChildStatus::Ended { reason, early } = self.child[c].st else { return };
         let exit = self.child[c].past.exit.unwrap_or(Exit::Unknown);
         if n == FOREST_NODE && !early {
-            self.set(c, ChildStatus::Down);
-            self.tree_ended(c);
+            self.set_state(c, ChildStatus::Down);
+            self.report_tree_ended(c);
             return;
         }
-        let Traits { restart, plain, .. } = self.child[c].traits;
+        let SpecSummary { restart, plain, .. } = self.child[c].traits;
         let ends = if plain { None } else { self.child[c].worker().map(|w| &w.ends) };
         let verdict = restart::verdict(restart, reason, exit, ends);
         if self.is_held(c) {
-            self.ended_while_held(c, early || verdict == Verdict::Restart);
+            self.handle_exit_while_held(c, early || verdict == Verdict::Restart);
             return;
         }
         if early {
             let why =
                 if self.child[c].is_supervisor() { FailedStart::Child } else { FailedStart::Ended(exit) };
-            self.start_failed(c, why);
+            self.fail_start(c, why);
             return;
         }
         if restart == Restart::Permanent || !reason.is_normal() {
-            self.fact(c, What::ReportChildTerminated { reason });
+            self.record_fact(c, What::ReportChildTerminated { reason });
         }
         match verdict {
             Verdict::Restart if self.is_unproven(c) => self.fail_trial(c),
-            Verdict::Stay if self.is_unproven(c) && !reason.is_normal() => self.fail_trial(c),
-            Verdict::Restart => self.count_restart(n, c),
+            Verdict::LeaveDown if self.is_unproven(c) && !reason.is_normal() => self.fail_trial(c),
+            Verdict::Restart => self.count_and_restart(n, c),
             Verdict::Park => self.park(c, None),
-            Verdict::Stay => self.stays_down(n, c),
+            Verdict::LeaveDown => self.leave_down(n, c),
         }
     }
 
     /// Handles the exit of a held child, which is neither counted nor restarted. A later release starts it if
     /// `would_restart` is set.
-    fn ended_while_held(&mut self, c: ChildIx, would_restart: bool) {
-        self.answer(c, |_| true, Reply::Error(ErrorKind::Held));
+    fn handle_exit_while_held(&mut self, c: ChildIx, would_restart: bool) {
+        self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::Held));
         if self.is_dropped_when_down(c) && !would_restart {
             self.drop_child(c);
         } else {
-            self.child[c].want = if would_restart { Want::Up } else { Want::Down };
-            self.set(c, ChildStatus::Down);
+            self.child[c].want = if would_restart { DesiredState::Up } else { DesiredState::Down };
+            self.set_state(c, ChildStatus::Down);
         }
     }
 
-    fn stays_down(&mut self, n: NodeIx, c: ChildIx) {
-        self.child[c].want = Want::Down;
-        self.set(c, ChildStatus::Down);
-        let shuts_down = self.is_last_significant(n, c);
+    fn leave_down(&mut self, n: NodeIx, c: ChildIx) {
+        self.child[c].want = DesiredState::Down;
+        self.set_state(c, ChildStatus::Down);
+        let shuts_down = self.triggers_auto_shutdown(n, c);
         if shuts_down {
-            self.fact(c, What::AutoShutdown);
+            self.record_fact(c, What::AutoShutdown);
         }
         let (path, gave_up) = (self.child[c].path, self.child[c].gave_up().is_some());
-        let tree_ends = self.over(c);
+        let tree_ends = self.handle_final_exit(c);
         if gave_up {
-            self.dropped_because(path, Reason::Crash);
+            self.set_drop_reason(path, Reason::Crash);
         }
         if !tree_ends && shuts_down {
-            self.end_node(n, Reason::Shutdown);
+            self.stop_supervisor(n, Reason::Shutdown);
         }
     }
 
-    fn is_last_significant(&self, n: NodeIx, c: ChildIx) -> bool {
+    fn triggers_auto_shutdown(&self, n: NodeIx, c: ChildIx) -> bool {
         self.child[c].traits.significant
             && match self.nodes[n].sup.auto_shutdown {
                 AutoShutdown::Never => false,
@@ -97,34 +97,36 @@ impl Engine {
     }
 
     /// Handles a failed health check like an abnormal exit, except that the child still has to be stopped.
-    pub(crate) fn sick(&mut self, n: NodeIx, c: ChildIx) {
+    pub(crate) fn handle_unhealthy(&mut self, n: NodeIx, c: ChildIx) {
         if self.is_held(c) || n == FOREST_NODE {
             return;
         }
         self.child[c].extensions().sick = self.child[c].generation;
-        self.touch(c);
-        self.fact(c, What::ReportChildTerminated { reason: Reason::Sick });
+        self.mark_dirty(c);
+        self.record_fact(c, What::ReportChildTerminated { reason: Reason::Sick });
         if self.child[c].is_temporary() {
-            self.child[c].want = Want::Down;
+            self.child[c].want = DesiredState::Down;
             self.bring_down(c);
         } else {
-            self.count_restart(n, c);
+            self.count_and_restart(n, c);
         }
     }
 
     /// Handles the retry message that follows a failed restart.
-    pub(crate) fn retry(&mut self, n: NodeIx, c: ChildIx) {
+    pub(crate) fn retry_failed_start(&mut self, n: NodeIx, c: ChildIx) {
         if self.is_held(c) {
-            self.set(c, ChildStatus::Down);
+            self.set_state(c, ChildStatus::Down);
         } else {
-            self.count_restart(n, c);
+            self.count_and_restart(n, c);
         }
     }
 
     /// Starts a child whose backoff or parking time has elapsed. The restart is not counted again.
-    pub(crate) fn go(&mut self, n: NodeIx, c: ChildIx) {
+    pub(crate) fn handle_delay_elapsed(&mut self, n: NodeIx, c: ChildIx) {
         match self.child[c].st {
-            ChildStatus::Pending { until: Some(_) } if self.is_held(c) => self.set(c, ChildStatus::Down),
+            ChildStatus::Pending { until: Some(_) } if self.is_held(c) => {
+                self.set_state(c, ChildStatus::Down)
+            }
             ChildStatus::Pending { until: Some(_) } => self.restart_group(n, c, false),
             ChildStatus::Parked if !self.is_held(c) => self.unpark(c),
             _ => {}
@@ -132,7 +134,7 @@ impl Engine {
     }
 
     /// Counts a restart of `c`, and either restarts its group or handles the exceeded limit.
-    fn count_restart(&mut self, n: NodeIx, c: ChildIx) {
+    fn count_and_restart(&mut self, n: NodeIx, c: ChildIx) {
         let plain = self.child[c].traits.plain;
         let own = if plain { None } else { self.child[c].worker().and_then(|w| w.limit.clone()) };
         let node = &mut self.nodes[n];
@@ -142,34 +144,37 @@ impl Engine {
                 (window.add(self.now, limit.period), limit.intensity, limit.period)
             }
             None => {
-                self.places.touch(node.path);
+                self.paths.touch(node.path);
                 (node.window.add(self.now, node.sup.period), node.sup.intensity, node.sup.period)
             }
         };
         if count > intensity {
-            self.exceeded(n, c, own);
+            self.handle_limit_exceeded(n, c, own);
             return;
         }
-        let delay = self.next_delay(c);
+        let delay = self.next_backoff_delay(c);
         let (alone, many);
         let group: &[ChildIx] = if self.is_restarted_alone(n) {
             alone = [c];
             &alone
         } else {
-            many = self.group(n, c);
+            many = self.restart_group_of(n, c);
             &many
         };
         let others = group.len() as u32 - 1;
         let strategy = self.nodes[n].sup.strategy;
-        self.child[c].incident = self.cause;
-        self.fact(c, What::Restart { strategy, others, count, intensity, period, own_limit: own.is_some() });
-        self.restart_after(n, c, group, delay);
+        self.child[c].incident = self.current_incident;
+        self.record_fact(
+            c,
+            What::Restart { strategy, others, count, intensity, period, own_limit: own.is_some() },
+        );
+        self.restart_with_delay(n, c, group, delay);
     }
 
-    fn exceeded(&mut self, n: NodeIx, c: ChildIx, own: Option<Limit>) {
+    fn handle_limit_exceeded(&mut self, n: NodeIx, c: ChildIx, own: Option<Limit>) {
         if self.is_on_trial(c) {
             // It is reported like a limit of the child's own, because only the child is parked.
-            self.fact(c, What::LimitExceeded { then: Exhausted::Park, own_limit: true });
+            self.record_fact(c, What::LimitExceeded { then: Exhausted::Park, own_limit: true });
             if own.is_none() {
                 // Otherwise the next crash of any sibling would end the supervisor because of this release.
                 self.nodes[n].window.clear();
@@ -178,7 +183,7 @@ impl Engine {
             return;
         }
         let then = own.as_ref().map_or(self.nodes[n].sup.exhausted, |limit| limit.exhausted);
-        self.fact(c, What::LimitExceeded { then, own_limit: own.is_some() });
+        self.record_fact(c, What::LimitExceeded { then, own_limit: own.is_some() });
         match own {
             Some(Limit { exhausted: Exhausted::Park, retry_after, .. }) => {
                 let until = retry_after.map(|after| self.now + after);
@@ -192,89 +197,89 @@ impl Engine {
     /// the supervisor exits.
     fn give_up(&mut self, n: NodeIx, c: ChildIx) {
         if !self.child[c].st.is_live() || matches!(self.child[c].st, ChildStatus::Ended { .. }) {
-            self.set(c, ChildStatus::Down);
+            self.set_state(c, ChildStatus::Down);
         }
         self.nodes[n].gave_up = Some(self.nodes[n].sup.exhausted);
         self.nodes[n].culprit = Some(c);
-        self.end_node(n, Reason::Shutdown);
+        self.stop_supervisor(n, Reason::Shutdown);
     }
 
-    fn next_delay(&mut self, c: ChildIx) -> Duration {
+    fn next_backoff_delay(&mut self, c: ChildIx) -> Duration {
         if self.child[c].traits.plain {
             return Duration::ZERO;
         }
         let n = self.child[c].past.tries;
         let Some(backoff) = &self.child[c].item.backoff else { return Duration::ZERO };
-        let tree = self.tree_of(self.child[c].node);
-        let salt = restart::salt(self.seed_of(tree), &self.places.spell(self.child[c].path));
-        let delay = restart::delay(backoff, n, salt);
+        let tree = self.tree_root(self.child[c].node);
+        let salt = restart::jitter_salt(self.seed_of(tree), &self.paths.spell(self.child[c].path));
+        let delay = restart::backoff_delay(backoff, n, salt);
         self.child[c].past.tries = n.saturating_add(1);
         delay
     }
 
     /// Resets the backoff of a child and of everything below it.
-    pub(crate) fn forget_backoff(&mut self, c: ChildIx) {
+    pub(crate) fn reset_backoff(&mut self, c: ChildIx) {
         self.child[c].past.tries = 0;
-        self.touch(c);
+        self.mark_dirty(c);
         if self.child[c].is_supervisor() {
-            self.forget_backoff_below(self.child[c].path);
+            self.reset_backoff_below(self.child[c].path);
         }
     }
 
-    pub(crate) fn forget_backoff_below(&mut self, path: PathId) {
-        for below in self.places.all_below(path) {
-            self.places[below].forget_tries();
-            if let Some(c) = self.places[below].child {
+    pub(crate) fn reset_backoff_below(&mut self, path: PathId) {
+        for below in self.paths.all_below(path) {
+            self.paths[below].forget_tries();
+            if let Some(c) = self.paths[below].child {
                 self.child[c].past.tries = 0;
             }
-            self.places.touch(below);
-            self.forget_backoff_below(below);
+            self.paths.touch(below);
+            self.reset_backoff_below(below);
         }
     }
 
     /// Stops the restart group at once, and starts it when it is down and `delay` has passed. The delay
     /// counts from the exit of the process.
-    fn restart_after(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], delay: Duration) {
+    fn restart_with_delay(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], delay: Duration) {
         let until = self.child[c].at + delay;
         let lives = matches!(self.child[c].st, ChildStatus::Up { .. });
         if delay.is_zero() || (!lives && until <= self.now) {
-            self.carry_out(n, c, group, true);
+            self.begin_group_restart(n, c, group, true);
             return;
         }
         let nth = self.child[c].past.tries.saturating_sub(1);
-        self.child[c].want = Want::Up;
+        self.child[c].want = DesiredState::Up;
         if lives {
             self.child[c].extensions().delay = delay;
-            self.fact(c, What::Backoff { until: self.now + delay, n: nth });
+            self.record_fact(c, What::Backoff { until: self.now + delay, n: nth });
         } else {
-            self.set(c, ChildStatus::Pending { until: Some(until) });
-            self.arm(c, until, Alarm::Go(c));
-            self.fact(c, What::Backoff { until, n: nth });
+            self.set_state(c, ChildStatus::Pending { until: Some(until) });
+            self.set_timer(c, until, Alarm::BackoffElapsed(c));
+            self.record_fact(c, What::Backoff { until, n: nth });
             if group.len() == 1 {
                 return;
             }
         }
-        self.carry_out(n, c, group, false);
+        self.begin_group_restart(n, c, group, false);
     }
 
     /// Restarts the group of `c`, or `only` that child, without counting the restart.
     pub(crate) fn restart_group(&mut self, n: NodeIx, c: ChildIx, only: bool) {
-        let group = if only { vec![c] } else { self.group(n, c) };
-        self.carry_out(n, c, &group, true);
+        let group = if only { vec![c] } else { self.restart_group_of(n, c) };
+        self.begin_group_restart(n, c, &group, true);
     }
 
     /// Stops the running members of `group`. If `now` is false, the group starts only after the backoff of
     /// `c`.
-    fn carry_out(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], now: bool) {
-        self.child[c].incident = self.cause;
+    fn begin_group_restart(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], now: bool) {
+        self.child[c].incident = self.current_incident;
         if let ChildStatus::Ended { .. } = self.child[c].st {
-            self.set(c, ChildStatus::Waiting);
+            self.set_state(c, ChildStatus::Waiting);
         }
         for &x in group {
             let child = &mut self.child[x];
             // A delayed restart is added to the child's statistics when the delay ends.
             child.past.restarts += u32::from(if x == c { now } else { child.st.is_live() });
-            self.touch(x);
+            self.mark_dirty(x);
         }
         if self.nodes[n].by_dependencies() {
             self.restart_group_by_dependencies(n, c, group, now);
@@ -289,13 +294,13 @@ impl Engine {
         matches!(self.nodes[n].sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne)
     }
 
-    fn group(&self, n: NodeIx, c: ChildIx) -> Vec<ChildIx> {
+    fn restart_group_of(&self, n: NodeIx, c: ChildIx) -> Vec<ChildIx> {
         if self.is_restarted_alone(n) {
             vec![c]
         } else if self.nodes[n].by_dependencies() {
             self.group_by_dependencies(n, c)
         } else {
-            self.group_listed(n, c)
+            self.listed_restart_group(n, c)
         }
     }
 
@@ -303,26 +308,26 @@ impl Engine {
     /// so it survives restarts of the supervisors above.
     pub(crate) fn park(&mut self, c: ChildIx, until: Option<Time>) {
         let n = self.child[c].node;
-        self.answer(c, |_| true, Reply::Error(ErrorKind::StartFailed));
+        self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::StartFailed));
         if self.nodes[n].is_ending() {
-            self.set(c, ChildStatus::Down);
+            self.set_state(c, ChildStatus::Down);
             return;
         }
         if matches!(self.child[c].st, ChildStatus::Up { .. }) {
             // An unhealthy child is still running and has to be stopped first.
-            self.places.stick(self.child[c].path, |s| s.parked = Some(until));
-            self.child[c].want = Want::Down;
+            self.paths.stick(self.child[c].path, |s| s.parked = Some(until));
+            self.child[c].want = DesiredState::Down;
             self.bring_down(c);
             return;
         }
         let path = self.child[c].path;
-        self.disarm(c);
-        self.places.stick(path, |s| s.parked = Some(until));
-        self.unmark(c);
-        self.set(c, ChildStatus::Parked);
-        self.fact(c, What::Parked { until });
+        self.cancel_timer(c);
+        self.paths.stick(path, |s| s.parked = Some(until));
+        self.clear_stop_mark(c);
+        self.set_state(c, ChildStatus::Parked);
+        self.record_fact(c, What::Parked { until });
         if let Some(until) = until {
-            self.arm(c, until, Alarm::Unpark(c));
+            self.set_timer(c, until, Alarm::Unpark(c));
         }
         if self.is_on_trial(c) {
             // A failed apply does not end the tree, even if the child is essential or significant.
@@ -332,12 +337,12 @@ impl Engine {
         // Parking an essential worker ends the tree even if a retry is planned, so that whatever runs the
         // tree notices the failure.
         let is_over = until.is_none() || self.child[c].worker().is_some();
-        if is_over && self.over(c) {
+        if is_over && self.handle_final_exit(c) {
             return;
         }
-        if self.is_last_significant(n, c) {
-            self.fact(c, What::AutoShutdown);
-            self.end_node(n, Reason::Shutdown);
+        if self.triggers_auto_shutdown(n, c) {
+            self.record_fact(c, What::AutoShutdown);
+            self.stop_supervisor(n, Reason::Shutdown);
         }
         self.wake(n);
     }
@@ -345,28 +350,28 @@ impl Engine {
     /// Starts a parked child without counting a restart, and clears its restart window and backoff.
     pub(crate) fn unpark(&mut self, c: ChildIx) {
         let path = self.child[c].path;
-        self.places.stick(path, |s| s.parked = None);
-        self.disarm(c);
+        self.paths.stick(path, |s| s.parked = None);
+        self.cancel_timer(c);
         if let Some(extensions) = &mut self.child[c].extensions {
             extensions.window.clear();
         }
-        self.forget_backoff(c);
-        self.set(c, ChildStatus::Waiting);
+        self.reset_backoff(c);
+        self.set_state(c, ChildStatus::Waiting);
         self.bring_up(c);
         let n = self.child[c].node;
         if !self.nodes[n].by_dependencies() {
             // The siblings later in the list may have been waiting for this child.
-            let waiting = self.waiting_for_nobody(n, true);
-            self.released_listed(n, waiting);
+            let waiting = self.unblocked_waiting_children(n, true);
+            self.start_listed(n, waiting);
         }
     }
 
     /// Starts a child that is down, as an operation of its own.
     pub(crate) fn bring_up(&mut self, c: ChildIx) {
         let n = self.child[c].node;
-        self.disarm(c);
-        self.child[c].want = Want::Up;
-        self.set(c, ChildStatus::Waiting);
+        self.cancel_timer(c);
+        self.child[c].want = DesiredState::Up;
+        self.set_state(c, ChildStatus::Waiting);
         if !self.nodes[n].by_dependencies() {
             self.bring_up_listed(n, c);
         }
@@ -387,19 +392,20 @@ impl Engine {
 
     /// Handles the release of a hold. Starts, in order, the children that exited during the hold and would
     /// have been restarted, and the parked children whose retry time has passed.
-    pub(crate) fn released(&mut self, n: NodeIx) {
+    pub(crate) fn resume_after_release(&mut self, n: NodeIx) {
         let down: Vec<ChildIx> = self
             .children(n)
             .filter(|&c| {
-                self.child[c].st == ChildStatus::Down && self.child[c].want == Want::Up && !self.is_held(c)
+                self.child[c].st == ChildStatus::Down
+                    && self.child[c].want == DesiredState::Up
+                    && !self.is_held(c)
             })
             .collect();
         for &c in &down {
-            self.set(c, ChildStatus::Waiting);
+            self.set_state(c, ChildStatus::Waiting);
         }
-        let overdue = |c: &ChildIx| {
-            self.places[self.child[*c].path].parked().flatten().is_some_and(|at| at <= self.now)
-        };
+        let overdue =
+            |c: &ChildIx| self.paths[self.child[*c].path].parked().flatten().is_some_and(|at| at <= self.now);
         let parked: Vec<ChildIx> = self
             .children(n)
             .filter(|c| self.child[*c].st == ChildStatus::Parked && !self.is_held(*c))
@@ -409,24 +415,24 @@ impl Engine {
             self.unpark(c);
         }
         if !self.nodes[n].by_dependencies() && !down.is_empty() {
-            self.released_listed(n, down);
+            self.start_listed(n, down);
         }
     }
 
-    pub(crate) fn alarm(&mut self, alarm: Alarm) {
+    pub(crate) fn handle_alarm(&mut self, alarm: Alarm) {
         match alarm {
-            Alarm::TooLate(c) => self.too_late(c),
+            Alarm::ReadyTimeout(c) => self.handle_ready_timeout(c),
             Alarm::Settled(c) => {
                 if self.child[c].st == (ChildStatus::Up { ready: false }) {
-                    self.became_ready(c);
+                    self.mark_ready(c);
                 }
             }
-            Alarm::Kill(c) => self.stop_time_over(c),
-            Alarm::Stuck(c) => self.stuck(c),
-            Alarm::Sweep(c) => self.sweep(c),
-            Alarm::Go(c) | Alarm::Unpark(c) => {
+            Alarm::StopTimeout(c) => self.handle_stop_timeout(c),
+            Alarm::RepeatKill(c) => self.repeat_kill(c),
+            Alarm::SubtreeTimeout(c) => self.kill_subtree(c),
+            Alarm::BackoffElapsed(c) | Alarm::Unpark(c) => {
                 let (n, generation) = (self.child[c].node, self.child[c].generation);
-                self.post(n, Msg::Go(c, generation));
+                self.post(n, Msg::DelayElapsed(c, generation));
             }
             Alarm::Release(path) => self.release(path),
         }
@@ -434,18 +440,23 @@ impl Engine {
 
     /// Restarts a child at an operator's request, with the same restart group as a crash but without counting
     /// the restart.
-    pub(crate) fn restart_by_hand(&mut self, n: NodeIx, c: ChildIx, only: bool) {
+    pub(crate) fn restart_by_operator(&mut self, n: NodeIx, c: ChildIx, only: bool) {
         let strategy = self.nodes[n].sup.strategy;
-        let group = if only { vec![c] } else { self.group(n, c) };
+        let group = if only { vec![c] } else { self.restart_group_of(n, c) };
         let (others, intensity, period) =
             (group.len() as u32 - 1, self.nodes[n].sup.intensity, self.nodes[n].sup.period);
-        self.child[c].incident = self.cause;
-        self.fact(c, What::Restart { strategy, others, count: 0, intensity, period, own_limit: false });
-        self.carry_out(n, c, &group, true);
+        self.child[c].incident = self.current_incident;
+        self.record_fact(
+            c,
+            What::Restart { strategy, others, count: 0, intensity, period, own_limit: false },
+        );
+        self.begin_group_restart(n, c, &group, true);
     }
 
-    pub(crate) fn is_wanted_by_hand(&self, c: ChildIx) -> bool {
-        [WaitOf::Add, WaitOf::Back, WaitOf::Start].iter().any(|&of| self.waits(c, of))
+    pub(crate) fn has_start_request(&self, c: ChildIx) -> bool {
+        [WaitKind::StartChild, WaitKind::RestartChild, WaitKind::OperatorStart]
+            .iter()
+            .any(|&of| self.has_waiter(c, of))
     }
 
     pub(crate) fn is_being_cancelled(&self, c: ChildIx) -> bool {

@@ -15,8 +15,8 @@
 //! affects only the named child, and its dependents keep running.
 
 use crate::Engine;
-use crate::child::{ChildIx, ChildStatus, Edges, Want};
-use crate::listed::Step;
+use crate::child::{ChildIx, ChildStatus, DesiredState, Edges};
+use crate::listed::Progress;
 use crate::node::{NodeIx, Phase};
 use crate::spec::Strategy;
 use std::collections::HashSet;
@@ -24,88 +24,88 @@ use std::collections::HashSet;
 impl Engine {
     /// Applies the start and stop rules to every changed child and its neighbours, until nothing changes any
     /// more.
-    pub(crate) fn look_around(&mut self, n: NodeIx) -> Step {
+    pub(crate) fn advance_by_dependencies(&mut self, n: NodeIx) -> Progress {
         let mut batch = Vec::new();
         loop {
             std::mem::swap(&mut batch, &mut self.nodes[n].changed);
             if batch.is_empty() {
-                if !self.may_swap(n) {
+                if !self.can_swap_plans(n) {
                     break;
                 }
                 let swap = self.nodes[n].swap.take();
-                swap.into_iter().for_each(|swap| self.swap(n, *swap));
+                swap.into_iter().for_each(|swap| self.swap_plans(n, *swap));
                 if !self.nodes[n].by_dependencies() {
-                    return self.step(n);
+                    return self.advance_operation(n);
                 }
             }
             for c in batch.drain(..) {
                 if self.child[c].node == n {
-                    self.consider(n, c);
-                    self.consider_neighbours(n, c);
+                    self.advance_child(n, c);
+                    self.advance_neighbours(n, c);
                 }
             }
         }
         match self.nodes[n].phase {
             Phase::Ending(reason) => {
                 if self.nodes[n].live == 0 {
-                    self.node_ended(n, reason);
+                    self.finish_supervisor(n, reason);
                 }
-                Step::Closed
+                Progress::Blocked
             }
-            _ => Step::Idle,
+            _ => Progress::Idle,
         }
     }
 
-    fn consider(&mut self, n: NodeIx, c: ChildIx) {
+    fn advance_child(&mut self, n: NodeIx, c: ChildIx) {
         let child = &self.child[c];
         match child.st {
             ChildStatus::Ended { reason, .. } if child.mark => {
-                self.cause = child.incident;
-                self.judge(c, reason);
-                self.put_down(c);
+                self.current_incident = child.incident;
+                self.check_shutdown_error(c, reason);
+                self.settle_stopped_child(c);
             }
             ChildStatus::Up { .. } | ChildStatus::Starting if child.mark && self.may_stop(c) => {
-                self.cause = child.incident;
-                self.ask(c);
+                self.current_incident = child.incident;
+                self.request_stop(c);
             }
-            ChildStatus::Waiting if !self.may_start(c) => self.set(c, ChildStatus::Down),
-            ChildStatus::Waiting if self.has_what_it_needs(n, c) => {
-                if self.is_barred(n, c) {
+            ChildStatus::Waiting if !self.may_start(c) => self.set_state(c, ChildStatus::Down),
+            ChildStatus::Waiting if self.dependencies_are_ready(n, c) => {
+                if self.is_blocked_by_sibling(n, c) {
                     self.nodes[n].barred.push(c);
                 } else {
-                    self.cause = child.incident;
-                    self.start(c);
+                    self.current_incident = child.incident;
+                    self.begin_start(c);
                 }
             }
             _ => {}
         }
     }
 
-    fn consider_neighbours(&mut self, n: NodeIx, c: ChildIx) {
-        let mut look = self.edges(c, |e| &e.dependents).to_vec();
-        look.retain(|&x| self.child[x].st == ChildStatus::Waiting);
+    fn advance_neighbours(&mut self, n: NodeIx, c: ChildIx) {
+        let mut affected = self.edges(c, |e| &e.dependents).to_vec();
+        affected.retain(|&x| self.child[x].st == ChildStatus::Waiting);
         // Their rows name the dependency that they wait for.
-        look.iter().for_each(|&x| self.touch(x));
+        affected.iter().for_each(|&x| self.mark_dirty(x));
         if self.nodes[n].marked > 0 {
-            look.extend(self.nearest(c, |e| &e.after));
+            affected.extend(self.nearest_live(c, |e| &e.after));
         }
-        self.nodes[n].barred.extend(look);
+        self.nodes[n].barred.extend(affected);
         if !self.child[c].st.is_live() || self.child[c].st == (ChildStatus::Up { ready: true }) {
             for x in std::mem::take(&mut self.nodes[n].barred) {
                 if self.child[x].node == n {
-                    self.consider(n, x);
+                    self.advance_child(n, x);
                 }
             }
         }
     }
 
     fn may_stop(&self, c: ChildIx) -> bool {
-        self.nearest(c, |e| &e.dependents).iter().all(|&d| !self.child[d].mark)
+        self.nearest_live(c, |e| &e.dependents).iter().all(|&d| !self.child[d].mark)
     }
 
     /// Returns the nearest live children along the edges that `which` selects, in reverse list order. The
     /// search continues through children that are down.
-    fn nearest(&self, c: ChildIx, which: impl Fn(&Edges) -> &Vec<ChildIx>) -> Vec<ChildIx> {
+    fn nearest_live(&self, c: ChildIx, which: impl Fn(&Edges) -> &Vec<ChildIx>) -> Vec<ChildIx> {
         let mut found = Vec::new();
         let mut seen = HashSet::new();
         let mut open = vec![c];
@@ -120,9 +120,9 @@ impl Engine {
         found
     }
 
-    fn has_what_it_needs(&self, n: NodeIx, c: ChildIx) -> bool {
+    fn dependencies_are_ready(&self, n: NodeIx, c: ChildIx) -> bool {
         !self.nodes[n].is_ending()
-            && !self.is_frozen(n, c)
+            && !self.waits_for_swap(n, c)
             && self.edges(c, |e| &e.after).iter().all(|&a| {
                 matches!(self.child[a].st, ChildStatus::Up { ready: true } | ChildStatus::Done)
                     && !self.child[a].mark
@@ -149,11 +149,11 @@ impl Engine {
 
     /// Returns whether `c` must wait for a sibling that is marked to stop or, under `one_for_all`, is in
     /// backoff.
-    fn is_barred(&self, n: NodeIx, c: ChildIx) -> bool {
+    fn is_blocked_by_sibling(&self, n: NodeIx, c: ChildIx) -> bool {
         let node = &self.nodes[n];
         if node.sup.strategy == Strategy::OneForAll {
             let delayed = |x: ChildIx| matches!(self.child[x].st, ChildStatus::Pending { until: Some(_) });
-            return node.marked > 0 || node.phase == Phase::Run && self.children(n).any(delayed);
+            return node.marked > 0 || node.phase == Phase::Running && self.children(n).any(delayed);
         }
         node.marked > 0
             && self.dependents(c).iter().any(|&d| self.child[d].mark && self.child[d].st.is_live())
@@ -206,26 +206,26 @@ impl Engine {
         let (live, down): (Vec<ChildIx>, Vec<ChildIx>) =
             group.into_iter().partition(|&x| self.child[x].st.is_live());
         for x in live.into_iter().rev() {
-            self.child[x].want = Want::Up;
+            self.child[x].want = DesiredState::Up;
             if x != c {
-                self.drag_along(x, c);
+                self.record_sibling_restart(x, c);
             }
-            self.mark(x);
+            self.mark_to_stop(x);
         }
         for x in down.into_iter().filter(|&x| now || x != c) {
-            self.child[x].want = Want::Up;
-            self.child[x].incident = self.cause;
-            self.disarm(x);
-            self.set(x, ChildStatus::Waiting);
+            self.child[x].want = DesiredState::Up;
+            self.child[x].incident = self.current_incident;
+            self.cancel_timer(x);
+            self.set_state(x, ChildStatus::Waiting);
         }
         self.wake(n);
     }
 
-    pub(crate) fn mark(&mut self, c: ChildIx) {
+    pub(crate) fn mark_to_stop(&mut self, c: ChildIx) {
         let n = self.child[c].node;
         if !std::mem::replace(&mut self.child[c].mark, true) {
             self.nodes[n].marked += 1;
-            self.touch(c);
+            self.mark_dirty(c);
         } else if let Some(swap) = &mut self.nodes[n].swap {
             swap.marked.retain(|&x| x != c);
         }
@@ -233,11 +233,11 @@ impl Engine {
         self.wake(n);
     }
 
-    pub(crate) fn unmark(&mut self, c: ChildIx) {
+    pub(crate) fn clear_stop_mark(&mut self, c: ChildIx) {
         if std::mem::take(&mut self.child[c].mark) {
             let n = self.child[c].node;
             self.nodes[n].marked -= 1;
-            self.touch(c);
+            self.mark_dirty(c);
         }
     }
 
@@ -245,21 +245,21 @@ impl Engine {
     pub(crate) fn bring_down_by_dependencies(&mut self, c: ChildIx) {
         match self.child[c].st {
             ChildStatus::Up { .. } | ChildStatus::Starting => {
-                self.mark(c);
-                self.ask(c);
+                self.mark_to_stop(c);
+                self.request_stop(c);
             }
-            st if st.is_live() => self.mark(c),
-            _ => self.put_down(c),
+            st if st.is_live() => self.mark_to_stop(c),
+            _ => self.settle_stopped_child(c),
         }
     }
 
     /// Marks every running child to stop, because the supervisor is stopping.
-    pub(crate) fn mark_all(&mut self, n: NodeIx) {
+    pub(crate) fn mark_all_to_stop(&mut self, n: NodeIx) {
         self.nodes[n].barred.clear();
         for c in self.list_children(n).into_iter().rev() {
             if self.child[c].st.is_live() {
-                self.child[c].incident = self.cause;
-                self.mark(c);
+                self.child[c].incident = self.current_incident;
+                self.mark_to_stop(c);
             }
         }
     }
@@ -268,22 +268,22 @@ impl Engine {
     pub(crate) fn stop_with_dependents(&mut self, n: NodeIx, c: ChildIx) {
         for x in self.dependents(c) {
             let path = self.child[x].path;
-            self.places.stick(path, |s| s.stopped = true);
-            self.path_fact(path, crate::What::StoppedByHand);
-            self.child[x].want = Want::Down;
-            self.child[x].incident = self.cause;
-            if self.child[x].st.is_live() { self.mark(x) } else { self.put_down(x) }
+            self.paths.stick(path, |s| s.stopped = true);
+            self.record_path_fact(path, crate::What::StoppedByHand);
+            self.child[x].want = DesiredState::Down;
+            self.child[x].incident = self.current_incident;
+            if self.child[x].st.is_live() { self.mark_to_stop(x) } else { self.settle_stopped_child(x) }
         }
-        self.child[c].want = Want::Down;
+        self.child[c].want = DesiredState::Down;
         if self.child[c].st.is_live() {
-            self.mark(c);
+            self.mark_to_stop(c);
         }
         self.wake(n);
     }
 
     pub(crate) fn link_all_edges(&mut self, n: NodeIx) {
         for c in self.list_children(n) {
-            self.link_what_it_is_after(c);
+            self.link_dependencies(c);
         }
     }
 
@@ -294,7 +294,7 @@ impl Engine {
         if !self.nodes[n].by_dependencies() {
             return;
         }
-        self.link_what_it_is_after(c);
+        self.link_dependencies(c);
         let id = self.child[c].item.id.clone();
         for d in self.list_children(n) {
             if self.child[d].item.after.iter().any(|after| **after == *id) {
@@ -303,7 +303,7 @@ impl Engine {
         }
     }
 
-    fn link_what_it_is_after(&mut self, c: ChildIx) {
+    fn link_dependencies(&mut self, c: ChildIx) {
         let (n, item) = (self.child[c].node, self.child[c].item.clone());
         for id in &item.after {
             if let Some(a) = self.child_by_id(n, id) {

@@ -2,12 +2,12 @@
 
 use crate::Engine;
 use crate::apply::ApplyToken;
-use crate::child::{ChildIx, ChildStatus, Stop, Want};
+use crate::child::{ChildIx, ChildStatus, DesiredState, Stop};
 use crate::effect::ErrorKind;
 use crate::event::{Apply, Gen, Key, PathId};
 use crate::forest;
 use crate::node::{NodeIx, Phase};
-use crate::plan::{Item, SupervisorSpec};
+use crate::plan::{ChildSpec, SupervisorSpec};
 use crate::spec::{self, Restart, Strategy, restart_groups};
 use crate::view::State;
 use std::collections::{HashMap, HashSet};
@@ -58,7 +58,7 @@ impl Engine {
     pub(crate) fn difference(&self, n: NodeIx, new: &SupervisorSpec, keys: &ApplyToken) -> Difference {
         let old = &self.nodes[n].sup;
         let mut difference = Difference::default();
-        let alike = |a: &Item, b: &Item| a.supervisor().is_some() == b.supervisor().is_some();
+        let alike = |a: &ChildSpec, b: &ChildSpec| a.supervisor().is_some() == b.supervisor().is_some();
         if old.is_pool() || new.is_pool() {
             let (a, b) = (&old.items.first(), &new.items.first());
             let same =
@@ -66,8 +66,8 @@ impl Engine {
             for c in self.children(n) {
                 if !same {
                     difference.removed.push(c);
-                } else if self.wanted_of_instance(c, &old.items[0], &new.items[0], keys) != self.child[c].key
-                    && self.is_restarted_by_key(c, new.items[0].restart)
+                } else if self.wanted_instance_key(c, &old.items[0], &new.items[0], keys) != self.child[c].key
+                    && self.restarts_on_key_change(c, new.items[0].restart)
                 {
                     difference.changed.push(c);
                 }
@@ -75,7 +75,7 @@ impl Engine {
             return difference;
         }
         let before: HashSet<&str> = old.items.iter().map(|item| &*item.id).collect();
-        let after: HashMap<&str, (usize, &Item)> =
+        let after: HashMap<&str, (usize, &ChildSpec)> =
             new.items.iter().enumerate().map(|(i, item)| (&*item.id, (i, &**item))).collect();
         let mut stay: Vec<(usize, ChildIx)> = Vec::new();
         for c in self.children(n) {
@@ -83,7 +83,7 @@ impl Engine {
             match after.get(&*item.id) {
                 Some(&(i, planned)) if alike(item, planned) => {
                     stay.push((i, c));
-                    if self.runs_another(c, planned) && self.is_restarted_by_key(c, planned.restart) {
+                    if self.needs_new_start(c, planned) && self.restarts_on_key_change(c, planned.restart) {
                         difference.changed.push(c);
                     }
                 }
@@ -94,14 +94,14 @@ impl Engine {
         stay.sort_by_key(|&(i, _)| i);
         let places: HashMap<ChildIx, usize> = stay.iter().enumerate().map(|(at, &(_, c))| (c, at)).collect();
         difference.changed.sort_by_key(|c| places.get(c));
-        difference.along = self.along(new, &after, &stay, &difference.changed);
+        difference.along = self.restarted_siblings(new, &after, &stay, &difference.changed);
         difference
     }
 
     /// Returns whether `c` differs from `planned` in a way that cannot be changed in place.
-    pub(crate) fn runs_another(&self, c: ChildIx, planned: &Item) -> bool {
+    pub(crate) fn needs_new_start(&self, c: ChildIx, planned: &ChildSpec) -> bool {
         let (Some(old), Some(new)) = (self.child[c].worker(), planned.worker()) else {
-            return self.is_revived_by(c, planned);
+            return self.is_unparked_by(c, planned);
         };
         let unready = matches!(self.child[c].st, ChildStatus::Starting | ChildStatus::Up { ready: false });
         self.child[c].key != planned.key
@@ -110,8 +110,8 @@ impl Engine {
     }
 
     /// Returns whether `c` is a parked supervisor and the new plan changes what runs below it.
-    pub(crate) fn is_revived_by(&self, c: ChildIx, planned: &Item) -> bool {
-        fn differs(old: &Item, new: &Item) -> bool {
+    pub(crate) fn is_unparked_by(&self, c: ChildIx, planned: &ChildSpec) -> bool {
+        fn differs(old: &ChildSpec, new: &ChildSpec) -> bool {
             match (old.supervisor(), new.supervisor()) {
                 (None, None) => old.key != new.key,
                 (Some(old), Some(new)) => {
@@ -126,8 +126,8 @@ impl Engine {
 
     /// Returns whether a planned child that its supervisor has dropped stays away. A changed one-shot runs again, and so does a
     /// changed child that had failed.
-    pub(crate) fn stays_dropped(&self, n: NodeIx, old: &Item, new: &Item) -> bool {
-        let row = || self.places.below(self.nodes[n].path, &new.id).and_then(|place| self.row(place));
+    pub(crate) fn stays_dropped(&self, n: NodeIx, old: &ChildSpec, new: &ChildSpec) -> bool {
+        let row = || self.paths.below(self.nodes[n].path, &new.id).and_then(|place| self.row(place));
         let has_failed = || row().is_some_and(|row| row.state == State::Parked);
         match (old.worker(), new.worker()) {
             (None, None) => true,
@@ -137,7 +137,7 @@ impl Engine {
     }
 
     /// Returns whether a changed key restarts the child now, rather than taking effect at its next start.
-    pub(crate) fn is_restarted_by_key(&self, c: ChildIx, restart: Restart) -> bool {
+    pub(crate) fn restarts_on_key_change(&self, c: ChildIx, restart: Restart) -> bool {
         let child = &self.child[c];
         let runs = match child.st {
             ChildStatus::Up { .. }
@@ -146,7 +146,7 @@ impl Engine {
             | ChildStatus::Pending { .. }
             | ChildStatus::Done => true,
             ChildStatus::Stopping { why: Stop::Declined, .. } => false,
-            ChildStatus::Stopping { .. } => child.want == Want::Up,
+            ChildStatus::Stopping { .. } => child.want == DesiredState::Up,
             ChildStatus::Down | ChildStatus::Waiting | ChildStatus::Parked => false,
         };
         // The new plan may be the fix for what parked it.
@@ -156,10 +156,10 @@ impl Engine {
 
     /// Returns the siblings that are in the restart groups of the changed children under the new plan, each
     /// with the child that causes its restart.
-    fn along(
+    fn restarted_siblings(
         &self,
         new: &SupervisorSpec,
-        planned: &HashMap<&str, (usize, &Item)>,
+        planned: &HashMap<&str, (usize, &ChildSpec)>,
         stay: &[(usize, ChildIx)],
         changed: &[ChildIx],
     ) -> Vec<(ChildIx, ChildIx)> {
@@ -202,23 +202,23 @@ impl Engine {
     /// itself. Paths that stay or start come first, in the order of the new plan, followed by the removed
     /// ones.
     pub fn foresee(&self, path: &str, apply: &Apply) -> Result<Vec<Prospect>, ErrorKind> {
-        let root = self.root_to_apply(path, apply)?;
-        let item = forest::root_item(apply.tree.clone());
+        let root = self.validate_apply(path, apply)?;
+        let item = forest::root_spec(apply.tree.clone());
         let mut prospects = Vec::new();
-        let is_revived = self.is_revived_by(root, &item) && !self.is_held(root);
+        let is_revived = self.is_unparked_by(root, &item) && !self.is_held(root);
         let what = if is_revived { Outlook::Starts } else { Outlook::Stays };
-        self.foresee_child(root, &item, &what, &Arc::new(apply.instances.clone()), &mut prospects);
+        self.preview_child(root, &item, &what, &Arc::new(apply.instances.clone()), &mut prospects);
         Ok(prospects)
     }
 
     /// Returns what adding this tree would do.
     #[doc(hidden)]
     pub fn foresee_addition(&self, tree: spec::Tree) -> Vec<Prospect> {
-        let root = forest::root_item(tree);
+        let root = forest::root_spec(tree);
         let (path, what) = (root.id.to_string(), Outlook::Starts);
         let mut prospects = vec![Prospect { path, what, generation: Gen(0), key: None, in_turn: false }];
         for item in root.supervisor().filter(|sup| !sup.is_pool()).into_iter().flat_map(|sup| &sup.items) {
-            self.foresee_new(&root.id, item, &mut prospects);
+            self.preview_new_child(&root.id, item, &mut prospects);
         }
         prospects
     }
@@ -227,17 +227,17 @@ impl Engine {
     #[doc(hidden)]
     pub fn foresee_removal(&self, id: &str) -> Vec<Prospect> {
         let mut prospects = Vec::new();
-        if let Some(root) = self.places.find(id).and_then(|place| self.places[place].child) {
+        if let Some(root) = self.paths.find(id).and_then(|place| self.paths[place].child) {
             let item = &self.child[root].item;
-            self.foresee_child(root, item, &Outlook::Stops, &ApplyToken::default(), &mut prospects);
+            self.preview_child(root, item, &Outlook::Stops, &ApplyToken::default(), &mut prospects);
         }
         prospects
     }
 
-    fn foresee_child(
+    fn preview_child(
         &self,
         c: ChildIx,
-        item: &Item,
+        item: &ChildSpec,
         what: &Outlook,
         keys: &ApplyToken,
         prospects: &mut Vec<Prospect>,
@@ -246,7 +246,7 @@ impl Engine {
         let generation = if child.st.is_live() { child.generation } else { Gen(0) };
         let key = child.worker().map(|_| child.key);
         prospects.push(Prospect {
-            path: self.places.spell(child.path),
+            path: self.paths.spell(child.path),
             what: what.clone(),
             generation,
             key,
@@ -255,22 +255,22 @@ impl Engine {
         let Some(new) = item.supervisor() else { return };
         match child.sub.filter(|&n| self.nodes[n].phase != Phase::Opening) {
             Some(n) if *what == Outlook::Stays && !self.nodes[n].is_ending() => {
-                self.foresee_node(n, new, keys, prospects)
+                self.preview_supervisor(n, new, keys, prospects)
             }
             Some(n) if *what == Outlook::Stops => {
                 for c in self.children(n) {
-                    self.foresee_child(c, &self.child[c].item.clone(), what, keys, prospects);
+                    self.preview_child(c, &self.child[c].item.clone(), what, keys, prospects);
                 }
             }
-            Some(n) => self.foresee_again(n, child.path, new, what, prospects),
+            Some(n) => self.preview_restarted_children(n, child.path, new, what, prospects),
             None if matches!(what, Outlook::Restarts(_) | Outlook::Starts) => {
-                self.foresee_fresh(child.path, new, prospects)
+                self.preview_new_children(child.path, new, prospects)
             }
             None => {}
         }
     }
 
-    fn foresee_node(
+    fn preview_supervisor(
         &self,
         n: NodeIx,
         new: &SupervisorSpec,
@@ -278,25 +278,25 @@ impl Engine {
         prospects: &mut Vec<Prospect>,
     ) {
         let Difference { removed, changed, along } = self.difference(n, new, keys);
-        let rolled = self.rolled(n, new, &changed);
+        let rolled = self.children_to_roll(n, new, &changed);
         let removed: HashSet<ChildIx> = removed.into_iter().collect();
         let changed: HashSet<ChildIx> = changed.into_iter().collect();
         let along: HashMap<ChildIx, ChildIx> = along.into_iter().collect();
         let above = self.nodes[n].path;
-        let planned: HashMap<&str, &Item> = new.items.iter().map(|item| (&*item.id, &**item)).collect();
+        let planned: HashMap<&str, &ChildSpec> = new.items.iter().map(|item| (&*item.id, &**item)).collect();
         let released: HashSet<ChildIx> = new
             .items
             .iter()
-            .filter_map(|item| self.child_by_id(n, &item.id).filter(|&c| self.is_released_by(c, item)))
+            .filter_map(|item| self.child_by_id(n, &item.id).filter(|&c| self.gains_autostart(c, item)))
             .collect();
-        let of = |c: ChildIx| {
+        let outlook_of = |c: ChildIx| {
             let own = &*self.child[c].item;
             let item = planned.get(&*own.id).copied().unwrap_or(own);
             // A temporary child that is stopped with its group comes back only if it has changed.
             let is_dropped =
                 item.restart == Restart::Temporary && (item.worker().is_none() || item.key == own.key);
             let runs = !matches!(self.child[c].st, ChildStatus::Down);
-            let with = along.get(&c).map(|&with| self.places.spell(self.child[with].path));
+            let with = along.get(&c).map(|&with| self.paths.spell(self.child[with].path));
             match with {
                 _ if removed.contains(&c) => Outlook::Stops,
                 _ if changed.contains(&c) => Outlook::Restarts(None),
@@ -313,31 +313,32 @@ impl Engine {
             match self.child_by_id(n, &item.id) {
                 Some(c) if removed.contains(&c) => {
                     listed.insert(c);
-                    self.foresee_other_kind(c, item, prospects);
+                    self.preview_kind_change(c, item, prospects);
                 }
                 Some(c) => {
                     listed.insert(c);
                     let at = prospects.len();
-                    self.foresee_child(c, item, &of(c), keys, prospects);
+                    self.preview_child(c, item, &outlook_of(c), keys, prospects);
                     prospects[at].in_turn = rolled.contains(&c);
                 }
                 None => {
-                    let stays_away = |old: &Arc<Item>| old.id == item.id && self.stays_dropped(n, old, item);
+                    let stays_away =
+                        |old: &Arc<ChildSpec>| old.id == item.id && self.stays_dropped(n, old, item);
                     if was.is_pool() || !was.items.iter().any(stays_away) {
-                        self.foresee_new(&self.places.spell(above), item, prospects);
+                        self.preview_new_child(&self.paths.spell(above), item, prospects);
                     }
                 }
             }
         }
         for c in self.children(n).filter(|c| !listed.contains(c)) {
-            self.foresee_child(c, &self.child[c].item.clone(), &of(c), keys, prospects);
+            self.preview_child(c, &self.child[c].item.clone(), &outlook_of(c), keys, prospects);
         }
     }
 
     /// Previews a worker that becomes a supervisor, or the reverse.
-    fn foresee_other_kind(&self, c: ChildIx, new: &Item, prospects: &mut Vec<Prospect>) {
+    fn preview_kind_change(&self, c: ChildIx, new: &ChildSpec, prospects: &mut Vec<Prospect>) {
         let first = prospects.len();
-        self.foresee_child(
+        self.preview_child(
             c,
             &self.child[c].item.clone(),
             &Outlook::Stops,
@@ -353,12 +354,12 @@ impl Engine {
             prospects[first].what = Outlook::Starts;
         }
         if let Some(sup) = new.supervisor() {
-            self.foresee_fresh(self.child[c].path, sup, prospects);
+            self.preview_new_children(self.child[c].path, sup, prospects);
         }
     }
 
     /// Previews the children of a supervisor that restarts. The planned children come back, and no others.
-    pub(crate) fn foresee_again(
+    pub(crate) fn preview_restarted_children(
         &self,
         n: NodeIx,
         above: PathId,
@@ -366,7 +367,7 @@ impl Engine {
         why: &Outlook,
         prospects: &mut Vec<Prospect>,
     ) {
-        let items: HashMap<&str, &Arc<Item>> =
+        let items: HashMap<&str, &Arc<ChildSpec>> =
             new.items.iter().filter(|_| !new.is_pool()).map(|item| (&*item.id, item)).collect();
         let mut there = HashSet::new();
         for c in self.children(n) {
@@ -382,30 +383,30 @@ impl Engine {
                 Some(_) => Outlook::Starts,
             };
             let item = planned.unwrap_or(&self.child[c].item).clone();
-            self.foresee_child(c, &item, &what, &ApplyToken::default(), prospects);
+            self.preview_child(c, &item, &what, &ApplyToken::default(), prospects);
         }
         for item in new.items.iter().filter(|item| !new.is_pool() && !there.contains(&*item.id)) {
-            self.foresee_new(&self.places.spell(above), item, prospects);
+            self.preview_new_child(&self.paths.spell(above), item, prospects);
         }
     }
 
-    fn foresee_fresh(&self, above: PathId, new: &SupervisorSpec, prospects: &mut Vec<Prospect>) {
+    fn preview_new_children(&self, above: PathId, new: &SupervisorSpec, prospects: &mut Vec<Prospect>) {
         for item in new.items.iter().filter(|_| !new.is_pool()) {
-            self.foresee_new(&self.places.spell(above), item, prospects);
+            self.preview_new_child(&self.paths.spell(above), item, prospects);
         }
     }
 
-    fn foresee_new(&self, above: &str, item: &Item, prospects: &mut Vec<Prospect>) {
+    fn preview_new_child(&self, above: &str, item: &ChildSpec, prospects: &mut Vec<Prospect>) {
         let path = format!("{above}/{}", item.id);
         let mut nearest = &*path;
-        while self.places.find(nearest).is_none()
+        while self.paths.find(nearest).is_none()
             && let Some((above, _)) = nearest.rsplit_once('/')
         {
             nearest = above;
         }
         let kept_down =
-            self.places.find(nearest).is_some_and(|p| self.places.is_held(p) || self.places.is_kept_down(p));
-        let is_known = self.places.find(&path).is_some();
+            self.paths.find(nearest).is_some_and(|p| self.paths.is_held(p) || self.paths.is_kept_down(p));
+        let is_known = self.paths.find(&path).is_some();
         let kept_down = kept_down || !is_known && item.is_manual();
         let what = if kept_down { Outlook::Stays } else { Outlook::Starts };
         prospects.push(Prospect {
@@ -416,7 +417,7 @@ impl Engine {
             in_turn: false,
         });
         if let Some(sup) = item.supervisor().filter(|sup| !sup.is_pool() && what == Outlook::Starts) {
-            sup.items.iter().for_each(|item| self.foresee_new(&path, item, prospects));
+            sup.items.iter().for_each(|item| self.preview_new_child(&path, item, prospects));
         }
     }
 }

@@ -17,26 +17,26 @@ impl Engine {
     /// Returns whether the supervisor above `id` is running and has no child at that path.
     #[doc(hidden)]
     pub fn is_dropped(&self, id: PathId) -> bool {
-        let place = &self.places[id];
+        let place = &self.paths[id];
         place.child.is_none()
             && self.node_at(place.parent).is_some_and(|n| self.nodes[n].phase != Phase::Opening)
     }
 
     /// Returns whether `id` is a declared child that was dropped because it failed.
     pub(crate) fn has_failed(&self, id: PathId) -> bool {
-        self.is_dropped(id) && !self.places[id].dynamic && is_failure(self.places[id].past().reason)
+        self.is_dropped(id) && !self.paths[id].dynamic && is_failure(self.paths[id].past().reason)
     }
 
     /// Returns whether the dropped child at `id` is still shown.
     pub(crate) fn keeps_row(&self, id: PathId) -> bool {
-        let place = &self.places[id];
+        let place = &self.paths[id];
         let stopped = !place.dynamic && place.is_stopped() && place.past().reason != Some(Reason::Normal);
         stopped || self.has_failed(id)
     }
 
     /// Records why the child at `id` was dropped, where its exit status does not show it. Does nothing if it was not dropped.
-    pub(crate) fn dropped_because(&mut self, id: PathId, reason: Reason) {
-        let place = &mut self.places[id];
+    pub(crate) fn set_drop_reason(&mut self, id: PathId, reason: Reason) {
+        let place = &mut self.paths[id];
         if place.child.is_none() {
             let mut past = place.past();
             past.reason = Some(reason);

@@ -22,8 +22,8 @@ use crate::child::{ChildIx, Children};
 use crate::event::{Event, Gen, PathId, ReqId};
 use crate::fact::Incident;
 use crate::forest::{Tree, forest_node};
-use crate::node::{NodeIx, Nodes, Shared};
-use crate::place::Places;
+use crate::node::{NodeIx, Nodes, SharedReply};
+use crate::paths::PathTable;
 use crate::timers::{Alarm, TimerId, Timers};
 use crate::trial::Trial;
 use crate::{Effect, Time};
@@ -34,7 +34,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 #[derive(Debug)]
 pub struct Engine {
     pub(crate) now: Time,
-    pub(crate) places: Places,
+    pub(crate) paths: PathTable,
     pub(crate) child: Children,
     pub(crate) nodes: Nodes,
     pub(crate) trees: Vec<Tree>,
@@ -44,35 +44,35 @@ pub struct Engine {
     /// Supervisors that have been woken and have not run yet.
     pub(crate) runnable: VecDeque<NodeIx>,
     /// The incident to which the current decisions belong.
-    pub(crate) cause: Incident,
+    pub(crate) current_incident: Incident,
     pub(crate) effects: Vec<Effect>,
     /// Requests that several children answer together.
-    pub(crate) shared: HashMap<ReqId, Shared>,
+    pub(crate) shared_replies: HashMap<ReqId, SharedReply>,
     /// Trial states to set once the next plan has created their paths.
     pub(crate) expected_trials: Vec<(String, Trial)>,
     last_generation: u64,
     last_incident: u64,
-    stale: u64,
+    stale_event_count: u64,
 }
 
 impl Default for Engine {
     fn default() -> Self {
         Engine {
             now: Time::default(),
-            places: Places::default(),
+            paths: PathTable::default(),
             child: Children::default(),
             nodes: Nodes::new(forest_node()),
             trees: Vec::new(),
             generations: HashMap::default(),
             timers: Timers::default(),
             runnable: VecDeque::new(),
-            cause: Incident::default(),
+            current_incident: Incident::default(),
             effects: Vec::new(),
-            shared: HashMap::new(),
+            shared_replies: HashMap::new(),
             expected_trials: Vec::new(),
             last_generation: 0,
             last_incident: 0,
-            stale: 0,
+            stale_event_count: 0,
         }
     }
 }
@@ -87,61 +87,61 @@ impl Engine {
     /// `now` before that of the previous call is treated as no time having passed.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         self.begin_turn(now, effects);
-        let child = self.child_of(&event);
+        let child = self.child_of_event(&event);
         match (event, child) {
-            (Event::Request { id, path, verb }, _) => self.request(id, &path, verb),
-            (Event::Tick, _) => self.tick(),
-            (event, Some(c)) => self.outcome(event, c),
-            (_, None) => self.stale += 1,
+            (Event::Request { id, path, verb }, _) => self.handle_request(id, &path, verb),
+            (Event::Tick, _) => self.fire_due_timers(),
+            (event, Some(c)) => self.handle_outcome(event, c),
+            (_, None) => self.stale_event_count += 1,
         }
         self.end_turn(effects);
     }
 
-    fn outcome(&mut self, event: Event, c: ChildIx) {
+    fn handle_outcome(&mut self, event: Event, c: ChildIx) {
         match event {
-            Event::Started { .. } => self.started(c),
-            Event::Ready { .. } => self.ready(c),
-            Event::Declined { .. } => self.declined(c),
-            Event::Failed { why, .. } => self.failed(c, why),
-            Event::Ended { .. } if self.child[c].is_supervisor() => self.node_killed(c),
-            Event::Ended { exit, .. } => self.child_ended(c, exit, None),
-            Event::Sick { .. } => self.reported_sick(c),
-            Event::Extended { by, .. } => self.extended(c, by),
+            Event::Started { .. } => self.handle_started(c),
+            Event::Ready { .. } => self.handle_ready(c),
+            Event::Declined { .. } => self.handle_declined(c),
+            Event::Failed { why, .. } => self.handle_failed(c, why),
+            Event::Ended { .. } if self.child[c].is_supervisor() => self.handle_supervisor_killed(c),
+            Event::Ended { exit, .. } => self.handle_exit(c, exit, None),
+            Event::Sick { .. } => self.report_unhealthy(c),
+            Event::Extended { by, .. } => self.extend_timeout(c, by),
             Event::Request { .. } | Event::Tick => {}
         }
     }
 
     /// Fires the timers that are due, in order. All consequences of one timer are handled before the next
     /// fires.
-    fn tick(&mut self) {
+    fn fire_due_timers(&mut self) {
         while let Some((at, timer, alarm)) = self.timers.first() {
             if at > self.now {
                 break;
             }
             self.timers.pop();
-            if is_valid(&self.child, &self.places, at, timer, alarm) {
+            if timer_is_valid(&self.child, &self.paths, at, timer, alarm) {
                 if let Some(c) = alarm.child() {
                     self.child[c].timer = TimerId::default();
-                    self.touch(c);
+                    self.mark_dirty(c);
                 }
-                self.cause = self.new_incident();
-                self.alarm(alarm);
-                self.run_all();
+                self.current_incident = self.new_incident();
+                self.handle_alarm(alarm);
+                self.run_supervisors();
             }
         }
     }
 
     pub(crate) fn begin_turn(&mut self, now: Time, effects: &mut Vec<Effect>) {
         self.now = self.now.max(now);
-        self.places.bury();
+        self.paths.bury();
         std::mem::swap(&mut self.effects, effects);
     }
 
     pub(crate) fn end_turn(&mut self, effects: &mut Vec<Effect>) {
-        self.run_all();
-        self.answer_applied();
-        let Engine { timers, child, places, .. } = self;
-        timers.tidy(|at, timer, alarm| is_valid(child, places, at, timer, alarm));
+        self.run_supervisors();
+        self.reply_to_finished_applies();
+        let Engine { timers, child, paths, .. } = self;
+        timers.tidy(|at, timer, alarm| timer_is_valid(child, paths, at, timer, alarm));
         std::mem::swap(&mut self.effects, effects);
     }
 
@@ -152,17 +152,17 @@ impl Engine {
 
     /// Returns how many input events were ignored because their generation was no longer current.
     pub fn stale_events(&self) -> u64 {
-        self.stale
+        self.stale_event_count
     }
 
     /// Returns the full path, with ids joined by `/`.
     pub fn path(&self, id: PathId) -> String {
-        self.places.spell(id)
+        self.paths.spell(id)
     }
 
     /// Looks up the ID of a full path.
     pub fn find(&self, path: &str) -> Option<PathId> {
-        self.places.find(path)
+        self.paths.find(path)
     }
 
     /// Returns the path of a generation, as long as that generation is current.
@@ -195,7 +195,7 @@ impl Engine {
     ///
     /// Call this before the next `handle`, which frees the IDs of removed paths.
     pub fn take_changed(&mut self, into: &mut Vec<PathId>) {
-        while let Some((id, child)) = self.places.pop_dirty() {
+        while let Some((id, child)) = self.paths.pop_dirty() {
             if let Some(c) = child {
                 self.child[c].dirty = false;
             }
@@ -216,7 +216,7 @@ impl Engine {
 
 /// Returns whether a timer in the heap is still in effect: its child still has this timer, or its hold still
 /// ends at this time.
-fn is_valid(child: &Children, places: &Places, at: Time, timer: TimerId, alarm: Alarm) -> bool {
+fn timer_is_valid(child: &Children, places: &PathTable, at: Time, timer: TimerId, alarm: Alarm) -> bool {
     match (alarm, alarm.child()) {
         (_, Some(c)) => child[c].timer == timer,
         (Alarm::Release(path), None) => {

@@ -4,13 +4,13 @@
 //! open. A tree ends when its root exits, and the root's `exhausted` setting determines what that means.
 
 use crate::apply::ApplyToken;
-use crate::child::{ChildIx, ChildStatus, NOBODY, Want};
+use crate::child::{ChildIx, ChildStatus, DesiredState, NO_CHILD};
 use crate::effect::{Effect, ErrorKind, TreeEnd};
 use crate::event::ReqId;
 use crate::fact::What;
-use crate::node::{FOREST_NODE, Node, Phase, WaitOf};
-use crate::place::FOREST;
-use crate::plan::{Item, SupervisorSpec};
+use crate::node::{FOREST_NODE, Node, Phase, WaitKind};
+use crate::paths::FOREST;
+use crate::plan::{ChildSpec, SupervisorSpec};
 use crate::spec::{self, Exhausted, Order, Restart, Shutdown};
 use crate::{Engine, Reply, Time};
 use std::sync::Arc;
@@ -28,8 +28,8 @@ pub(crate) struct Tree {
 }
 
 /// Returns the specification of a tree's root as a child of the forest.
-pub(crate) fn root_item(tree: spec::Tree) -> Item {
-    Item::new(spec::Child {
+pub(crate) fn root_spec(tree: spec::Tree) -> ChildSpec {
+    ChildSpec::new(spec::Child {
         id: tree.id,
         restart: Restart::Permanent,
         significant: false,
@@ -42,7 +42,7 @@ pub(crate) fn root_item(tree: spec::Tree) -> Item {
 
 pub(crate) fn forest_node() -> Node {
     let sup = SupervisorSpec::new(spec::Supervisor { order: Order::Dependencies, ..Default::default() });
-    let mut node = Node::new(None, FOREST, Arc::new(sup), Phase::Run);
+    let mut node = Node::new(None, FOREST, Arc::new(sup), Phase::Running);
     node.ready = true;
     node
 }
@@ -52,7 +52,7 @@ impl Engine {
         match self.insert_tree(tree) {
             Some(c) => {
                 self.set_expected_trials();
-                self.wait_for(c, id, WaitOf::Start);
+                self.add_waiter(c, id, WaitKind::OperatorStart);
                 self.bring_up(c);
             }
             None => self.reply(id, Reply::Error(ErrorKind::TreeExists)),
@@ -63,35 +63,35 @@ impl Engine {
     /// running or about to restart.
     pub(crate) fn insert_tree(&mut self, tree: spec::Tree) -> Option<ChildIx> {
         let seed = tree.seed;
-        let item = root_item(tree);
-        let place = self.places.intern(FOREST, &item.id, false);
-        if let Some(old) = self.places[place].child {
+        let item = root_spec(tree);
+        let place = self.paths.intern(FOREST, &item.id, false);
+        if let Some(old) = self.paths[place].child {
             if self.child[old].st.is_live() || self.child[old].st.is_pending() {
                 return None;
             }
             self.trees.retain(|t| t.root != old);
             self.drop_child(old);
         }
-        self.intern_below(place, &item);
-        self.forget_backoff_below(place);
+        self.intern_subtree(place, &item);
+        self.reset_backoff_below(place);
         let c = self.add_child(FOREST_NODE, Arc::new(item), place, ChildStatus::Down);
         self.trees.push(Tree { root: c, seed, end: None, applying: None });
         Some(c)
     }
 
     pub(crate) fn stop_tree_by_request(&mut self, id: ReqId, path: &str) {
-        let root = self.places.below(FOREST, path).and_then(|place| self.places[place].child);
+        let root = self.paths.below(FOREST, path).and_then(|place| self.paths[place].child);
         match root {
             Some(c) if self.child[c].st.is_live() => {
-                self.wait_for(c, id, WaitOf::Gone);
+                self.add_waiter(c, id, WaitKind::Stopped);
                 self.stop_tree(c, TreeEnd::Stopped);
             }
             Some(c) if self.child[c].st == ChildStatus::Parked => {
-                self.disarm(c);
-                self.set(c, ChildStatus::Down);
-                self.forget_tree_end(c);
-                self.note_tree_end(c, TreeEnd::Stopped);
-                self.tree_ended(c);
+                self.cancel_timer(c);
+                self.set_state(c, ChildStatus::Down);
+                self.clear_tree_end(c);
+                self.set_tree_end(c, TreeEnd::Stopped);
+                self.report_tree_ended(c);
                 self.reply(id, Reply::Ok);
             }
             Some(_) | None => self.reply(id, Reply::Error(ErrorKind::Noproc)),
@@ -101,41 +101,41 @@ impl Engine {
     /// Forgets a tree that has ended, with everything an operator has set on its paths. Returns `false` if it still runs.
     #[doc(hidden)]
     pub fn forget_tree(&mut self, now: Time, id: &str, effects: &mut Vec<Effect>) -> bool {
-        let Some(place) = self.places.below(FOREST, id) else { return true };
-        let Some(root) = self.places[place].child else { return true };
+        let Some(place) = self.paths.below(FOREST, id) else { return true };
+        let Some(root) = self.paths[place].child else { return true };
         if self.child[root].st != ChildStatus::Down && self.child[root].st != ChildStatus::Done {
             return false;
         }
         self.begin_turn(now, effects);
         self.trees.retain(|tree| tree.root != root);
-        self.unplan(place);
+        self.remove_planned_path(place);
         self.drop_child(root);
         self.end_turn(effects);
         true
     }
 
-    pub(crate) fn note_tree_end(&mut self, root: ChildIx, how: TreeEnd) {
+    pub(crate) fn set_tree_end(&mut self, root: ChildIx, how: TreeEnd) {
         if let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) {
             tree.end.get_or_insert(how);
-            self.touch(root);
+            self.mark_dirty(root);
         }
     }
 
     /// Clears the recorded reason for the end of a tree, because the tree was parked or is starting again.
-    pub(crate) fn forget_tree_end(&mut self, root: ChildIx) {
+    pub(crate) fn clear_tree_end(&mut self, root: ChildIx) {
         if let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) {
             tree.end = None;
-            self.touch(root);
+            self.mark_dirty(root);
         }
     }
 
     pub(crate) fn seed_of(&self, root: ChildIx) -> u64 {
-        self.trees.iter().find(|tree| tree.root == root && root != NOBODY).map_or(0, |tree| tree.seed)
+        self.trees.iter().find(|tree| tree.root == root && root != NO_CHILD).map_or(0, |tree| tree.seed)
     }
 
     /// Records why a tree ends when its root has given up. Must be called before the root's exit is handled.
     pub(crate) fn root_gave_up(&mut self, root: ChildIx, exhausted: Exhausted) {
-        self.note_tree_end(
+        self.set_tree_end(
             root,
             match exhausted {
                 Exhausted::Failover => TreeEnd::Failover,
@@ -146,14 +146,14 @@ impl Engine {
     }
 
     /// Reports that a tree has ended, after all of its services have stopped.
-    pub(crate) fn tree_ended(&mut self, root: ChildIx) {
-        self.child[root].want = Want::Down;
+    pub(crate) fn report_tree_ended(&mut self, root: ChildIx) {
+        self.child[root].want = DesiredState::Down;
         let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) else { return };
         let started = self.child[root].was_ready;
         let how = tree.end.take().unwrap_or(if started { TreeEnd::Shutdown } else { TreeEnd::GaveUp });
         self.child[root].was_ready = false;
         let path = self.child[root].path;
-        self.fact(root, What::TreeEnded { how });
+        self.record_fact(root, What::TreeEnded { how });
         self.effects.push(Effect::TreeEnded { path, how });
     }
 }

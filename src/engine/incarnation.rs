@@ -14,7 +14,7 @@ use crate::effect::ErrorKind;
 use crate::event::PathId;
 use crate::fact::What;
 use crate::node::{Msg, NodeIx, Phase};
-use crate::plan::Item;
+use crate::plan::ChildSpec;
 use crate::spec::Exhausted;
 use crate::time::Time;
 use crate::timers::Alarm;
@@ -23,19 +23,19 @@ use std::sync::Arc;
 
 impl Engine {
     /// Creates the children of a supervisor that has just been opened, and begins its initial start.
-    pub(crate) fn opened(&mut self, n: NodeIx) {
+    pub(crate) fn begin_initial_start(&mut self, n: NodeIx) {
         let sup = self.nodes[n].sup.clone();
         if !sup.valid {
-            self.node_ended(n, Reason::BadSpec);
+            self.finish_supervisor(n, Reason::BadSpec);
             return;
         }
-        self.nodes[n].phase = Phase::Boot;
+        self.nodes[n].phase = Phase::Starting;
         let path = self.nodes[n].path;
-        self.places.touch(path);
+        self.paths.touch(path);
         let mut first_start = Vec::new();
         if !sup.is_pool() {
             for (at, item) in sup.items.iter().enumerate() {
-                let place = self.plan_place(path, at, item);
+                let place = self.intern_planned_path(path, at, item);
                 let c = self.add_planned(n, item.clone(), place);
                 if self.child[c].st == ChildStatus::Waiting {
                     first_start.push(c);
@@ -44,36 +44,36 @@ impl Engine {
         }
         if self.nodes[n].by_dependencies() {
             self.link_all_edges(n);
-            self.announce(n);
+            self.report_started(n);
         } else {
-            self.boot(n, first_start);
+            self.begin_listed_start(n, first_start);
         }
         self.wake(n);
     }
 
     /// Adds a planned child to a supervisor. The child waits to start unless its path is parked or held.
-    pub(crate) fn add_planned(&mut self, n: NodeIx, item: Arc<Item>, place: PathId) -> ChildIx {
-        match self.places[place].parked() {
+    pub(crate) fn add_planned(&mut self, n: NodeIx, item: Arc<ChildSpec>, place: PathId) -> ChildIx {
+        match self.paths[place].parked() {
             Some(until) if until.is_none_or(|until| until > self.now) => {
                 let c = self.add_child(n, item, place, ChildStatus::Parked);
                 if let Some(until) = until {
-                    self.arm(c, until, Alarm::Unpark(c));
+                    self.set_timer(c, until, Alarm::Unpark(c));
                 }
                 return c;
             }
-            Some(_) => self.places.stick(place, |s| s.parked = None),
+            Some(_) => self.paths.stick(place, |s| s.parked = None),
             None => {}
         }
-        let st = if self.places.is_held(place) { ChildStatus::Down } else { ChildStatus::Waiting };
+        let st = if self.paths.is_held(place) { ChildStatus::Down } else { ChildStatus::Waiting };
         self.add_child(n, item, place, st)
     }
 
     /// Tells the parent that this supervisor has started.
-    pub(crate) fn announce(&mut self, n: NodeIx) {
+    pub(crate) fn report_started(&mut self, n: NodeIx) {
         if let Some(c) = self.nodes[n].child
             && self.child[c].st == ChildStatus::Starting
         {
-            self.set(c, ChildStatus::Up { ready: false });
+            self.set_state(c, ChildStatus::Up { ready: false });
         }
     }
 
@@ -84,69 +84,69 @@ impl Engine {
         if node.ready || node.is_ending() {
             return;
         }
-        self.announce(n);
+        self.report_started(n);
         let node = &mut self.nodes[n];
         if node.unready == 0 {
             node.ready = true;
-            node.phase = Phase::Run;
+            node.phase = Phase::Running;
             let child = node.child;
             if let Some(c) = child {
-                self.touch(c);
+                self.mark_dirty(c);
             }
             if let Some(c) = child
                 && self.child[c].st == (ChildStatus::Up { ready: false })
             {
-                self.became_ready(c);
+                self.mark_ready(c);
             }
         }
     }
 
     /// Stops all children in reverse order, after which the supervisor exits with `reason`. Interrupts the
     /// current operation.
-    pub(crate) fn end_node(&mut self, n: NodeIx, reason: Reason) {
+    pub(crate) fn stop_supervisor(&mut self, n: NodeIx, reason: Reason) {
         match self.nodes[n].phase {
             // A supervisor that is still opening has no children, and exits as soon as it is open.
             Phase::Opening | Phase::Ending(_) | Phase::Gone => return,
-            Phase::Boot | Phase::Run => {}
+            Phase::Starting | Phase::Running => {}
         }
         self.nodes[n].phase = Phase::Ending(reason);
         self.nodes[n].swap = None;
         self.nodes[n].roll = None;
         if let Some(c) = self.nodes[n].child {
-            self.touch(c);
-            self.fact(c, What::Stopping { reason });
+            self.mark_dirty(c);
+            self.record_fact(c, What::Stopping { reason });
         }
         for waiter in std::mem::take(&mut self.nodes[n].waiters) {
             self.reply(waiter.id, Reply::Error(ErrorKind::Noproc));
         }
-        self.wind_down(n, reason);
+        self.stop_children(n, reason);
     }
 
     /// Stops the running children of an ending supervisor, and cancels the pending starts of the others.
-    pub(crate) fn wind_down(&mut self, n: NodeIx, reason: Reason) {
+    pub(crate) fn stop_children(&mut self, n: NodeIx, reason: Reason) {
         for c in self.list_children(n) {
             if !self.child[c].st.is_live() && self.child[c].st != ChildStatus::Parked {
-                self.disarm(c);
-                self.set(c, ChildStatus::Down);
+                self.cancel_timer(c);
+                self.set_state(c, ChildStatus::Down);
             }
         }
-        self.share_out(n);
+        self.distribute_stop_deadline(n);
         if self.nodes[n].by_dependencies() {
-            self.mark_all(n)
+            self.mark_all_to_stop(n)
         } else {
-            self.stop_all(n, reason)
+            self.stop_all_listed(n, reason)
         }
         self.wake(n);
     }
 
     /// Frees a supervisor whose children are all down, and reports its exit to the parent.
-    pub(crate) fn node_ended(&mut self, n: NodeIx, reason: Reason) {
+    pub(crate) fn finish_supervisor(&mut self, n: NodeIx, reason: Reason) {
         for (reason, count) in std::mem::take(&mut self.nodes[n].improper) {
             if let Some(c) = self.nodes[n].child {
-                self.fact(c, What::ReportShutdownError { reason, count: Some(count) });
+                self.record_fact(c, What::ReportShutdownError { reason, count: Some(count) });
             }
         }
-        let blamed = self.blamed_status(n);
+        let blamed = self.culprit_status(n);
         self.drop_all_children(n);
         let node = &mut self.nodes[n];
         node.phase = Phase::Gone;
@@ -165,7 +165,7 @@ impl Engine {
         self.nodes.free(n);
         let Some(c) = child else { return };
         if let Some(exhausted) = gave_up
-            && self.is_tree(c)
+            && self.is_root(c)
         {
             self.root_gave_up(c, exhausted);
         }
@@ -180,7 +180,7 @@ impl Engine {
         self.effects.push(Effect::Close { generation, path });
         let parks =
             gave_up == Some(Exhausted::Park) && !matches!(self.child[c].st, ChildStatus::Stopping { .. });
-        self.child_ended(c, Exit::Reason(reason), parks.then(|| self.retry_time(c)));
+        self.handle_exit(c, Exit::Reason(reason), parks.then(|| self.retry_time(c)));
     }
 
     fn retry_time(&self, c: ChildIx) -> Option<Time> {
@@ -190,7 +190,7 @@ impl Engine {
 
     /// Handles a supervisor that was killed. Its parent sees the exit at once, and its children get no
     /// graceful shutdown. Only tests can cause this, because supervisors are not processes.
-    pub(crate) fn node_killed(&mut self, c: ChildIx) {
+    pub(crate) fn handle_supervisor_killed(&mut self, c: ChildIx) {
         let Some(n) = self.child[c].sub.take() else { return };
         let node = &mut self.nodes[n];
         node.child = None;
@@ -208,23 +208,23 @@ impl Engine {
                 match (self.child[x].st, self.child[x].sub) {
                     (ChildStatus::Ended { .. }, _) => {}
                     (st, Some(sub)) if st.is_live() => {
-                        self.set(x, ChildStatus::Stopping { why: Stop::Asked, killed: false });
-                        self.end_node(sub, Reason::Killed);
+                        self.set_state(x, ChildStatus::Stopping { why: Stop::Asked, killed: false });
+                        self.stop_supervisor(sub, Reason::Killed);
                     }
                     (st, None) if st.is_live() => self.kill(x, Stop::Asked),
                     _ => {
-                        self.disarm(x);
-                        self.set(x, ChildStatus::Down);
+                        self.cancel_timer(x);
+                        self.set_state(x, ChildStatus::Down);
                     }
                 }
             }
             if self.nodes[n].by_dependencies() {
-                self.mark_all(n)
+                self.mark_all_to_stop(n)
             } else {
-                self.stop_all(n, Reason::Killed)
+                self.stop_all_listed(n, Reason::Killed)
             }
             self.wake(n);
         }
-        self.child_ended(c, Exit::Reason(Reason::Killed), None);
+        self.handle_exit(c, Exit::Reason(Reason::Killed), None);
     }
 }

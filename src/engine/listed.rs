@@ -12,24 +12,24 @@
 //! A pool (`simple_one_for_one`) also uses listed order, but when it stops, all instances are asked to stop
 //! at once.
 
-use crate::apply::{ApplyToken, Swap};
-use crate::child::{ChildIx, ChildStatus, Want};
+use crate::apply::{ApplyToken, PendingSwap};
+use crate::child::{ChildIx, ChildStatus, DesiredState};
 use crate::effect::ErrorKind;
 use crate::fact::{Incident, What};
-use crate::node::{Msg, NodeIx, WaitOf};
+use crate::node::{Msg, NodeIx, WaitKind};
 use crate::spec::Strategy;
 use crate::{Engine, Reason, Reply};
 
 /// A stack of children that needs no allocation for a single element.
 #[derive(Debug, Default)]
-pub(crate) struct Slots {
+pub(crate) struct ChildStack {
     first: Option<ChildIx>,
     more: Vec<ChildIx>,
 }
 
-impl Slots {
-    pub fn one(c: ChildIx) -> Slots {
-        Slots { first: Some(c), more: Vec::new() }
+impl ChildStack {
+    pub fn one(c: ChildIx) -> ChildStack {
+        ChildStack { first: Some(c), more: Vec::new() }
     }
 
     pub fn push(&mut self, c: ChildIx) {
@@ -69,10 +69,10 @@ impl Slots {
     }
 }
 
-impl FromIterator<ChildIx> for Slots {
-    fn from_iter<I: IntoIterator<Item = ChildIx>>(children: I) -> Slots {
+impl FromIterator<ChildIx> for ChildStack {
+    fn from_iter<I: IntoIterator<Item = ChildIx>>(children: I) -> ChildStack {
         let mut children = children.into_iter();
-        Slots { first: children.next(), more: children.collect() }
+        ChildStack { first: children.next(), more: children.collect() }
     }
 }
 
@@ -80,25 +80,25 @@ impl FromIterator<ChildIx> for Slots {
 #[derive(Debug, Default)]
 pub(crate) struct Op {
     /// The children to stop, in start order. The last one stops first.
-    pub stop: Slots,
+    pub stop: ChildStack,
     /// The children to start, in reverse start order. The last one starts first.
-    pub start: Slots,
-    pub then: Then,
+    pub start: ChildStack,
+    pub then: FinalAction,
     pub incident: Incident,
     /// A swap of plans to carry out between the stops and the starts.
-    pub swap: Option<Box<Swap>>,
+    pub swap: Option<Box<PendingSwap>>,
     /// The apply that this operation is part of.
     pub token: Option<ApplyToken>,
 }
 
 /// What a supervisor does when its operation has finished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Then {
+pub(crate) enum FinalAction {
     /// The supervisor keeps running, as after the initial start, a restart or a request.
     #[default]
-    Rest,
+    KeepRunning,
     /// The supervisor exits with this reason.
-    Die(Reason),
+    Exit(Reason),
 }
 
 impl Op {
@@ -111,70 +111,70 @@ impl Op {
 
 /// What a supervisor is waiting for after it has advanced as far as it can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum Progress {
     /// It waits for an outcome and handles no messages.
-    Closed,
+    Blocked,
     /// It only waits for readiness, and handles urgent messages.
-    Open,
+    AwaitingReady,
     /// It has nothing to do.
     Idle,
 }
 
 impl Engine {
-    pub(crate) fn boot(&mut self, n: NodeIx, children: Vec<ChildIx>) {
+    pub(crate) fn begin_listed_start(&mut self, n: NodeIx, children: Vec<ChildIx>) {
         let start = children.into_iter().rev().collect();
-        self.begin(n, Op { start, incident: self.cause, ..Op::default() });
+        self.begin_operation(n, Op { start, incident: self.current_incident, ..Op::default() });
     }
 
     /// Marks the children of an operation as changed, because pending stops and starts are part of the saved
     /// state.
-    fn touch_all(&mut self, op: &Op) {
+    fn mark_operation_dirty(&mut self, op: &Op) {
         for c in op.stop.iter().chain(op.start.iter()) {
-            self.touch(c);
+            self.mark_dirty(c);
         }
     }
 
     /// Advances the current operation as far as possible.
-    pub(crate) fn step(&mut self, n: NodeIx) -> Step {
+    pub(crate) fn advance_operation(&mut self, n: NodeIx) -> Progress {
         loop {
-            let Some(op) = &self.nodes[n].op else { return Step::Idle };
-            self.cause = op.incident;
+            let Some(op) = &self.nodes[n].op else { return Progress::Idle };
+            self.current_incident = op.incident;
             if let Some(c) = op.stop.last() {
                 match self.child[c].st {
                     ChildStatus::Up { .. } | ChildStatus::Starting => {
-                        self.ask(c);
-                        return Step::Closed;
+                        self.request_stop(c);
+                        return Progress::Blocked;
                     }
-                    ChildStatus::Stopping { .. } => return Step::Closed,
+                    ChildStatus::Stopping { .. } => return Progress::Blocked,
                     st => {
                         self.pop_stop(n);
                         if let ChildStatus::Ended { reason, .. } = st {
-                            self.judge(c, reason);
+                            self.check_shutdown_error(c, reason);
                         }
-                        self.put_down(c);
+                        self.settle_stopped_child(c);
                     }
                 }
             } else if op.swap.is_some() {
                 let swap = self.nodes[n].op.as_mut().and_then(|op| op.swap.take());
-                swap.into_iter().for_each(|swap| self.swap(n, *swap));
+                swap.into_iter().for_each(|swap| self.swap_plans(n, *swap));
                 if self.nodes[n].by_dependencies() {
-                    return self.look_around(n);
+                    return self.advance_by_dependencies(n);
                 }
             } else if let Some(c) = op.start.last() {
                 match self.child[c].st {
-                    ChildStatus::Starting | ChildStatus::Stopping { .. } => return Step::Closed,
-                    ChildStatus::Up { ready: false } if op.start.len() > 1 => return Step::Open,
-                    ChildStatus::Waiting if self.may_start(c) => self.start(c),
+                    ChildStatus::Starting | ChildStatus::Stopping { .. } => return Progress::Blocked,
+                    ChildStatus::Up { ready: false } if op.start.len() > 1 => return Progress::AwaitingReady,
+                    ChildStatus::Waiting if self.may_start(c) => self.begin_start(c),
                     ChildStatus::Waiting => {
                         self.pop_start(n);
-                        self.set(c, ChildStatus::Down);
+                        self.set_state(c, ChildStatus::Down);
                     }
                     _ => self.pop_start(n),
                 }
             } else {
-                if let Then::Die(reason) = op.then {
-                    self.node_ended(n, reason);
-                    return Step::Closed;
+                if let FinalAction::Exit(reason) = op.then {
+                    self.finish_supervisor(n, reason);
+                    return Progress::Blocked;
                 }
                 self.nodes[n].op = None;
             }
@@ -183,13 +183,13 @@ impl Engine {
 
     /// Returns whether a child may start. A held child starts only at an operator's request.
     pub(crate) fn may_start(&self, c: ChildIx) -> bool {
-        !self.is_held(c) || self.is_wanted_by_hand(c)
+        !self.is_held(c) || self.has_start_request(c)
     }
 
     fn pop_stop(&mut self, n: NodeIx) {
         if let Some(c) = self.nodes[n].op.as_mut().and_then(|op| op.stop.pop()) {
-            self.touch(c);
-            let time = self.stop_time(c);
+            self.mark_dirty(c);
+            let time = self.shutdown_time_in_chain(c);
             if let Some(deadline) = &mut self.nodes[n].deadline {
                 deadline.left = deadline.left.saturating_sub(time);
             }
@@ -198,13 +198,13 @@ impl Engine {
 
     fn pop_start(&mut self, n: NodeIx) {
         if let Some(c) = self.nodes[n].op.as_mut().and_then(|op| op.start.pop()) {
-            self.touch(c);
+            self.mark_dirty(c);
         }
     }
 
     /// Begins an operation, or merges it into one that waits for readiness.
-    pub(crate) fn begin(&mut self, n: NodeIx, mut op: Op) {
-        self.touch_all(&op);
+    pub(crate) fn begin_operation(&mut self, n: NodeIx, mut op: Op) {
+        self.mark_operation_dirty(&op);
         if let Some(old) = self.nodes[n].op.take() {
             let mut start: Vec<ChildIx> = op.start.iter().chain(old.start.iter()).collect();
             start.sort_by_key(|&c| std::cmp::Reverse(self.child[c].seq));
@@ -226,15 +226,21 @@ impl Engine {
     }
 
     pub(crate) fn bring_up_listed(&mut self, n: NodeIx, c: ChildIx) {
-        self.begin(n, Op { start: Slots::one(c), incident: self.cause, ..Op::default() });
+        self.begin_operation(
+            n,
+            Op { start: ChildStack::one(c), incident: self.current_incident, ..Op::default() },
+        );
     }
 
     pub(crate) fn bring_down_listed(&mut self, n: NodeIx, c: ChildIx) {
-        self.begin(n, Op { stop: Slots::one(c), incident: self.cause, ..Op::default() });
+        self.begin_operation(
+            n,
+            Op { stop: ChildStack::one(c), incident: self.current_incident, ..Op::default() },
+        );
     }
 
     /// Returns the restart group of `c`, including `c`, in start order.
-    pub(crate) fn group_listed(&self, n: NodeIx, c: ChildIx) -> Vec<ChildIx> {
+    pub(crate) fn listed_restart_group(&self, n: NodeIx, c: ChildIx) -> Vec<ChildIx> {
         let seq = self.child[c].seq;
         match self.nodes[n].sup.strategy {
             Strategy::OneForOne | Strategy::SimpleOneForOne => vec![c],
@@ -252,7 +258,7 @@ impl Engine {
     /// Stops the restart group of `c` and, if `now` is true, starts it again. Otherwise the start waits for a
     /// backoff.
     pub(crate) fn restart_group_listed(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], now: bool) {
-        let mut stop = Slots::default();
+        let mut stop = ChildStack::default();
         let mut start = Vec::new();
         for &x in group {
             if x != c && (self.is_held(x) || self.child[x].st == ChildStatus::Parked) {
@@ -261,45 +267,46 @@ impl Engine {
             if self.child[x].st.is_live() {
                 stop.push(x);
                 if x != c {
-                    self.drag_along(x, c);
+                    self.record_sibling_restart(x, c);
                 }
             } else if now || x != c {
-                self.disarm(x);
-                self.set(x, ChildStatus::Waiting);
+                self.cancel_timer(x);
+                self.set_state(x, ChildStatus::Waiting);
             }
-            self.child[x].want = Want::Up;
-            if x == c || !self.child[x].is_temporary() || self.waits(x, WaitOf::Start) {
+            self.child[x].want = DesiredState::Up;
+            if x == c || !self.child[x].is_temporary() || self.has_waiter(x, WaitKind::OperatorStart) {
                 start.push(x);
             }
         }
-        let start = if now { start.into_iter().rev().collect() } else { Slots::default() };
-        self.begin(n, Op { stop, start, incident: self.cause, ..Op::default() });
+        let start = if now { start.into_iter().rev().collect() } else { ChildStack::default() };
+        self.begin_operation(n, Op { stop, start, incident: self.current_incident, ..Op::default() });
     }
 
     /// Restarts a single child that is down. This is a fast path that does not allocate.
     pub(crate) fn restart_alone(&mut self, n: NodeIx, c: ChildIx) {
         if self.child[c].st != ChildStatus::Waiting {
-            self.disarm(c);
-            self.set(c, ChildStatus::Waiting);
+            self.cancel_timer(c);
+            self.set_state(c, ChildStatus::Waiting);
         }
-        self.child[c].want = Want::Up;
+        self.child[c].want = DesiredState::Up;
         self.bring_up_listed(n, c);
     }
 
     /// Replaces the current operation with one that stops all children and then exits with `reason`.
-    pub(crate) fn stop_all(&mut self, n: NodeIx, reason: Reason) {
-        let stop: Slots = self.children(n).filter(|&c| self.child[c].st.is_live()).collect();
+    pub(crate) fn stop_all_listed(&mut self, n: NodeIx, reason: Reason) {
+        let stop: ChildStack = self.children(n).filter(|&c| self.child[c].st.is_live()).collect();
         if self.nodes[n].sup.is_pool() {
             for c in stop.iter() {
                 if matches!(self.child[c].st, ChildStatus::Up { .. } | ChildStatus::Starting) {
-                    self.ask(c);
+                    self.request_stop(c);
                 }
             }
         }
-        let op = Op { stop, then: Then::Die(reason), incident: self.cause, ..Op::default() };
-        self.touch_all(&op);
+        let op =
+            Op { stop, then: FinalAction::Exit(reason), incident: self.current_incident, ..Op::default() };
+        self.mark_operation_dirty(&op);
         if let Some(old) = self.nodes[n].op.replace(op) {
-            self.touch_all(&old);
+            self.mark_operation_dirty(&old);
         }
     }
 
@@ -310,7 +317,7 @@ impl Engine {
 
     /// Removes the starts that must not proceed from the current operation, after the start of `c` has
     /// failed.
-    pub(crate) fn shorten(&mut self, n: NodeIx, c: ChildIx) {
+    pub(crate) fn trim_operation_after_failure(&mut self, n: NodeIx, c: ChildIx) {
         let node = &mut self.nodes[n];
         let Some(op) = &mut node.op else { return };
         if matches!(node.sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne) {
@@ -323,7 +330,7 @@ impl Engine {
             };
             let kept = op.start.iter().filter(|x| *x != c && goes_on(x)).collect();
             let dropped = std::mem::replace(&mut op.start, kept);
-            dropped.iter().for_each(|c| self.touch(c));
+            dropped.iter().for_each(|c| self.mark_dirty(c));
         }
     }
 
@@ -336,16 +343,16 @@ impl Engine {
         match self.child[c].st {
             ChildStatus::Starting | ChildStatus::Up { ready: false } => {
                 // Its exit belongs to the operator's request, not to the start that is cancelled.
-                self.child[c].incident = self.cause;
-                self.ask_because(c, crate::child::Stop::Declined)
+                self.child[c].incident = self.current_incident;
+                self.request_stop_because(c, crate::child::Stop::Declined)
             }
             ChildStatus::Waiting | ChildStatus::Pending { .. } | ChildStatus::Down => {
                 if let Some(op) = &mut self.nodes[n].op {
                     op.forget(c);
                 }
-                self.touch(c);
-                self.answer(c, |of| of != WaitOf::Gone, Reply::Error(ErrorKind::Overtaken));
-                self.put_down(c);
+                self.mark_dirty(c);
+                self.reply_to_waiters(c, |of| of != WaitKind::Stopped, Reply::Error(ErrorKind::Overtaken));
+                self.settle_stopped_child(c);
             }
             _ => return false,
         }
@@ -354,23 +361,23 @@ impl Engine {
     }
 
     /// Begins an operation that starts these children in order.
-    pub(crate) fn released_listed(&mut self, n: NodeIx, children: Vec<ChildIx>) {
+    pub(crate) fn start_listed(&mut self, n: NodeIx, children: Vec<ChildIx>) {
         let start = children.into_iter().rev().collect();
-        self.begin(n, Op { start, incident: self.cause, ..Op::default() });
+        self.begin_operation(n, Op { start, incident: self.current_incident, ..Op::default() });
     }
 
     /// Queues a retry of a failed start at the end of the supervisor's mailbox, so that other messages are
     /// handled first.
-    pub(crate) fn try_again(&mut self, c: ChildIx) {
-        self.set(c, ChildStatus::Pending { until: None });
+    pub(crate) fn queue_retry(&mut self, c: ChildIx) {
+        self.set_state(c, ChildStatus::Pending { until: None });
         let (n, path) = (self.child[c].node, self.child[c].path);
         self.post(n, Msg::Retry(path));
     }
 
     /// Records that the sibling `x` restarts because of `c`.
-    pub(crate) fn drag_along(&mut self, x: ChildIx, c: ChildIx) {
-        self.child[x].incident = self.cause;
+    pub(crate) fn record_sibling_restart(&mut self, x: ChildIx, c: ChildIx) {
+        self.child[x].incident = self.current_incident;
         let with = self.child[c].path;
-        self.fact(x, What::DraggedAlong { with });
+        self.record_fact(x, What::DraggedAlong { with });
     }
 }

@@ -16,15 +16,15 @@
 //! A restart creates a new record. The old incarnation's dynamically added children, counters and messages
 //! are lost.
 
-use crate::apply::{Part, Swap};
-use crate::child::{ChildIx, ChildStatus, NOBODY};
+use crate::apply::{ApplyPart, PendingSwap};
+use crate::child::{ChildIx, ChildStatus, NO_CHILD};
 use crate::event::{Event, Gen, PathId, ReqId, Verb};
 use crate::fact::Incident;
-use crate::listed::{Op, Step};
-use crate::place::FOREST;
+use crate::listed::{Op, Progress};
+use crate::paths::FOREST;
 use crate::plan::SupervisorSpec;
-use crate::restart::Window;
-use crate::roll::Roll;
+use crate::restart::RestartWindow;
+use crate::rolling_restart::RollingRestart;
 use crate::spec::{Exhausted, Order};
 use crate::time::Time;
 use crate::{Effect, Engine, Reason, Reply};
@@ -45,8 +45,8 @@ pub(crate) enum Phase {
     /// The supervisor is being opened and has no children yet.
     Opening,
     /// The initial start is in progress.
-    Boot,
-    Run,
+    Starting,
+    Running,
     Ending(Reason),
     Gone,
 }
@@ -55,17 +55,17 @@ pub(crate) enum Phase {
 #[derive(Debug)]
 pub(crate) enum Msg {
     /// A child exited without being asked to.
-    End(ChildIx, Gen),
+    Exited(ChildIx, Gen),
     /// A child failed its health check.
-    Sick(ChildIx, Gen),
+    Unhealthy(ChildIx, Gen),
     /// A failed restart is to be retried.
     Retry(PathId),
     /// A child's backoff or parking time has elapsed.
-    Go(ChildIx, Gen),
+    DelayElapsed(ChildIx, Gen),
     /// A hold was released.
     Release,
     /// A new plan is to be applied.
-    Apply(Box<Part>),
+    Apply(Box<ApplyPart>),
     Request(Box<Request>),
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct Request {
 
 /// A request that several children answer. The combined reply is the first error, or else the last reply.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedReply {
     /// The number of replies that are still outstanding.
     pub left: usize,
     pub error: Option<Reply>,
@@ -93,25 +93,25 @@ pub(crate) struct Shared {
 pub(crate) struct Waiter {
     pub child: ChildIx,
     pub id: ReqId,
-    pub of: WaitOf,
+    pub of: WaitKind,
 }
 
 /// What a [`Waiter`] is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WaitOf {
+pub(crate) enum WaitKind {
     /// The start requested by `start_child`. On failure the child is dropped.
-    Add,
+    StartChild,
     /// The start requested by `restart_child`. On failure the child stays down.
-    Back,
+    RestartChild,
     /// A start requested by an operator. On failure the start is retried.
-    Start,
+    OperatorStart,
     /// The child being down.
-    Gone,
+    Stopped,
 }
 
 /// The deadline by which a whole subtree must have stopped.
 #[derive(Clone, Debug)]
-pub(crate) struct Deadline {
+pub(crate) struct StopDeadline {
     pub end: Time,
     /// The total time allowed.
     pub whole: Duration,
@@ -141,7 +141,7 @@ pub(crate) struct Node {
     pub suspended: bool,
     /// The supervisor is in the engine's run queue.
     pub queued: bool,
-    pub window: Window,
+    pub window: RestartWindow,
     /// The number of live children.
     pub live: u32,
     pub live_significant: u32,
@@ -151,7 +151,7 @@ pub(crate) struct Node {
     pub waiters: Vec<Waiter>,
     /// The `StopSelf` requests to answer when the supervisor has exited.
     pub stoppers: Vec<ReqId>,
-    pub deadline: Option<Deadline>,
+    pub deadline: Option<StopDeadline>,
     /// The `exhausted` policy to apply, if the supervisor has given up.
     pub gave_up: Option<Exhausted>,
     /// The child whose failure made the supervisor give up or fail to start.
@@ -165,9 +165,9 @@ pub(crate) struct Node {
     /// In dependency order, the number of children that are marked to stop.
     pub marked: u32,
     /// In dependency order, a new plan that takes effect once the children it stops are down.
-    pub swap: Option<Box<Swap>>,
+    pub swap: Option<Box<PendingSwap>>,
     /// The rolling restart in progress.
-    pub roll: Option<Box<Roll>>,
+    pub roll: Option<Box<RollingRestart>>,
 }
 
 impl Node {
@@ -177,15 +177,15 @@ impl Node {
             path,
             sup,
             phase,
-            first: NOBODY,
-            last: NOBODY,
+            first: NO_CHILD,
+            last: NO_CHILD,
             len: 0,
             last_seq: 0,
             mail: VecDeque::new(),
             op: None,
             suspended: false,
             queued: false,
-            window: Window::default(),
+            window: RestartWindow::default(),
             live: 0,
             live_significant: 0,
             unready: 0,
@@ -289,25 +289,29 @@ impl Engine {
     }
 
     /// Runs all woken supervisors until each of them has to wait.
-    pub(crate) fn run_all(&mut self) {
+    pub(crate) fn run_supervisors(&mut self) {
         while let Some(n) = self.runnable.pop_front() {
-            self.run(n);
+            self.run_supervisor(n);
             self.nodes[n].queued = false;
         }
     }
 
-    fn run(&mut self, n: NodeIx) {
+    fn run_supervisor(&mut self, n: NodeIx) {
         loop {
             if matches!(self.nodes[n].phase, Phase::Opening | Phase::Gone) {
                 return;
             }
-            let step = if self.nodes[n].by_dependencies() { self.look_around(n) } else { self.step(n) };
-            match step {
-                Step::Closed => return,
-                Step::Open => self.announce(n),
-                Step::Idle => {
+            let progress = if self.nodes[n].by_dependencies() {
+                self.advance_by_dependencies(n)
+            } else {
+                self.advance_operation(n)
+            };
+            match progress {
+                Progress::Blocked => return,
+                Progress::AwaitingReady => self.report_started(n),
+                Progress::Idle => {
                     self.check_ready(n);
-                    if self.roll_on(n) {
+                    if self.advance_rolling_restart(n) {
                         continue;
                     }
                 }
@@ -315,12 +319,12 @@ impl Engine {
             if self.nodes[n].suspended {
                 return;
             }
-            let msg = match step {
-                Step::Open => self.take_open_message(n),
+            let msg = match progress {
+                Progress::AwaitingReady => self.take_urgent_message(n),
                 _ => self.nodes[n].mail.pop_front(),
             };
             match msg {
-                Some(msg) => self.receive(n, msg),
+                Some(msg) => self.handle_message(n, msg),
                 None => return,
             }
         }
@@ -328,10 +332,10 @@ impl Engine {
 
     /// Takes the next message that may be handled while the operation waits for readiness. Releases, and
     /// requests other than stops, stay queued.
-    fn take_open_message(&mut self, n: NodeIx) -> Option<Msg> {
+    fn take_urgent_message(&mut self, n: NodeIx) -> Option<Msg> {
         let mail = &mut self.nodes[n].mail;
         let i = mail.iter().position(|msg| match msg {
-            Msg::End(..) | Msg::Sick(..) | Msg::Retry(_) | Msg::Go(..) => true,
+            Msg::Exited(..) | Msg::Unhealthy(..) | Msg::Retry(_) | Msg::DelayElapsed(..) => true,
             // The child may never become ready, and the new plan may be the fix.
             Msg::Apply(_) => true,
             Msg::Release => false,
@@ -342,46 +346,46 @@ impl Engine {
         mail.remove(i)
     }
 
-    fn receive(&mut self, n: NodeIx, msg: Msg) {
+    fn handle_message(&mut self, n: NodeIx, msg: Msg) {
         match msg {
-            Msg::End(c, generation) => {
+            Msg::Exited(c, generation) => {
                 if self.is_current(c, generation) && matches!(self.child[c].st, ChildStatus::Ended { .. }) {
-                    self.cause = self.child[c].incident;
-                    self.ended_by_itself(n, c);
+                    self.current_incident = self.child[c].incident;
+                    self.handle_unrequested_exit(n, c);
                 }
             }
-            Msg::Sick(c, generation) => {
+            Msg::Unhealthy(c, generation) => {
                 if self.is_current(c, generation)
                     && matches!(self.child[c].st, ChildStatus::Up { .. })
                     && !self.child[c].is_sick()
                 {
-                    self.cause = self.child[c].incident;
-                    self.sick(n, c);
+                    self.current_incident = self.child[c].incident;
+                    self.handle_unhealthy(n, c);
                 }
             }
             Msg::Retry(path) => {
-                if let Some(c) = self.places[path].child
+                if let Some(c) = self.paths[path].child
                     && self.child[c].node == n
                     && self.child[c].st == (ChildStatus::Pending { until: None })
                 {
-                    self.cause = self.child[c].incident;
-                    self.retry(n, c);
+                    self.current_incident = self.child[c].incident;
+                    self.retry_failed_start(n, c);
                 }
             }
-            Msg::Go(c, generation) => {
+            Msg::DelayElapsed(c, generation) => {
                 if self.is_current(c, generation) {
-                    self.cause = self.child[c].incident;
-                    self.go(n, c);
+                    self.current_incident = self.child[c].incident;
+                    self.handle_delay_elapsed(n, c);
                 }
             }
             Msg::Release => {
-                self.cause = self.new_incident();
-                self.released(n);
+                self.current_incident = self.new_incident();
+                self.resume_after_release(n);
             }
             Msg::Apply(part) => self.apply_part(n, *part),
             Msg::Request(request) => {
-                self.cause = request.incident;
-                self.serve(n, *request);
+                self.current_incident = request.incident;
+                self.serve_request(n, *request);
             }
         }
     }
@@ -395,12 +399,12 @@ impl Engine {
         if path == FOREST {
             return Some(FOREST_NODE);
         }
-        self.places[path].child.and_then(|c| self.child[c].sub)
+        self.paths[path].child.and_then(|c| self.child[c].sub)
     }
 
     pub(crate) fn reply(&mut self, id: ReqId, reply: Reply) {
         let mut reply = reply;
-        if let Some(shared) = self.shared.get_mut(&id) {
+        if let Some(shared) = self.shared_replies.get_mut(&id) {
             shared.left -= 1;
             if matches!(reply, Reply::Error(_)) {
                 shared.error.get_or_insert(reply.clone());
@@ -408,19 +412,20 @@ impl Engine {
             if shared.left > 0 {
                 return;
             }
-            reply = self.shared.remove(&id).and_then(|shared| shared.error).unwrap_or(reply);
+            reply = self.shared_replies.remove(&id).and_then(|shared| shared.error).unwrap_or(reply);
         }
         self.effects.push(Effect::Reply { id, reply });
     }
 
     /// Replies to the requests that wait for this child and whose kind matches `filter`.
-    pub(crate) fn answer(&mut self, c: ChildIx, of: impl Fn(WaitOf) -> bool, reply: Reply) {
+    pub(crate) fn reply_to_waiters(&mut self, c: ChildIx, filter: impl Fn(WaitKind) -> bool, reply: Reply) {
         let n = self.child[c].node;
         if self.nodes[n].waiters.is_empty() {
             return;
         }
-        let (mine, others) =
-            std::mem::take(&mut self.nodes[n].waiters).into_iter().partition(|w| w.child == c && of(w.of));
+        let (mine, others) = std::mem::take(&mut self.nodes[n].waiters)
+            .into_iter()
+            .partition(|w| w.child == c && filter(w.of));
         self.nodes[n].waiters = others;
         let mine: Vec<Waiter> = mine;
         for waiter in mine {
@@ -428,14 +433,14 @@ impl Engine {
         }
     }
 
-    pub(crate) fn waits(&self, c: ChildIx, of: WaitOf) -> bool {
+    pub(crate) fn has_waiter(&self, c: ChildIx, of: WaitKind) -> bool {
         self.node_of(c).waiters.iter().any(|w| w.child == c && w.of == of)
     }
 }
 
 impl Engine {
     /// Returns the child whose current generation the event names.
-    pub(crate) fn child_of(&self, event: &Event) -> Option<ChildIx> {
+    pub(crate) fn child_of_event(&self, event: &Event) -> Option<ChildIx> {
         match event {
             Event::Started { generation }
             | Event::Ready { generation }

@@ -4,12 +4,12 @@
 //! *ready*. A child that exits between the two has failed to start, unless it is a one-shot that succeeded.
 //! An outcome that does not fit the state of its generation is ignored.
 
-use crate::child::{ChildIx, ChildStatus, Stop, Want};
+use crate::child::{ChildIx, ChildStatus, DesiredState, Stop};
 use crate::effect::{Effect, ErrorKind};
 use crate::event::{Exit, FailedStart, Gen};
 use crate::fact::What;
-use crate::node::{Msg, Node, Phase, WaitOf};
-use crate::plan::ItemKind;
+use crate::node::{Msg, Node, Phase, WaitKind};
+use crate::plan::ChildKind;
 use crate::restart::{self, Verdict};
 use crate::spec::{Ends, InitialStart, Strategy, Worker};
 use crate::time::Time;
@@ -18,29 +18,30 @@ use crate::{Engine, Reason, Reply};
 use std::time::Duration;
 
 /// The exit status rules for a worker that configures none.
-static PLAIN: Ends = Ends { success: Vec::new(), prevent: Vec::new(), force: Vec::new(), stop_signal: 0 };
+static DEFAULT_ENDS: Ends =
+    Ends { success: Vec::new(), prevent: Vec::new(), force: Vec::new(), stop_signal: 0 };
 
 impl Engine {
     /// Begins a start attempt with a new generation.
-    pub(crate) fn start(&mut self, c: ChildIx) {
-        self.disarm(c);
+    pub(crate) fn begin_start(&mut self, c: ChildIx) {
+        self.cancel_timer(c);
         if self.begin_trial(c) {
             self.child[c].key = self.child[c].wanted_key;
-            self.fact(c, What::Done);
-            return self.done(c, Reply::Ok, false);
+            self.record_fact(c, What::Done);
+            return self.finish_without_process(c, Reply::Ok, false);
         }
         let generation = self.new_generation();
         self.generations.insert(generation, c);
         let child = &mut self.child[c];
         child.generation = generation;
-        child.incident = self.cause;
-        child.want = Want::Up;
+        child.incident = self.current_incident;
+        child.want = DesiredState::Up;
         child.key = child.wanted_key;
         let path = child.path;
         child.past.generation = generation;
         let first = !std::mem::replace(&mut child.past.started, true);
-        self.set(c, ChildStatus::Starting);
-        self.fact(c, What::Starting);
+        self.set_state(c, ChildStatus::Starting);
+        self.record_fact(c, What::Starting);
         let child = &mut self.child[c];
         if child.traits.plain {
             self.effects.push(Effect::Start { generation, path, key: child.key, first });
@@ -50,77 +51,77 @@ impl Engine {
             extensions.gave_up = None;
         }
         match &child.item.kind {
-            ItemKind::Worker(_) => {
+            ChildKind::Worker(_) => {
                 self.effects.push(Effect::Start { generation, path, key: child.key, first });
-                self.limit_start(c);
+                self.set_start_timeout(c);
             }
-            ItemKind::Supervisor(sup) => {
+            ChildKind::Supervisor(sup) => {
                 let node = Node::new(Some(c), path, sup.clone(), Phase::Opening);
                 child.sub = Some(self.nodes.add(node));
                 self.effects.push(Effect::Open { generation, path });
-                if self.is_tree(c) {
-                    self.forget_tree_end(c);
+                if self.is_root(c) {
+                    self.clear_tree_end(c);
                 }
             }
         }
     }
 
     /// Sets the timer within which a worker must become ready or, if it is a one-shot, finish.
-    pub(crate) fn limit_start(&mut self, c: ChildIx) {
+    pub(crate) fn set_start_timeout(&mut self, c: ChildIx) {
         let Some(worker) = self.child[c].worker() else { return };
         let limit =
             if worker.oneshot { min(worker.runtime_max, worker.ready.within) } else { worker.ready.within };
         if let Some(limit) = limit {
-            self.arm(c, self.now + limit, Alarm::TooLate(c));
+            self.set_timer(c, self.now + limit, Alarm::ReadyTimeout(c));
         }
     }
 
-    pub(crate) fn started(&mut self, c: ChildIx) {
+    pub(crate) fn handle_started(&mut self, c: ChildIx) {
         let st = self.child[c].st;
         if let Some(n) = self.child[c].sub {
             if self.nodes[n].phase == Phase::Opening {
-                self.fact(c, What::Started);
-                self.cause = self.child[c].incident;
+                self.record_fact(c, What::Started);
+                self.current_incident = self.child[c].incident;
                 if matches!(st, ChildStatus::Stopping { .. }) {
-                    self.node_ended(n, Reason::Shutdown);
+                    self.finish_supervisor(n, Reason::Shutdown);
                 } else {
-                    self.opened(n);
+                    self.begin_initial_start(n);
                 }
             }
             return;
         }
         if st == ChildStatus::Starting {
-            self.has_started(c, true);
+            self.worker_started(c, true);
         }
     }
 
     /// Continues the start of a worker whose program was executed. `first` is true if that has not been
     /// recorded yet.
-    pub(crate) fn has_started(&mut self, c: ChildIx, first: bool) {
+    pub(crate) fn worker_started(&mut self, c: ChildIx, first: bool) {
         if first {
-            self.fact(c, What::Started);
+            self.record_fact(c, What::Started);
         }
         if self.child[c].traits.plain {
-            self.became_ready(c);
+            self.mark_ready(c);
             return;
         }
         let Some(worker) = self.child[c].worker() else { return };
         let settle = worker.ready.settle;
         let waits = worker.ready.probe || worker.oneshot;
         if !waits && settle.is_zero() {
-            self.disarm(c);
-            self.became_ready(c);
+            self.cancel_timer(c);
+            self.mark_ready(c);
         } else {
-            self.set(c, ChildStatus::Up { ready: false });
+            self.set_state(c, ChildStatus::Up { ready: false });
             if !waits {
-                self.arm(c, self.now + settle, Alarm::Settled(c));
+                self.set_timer(c, self.now + settle, Alarm::Settled(c));
             }
         }
     }
 
-    pub(crate) fn ready(&mut self, c: ChildIx) {
+    pub(crate) fn handle_ready(&mut self, c: ChildIx) {
         if self.child[c].st == ChildStatus::Starting {
-            self.started(c);
+            self.handle_started(c);
         }
         let Some(Worker { oneshot: false, ready, .. }) = self.child[c].worker() else { return };
         if self.child[c].st != (ChildStatus::Up { ready: false }) || !ready.probe {
@@ -128,65 +129,67 @@ impl Engine {
         }
         let settle = ready.settle;
         if settle.is_zero() {
-            self.disarm(c);
-            self.became_ready(c);
+            self.cancel_timer(c);
+            self.mark_ready(c);
         } else {
-            self.arm(c, self.now + settle, Alarm::Settled(c));
+            self.set_timer(c, self.now + settle, Alarm::Settled(c));
         }
     }
 
     /// Marks a child as ready. It stays ready until this generation stops or exits.
-    pub(crate) fn became_ready(&mut self, c: ChildIx) {
+    pub(crate) fn mark_ready(&mut self, c: ChildIx) {
         self.child[c].at = self.now;
-        self.set(c, ChildStatus::Up { ready: true });
-        self.fact(c, What::Ready);
-        self.answer(c, |of| of != WaitOf::Gone, Reply::Ok);
+        self.set_state(c, ChildStatus::Up { ready: true });
+        self.record_fact(c, What::Ready);
+        self.reply_to_waiters(c, |of| of != WaitKind::Stopped, Reply::Ok);
     }
 
     /// Handles a child that declined to start (OTP's `ignore`).
-    pub(crate) fn declined(&mut self, c: ChildIx) {
+    pub(crate) fn handle_declined(&mut self, c: ChildIx) {
         self.generations.remove(&self.child[c].generation);
-        self.forget_unopened(c);
-        self.fact(c, What::Declined);
+        self.drop_unopened_supervisor(c);
+        self.record_fact(c, What::Declined);
         match self.child[c].st {
-            ChildStatus::Starting | ChildStatus::Up { ready: false } => self.done(c, Reply::Ignored, false),
-            ChildStatus::Stopping { .. } => self.child_down(c, Reason::Shutdown),
+            ChildStatus::Starting | ChildStatus::Up { ready: false } => {
+                self.finish_without_process(c, Reply::Ignored, false)
+            }
+            ChildStatus::Stopping { .. } => self.finish_requested_stop(c, Reason::Shutdown),
             _ => {}
         }
     }
 
     /// Finishes a start that leaves no process and is not an error: a one-shot succeeded, the child declined,
     /// or an operator cancelled the start (`by_hand`). The specification is kept.
-    fn done(&mut self, c: ChildIx, reply: Reply, by_hand: bool) {
-        self.disarm(c);
+    fn finish_without_process(&mut self, c: ChildIx, reply: Reply, by_hand: bool) {
+        self.cancel_timer(c);
         if by_hand {
-            self.answer(c, |of| of == WaitOf::Start, Reply::Error(ErrorKind::Overtaken));
+            self.reply_to_waiters(c, |of| of == WaitKind::OperatorStart, Reply::Error(ErrorKind::Overtaken));
         }
-        self.answer(c, |of| of != WaitOf::Gone, reply);
-        self.answer(c, |of| of == WaitOf::Gone, Reply::Ok);
+        self.reply_to_waiters(c, |of| of != WaitKind::Stopped, reply);
+        self.reply_to_waiters(c, |of| of == WaitKind::Stopped, Reply::Ok);
         self.child[c].at = self.now;
         // A start that an operator cancelled has not done its work.
-        self.set(c, if by_hand { ChildStatus::Down } else { ChildStatus::Done });
+        self.set_state(c, if by_hand { ChildStatus::Down } else { ChildStatus::Done });
         let path = self.child[c].path;
-        if self.is_tree(c) {
-            self.tree_ended(c);
+        if self.is_root(c) {
+            self.report_tree_ended(c);
         } else if !by_hand {
-            self.over(c);
+            self.handle_final_exit(c);
         } else if self.is_dropped_when_down(c) {
-            self.leave_op(c);
+            self.remove_from_operation(c);
             self.drop_child(c);
         }
-        self.dropped_because(path, if by_hand { Reason::Shutdown } else { Reason::Normal });
+        self.set_drop_reason(path, if by_hand { Reason::Shutdown } else { Reason::Normal });
     }
 
-    pub(crate) fn leave_op(&mut self, c: ChildIx) {
+    pub(crate) fn remove_from_operation(&mut self, c: ChildIx) {
         let n = self.child[c].node;
         if let Some(op) = &mut self.nodes[n].op {
             op.forget(c);
         }
     }
 
-    pub(crate) fn failed(&mut self, c: ChildIx, why: FailedStart) {
+    pub(crate) fn handle_failed(&mut self, c: ChildIx, why: FailedStart) {
         if !matches!(
             self.child[c].st,
             ChildStatus::Starting | ChildStatus::Up { ready: false } | ChildStatus::Stopping { .. }
@@ -197,16 +200,16 @@ impl Engine {
             return;
         }
         self.generations.remove(&self.child[c].generation);
-        self.forget_unopened(c);
+        self.drop_unopened_supervisor(c);
         if let ChildStatus::Stopping { .. } = self.child[c].st {
-            self.child_down(c, Reason::Shutdown);
+            self.finish_requested_stop(c, Reason::Shutdown);
         } else {
-            self.start_failed(c, why);
+            self.fail_start(c, why);
         }
     }
 
     /// Frees the record of a supervisor that was never opened.
-    fn forget_unopened(&mut self, c: ChildIx) {
+    fn drop_unopened_supervisor(&mut self, c: ChildIx) {
         let Some(n) = self.child[c].sub.filter(|&n| self.nodes[n].phase == Phase::Opening) else { return };
         self.child[c].sub = None;
         let node = &mut self.nodes[n];
@@ -221,74 +224,74 @@ impl Engine {
 
     /// Handles a failed start after all of its processes are gone. What follows depends on who requested the
     /// start.
-    pub(crate) fn start_failed(&mut self, c: ChildIx, why: FailedStart) {
+    pub(crate) fn fail_start(&mut self, c: ChildIx, why: FailedStart) {
         let n = self.child[c].node;
-        self.disarm(c);
-        self.unmark(c);
+        self.cancel_timer(c);
+        self.clear_stop_mark(c);
         self.child[c].at = self.now;
-        self.fact(c, What::StartFailed { why });
+        self.record_fact(c, What::StartFailed { why });
         if why == FailedStart::Error && self.child[c].worker().is_some_and(|w| w.essential) {
             self.child[c].extensions().unexecuted = self.child[c].generation;
         }
         let error = Reply::Error(ErrorKind::StartFailed);
         if self.nodes[n].is_ending() {
-            self.set(c, ChildStatus::Down);
-        } else if self.is_tree(c) {
-            self.set(c, ChildStatus::Down);
-            self.answer(c, |of| of != WaitOf::Gone, error);
-            self.tree_ended(c);
-        } else if self.waits(c, WaitOf::Add) {
-            self.answer(c, |_| true, error);
-            self.leave_op(c);
+            self.set_state(c, ChildStatus::Down);
+        } else if self.is_root(c) {
+            self.set_state(c, ChildStatus::Down);
+            self.reply_to_waiters(c, |of| of != WaitKind::Stopped, error);
+            self.report_tree_ended(c);
+        } else if self.has_waiter(c, WaitKind::StartChild) {
+            self.reply_to_waiters(c, |_| true, error);
+            self.remove_from_operation(c);
             self.drop_child(c);
-        } else if self.waits(c, WaitOf::Back) {
-            self.answer(c, |_| true, error);
-            self.leave_op(c);
-            self.child[c].want = Want::Down;
-            self.set(c, ChildStatus::Down);
+        } else if self.has_waiter(c, WaitKind::RestartChild) {
+            self.reply_to_waiters(c, |_| true, error);
+            self.remove_from_operation(c);
+            self.child[c].want = DesiredState::Down;
+            self.set_state(c, ChildStatus::Down);
         } else {
-            self.answer(c, |_| true, error);
-            self.fact(c, What::ReportStartError);
-            self.start_failed_in_operation(c);
+            self.reply_to_waiters(c, |_| true, error);
+            self.record_fact(c, What::ReportStartError);
+            self.decide_after_failed_start(c);
         }
         self.wake(n);
     }
 
     /// Applies the supervisor's policy to a failed start: park the child, fail the supervisor, drop the
     /// child, or retry.
-    fn start_failed_in_operation(&mut self, c: ChildIx) {
+    fn decide_after_failed_start(&mut self, c: ChildIx) {
         let n = self.child[c].node;
         if self.is_unproven(c) && !self.is_held(c) {
-            self.shorten(n, c);
-            self.set(c, ChildStatus::Down);
+            self.trim_operation_after_failure(n, c);
+            self.set_state(c, ChildStatus::Down);
             self.fail_trial(c);
             return;
         }
-        if self.is_initial(c) && self.nodes[n].sup.initial_start == InitialStart::Fail {
-            self.set(c, ChildStatus::Down);
+        if self.is_initial_start(c) && self.nodes[n].sup.initial_start == InitialStart::Fail {
+            self.set_state(c, ChildStatus::Down);
             self.nodes[n].culprit = Some(c);
-            self.end_node(n, Reason::FailedStart);
+            self.stop_supervisor(n, Reason::FailedStart);
             return;
         }
-        self.shorten(n, c);
-        if self.child[c].is_temporary() && self.holds_others(c) {
-            self.set(c, ChildStatus::Down);
+        self.trim_operation_after_failure(n, c);
+        if self.child[c].is_temporary() && self.blocks_siblings(c) {
+            self.set_state(c, ChildStatus::Down);
             self.park(c, None);
         } else if self.child[c].is_temporary() {
             let path = self.child[c].path;
-            self.over(c);
-            self.dropped_because(path, Reason::FailedStart);
+            self.handle_final_exit(c);
+            self.set_drop_reason(path, Reason::FailedStart);
         } else if self.is_held(c) {
-            self.set(c, ChildStatus::Down);
+            self.set_state(c, ChildStatus::Down);
         } else {
-            self.try_again(c);
+            self.queue_retry(c);
         }
     }
 
     /// Returns whether a failed child that is not retried must be parked instead of dropped. If a one-shot or
     /// a dependency were dropped, the siblings that wait for it would start as if it had succeeded. OTP has
     /// neither.
-    fn holds_others(&self, c: ChildIx) -> bool {
+    fn blocks_siblings(&self, c: ChildIx) -> bool {
         let child = &self.child[c];
         let node = self.node_of(c);
         let is_waited_for = child.edges.as_ref().is_some_and(|edges| !edges.dependents.is_empty());
@@ -302,13 +305,13 @@ impl Engine {
     }
 
     /// Returns whether the supervisor is in its initial start and `c` has not been ready yet.
-    fn is_initial(&self, c: ChildIx) -> bool {
-        self.node_of(c).phase == Phase::Boot && !self.child[c].was_ready
+    fn is_initial_start(&self, c: ChildIx) -> bool {
+        self.node_of(c).phase == Phase::Starting && !self.child[c].was_ready
     }
 
     /// Handles the exit of a process, task or supervisor. `parks` is set for a supervisor that gave up and is
     /// to be parked, and contains its retry time.
-    pub(crate) fn child_ended(&mut self, c: ChildIx, exit: Exit, parks: Option<Option<Time>>) {
+    pub(crate) fn handle_exit(&mut self, c: ChildIx, exit: Exit, parks: Option<Option<Time>>) {
         let st = self.child[c].st;
         let n = self.child[c].node;
         let (asked, killed, late) = match st {
@@ -320,15 +323,15 @@ impl Engine {
         }
         let generation = self.child[c].generation;
         self.generations.remove(&generation);
-        self.disarm(c);
+        self.cancel_timer(c);
         let ends = match self.child[c].traits.plain && !asked {
-            true => Some(&PLAIN),
+            true => Some(&DEFAULT_ENDS),
             false => self.child[c].worker().map(|w| &w.ends),
         };
         let reason = match (exit, ends) {
             _ if late => Reason::NotReady,
             (Exit::Reason(reason), _) => reason,
-            (exit, Some(ends)) => restart::reason_of(
+            (exit, Some(ends)) => restart::exit_reason(
                 exit,
                 ends,
                 !matches!(st, ChildStatus::Starting | ChildStatus::Up { .. }),
@@ -339,37 +342,43 @@ impl Engine {
         if st == (ChildStatus::Up { ready: true }) && !self.child[c].is_supervisor() {
             self.child[c].incident = self.new_incident();
         }
-        self.rest_if_quiet(c);
+        self.reset_backoff_if_stable(c);
         self.child[c].at = self.now;
         let past = &mut self.child[c].past;
         (past.exit, past.reason) = (Some(exit), Some(reason));
-        self.fact(c, What::Ended { exit, reason, asked });
+        self.record_fact(c, What::Ended { exit, reason, asked });
         if let Some(until) = parks {
-            self.set(c, ChildStatus::Ended { reason, early: false });
+            self.set_state(c, ChildStatus::Ended { reason, early: false });
             self.park(c, until);
             return;
         }
         match st {
-            ChildStatus::Stopping { why: Stop::Asked, .. } => self.child_down(c, reason),
-            ChildStatus::Stopping { why: Stop::Declined, .. } => self.done(c, Reply::Ignored, true),
+            ChildStatus::Stopping { why: Stop::Asked, .. } => self.finish_requested_stop(c, reason),
+            ChildStatus::Stopping { why: Stop::Declined, .. } => {
+                self.finish_without_process(c, Reply::Ignored, true)
+            }
             ChildStatus::Stopping { why: Stop::TooLate, .. } => {
-                if self.is_initial(c) || self.is_in_flight(c) || self.nodes[n].is_ending() {
-                    self.start_failed(c, FailedStart::TooLate);
+                if self.is_initial_start(c) || self.is_in_flight(c) || self.nodes[n].is_ending() {
+                    self.fail_start(c, FailedStart::TooLate);
                 } else {
-                    self.answer(c, |of| of == WaitOf::Start, Reply::Error(ErrorKind::StartFailed));
-                    self.set(c, ChildStatus::Ended { reason, early: false });
-                    self.post(n, Msg::End(c, generation));
+                    self.reply_to_waiters(
+                        c,
+                        |of| of == WaitKind::OperatorStart,
+                        Reply::Error(ErrorKind::StartFailed),
+                    );
+                    self.set_state(c, ChildStatus::Ended { reason, early: false });
+                    self.post(n, Msg::Exited(c, generation));
                 }
             }
             ChildStatus::Up { ready: true } => {
-                self.set(c, ChildStatus::Ended { reason, early: false });
-                self.post(n, Msg::End(c, generation));
+                self.set_state(c, ChildStatus::Ended { reason, early: false });
+                self.post(n, Msg::Exited(c, generation));
             }
-            _ => self.ended_before_ready(c, exit, reason, generation),
+            _ => self.handle_exit_before_ready(c, exit, reason, generation),
         }
     }
 
-    fn ended_before_ready(&mut self, c: ChildIx, exit: Exit, reason: Reason, generation: Gen) {
+    fn handle_exit_before_ready(&mut self, c: ChildIx, exit: Exit, reason: Reason, generation: Gen) {
         let n = self.child[c].node;
         let worker = self.child[c].worker();
         let is_done = worker.is_some_and(|w| w.oneshot)
@@ -378,57 +387,57 @@ impl Engine {
             restart::verdict(self.child[c].item.restart, reason, exit, Some(&w.ends)) == Verdict::Park
         });
         if is_done {
-            self.fact(c, What::Done);
-            self.done(c, Reply::Ok, false);
+            self.record_fact(c, What::Done);
+            self.finish_without_process(c, Reply::Ok, false);
         } else if self.nodes[n].is_ending() {
-            self.set(c, ChildStatus::Down);
+            self.set_state(c, ChildStatus::Down);
         } else if prevented {
-            self.set(c, ChildStatus::Ended { reason, early: true });
+            self.set_state(c, ChildStatus::Ended { reason, early: true });
             self.park(c, None);
         } else if self.is_in_flight(c) || self.child[c].mark {
             let why =
                 if self.child[c].is_supervisor() { FailedStart::Child } else { FailedStart::Ended(exit) };
-            if self.child[c].mark { self.child_down(c, reason) } else { self.start_failed(c, why) }
+            if self.child[c].mark { self.finish_requested_stop(c, reason) } else { self.fail_start(c, why) }
         } else {
-            self.set(c, ChildStatus::Ended { reason, early: true });
-            self.post(n, Msg::End(c, generation));
+            self.set_state(c, ChildStatus::Ended { reason, early: true });
+            self.post(n, Msg::Exited(c, generation));
         }
     }
 
     /// Records that a child has stopped as requested, and wakes its supervisor to continue.
-    pub(crate) fn child_down(&mut self, c: ChildIx, reason: Reason) {
-        self.set(c, ChildStatus::Ended { reason, early: false });
+    pub(crate) fn finish_requested_stop(&mut self, c: ChildIx, reason: Reason) {
+        self.set_state(c, ChildStatus::Ended { reason, early: false });
         let n = self.child[c].node;
         self.wake(n);
     }
 
     /// Stops a child that was not ready in time. A child that is about to be stopped anyway is left to be
     /// stopped in its turn.
-    pub(crate) fn too_late(&mut self, c: ChildIx) {
+    pub(crate) fn handle_ready_timeout(&mut self, c: ChildIx) {
         let node = self.node_of(c);
         let goes = node.is_ending()
             || self.child[c].mark
             || node.op.as_ref().is_some_and(|op| op.stop.iter().any(|x| x == c));
         if !goes && matches!(self.child[c].st, ChildStatus::Starting | ChildStatus::Up { ready: false }) {
-            self.cause = self.child[c].incident;
-            self.ask_because(c, Stop::TooLate);
+            self.current_incident = self.child[c].incident;
+            self.request_stop_because(c, Stop::TooLate);
         }
     }
 
     /// Records a failed health check and queues it for the supervisor, unless this generation is already
     /// known to be unhealthy.
-    pub(crate) fn reported_sick(&mut self, c: ChildIx) {
+    pub(crate) fn report_unhealthy(&mut self, c: ChildIx) {
         let child = &self.child[c];
         if matches!(child.st, ChildStatus::Up { .. }) && child.worker().is_some() && !child.is_sick() {
             self.child[c].incident = self.new_incident();
-            self.fact(c, What::Sick);
+            self.record_fact(c, What::Sick);
             let (n, generation) = (self.child[c].node, self.child[c].generation);
-            self.post(n, Msg::Sick(c, generation));
+            self.post(n, Msg::Unhealthy(c, generation));
         }
     }
 
     /// Resets the backoff of a child that has been ready for `reset_after` without interruption.
-    fn rest_if_quiet(&mut self, c: ChildIx) {
+    fn reset_backoff_if_stable(&mut self, c: ChildIx) {
         let child = &mut self.child[c];
         if let Some(backoff) = &child.item.backoff
             && child.st == (ChildStatus::Up { ready: true })

@@ -15,26 +15,26 @@ use std::time::Duration;
 
 /// A child specification.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Item {
+pub(crate) struct ChildSpec {
     pub id: Arc<str>,
     pub after: Vec<Box<str>>,
     /// For a worker, the key of the program that it runs.
     pub key: Key,
-    pub terms: Arc<Terms>,
+    pub terms: Arc<SharedSpec>,
 }
 
 /// The part of a child specification that siblings can have in common.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Terms {
+pub(crate) struct SharedSpec {
     pub restart: Restart,
     pub significant: bool,
     pub shutdown: Shutdown,
     pub backoff: Option<spec::Backoff>,
-    pub kind: ItemKind,
+    pub kind: ChildKind,
 }
 
 #[derive(Debug, PartialEq)]
-pub(crate) enum ItemKind {
+pub(crate) enum ChildKind {
     /// A worker. Its key is stored in the [`ChildSpec`] instead, so that the rest can be shared.
     Worker(spec::Worker),
     Supervisor(Arc<SupervisorSpec>),
@@ -53,16 +53,16 @@ pub(crate) struct SupervisorSpec {
     pub retry_after: Option<Duration>,
     pub manual: bool,
     /// The children in start order. Under `simple_one_for_one`, this is the single template.
-    pub items: Vec<Arc<Item>>,
+    pub items: Vec<Arc<ChildSpec>>,
     /// The ids are unique, OTP accepts all combinations of settings, and `after` names only siblings and has
     /// no cycle.
     pub valid: bool,
 }
 
-impl Deref for Item {
-    type Target = Terms;
+impl Deref for ChildSpec {
+    type Target = SharedSpec;
 
-    fn deref(&self) -> &Terms {
+    fn deref(&self) -> &SharedSpec {
         &self.terms
     }
 }
@@ -83,47 +83,47 @@ pub fn share<T: PartialEq>(value: T, neighbours: &mut Vec<Arc<T>>) -> Arc<T> {
     value
 }
 
-impl Item {
-    pub fn new(child: spec::Child) -> Item {
-        Item::beside(child, &mut Vec::new())
+impl ChildSpec {
+    pub fn new(child: spec::Child) -> ChildSpec {
+        ChildSpec::new_sharing(child, &mut Vec::new())
     }
 
-    fn beside(child: spec::Child, neighbours: &mut Vec<Arc<Terms>>) -> Item {
+    fn new_sharing(child: spec::Child, neighbours: &mut Vec<Arc<SharedSpec>>) -> ChildSpec {
         let (key, kind) = match child.kind {
-            Kind::Worker(worker) => (worker.key, ItemKind::Worker(spec::Worker { key: Key(0), ..worker })),
+            Kind::Worker(worker) => (worker.key, ChildKind::Worker(spec::Worker { key: Key(0), ..worker })),
             Kind::Supervisor(supervisor) => {
-                (Key(0), ItemKind::Supervisor(Arc::new(SupervisorSpec::new(supervisor))))
+                (Key(0), ChildKind::Supervisor(Arc::new(SupervisorSpec::new(supervisor))))
             }
         };
-        let terms = Terms {
+        let terms = SharedSpec {
             restart: child.restart,
             significant: child.significant,
             shutdown: child.shutdown,
             backoff: child.backoff,
             kind,
         };
-        Item { id: child.id.into(), after: child.after, key, terms: share(terms, neighbours) }
+        ChildSpec { id: child.id.into(), after: child.after, key, terms: share(terms, neighbours) }
     }
 
     pub fn worker(&self) -> Option<&spec::Worker> {
         match &self.kind {
-            ItemKind::Worker(worker) => Some(worker),
-            ItemKind::Supervisor(_) => None,
+            ChildKind::Worker(worker) => Some(worker),
+            ChildKind::Supervisor(_) => None,
         }
     }
 
     pub fn supervisor(&self) -> Option<&Arc<SupervisorSpec>> {
         match &self.kind {
-            ItemKind::Worker(_) => None,
-            ItemKind::Supervisor(sup) => Some(sup),
+            ChildKind::Worker(_) => None,
+            ChildKind::Supervisor(sup) => Some(sup),
         }
     }
 
     /// Returns whether the child is started only by an operator.
     pub fn is_manual(&self) -> bool {
         match &self.kind {
-            ItemKind::Worker(worker) => worker.manual,
-            ItemKind::Supervisor(sup) => sup.manual,
+            ChildKind::Worker(worker) => worker.manual,
+            ChildKind::Supervisor(sup) => sup.manual,
         }
     }
 
@@ -141,13 +141,13 @@ impl SupervisorSpec {
             Children::Template(child) => vec![*child],
         };
         let mut neighbours = Vec::new();
-        let item = |child| Arc::new(Item::beside(child, &mut neighbours));
-        let mut items: Vec<Arc<Item>> = children.into_iter().map(item).collect();
+        let item = |child| Arc::new(ChildSpec::new_sharing(child, &mut neighbours));
+        let mut items: Vec<Arc<ChildSpec>> = children.into_iter().map(item).collect();
         // `collect` reuses the allocation of `children`, whose elements are about forty times as large.
         items.shrink_to_fit();
         let valid = items.iter().all(|item| item.fits(supervisor.auto_shutdown))
             && ids_are_unique(&items)
-            && edges_are_sound(&items);
+            && dependencies_are_valid(&items);
         SupervisorSpec {
             strategy: supervisor.strategy,
             intensity: supervisor.intensity,
@@ -178,13 +178,13 @@ impl SupervisorSpec {
     }
 }
 
-fn ids_are_unique(items: &[Arc<Item>]) -> bool {
+fn ids_are_unique(items: &[Arc<ChildSpec>]) -> bool {
     let mut seen = HashSet::with_capacity(items.len());
     items.iter().all(|item| seen.insert(&item.id))
 }
 
 /// Returns whether every `after` names a sibling and the dependencies have no cycle.
-fn edges_are_sound(items: &[Arc<Item>]) -> bool {
+fn dependencies_are_valid(items: &[Arc<ChildSpec>]) -> bool {
     if items.iter().all(|item| item.after.is_empty()) {
         return true;
     }

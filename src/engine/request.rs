@@ -3,13 +3,13 @@
 //! Every request is answered exactly once. A request that is still queued when its supervisor exits is
 //! answered with `noproc`.
 
-use crate::child::{ChildIx, ChildStatus, Want};
+use crate::child::{ChildIx, ChildStatus, DesiredState};
 use crate::effect::{ChildInfo, ChildState, ErrorKind};
 use crate::event::{Key, PathId, ReqId, Verb};
 use crate::fact::What;
-use crate::node::{FOREST_NODE, Msg, NodeIx, Request, WaitOf, Waiter};
-use crate::place::Past;
-use crate::plan::Item;
+use crate::node::{FOREST_NODE, Msg, NodeIx, Request, WaitKind, Waiter};
+use crate::paths::PathHistory;
+use crate::plan::ChildSpec;
 use crate::spec::Strategy;
 use crate::{Engine, Reason, Reply};
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use std::sync::Arc;
 impl Engine {
     /// Routes a new request to the mailbox of its supervisor. Operator commands are also recorded on their
     /// path at once.
-    pub(crate) fn request(&mut self, id: ReqId, path: &str, verb: Verb) {
+    pub(crate) fn handle_request(&mut self, id: ReqId, path: &str, verb: Verb) {
         let incident = self.new_incident();
-        self.cause = incident;
+        self.current_incident = incident;
         match verb {
             Verb::AddTree(tree) => self.add_tree(id, *tree),
             Verb::Apply(apply) => self.apply(id, path, *apply),
@@ -30,42 +30,45 @@ impl Engine {
             | Verb::Restart { .. }
             | Verb::Hold { .. }
             | Verb::Release
-            | Verb::Abandon => match self.places.find(path) {
-                Some(to) => self.by_hand(Request { id, to, verb, incident, instance: 0 }),
+            | Verb::Abandon => match self.paths.find(path) {
+                Some(to) => self.handle_operator_request(Request { id, to, verb, incident, instance: 0 }),
                 None => self.reply(id, Reply::Error(ErrorKind::NotFound)),
             },
-            _ => self.deliver(id, path, verb),
+            _ => self.route_to_supervisor(id, path, verb),
         }
     }
 
-    fn deliver(&mut self, id: ReqId, path: &str, verb: Verb) {
-        let node = self.places.find(path).and_then(|to| Some((to, self.node_at(to)?)));
+    fn route_to_supervisor(&mut self, id: ReqId, path: &str, verb: Verb) {
+        let node = self.paths.find(path).and_then(|to| Some((to, self.node_at(to)?)));
         let Some((to, n)) = node else {
             self.reply(id, Reply::Error(ErrorKind::Noproc));
             return;
         };
         let mut instance = 0;
         if let Verb::StartInstance { .. } = verb {
-            self.places[to].instances += 1;
-            self.places.touch(to);
-            instance = self.places[to].instances;
+            self.paths[to].instances += 1;
+            self.paths.touch(to);
+            instance = self.paths[to].instances;
         }
         if let Verb::TerminateChild(child) = &verb
             && let Some(c) = self.child_by_id(n, child)
-            && self.overtakes(n, c)
+            && self.stop_bypasses_mailbox(n, c)
         {
-            self.child[c].want = Want::Down;
-            self.touch(c);
-            self.wait_for(c, id, WaitOf::Gone);
-            self.cancel(n, c);
+            self.child[c].want = DesiredState::Down;
+            self.mark_dirty(c);
+            self.add_waiter(c, id, WaitKind::Stopped);
+            self.cancel_or_stop(n, c);
             return;
         }
-        self.post(n, Msg::Request(Box::new(Request { id, to, verb, incident: self.cause, instance })));
+        self.post(
+            n,
+            Msg::Request(Box::new(Request { id, to, verb, incident: self.current_incident, instance })),
+        );
     }
 
     /// Returns whether a stop of `c` bypasses the mailbox, because the current operation is starting `c` or
     /// still has to. Otherwise a hanging start could not be cancelled.
-    pub(crate) fn overtakes(&self, n: NodeIx, c: ChildIx) -> bool {
+    pub(crate) fn stop_bypasses_mailbox(&self, n: NodeIx, c: ChildIx) -> bool {
         let node = &self.nodes[n];
         !node.by_dependencies()
             && !node.is_ending()
@@ -77,14 +80,14 @@ impl Engine {
             )
     }
 
-    pub(crate) fn cancel(&mut self, n: NodeIx, c: ChildIx) {
+    pub(crate) fn cancel_or_stop(&mut self, n: NodeIx, c: ChildIx) {
         if !self.cancel_start(n, c) {
             self.bring_down(c);
         }
     }
 
     fn suspend(&mut self, id: ReqId, path: &str, suspended: bool) {
-        let reply = match self.places.find(path).and_then(|to| self.node_at(to)) {
+        let reply = match self.paths.find(path).and_then(|to| self.node_at(to)) {
             Some(n) => {
                 self.nodes[n].suspended = suspended;
                 self.wake(n);
@@ -96,10 +99,10 @@ impl Engine {
     }
 
     /// Handles a request from the supervisor's mailbox.
-    pub(crate) fn serve(&mut self, n: NodeIx, request: Request) {
+    pub(crate) fn serve_request(&mut self, n: NodeIx, request: Request) {
         let Request { id, to, verb, instance, .. } = request;
         let answer = match verb {
-            Verb::StartChild(child) => self.start_child(n, id, Item::new(*child)),
+            Verb::StartChild(child) => self.start_child(n, id, ChildSpec::new(*child)),
             Verb::StartInstance { key } => self.start_instance(n, id, key, instance),
             Verb::TerminateChild(child) => self.terminate_child(n, id, &child),
             Verb::RestartChild(child) => self.restart_child(n, id, &child),
@@ -109,27 +112,27 @@ impl Engine {
             Verb::CountChildren => Some(self.count_children(n)),
             Verb::StopSelf(reason) => {
                 self.nodes[n].stoppers.push(id);
-                self.end_node(n, reason);
+                self.stop_supervisor(n, reason);
                 None
             }
-            verb => self.serve_person(n, id, to, verb),
+            verb => self.serve_operator_request(n, id, to, verb),
         };
         if let Some(reply) = answer {
             self.reply(id, reply);
         }
     }
 
-    pub(crate) fn wait_for(&mut self, child: ChildIx, id: ReqId, of: WaitOf) {
+    pub(crate) fn add_waiter(&mut self, child: ChildIx, id: ReqId, of: WaitKind) {
         let n = self.child[child].node;
         self.nodes[n].waiters.push(Waiter { child, id, of });
     }
 
     pub(crate) fn child_by_id(&self, n: NodeIx, id: &str) -> Option<ChildIx> {
-        let place = self.places.below(self.nodes[n].path, id)?;
-        self.places[place].child.filter(|&c| self.child[c].node == n)
+        let place = self.paths.below(self.nodes[n].path, id)?;
+        self.paths[place].child.filter(|&c| self.child[c].node == n)
     }
 
-    fn start_child(&mut self, n: NodeIx, id: ReqId, item: Item) -> Option<Reply> {
+    fn start_child(&mut self, n: NodeIx, id: ReqId, item: ChildSpec) -> Option<Reply> {
         let error = |kind| Some(Reply::Error(kind));
         let node = &self.nodes[n];
         if node.sup.is_pool() {
@@ -150,13 +153,13 @@ impl Engine {
         None
     }
 
-    fn add_and_start(&mut self, n: NodeIx, id: ReqId, item: Arc<Item>) -> ChildIx {
+    fn add_and_start(&mut self, n: NodeIx, id: ReqId, item: Arc<ChildSpec>) -> ChildIx {
         let path = self.nodes[n].path;
-        let place = self.places.intern(path, &item.id, true);
-        self.intern_below(place, &item);
+        let place = self.paths.intern(path, &item.id, true);
+        self.intern_subtree(place, &item);
         let c = self.add_child(n, item, place, ChildStatus::Waiting);
         self.link_edges(c);
-        self.wait_for(c, id, WaitOf::Add);
+        self.add_waiter(c, id, WaitKind::StartChild);
         self.bring_up(c);
         c
     }
@@ -168,38 +171,40 @@ impl Engine {
         }
         let template = self.nodes[n].sup.items[0].clone();
         let name: Arc<str> = format!("{}#{number}", template.id).into();
-        let place = self.places.intern(self.nodes[n].path, &name, true);
+        let place = self.paths.intern(self.nodes[n].path, &name, true);
         let c = self.add_child(n, template, place, ChildStatus::Waiting);
         if let Some(key) = key {
             (self.child[c].key, self.child[c].wanted_key) = (key, key);
         }
-        self.wait_for(c, id, WaitOf::Add);
+        self.add_waiter(c, id, WaitKind::StartChild);
         self.bring_up(c);
         None
     }
 
     fn terminate_child(&mut self, n: NodeIx, id: ReqId, child: &str) -> Option<Reply> {
-        let Some(c) = self.child_by_id(n, child) else { return Some(Reply::Error(self.unknown(n, child))) };
+        let Some(c) = self.child_by_id(n, child) else {
+            return Some(Reply::Error(self.unknown_child_error(n, child)));
+        };
         self.terminate(n, id, c)
     }
 
     pub(crate) fn terminate(&mut self, n: NodeIx, id: ReqId, c: ChildIx) -> Option<Reply> {
-        self.child[c].want = Want::Down;
-        self.touch(c);
+        self.child[c].want = DesiredState::Down;
+        self.mark_dirty(c);
         match self.child[c].st {
             ChildStatus::Parked => return Some(Reply::Ok),
-            _ if self.overtakes(n, c) => {
-                self.wait_for(c, id, WaitOf::Gone);
-                self.cancel(n, c);
+            _ if self.stop_bypasses_mailbox(n, c) => {
+                self.add_waiter(c, id, WaitKind::Stopped);
+                self.cancel_or_stop(n, c);
             }
             st if st.is_live() => {
-                self.wait_for(c, id, WaitOf::Gone);
+                self.add_waiter(c, id, WaitKind::Stopped);
                 self.bring_down(c);
             }
             _ => {
-                self.wait_for(c, id, WaitOf::Gone);
+                self.add_waiter(c, id, WaitKind::Stopped);
                 let done = self.child[c].st == ChildStatus::Done;
-                self.put_down_resting(c, done);
+                self.terminate_inactive(c, done);
             }
         }
         None
@@ -207,11 +212,11 @@ impl Engine {
 
     /// Terminates a child that is not running, which cancels any pending restart. A finished child stays
     /// `Done`.
-    fn put_down_resting(&mut self, c: ChildIx, done: bool) {
+    fn terminate_inactive(&mut self, c: ChildIx, done: bool) {
         if done {
-            self.answer(c, |_| true, Reply::Ok);
+            self.reply_to_waiters(c, |_| true, Reply::Ok);
         } else {
-            self.put_down(c);
+            self.settle_stopped_child(c);
         }
     }
 
@@ -225,7 +230,7 @@ impl Engine {
             ChildStatus::Pending { .. } => error(ErrorKind::Restarting),
             st if st.is_live() => error(ErrorKind::Running),
             st => {
-                self.wait_for(c, id, WaitOf::Back);
+                self.add_waiter(c, id, WaitKind::RestartChild);
                 if st == ChildStatus::Parked {
                     self.unpark(c)
                 } else {
@@ -245,13 +250,13 @@ impl Engine {
             ChildStatus::Pending { .. } => Reply::Error(ErrorKind::Restarting),
             st if st.is_live() => Reply::Error(ErrorKind::Running),
             _ => {
-                self.answer(c, |_| true, Reply::Error(ErrorKind::Overtaken));
+                self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::Overtaken));
                 if let Some(op) = &mut self.nodes[n].op {
                     op.forget(c);
                 }
                 let path = self.child[c].path;
                 self.drop_child(c);
-                self.dropped_because(path, Reason::Normal);
+                self.set_drop_reason(path, Reason::Normal);
                 Reply::Ok
             }
         }
@@ -274,7 +279,7 @@ impl Engine {
 
     /// Returns the error for an unknown child. A pool addresses its children only by instance name, so a
     /// plain id gives `SimpleOneForOne`.
-    fn unknown(&self, n: NodeIx, child: &str) -> ErrorKind {
+    fn unknown_child_error(&self, n: NodeIx, child: &str) -> ErrorKind {
         if self.nodes[n].sup.is_pool() && !child.contains('#') {
             ErrorKind::SimpleOneForOne
         } else {
@@ -291,7 +296,7 @@ impl Engine {
                 _ => ChildState::Undefined,
             };
             ChildInfo {
-                id: Some((*self.places[child.path].name).into()),
+                id: Some((*self.paths[child.path].name).into()),
                 state,
                 supervisor: child.is_supervisor(),
             }
@@ -323,49 +328,49 @@ impl Engine {
     }
 
     /// Handles an operator command from the supervisor's mailbox.
-    fn serve_person(&mut self, n: NodeIx, id: ReqId, to: PathId, verb: Verb) -> Option<Reply> {
-        if self.places[to].parent != self.nodes[n].path {
+    fn serve_operator_request(&mut self, n: NodeIx, id: ReqId, to: PathId, verb: Verb) -> Option<Reply> {
+        if self.paths[to].parent != self.nodes[n].path {
             // The path has been removed, and its ID may have been reused.
             return Some(Reply::Error(ErrorKind::NotFound));
         }
-        let Some(c) = self.places[to].child.filter(|&c| self.child[c].node == n) else {
-            return self.serve_missing(n, id, to, verb);
+        let Some(c) = self.paths[to].child.filter(|&c| self.child[c].node == n) else {
+            return self.serve_dropped_child(n, id, to, verb);
         };
         match verb {
             Verb::Start => {
                 if self.child[c].is_supervisor() && !self.child[c].st.is_live() {
-                    self.forget_backoff(c);
+                    self.reset_backoff(c);
                 }
-                self.fact(c, What::StartedByHand);
-                self.start_by_hand(n, id, c)
+                self.record_fact(c, What::StartedByHand);
+                self.start_by_operator(n, id, c)
             }
             Verb::Stop { with_dependents } => {
                 if with_dependents && self.nodes[n].by_dependencies() && self.child[c].st.is_live() {
-                    self.wait_for(c, id, WaitOf::Gone);
+                    self.add_waiter(c, id, WaitKind::Stopped);
                     self.stop_with_dependents(n, c);
                     return None;
                 }
                 if n == FOREST_NODE {
-                    self.note_tree_end(c, crate::effect::TreeEnd::Stopped);
+                    self.set_tree_end(c, crate::effect::TreeEnd::Stopped);
                 }
                 self.terminate(n, id, c)
             }
             Verb::Restart { only } => match self.child[c].st {
-                _ if self.places[to].is_stopped() => Some(Reply::Error(ErrorKind::Held)),
-                ChildStatus::Starting | ChildStatus::Up { .. } if self.could_not_return(n, c, only) => {
+                _ if self.paths[to].is_stopped() => Some(Reply::Error(ErrorKind::Held)),
+                ChildStatus::Starting | ChildStatus::Up { .. } if self.could_not_start_again(n, c, only) => {
                     Some(Reply::Error(ErrorKind::Held))
                 }
                 ChildStatus::Parked => {
-                    self.wait_for(c, id, WaitOf::Start);
+                    self.add_waiter(c, id, WaitKind::OperatorStart);
                     self.unpark(c);
                     None
                 }
                 _ => {
                     if self.child[c].is_supervisor() {
-                        self.forget_backoff(c);
+                        self.reset_backoff(c);
                     }
-                    self.wait_for(c, id, WaitOf::Start);
-                    self.restart_by_hand(n, c, only);
+                    self.add_waiter(c, id, WaitKind::OperatorStart);
+                    self.restart_by_operator(n, c, only);
                     None
                 }
             },
@@ -374,31 +379,33 @@ impl Engine {
     }
 
     /// Returns whether a restart would stop `c` and then be unable to start it. A held supervisor starts no children.
-    fn could_not_return(&self, n: NodeIx, c: ChildIx, only: bool) -> bool {
+    fn could_not_start_again(&self, n: NodeIx, c: ChildIx, only: bool) -> bool {
         let with_siblings = !only && self.nodes[n].sup.strategy == Strategy::OneForAll;
         self.child[c].is_supervisor() && self.is_held(c) || self.lacks_dependency(c, with_siblings)
     }
 
-    fn start_by_hand(&mut self, n: NodeIx, id: ReqId, c: ChildIx) -> Option<Reply> {
+    fn start_by_operator(&mut self, n: NodeIx, id: ReqId, c: ChildIx) -> Option<Reply> {
         match self.child[c].st {
             ChildStatus::Up { ready: true } | ChildStatus::Ended { .. } => return Some(Reply::Ok),
-            ChildStatus::Starting | ChildStatus::Up { ready: false } => self.wait_for(c, id, WaitOf::Start),
+            ChildStatus::Starting | ChildStatus::Up { ready: false } => {
+                self.add_waiter(c, id, WaitKind::OperatorStart)
+            }
             ChildStatus::Stopping { .. } => {
-                self.child[c].want = Want::Up;
-                self.touch(c);
-                self.wait_for(c, id, WaitOf::Start);
+                self.child[c].want = DesiredState::Up;
+                self.mark_dirty(c);
+                self.add_waiter(c, id, WaitKind::OperatorStart);
             }
             ChildStatus::Pending { .. } => {
-                self.wait_for(c, id, WaitOf::Start);
-                self.child[c].incident = self.cause;
+                self.add_waiter(c, id, WaitKind::OperatorStart);
+                self.child[c].incident = self.current_incident;
                 self.restart_group(n, c, false);
             }
             ChildStatus::Parked => {
-                self.wait_for(c, id, WaitOf::Start);
+                self.add_waiter(c, id, WaitKind::OperatorStart);
                 self.unpark(c);
             }
             ChildStatus::Down | ChildStatus::Waiting | ChildStatus::Done => {
-                self.wait_for(c, id, WaitOf::Start);
+                self.add_waiter(c, id, WaitKind::OperatorStart);
                 self.bring_up(c);
             }
         }
@@ -406,8 +413,8 @@ impl Engine {
     }
 
     /// Serves a request for a dropped child. An operator can start a declared temporary child again, at its declared position.
-    fn serve_missing(&mut self, n: NodeIx, id: ReqId, to: PathId, verb: Verb) -> Option<Reply> {
-        let name = self.places[to].name.clone();
+    fn serve_dropped_child(&mut self, n: NodeIx, id: ReqId, to: PathId, verb: Verb) -> Option<Reply> {
+        let name = self.paths[to].name.clone();
         let planned = self.nodes[n]
             .sup
             .items
@@ -415,19 +422,17 @@ impl Engine {
             .find(|item| item.id == name && !self.nodes[n].sup.is_pool())
             .cloned();
         match (verb, planned) {
-            (Verb::Restart { .. }, Some(_)) if self.places[to].is_stopped() => {
+            (Verb::Restart { .. }, Some(_)) if self.paths[to].is_stopped() => {
                 Some(Reply::Error(ErrorKind::Held))
             }
-            (Verb::Start, Some(_)) if self.places[to].is_stopped() => {
-                Some(Reply::Error(ErrorKind::Overtaken))
-            }
+            (Verb::Start, Some(_)) if self.paths[to].is_stopped() => Some(Reply::Error(ErrorKind::Overtaken)),
             (Verb::Start | Verb::Restart { .. }, Some(item)) => {
-                self.places[to].dynamic = false;
+                self.paths[to].dynamic = false;
                 let c = self.add_child(n, item, to, ChildStatus::Waiting);
-                self.reorder(n);
+                self.sort_children_by_plan(n);
                 self.link_edges(c);
-                self.fact(c, What::StartedByHand);
-                self.wait_for(c, id, WaitOf::Start);
+                self.record_fact(c, What::StartedByHand);
+                self.add_waiter(c, id, WaitKind::OperatorStart);
                 self.bring_up(c);
                 None
             }
@@ -438,25 +443,25 @@ impl Engine {
 
     /// Creates path records for everything planned below a child, so that it is visible before its first
     /// start.
-    pub(crate) fn intern_below(&mut self, place: PathId, item: &Item) {
+    pub(crate) fn intern_subtree(&mut self, place: PathId, item: &ChildSpec) {
         let Some(sup) = item.supervisor().filter(|sup| !sup.is_pool()) else { return };
         for (at, item) in sup.items.iter().enumerate() {
-            let below = self.plan_place(place, at, item);
-            self.intern_below(below, item);
+            let below = self.intern_planned_path(place, at, item);
+            self.intern_subtree(below, item);
         }
     }
 
     /// Returns the path of a planned child at index `at` of its supervisor, and creates its record if
     /// necessary. A new manual child begins as if an operator had stopped it.
-    pub(crate) fn plan_place(&mut self, above: PathId, at: usize, item: &Item) -> PathId {
-        let is_new = self.places.below(above, &item.id).is_none();
-        let place = self.places.intern(above, &item.id, false);
-        self.places[place].nth = at as u32;
+    pub(crate) fn intern_planned_path(&mut self, above: PathId, at: usize, item: &ChildSpec) -> PathId {
+        let is_new = self.paths.below(above, &item.id).is_none();
+        let place = self.paths.intern(above, &item.id, false);
+        self.paths[place].nth = at as u32;
         if is_new {
-            self.places[place].remember(Past { since: self.now, ..Past::default() });
+            self.paths[place].remember(PathHistory { since: self.now, ..PathHistory::default() });
         }
         if is_new && item.is_manual() {
-            self.places.stick(place, |s| s.stopped = true);
+            self.paths.stick(place, |s| s.stopped = true);
         }
         place
     }

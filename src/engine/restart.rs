@@ -12,7 +12,7 @@ pub(crate) enum Verdict {
     /// Restart the child and count the restart.
     Restart,
     /// Leave the child down.
-    Stay,
+    LeaveDown,
     /// Park the child without counting a restart, because a retry cannot help
     /// (`restart_prevent_exit_status`).
     Park,
@@ -32,14 +32,14 @@ pub(crate) fn verdict(restart: Restart, reason: Reason, exit: Exit, ends: Option
     }
     match restart {
         Restart::Permanent => Verdict::Restart,
-        Restart::Transient if reason.is_normal() => Verdict::Stay,
+        Restart::Transient if reason.is_normal() => Verdict::LeaveDown,
         Restart::Transient => Verdict::Restart,
-        Restart::Temporary => Verdict::Stay,
+        Restart::Temporary => Verdict::LeaveDown,
     }
 }
 
 /// Maps the exit status of a process to an OTP exit reason.
-pub(crate) fn reason_of(exit: Exit, ends: &Ends, asked: bool, killed: bool) -> Reason {
+pub(crate) fn exit_reason(exit: Exit, ends: &Ends, asked: bool, killed: bool) -> Reason {
     let normal = if asked { Reason::Shutdown } else { Reason::Normal };
     match exit {
         Exit::Reason(reason) => reason,
@@ -63,12 +63,12 @@ impl Status {
 /// The restarts of the last `period` seconds, as a count per second. Like OTP, it truncates the clock to
 /// whole seconds and keeps restarts that are exactly `period` old.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Window {
+pub(crate) struct RestartWindow {
     runs: VecDeque<(u64, u32)>,
     total: u32,
 }
 
-impl Window {
+impl RestartWindow {
     /// Records a restart at `now`. Returns the number of restarts in the window, including this one.
     pub fn add(&mut self, now: Time, period: u32) -> u32 {
         let second = now.seconds();
@@ -94,7 +94,7 @@ impl Window {
     }
 
     pub fn clear(&mut self) {
-        *self = Window::default();
+        *self = RestartWindow::default();
     }
 
     /// Returns pairs of a second and its number of restarts, oldest first.
@@ -102,10 +102,10 @@ impl Window {
         self.runs.iter().copied()
     }
 
-    pub fn from_runs(runs: impl IntoIterator<Item = (u64, u32)>) -> Window {
+    pub fn from_runs(runs: impl IntoIterator<Item = (u64, u32)>) -> RestartWindow {
         let runs: VecDeque<(u64, u32)> = runs.into_iter().collect();
         let total = runs.iter().map(|(_, n)| n).sum();
-        Window { runs, total }
+        RestartWindow { runs, total }
     }
 }
 
@@ -113,7 +113,7 @@ impl Window {
 ///
 /// The jitter is derived from `n` and `salt`, a hash of the tree's seed and the child's path. It does not
 /// come from a random generator, so that replays are reproducible and children do not affect each other.
-pub(crate) fn delay(backoff: &Backoff, n: u32, salt: u64) -> Duration {
+pub(crate) fn backoff_delay(backoff: &Backoff, n: u32, salt: u64) -> Duration {
     if n < backoff.immediate {
         return Duration::ZERO;
     }
@@ -122,12 +122,12 @@ pub(crate) fn delay(backoff: &Backoff, n: u32, salt: u64) -> Duration {
     let grown = backoff.first.as_secs_f64() * backoff.factor.max(0.0).powi(exponent);
     let plain = if grown.is_finite() { grown.min(max) } else { max };
     let spread = f64::from(backoff.jitter_percent.min(100)) / 100.0;
-    let die = mix(salt ^ u64::from(n)) as f64 / u64::MAX as f64 * 2.0 - 1.0;
-    Duration::from_millis((plain * (1.0 + spread * die) * 1000.0).round().max(0.0) as u64)
+    let jitter = mix(salt ^ u64::from(n)) as f64 / u64::MAX as f64 * 2.0 - 1.0;
+    Duration::from_millis((plain * (1.0 + spread * jitter) * 1000.0).round().max(0.0) as u64)
 }
 
 /// Hashes a name together with a seed, using FNV-1a followed by [`mix`].
-pub(crate) fn salt(seed: u64, name: &str) -> u64 {
+pub(crate) fn jitter_salt(seed: u64, name: &str) -> u64 {
     let hash = name
         .bytes()
         .fold(seed ^ 0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3));

@@ -104,22 +104,22 @@ pub fn restart_groups(
 ) -> impl Fn(usize) -> Vec<usize> + use<> {
     let all = after.len();
     let by_dependencies = (strategy, order) == (Strategy::RestForOne, Order::Dependencies);
-    let behind = if by_dependencies { behind(after) } else { Vec::new() };
+    let dependents_of = if by_dependencies { direct_dependents(after) } else { Vec::new() };
     move |at| match (strategy, order) {
         (Strategy::OneForOne | Strategy::SimpleOneForOne, _) => vec![at],
         (Strategy::OneForAll, _) => (0..all).collect(),
         (Strategy::RestForOne, Order::Listed) => (at..all).collect(),
-        (Strategy::RestForOne, Order::Dependencies) => reached(at, &behind),
+        (Strategy::RestForOne, Order::Dependencies) => reachable_from(at, &dependents_of),
     }
 }
 
 /// Returns index `at` and the indices of its transitive dependents, in list order.
 pub fn dependents(at: usize, after: &[Vec<usize>]) -> Vec<usize> {
-    reached(at, &behind(after))
+    reachable_from(at, &direct_dependents(after))
 }
 
 /// Returns, for each sibling, the indices of the siblings that name it in `after`.
-fn behind(after: &[Vec<usize>]) -> Vec<Vec<usize>> {
+fn direct_dependents(after: &[Vec<usize>]) -> Vec<Vec<usize>> {
     let mut behind = vec![Vec::new(); after.len()];
     for (late, early) in after.iter().enumerate() {
         early.iter().for_each(|&early| behind[early].push(late));
@@ -127,7 +127,7 @@ fn behind(after: &[Vec<usize>]) -> Vec<Vec<usize>> {
     behind
 }
 
-fn reached(at: usize, behind: &[Vec<usize>]) -> Vec<usize> {
+fn reachable_from(at: usize, behind: &[Vec<usize>]) -> Vec<usize> {
     let mut found = BTreeSet::from([at]);
     let mut open = vec![at];
     while let Some(next) = open.pop() {

@@ -6,10 +6,10 @@
 //! therefore leaves time for the children that stop later. At the deadline, everything that is left is killed
 //! at once.
 
-use crate::child::{ChildIx, ChildStatus, Stop, Want};
+use crate::child::{ChildIx, ChildStatus, DesiredState, Stop};
 use crate::effect::{Effect, TreeEnd};
 use crate::fact::What;
-use crate::node::{Deadline, FOREST_NODE, NodeIx, WaitOf};
+use crate::node::{FOREST_NODE, NodeIx, StopDeadline, WaitKind};
 use crate::spec::Shutdown;
 use crate::time::Time;
 use crate::timers::Alarm;
@@ -18,74 +18,74 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// The interval at which a kill is repeated while a process does not exit.
-pub(crate) const STUCK: Duration = Duration::from_secs(1);
+pub(crate) const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Engine {
-    pub(crate) fn ask(&mut self, c: ChildIx) {
-        self.ask_because(c, Stop::Asked);
+    pub(crate) fn request_stop(&mut self, c: ChildIx) {
+        self.request_stop_because(c, Stop::Asked);
     }
 
     /// Asks a child to stop and sets its stop timeout, or kills it at once under `brutal_kill`.
-    pub(crate) fn ask_because(&mut self, c: ChildIx, why: Stop) {
+    pub(crate) fn request_stop_because(&mut self, c: ChildIx, why: Stop) {
         if why == Stop::Asked {
-            self.child[c].incident = self.cause;
+            self.child[c].incident = self.current_incident;
         }
-        let within = self.time_to_stop(c);
+        let within = self.stop_timeout(c);
         if within == Some(Duration::ZERO) && self.child[c].shutdown() == Shutdown::BrutalKill {
             if let Some(sub) = self.child[c].sub {
-                self.set(c, ChildStatus::Stopping { why, killed: true });
-                self.end_node(sub, Reason::Killed);
-                self.sweep(c);
+                self.set_state(c, ChildStatus::Stopping { why, killed: true });
+                self.stop_supervisor(sub, Reason::Killed);
+                self.kill_subtree(c);
             } else {
                 self.kill(c, why);
             }
             return;
         }
-        self.fact(c, What::Asked { within });
-        self.set(c, ChildStatus::Stopping { why, killed: false });
-        self.disarm(c);
+        self.record_fact(c, What::Asked { within });
+        self.set_state(c, ChildStatus::Stopping { why, killed: false });
+        self.cancel_timer(c);
         if let Some(sub) = self.child[c].sub {
             if let Some(within) = within {
-                self.nodes[sub].deadline = Some(Deadline::new(self.now, within));
-                self.arm(c, self.now + within, Alarm::Sweep(c));
+                self.nodes[sub].deadline = Some(StopDeadline::new(self.now, within));
+                self.set_timer(c, self.now + within, Alarm::SubtreeTimeout(c));
             }
-            self.end_node(sub, Reason::Shutdown);
+            self.stop_supervisor(sub, Reason::Shutdown);
         } else {
             let generation = self.child[c].generation;
             self.effects.push(Effect::Ask { generation, within });
             if let Some(within) = within {
-                self.arm(c, self.now + within, Alarm::Kill(c));
+                self.set_timer(c, self.now + within, Alarm::StopTimeout(c));
             }
         }
     }
 
     /// Kills all processes of a worker, and repeats that every second until they are gone.
     pub(crate) fn kill(&mut self, c: ChildIx, why: Stop) {
-        self.set(c, ChildStatus::Stopping { why, killed: true });
-        self.fact(c, What::Killed);
+        self.set_state(c, ChildStatus::Stopping { why, killed: true });
+        self.record_fact(c, What::Killed);
         let generation = self.child[c].generation;
         self.effects.push(Effect::Kill { generation });
-        self.arm(c, self.now + STUCK, Alarm::Stuck(c));
+        self.set_timer(c, self.now + KILL_RETRY_INTERVAL, Alarm::RepeatKill(c));
     }
 
     /// Kills a worker that has not stopped within its timeout.
-    pub(crate) fn stop_time_over(&mut self, c: ChildIx) {
+    pub(crate) fn handle_stop_timeout(&mut self, c: ChildIx) {
         if let ChildStatus::Stopping { why, killed: false } = self.child[c].st {
             self.kill(c, why);
         }
     }
 
-    pub(crate) fn stuck(&mut self, c: ChildIx) {
+    pub(crate) fn repeat_kill(&mut self, c: ChildIx) {
         if let ChildStatus::Stopping { killed: true, .. } = self.child[c].st {
-            self.fact(c, What::Stuck);
+            self.record_fact(c, What::Stuck);
             let generation = self.child[c].generation;
             self.effects.push(Effect::Kill { generation });
-            self.arm(c, self.now + STUCK, Alarm::Stuck(c));
+            self.set_timer(c, self.now + KILL_RETRY_INTERVAL, Alarm::RepeatKill(c));
         }
     }
 
     /// Kills everything that is still running below the supervisor `c`.
-    pub(crate) fn sweep(&mut self, c: ChildIx) {
+    pub(crate) fn kill_subtree(&mut self, c: ChildIx) {
         let Some(n) = self.child[c].sub else { return };
         for x in self.list_children(n) {
             let st = self.child[x].st;
@@ -93,11 +93,11 @@ impl Engine {
                 (ChildStatus::Ended { .. }, _) => {}
                 (_, Some(sub)) if st.is_live() => {
                     if !matches!(st, ChildStatus::Stopping { .. }) {
-                        self.set(x, ChildStatus::Stopping { why: Stop::Asked, killed: true });
+                        self.set_state(x, ChildStatus::Stopping { why: Stop::Asked, killed: true });
                     }
-                    self.disarm(x);
-                    self.end_node(sub, Reason::Shutdown);
-                    self.sweep(x);
+                    self.cancel_timer(x);
+                    self.stop_supervisor(sub, Reason::Shutdown);
+                    self.kill_subtree(x);
                 }
                 (ChildStatus::Stopping { killed: true, .. }, None) => {}
                 (ChildStatus::Stopping { why, .. }, None) => self.kill(x, why),
@@ -109,18 +109,18 @@ impl Engine {
 
     /// Postpones a child's start or stop timeout at its request. The deadlines of the supervisors above it
     /// stay as configured.
-    pub(crate) fn extended(&mut self, c: ChildIx, by: Duration) {
+    pub(crate) fn extend_timeout(&mut self, c: ChildIx, by: Duration) {
         let end = self.now + by;
-        let earlier = self.is_armed(c) && self.child[c].deadline < end;
+        let earlier = self.has_timer(c) && self.child[c].deadline < end;
         let alarm = if earlier { self.timers.alarm(self.child[c].timer) } else { None };
-        if let Some(alarm @ (Alarm::TooLate(_) | Alarm::Kill(_))) = alarm {
-            self.arm(c, end, alarm);
+        if let Some(alarm @ (Alarm::ReadyTimeout(_) | Alarm::StopTimeout(_))) = alarm {
+            self.set_timer(c, end, alarm);
         }
     }
 
     /// Returns how long `c` may take to stop, given its share of the supervisor's deadline. `None` means no
     /// limit.
-    fn time_to_stop(&self, c: ChildIx) -> Option<Duration> {
+    fn stop_timeout(&self, c: ChildIx) -> Option<Duration> {
         let own = match self.child[c].shutdown() {
             Shutdown::BrutalKill => return Some(Duration::ZERO),
             Shutdown::Time(time) => Some(time),
@@ -130,7 +130,7 @@ impl Engine {
         let Some(deadline) = node.deadline.as_ref().filter(|_| node.is_ending()) else { return own };
         let own = own.unwrap_or(deadline.whole);
         let remaining = Duration::from_millis(deadline.end.0.saturating_sub(self.now.0));
-        let chain = if node.sup.is_pool() { own } else { deadline.chain(c) };
+        let chain = if node.sup.is_pool() { own } else { deadline.chain_time(c) };
         if chain <= remaining || chain.is_zero() {
             return Some(own.min(remaining));
         }
@@ -138,7 +138,7 @@ impl Engine {
     }
 
     /// Returns the time that `c` contributes to a chain of stops under its supervisor's deadline.
-    pub(crate) fn stop_time(&self, c: ChildIx) -> Duration {
+    pub(crate) fn shutdown_time_in_chain(&self, c: ChildIx) -> Duration {
         match (self.child[c].shutdown(), &self.node_of(c).deadline) {
             (Shutdown::BrutalKill, _) | (_, None) => Duration::ZERO,
             (Shutdown::Time(time), _) => time,
@@ -148,13 +148,13 @@ impl Engine {
 
     /// Sets the deadline of a supervisor that begins to stop, and computes how it is divided among the
     /// children.
-    pub(crate) fn share_out(&mut self, n: NodeIx) {
+    pub(crate) fn distribute_stop_deadline(&mut self, n: NodeIx) {
         if self.nodes[n].deadline.is_none()
             && let Some(c) = self.nodes[n].child
-            && let Some(time) = self.deadline_of(c)
+            && let Some(time) = self.subtree_timeout(c)
         {
-            self.nodes[n].deadline = Some(Deadline::new(self.now, time));
-            self.arm(c, self.now + time, Alarm::Sweep(c));
+            self.nodes[n].deadline = Some(StopDeadline::new(self.now, time));
+            self.set_timer(c, self.now + time, Alarm::SubtreeTimeout(c));
         }
         if self.nodes[n].deadline.is_none() {
             return;
@@ -163,10 +163,10 @@ impl Engine {
         let mut chains = HashMap::new();
         if self.nodes[n].by_dependencies() {
             for &c in &live {
-                self.chain(c, &mut chains);
+                self.compute_chain_times(c, &mut chains);
             }
         }
-        let left = live.iter().map(|&c| self.stop_time(c)).sum();
+        let left = live.iter().map(|&c| self.shutdown_time_in_chain(c)).sum();
         if let Some(deadline) = &mut self.nodes[n].deadline {
             deadline.left = left;
             deadline.chains = chains;
@@ -175,12 +175,12 @@ impl Engine {
 
     /// Restores the saved deadline of a supervisor that was stopping.
     pub(crate) fn restore_deadline(&mut self, n: NodeIx, end: Time) {
-        let whole = self.nodes[n].child.and_then(|c| self.deadline_of(c));
+        let whole = self.nodes[n].child.and_then(|c| self.subtree_timeout(c));
         let whole = whole.unwrap_or_else(|| end.since(self.now));
-        self.nodes[n].deadline = Some(Deadline { end, ..Deadline::new(self.now, whole) });
+        self.nodes[n].deadline = Some(StopDeadline { end, ..StopDeadline::new(self.now, whole) });
     }
 
-    fn deadline_of(&self, c: ChildIx) -> Option<Duration> {
+    fn subtree_timeout(&self, c: ChildIx) -> Option<Duration> {
         match self.child[c].shutdown() {
             Shutdown::Time(time) => Some(time),
             Shutdown::BrutalKill | Shutdown::Infinity => None,
@@ -189,7 +189,7 @@ impl Engine {
 
     /// Computes the longest chain of shutdown times from `c` through its dependencies, which stop later. Uses
     /// an explicit stack because the graph may be deep.
-    fn chain(&self, c: ChildIx, chains: &mut HashMap<ChildIx, Duration>) {
+    fn compute_chain_times(&self, c: ChildIx, chains: &mut HashMap<ChildIx, Duration>) {
         let mut stack = vec![c];
         while let Some(&x) = stack.last() {
             let after = self.child[x].edges.as_ref().map(|e| e.after.as_slice()).unwrap_or_default();
@@ -197,7 +197,8 @@ impl Engine {
             stack.extend(after.iter().filter(|a| !chains.contains_key(a)));
             if stack.len() == open {
                 let below = after.iter().map(|a| chains[a]).max().unwrap_or_default();
-                let own = if self.child[x].st.is_live() { self.stop_time(x) } else { Duration::ZERO };
+                let own =
+                    if self.child[x].st.is_live() { self.shutdown_time_in_chain(x) } else { Duration::ZERO };
                 chains.insert(x, own + below);
                 stack.pop();
             }
@@ -206,7 +207,7 @@ impl Engine {
 
     /// Emits OTP's `shutdown_error` report if a child that was being stopped exited with an unexpected
     /// reason.
-    pub(crate) fn judge(&mut self, c: ChildIx, reason: Reason) {
+    pub(crate) fn check_shutdown_error(&mut self, c: ChildIx, reason: Reason) {
         let child = &self.child[c];
         let brutal = child.shutdown() == Shutdown::BrutalKill;
         let permanent = child.item.restart == crate::spec::Restart::Permanent;
@@ -227,42 +228,46 @@ impl Engine {
                 None => improper.push((reason, 1)),
             }
         } else {
-            self.fact(c, What::ReportShutdownError { reason, count: None });
+            self.record_fact(c, What::ReportShutdownError { reason, count: None });
         }
     }
 
     /// Decides the next state of a child that its supervisor has stopped, or that was already down when it
     /// was due to stop.
-    pub(crate) fn put_down(&mut self, c: ChildIx) {
+    pub(crate) fn settle_stopped_child(&mut self, c: ChildIx) {
         let n = self.child[c].node;
-        self.unmark(c);
-        self.disarm(c);
+        self.clear_stop_mark(c);
+        self.cancel_timer(c);
         let ending = self.nodes[n].is_ending();
         let (path, ran) = (self.child[c].path, self.child[c].st.is_live());
         // An operator's restart also applies to a child that is held or temporary.
-        let requested = self.waits(c, WaitOf::Start) && !self.places.is_kept_down(path);
-        let goes_up = !ending && self.child[c].want == Want::Up && (requested || !self.is_held(c));
+        let requested = self.has_waiter(c, WaitKind::OperatorStart) && !self.paths.is_kept_down(path);
+        let goes_up = !ending && self.child[c].want == DesiredState::Up && (requested || !self.is_held(c));
         if self.child[c].st == ChildStatus::Parked {
             return;
         }
         if !goes_up {
-            self.answer(c, |of| of != WaitOf::Gone, Reply::Error(crate::effect::ErrorKind::Overtaken));
+            self.reply_to_waiters(
+                c,
+                |of| of != WaitKind::Stopped,
+                Reply::Error(crate::effect::ErrorKind::Overtaken),
+            );
         }
-        self.answer(c, |of| of == WaitOf::Gone, Reply::Ok);
+        self.reply_to_waiters(c, |of| of == WaitKind::Stopped, Reply::Ok);
         let delay =
             self.child[c].extensions.as_mut().map(|b| std::mem::take(&mut b.delay)).unwrap_or_default();
         if goes_up && !delay.is_zero() {
             let until = (self.child[c].at + delay).max(self.now);
-            self.set(c, ChildStatus::Pending { until: Some(until) });
-            self.arm(c, until, Alarm::Go(c));
+            self.set_state(c, ChildStatus::Pending { until: Some(until) });
+            self.set_timer(c, until, Alarm::BackoffElapsed(c));
         } else if goes_up && (requested || !self.child[c].is_temporary()) {
-            self.set(c, ChildStatus::Waiting);
-        } else if let Some(until) = self.places[self.child[c].path].parked().filter(|_| !ending) {
+            self.set_state(c, ChildStatus::Waiting);
+        } else if let Some(until) = self.paths[self.child[c].path].parked().filter(|_| !ending) {
             self.park(c, until);
         } else {
-            self.set(c, ChildStatus::Down);
+            self.set_state(c, ChildStatus::Down);
             if n == FOREST_NODE {
-                self.tree_ended(c);
+                self.report_tree_ended(c);
             } else if !ending
                 && self.child[c].is_temporary()
                 && !self.is_held(c)
@@ -270,12 +275,12 @@ impl Engine {
             {
                 // The child was stopped with its restart group, or because it was unhealthy.
                 let reason = if self.child[c].is_sick() { Reason::Sick } else { Reason::Killed };
-                self.over(c);
-                self.dropped_because(path, reason);
+                self.handle_final_exit(c);
+                self.set_drop_reason(path, reason);
             } else if !ending && self.is_dropped_when_down(c) {
                 self.drop_child(c);
                 if ran {
-                    self.dropped_because(path, Reason::Shutdown);
+                    self.set_drop_reason(path, Reason::Shutdown);
                 }
             }
         }
@@ -283,18 +288,18 @@ impl Engine {
 
     /// Stops a whole tree and records why it ends.
     pub(crate) fn stop_tree(&mut self, c: ChildIx, how: TreeEnd) {
-        self.note_tree_end(c, how);
-        self.child[c].want = Want::Down;
+        self.set_tree_end(c, how);
+        self.child[c].want = DesiredState::Down;
         self.bring_down(c);
     }
 }
 
-impl Deadline {
-    fn new(now: Time, whole: Duration) -> Deadline {
-        Deadline { end: now + whole, whole, left: Duration::ZERO, chains: HashMap::new() }
+impl StopDeadline {
+    fn new(now: Time, whole: Duration) -> StopDeadline {
+        StopDeadline { end: now + whole, whole, left: Duration::ZERO, chains: HashMap::new() }
     }
 
-    fn chain(&self, c: ChildIx) -> Duration {
+    fn chain_time(&self, c: ChildIx) -> Duration {
         self.chains.get(&c).copied().unwrap_or(self.left)
     }
 }

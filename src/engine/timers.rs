@@ -13,19 +13,19 @@ use std::collections::BinaryHeap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Alarm {
     /// The child was not ready in time.
-    TooLate(ChildIx),
+    ReadyTimeout(ChildIx),
     /// The child has been up long enough to count as ready.
     Settled(ChildIx),
     /// The child has not stopped in time and is to be killed.
-    Kill(ChildIx),
+    StopTimeout(ChildIx),
     /// The child was killed and has still not exited.
-    Stuck(ChildIx),
+    RepeatKill(ChildIx),
     /// The child's backoff has elapsed.
-    Go(ChildIx),
+    BackoffElapsed(ChildIx),
     /// A parked child is tried again.
     Unpark(ChildIx),
     /// The deadline for stopping this supervisor's subtree has passed.
-    Sweep(ChildIx),
+    SubtreeTimeout(ChildIx),
     /// A hold on this path expires.
     Release(PathId),
 }
@@ -38,19 +38,19 @@ pub(crate) struct TimerId(u64);
 pub(crate) struct Timers {
     heap: BinaryHeap<Reverse<(Time, TimerId, Alarm)>>,
     last: u64,
-    forgotten: usize,
+    cancelled: usize,
 }
 
 impl Alarm {
     pub fn child(self) -> Option<ChildIx> {
         match self {
-            Alarm::TooLate(c)
+            Alarm::ReadyTimeout(c)
             | Alarm::Settled(c)
-            | Alarm::Kill(c)
-            | Alarm::Stuck(c)
-            | Alarm::Go(c)
+            | Alarm::StopTimeout(c)
+            | Alarm::RepeatKill(c)
+            | Alarm::BackoffElapsed(c)
             | Alarm::Unpark(c)
-            | Alarm::Sweep(c) => Some(c),
+            | Alarm::SubtreeTimeout(c) => Some(c),
             Alarm::Release(_) => None,
         }
     }
@@ -66,7 +66,7 @@ impl Timers {
 
     /// Notes that a timer has been cancelled. Its entry stays in the heap for now.
     pub fn forget(&mut self) {
-        self.forgotten += 1;
+        self.cancelled += 1;
     }
 
     pub fn first(&self) -> Option<(Time, TimerId, Alarm)> {
@@ -89,11 +89,11 @@ impl Timers {
                 break;
             }
             self.pop();
-            self.forgotten = self.forgotten.saturating_sub(1);
+            self.cancelled = self.cancelled.saturating_sub(1);
         }
-        if self.forgotten > 64 && self.forgotten > self.heap.len() / 2 {
+        if self.cancelled > 64 && self.cancelled > self.heap.len() / 2 {
             self.heap.retain(|Reverse((at, timer, alarm))| is_valid(*at, *timer, *alarm));
-            self.forgotten = 0;
+            self.cancelled = 0;
         }
     }
 }

@@ -58,22 +58,22 @@ impl Engine {
     /// Returns the trial of a path. It has to be saved together with [`Engine::saved`].
     #[doc(hidden)]
     pub fn trial(&self, id: PathId) -> Trial {
-        match self.places[id].child {
+        match self.paths[id].child {
             Some(c) => self.child[c].past.trial,
-            None => self.places[id].past().trial,
+            None => self.paths[id].past().trial,
         }
     }
 
     /// Returns whether a path is parked because it failed its trial.
     #[doc(hidden)]
     pub fn has_failed_trial(&self, id: PathId) -> bool {
-        self.places[id].child.is_some_and(|c| self.child[c].st == ChildStatus::Parked && self.is_on_trial(c))
+        self.paths[id].child.is_some_and(|c| self.child[c].st == ChildStatus::Parked && self.is_on_trial(c))
     }
 
     /// Returns whether an apply has started a path, or is about to, and the path has not come up yet or has failed its trial.
     #[doc(hidden)]
     pub fn is_unfinished(&self, id: PathId) -> bool {
-        let Some(c) = self.places[id].child.filter(|&c| !self.is_held(c)) else { return false };
+        let Some(c) = self.paths[id].child.filter(|&c| !self.is_held(c)) else { return false };
         let trial = self.child[c].trial_at(self.now);
         match self.child[c].st {
             ChildStatus::Waiting => matches!(trial, Trial::Next | Trial::Starting),
@@ -92,7 +92,7 @@ impl Engine {
     /// Sets those of the expected trials whose paths are known by now.
     pub(crate) fn set_expected_trials(&mut self) {
         for (path, trial) in std::mem::take(&mut self.expected_trials) {
-            match self.places.find(&path) {
+            match self.paths.find(&path) {
                 Some(id) => self.set_trial(id, trial),
                 None => self.expected_trials.push((path, trial)),
             }
@@ -100,15 +100,15 @@ impl Engine {
     }
 
     pub(crate) fn set_trial(&mut self, id: PathId, trial: Trial) {
-        match self.places[id].child {
+        match self.paths[id].child {
             Some(c) => self.child[c].past.trial = trial,
             None => {
-                let mut past = self.places[id].past();
+                let mut past = self.paths[id].past();
                 past.trial = trial;
-                self.places[id].remember(past);
+                self.paths[id].remember(past);
             }
         }
-        self.places.touch(id);
+        self.paths.touch(id);
     }
 
     /// Makes the next start of a path, and of everything below it, a trial.
@@ -116,7 +116,7 @@ impl Engine {
         if self.trial(id) != Trial::AlreadyRun {
             self.set_trial(id, Trial::Next);
         }
-        for below in self.places.all_below(id) {
+        for below in self.paths.all_below(id) {
             self.put_on_trial(below);
         }
     }

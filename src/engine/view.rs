@@ -5,8 +5,8 @@ use crate::child::{ChildIx, ChildStatus};
 use crate::dropped::is_failure;
 use crate::event::{Exit, Gen, Key, PathId, Reason};
 use crate::node::{FOREST_NODE, Phase};
-use crate::place::FOREST;
-use crate::plan::{Item, SupervisorSpec};
+use crate::paths::FOREST;
+use crate::plan::{ChildSpec, SupervisorSpec};
 use crate::spec::Strategy;
 use crate::time::Time;
 use crate::timers::TimerId;
@@ -92,26 +92,26 @@ impl Engine {
     /// no such worker or it has never exited.
     pub fn essential_exit(&self, root: PathId) -> Option<Exit> {
         let root_of = |mut path: PathId| {
-            while self.places[path].parent != FOREST {
-                path = self.places[path].parent;
+            while self.paths[path].parent != FOREST {
+                path = self.paths[path].parent;
             }
             path
         };
         let mut rows = self.rows().into_iter().filter(|row| row.key.is_some() && root_of(row.path) == root);
         rows.find(|row| {
-            self.planned_at(row.path).is_some_and(|item| item.worker().is_some_and(|w| w.essential))
+            self.spec_at(row.path).is_some_and(|item| item.worker().is_some_and(|w| w.essential))
         })?
         .exit
     }
 
     /// Returns the row of a path, or `None` if the path has no visible child.
     pub fn row(&self, id: PathId) -> Option<Row> {
-        if id == FOREST || !self.places.contains(id) {
+        if id == FOREST || !self.paths.contains(id) {
             return None;
         }
-        match self.places[id].child {
+        match self.paths[id].child {
             Some(c) => Some(self.row_of(c)),
-            None => self.planned(id).map(|item| self.row_of_absent(id, &item)),
+            None => self.planned_spec(id).map(|item| self.row_of_absent(id, &item)),
         }
     }
 
@@ -122,11 +122,11 @@ impl Engine {
     /// earlier siblings, under `rest_for_one` and `one_for_all` only.
     pub fn relies_on(&self, id: PathId) -> Vec<PathId> {
         let mut found = Vec::new();
-        let mut at = if self.places.contains(id) { self.places[id].child } else { None };
+        let mut at = if self.paths.contains(id) { self.paths[id].child } else { None };
         while let Some(c) = at {
             let n = self.child[c].node;
             let siblings = if self.nodes[n].by_dependencies() {
-                self.transitively_after(c)
+                self.transitive_dependencies(c)
             } else {
                 match self.nodes[n].sup.strategy {
                     Strategy::RestForOne | Strategy::OneForAll => {
@@ -141,7 +141,7 @@ impl Engine {
         found
     }
 
-    fn transitively_after(&self, c: ChildIx) -> Vec<ChildIx> {
+    fn transitive_dependencies(&self, c: ChildIx) -> Vec<ChildIx> {
         let after = |c: ChildIx| self.child[c].edges.as_ref().map_or(&[][..], |edges| edges.after.as_slice());
         let mut found: Vec<ChildIx> = after(c).to_vec();
         let mut known: HashSet<ChildIx> = found.iter().copied().collect();
@@ -164,12 +164,12 @@ impl Engine {
                 let items = sup.filter(|sup| !sup.is_pool()).map_or(&[][..], |sup| &sup.items[..]);
                 let above = self.child[c].path;
                 let dropped = items.iter().enumerate().filter_map(|(at, item)| {
-                    let path = self.places.below(above, &item.id)?;
-                    (self.places[path].child.is_none() && self.keeps_row(path)).then_some((at, path, item))
+                    let path = self.paths.below(above, &item.id)?;
+                    (self.paths[path].child.is_none() && self.keeps_row(path)).then_some((at, path, item))
                 });
                 let mut dropped = dropped.peekable();
                 for c in self.children(n) {
-                    let place = &self.places[self.child[c].path];
+                    let place = &self.paths[self.child[c].path];
                     while let Some((_, path, item)) =
                         dropped.next_if(|(at, ..)| place.dynamic || *at < place.nth as usize)
                     {
@@ -179,45 +179,45 @@ impl Engine {
                 }
                 dropped.for_each(|(_, path, item)| self.push_absent_child(path, item, rows));
             }
-            (_, Some(sup)) => self.push_absent(self.child[c].path, sup, rows),
+            (_, Some(sup)) => self.push_absent_children(self.child[c].path, sup, rows),
             (_, None) => {}
         }
     }
 
-    fn push_absent(&self, above: PathId, sup: &SupervisorSpec, rows: &mut Vec<Row>) {
+    fn push_absent_children(&self, above: PathId, sup: &SupervisorSpec, rows: &mut Vec<Row>) {
         for item in sup.items.iter().filter(|_| !sup.is_pool()) {
-            let Some(path) = self.places.below(above, &item.id) else { continue };
+            let Some(path) = self.paths.below(above, &item.id) else { continue };
             self.push_absent_child(path, item, rows);
         }
     }
 
-    fn push_absent_child(&self, path: PathId, item: &Item, rows: &mut Vec<Row>) {
+    fn push_absent_child(&self, path: PathId, item: &ChildSpec, rows: &mut Vec<Row>) {
         rows.push(self.row_of_absent(path, item));
         if let Some(sup) = item.supervisor() {
-            self.push_absent(path, sup, rows);
+            self.push_absent_children(path, sup, rows);
         }
     }
 
     /// Returns the specification of a path, whether or not a child exists there.
-    pub(crate) fn planned_at(&self, id: PathId) -> Option<Arc<Item>> {
-        match self.places[id].child {
+    pub(crate) fn spec_at(&self, id: PathId) -> Option<Arc<ChildSpec>> {
+        match self.paths[id].child {
             Some(c) => Some(self.child[c].item.clone()),
-            None => self.planned(id),
+            None => self.planned_spec(id),
         }
     }
 
     /// Returns the specification of a path at which no child exists now.
-    fn planned(&self, id: PathId) -> Option<Arc<Item>> {
-        let place = &self.places[id];
+    fn planned_spec(&self, id: PathId) -> Option<Arc<ChildSpec>> {
+        let place = &self.paths[id];
         if place.parent == FOREST || self.is_dropped(id) && !self.keeps_row(id) {
             return None;
         }
-        let above = match self.places[place.parent].child {
+        let above = match self.paths[place.parent].child {
             Some(c) => self.child[c].item.clone(),
-            None => self.planned(place.parent)?,
+            None => self.planned_spec(place.parent)?,
         };
         let items = &above.supervisor()?.items;
-        let is_it = |item: &&Arc<Item>| item.id == place.name;
+        let is_it = |item: &&Arc<ChildSpec>| item.id == place.name;
         let item = items.get(place.nth as usize).filter(is_it);
         item.or_else(|| items.iter().find(is_it)).cloned()
     }
@@ -261,29 +261,29 @@ impl Engine {
                 ChildStatus::Parked if self.is_acknowledged(child.path) => State::Stopped,
                 ChildStatus::Parked => State::Parked,
             },
-            manual: self.waits_for_a_person(child.path),
-            next: self.is_armed(c).then_some(child.deadline),
+            manual: self.awaits_manual_start(child.path),
+            next: self.has_timer(c).then_some(child.deadline),
             waits_for,
             used,
-            ..self.row_of_place(child.path)
+            ..self.row_of_path(child.path)
         }
     }
 
     /// Returns whether the path, or a supervisor above it, is meant to stay down until an operator starts it.
-    fn waits_for_a_person(&self, path: PathId) -> bool {
+    fn awaits_manual_start(&self, path: PathId) -> bool {
         let mut at = path;
         while at != FOREST {
-            if self.places[at].is_stopped() {
-                return self.is_acknowledged(at) || self.planned_at(at).is_some_and(|item| item.is_manual());
+            if self.paths[at].is_stopped() {
+                return self.is_acknowledged(at) || self.spec_at(at).is_some_and(|item| item.is_manual());
             }
-            at = self.places[at].parent;
+            at = self.paths[at].parent;
         }
         false
     }
 
     /// Returns whether an operator has stopped a temporary child after it failed.
     fn is_acknowledged(&self, path: PathId) -> bool {
-        let place = &self.places[path];
+        let place = &self.paths[path];
         place.is_stopped()
             && match place.child.map(|c| &self.child[c]) {
                 None => self.has_failed(path),
@@ -295,19 +295,19 @@ impl Engine {
             }
     }
 
-    fn row_of_absent(&self, path: PathId, item: &Item) -> Row {
-        let place = &self.places[path];
+    fn row_of_absent(&self, path: PathId, item: &ChildSpec) -> Row {
+        let place = &self.paths[path];
         let parked = place.parked();
         let failed = self.has_failed(path) && !place.is_stopped();
         let state = if parked.is_some() || failed { State::Parked } else { State::Stopped };
-        let manual = self.waits_for_a_person(path);
+        let manual = self.awaits_manual_start(path);
         let key = item.worker().map(|_| item.key);
-        Row { key, state, manual, next: parked.flatten(), ..self.row_of_place(path) }
+        Row { key, state, manual, next: parked.flatten(), ..self.row_of_path(path) }
     }
 
     /// Returns a row with the fields that are known for a path even without a child.
-    fn row_of_place(&self, path: PathId) -> Row {
-        let place = &self.places[path];
+    fn row_of_path(&self, path: PathId) -> Row {
+        let place = &self.paths[path];
         let past = place.child.map_or_else(|| place.past(), |c| self.child[c].past);
         Row {
             path,
@@ -328,7 +328,7 @@ impl Engine {
         }
     }
 
-    pub(crate) fn is_armed(&self, c: ChildIx) -> bool {
+    pub(crate) fn has_timer(&self, c: ChildIx) -> bool {
         self.child[c].timer != TimerId::default()
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
 
-use super::preamble::{MAX_LINE, Preamble, understand};
-use crate::report::{Code, Failure, say};
+use super::preamble::{MAX_LINE, Preamble, parse_response};
+use crate::report::{Code, Failure, print_stderr};
 
 /// How long the proxy may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,19 +40,19 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     super::token()?;
     let Some(listen) = &args.listen else {
         let proxy = connect(&args.proxy, &group)?;
-        let back = proxy.try_clone().map_err(lost)?;
+        let back = proxy.try_clone().map_err(connection_lost)?;
         std::thread::spawn(move || {
-            let copied = pass(io::stdin().lock(), &proxy);
+            let copied = forward(io::stdin().lock(), &proxy);
             // Close only the sending side, because the response may continue.
             let _ = copied.and_then(|()| proxy.shutdown(Shutdown::Write));
         });
-        pass(&back, io::stdout().lock()).map_err(lost)?;
+        forward(&back, io::stdout().lock()).map_err(connection_lost)?;
         return Ok(Code::Done.into());
     };
     let cannot = |e| Failure::new(Code::Failed, format!("cannot listen at {listen}: {e}"));
     let listener = TcpListener::bind(listen).map_err(cannot)?;
     if let Ok(at) = listener.local_addr() {
-        say(format_args!("listening at {at}, for {}", args.proxy));
+        print_stderr(format_args!("listening at {at}, for {}", args.proxy));
     }
     loop {
         let Ok((client, _)) = listener.accept() else {
@@ -62,12 +62,12 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
         };
         let (proxy, group) = (args.proxy.clone(), group.clone());
         let begun = std::thread::Builder::new().spawn(move || match connect(&proxy, &group) {
-            Ok(proxy) => both_ways(&client, &proxy),
-            Err(failure) => say(failure),
+            Ok(proxy) => forward_both_ways(&client, &proxy),
+            Err(failure) => print_stderr(failure),
         });
         // The thread limit has been reached. This connection is closed, and the others continue.
         if let Err(e) = begun {
-            say(format_args!("cannot connect to {}: {e}", args.proxy));
+            print_stderr(format_args!("cannot connect to {}: {e}", args.proxy));
         }
     }
 }
@@ -78,7 +78,7 @@ fn connect(proxy: &str, group: &str) -> Result<TcpStream, Failure> {
         |why: &dyn std::fmt::Display| Failure::new(Code::Failed, format!("cannot connect to {proxy}: {why}"));
     // The token is read for each connection, because a running group may get a new one.
     let preamble = Preamble { group: group.to_owned(), epoch: super::token()? };
-    let mut stream = reach(proxy).map_err(|e| cannot(&e))?;
+    let mut stream = connect_to_any(proxy).map_err(|e| cannot(&e))?;
     stream.write_all(preamble.line().as_bytes()).map_err(|e| cannot(&e))?;
     stream.set_read_timeout(Some(TIMEOUT)).map_err(|e| cannot(&e))?;
     // Read byte by byte, so that nothing after the line is consumed.
@@ -86,7 +86,7 @@ fn connect(proxy: &str, group: &str) -> Result<TcpStream, Failure> {
     while line.len() < MAX_LINE && stream.read(&mut byte).map_err(|e| cannot(&e))? == 1 && byte != *b"\n" {
         line.extend(byte);
     }
-    understand(&String::from_utf8_lossy(&line)).map_err(|why| cannot(&why))?;
+    parse_response(&String::from_utf8_lossy(&line)).map_err(|why| cannot(&why))?;
     stream.set_read_timeout(None).map_err(|e| cannot(&e))?;
     let _ = stream.set_nodelay(true);
     Ok(stream)
@@ -94,7 +94,7 @@ fn connect(proxy: &str, group: &str) -> Result<TcpStream, Failure> {
 
 /// Connects to the first address of `proxy` that accepts. A name may resolve to IPv6 while the proxy listens
 /// only on IPv4.
-fn reach(proxy: impl ToSocketAddrs) -> io::Result<TcpStream> {
+fn connect_to_any(proxy: impl ToSocketAddrs) -> io::Result<TcpStream> {
     let mut why = io::Error::other("no address");
     for address in proxy.to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, TIMEOUT) {
@@ -105,13 +105,13 @@ fn reach(proxy: impl ToSocketAddrs) -> io::Result<TcpStream> {
     Err(why)
 }
 
-fn lost(e: io::Error) -> Failure {
+fn connection_lost(e: io::Error) -> Failure {
     Failure::new(Code::Failed, format!("the connection was lost: {e}"))
 }
 
 /// Forwards data in both directions until one connection breaks or both have closed.
-fn both_ways(client: &TcpStream, proxy: &TcpStream) {
-    let one = |from: &TcpStream, to: &TcpStream| match pass(from, to) {
+fn forward_both_ways(client: &TcpStream, proxy: &TcpStream) {
+    let one = |from: &TcpStream, to: &TcpStream| match forward(from, to) {
         Ok(()) => _ = to.shutdown(Shutdown::Write),
         Err(_) => {
             // Reset both connections, so that the remaining peer does not mistake this for a clean end of the
@@ -132,7 +132,7 @@ fn reset_when_closed(stream: &TcpStream) {
     let _ = setsockopt(stream, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 });
 }
 
-fn pass(from: impl Read, mut to: impl Write) -> io::Result<()> {
+fn forward(from: impl Read, mut to: impl Write) -> io::Result<()> {
     let mut from = BufReader::new(from);
     loop {
         let piece = from.fill_buf()?;
@@ -158,9 +158,9 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_the_proxy_cuts_is_no_orderly_end_for_the_client() {
+    fn a_connection_cut_by_the_proxy_is_reset_for_the_client() {
         let ((mut user, client), (proxy, mut far)) = (pair(), pair());
-        let passing = std::thread::spawn(move || both_ways(&client, &proxy));
+        let passing = std::thread::spawn(move || forward_both_ways(&client, &proxy));
         far.write_all(b"half").expect("it is written");
         let mut half = [0; 4];
         user.read_exact(&mut half).expect("it is passed on");
@@ -172,11 +172,11 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_reached_at_whichever_of_its_addresses_it_listens() {
+    fn every_address_of_the_proxy_is_tried() {
         let [gone, there] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
         let places = [&gone, &there].map(|listener| listener.local_addr().expect("an address"));
         drop(gone);
-        let stream = reach(&places[..]).expect("the second one listens");
+        let stream = connect_to_any(&places[..]).expect("the second one listens");
         assert_eq!(stream.peer_addr().expect("an address"), places[1]);
     }
 }

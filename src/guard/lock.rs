@@ -25,14 +25,14 @@ use std::process::ExitCode;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use super::{in_place, written};
+use super::{rename_synced, write_synced};
 use crate::os::dead_man_timer::{BoundCommand, DeadManTimer};
-use crate::report::{Code, Failure, say};
+use crate::report::{Code, Failure, print_stderr};
 use crate::values::quantities;
 
-const MARK: &str = "woodward lock 1";
+const HEADER: &str = "woodward lock 1";
 /// The delay before an incomplete file is read once more.
-const SETTLES: Duration = Duration::from_millis(50);
+const REREAD_DELAY: Duration = Duration::from_millis(50);
 /// How many times a guard tries to write the file while other guards compete for it.
 const ATTEMPTS: usize = 20;
 
@@ -65,14 +65,14 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
         return Err(Failure::usage("cannot guard: --fuse must be at least twice --every"));
     }
     let lock = Lock {
-        record: Record {
+        record: LockContents {
             group: super::group(args.group.as_ref())?,
             epoch: super::token()?,
             node: std::env::var("WOODWARD_NODE").ok().filter(|node| super::preamble::is_name(node)),
         },
         file: args.file,
     };
-    lock.take().map_err(|why| lock.failed("take", &why))?;
+    lock.take().map_err(|why| lock.failure("take", &why))?;
     let cannot =
         |e: io::Error| Failure::new(Code::Failed, format!("cannot run {}: {e}", args.command[0].display()));
     let mut dead_man_timer = DeadManTimer::arm(args.fuse).map_err(cannot)?;
@@ -90,38 +90,38 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
         }
         if let Ok(why) = told.try_recv() {
             command.kill().map_err(cannot)?;
-            return Err(lock.failed("keep", &why));
+            return Err(lock.failure("keep", &why));
         }
     }
 }
 
 /// The contents of the lock file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Record {
+struct LockContents {
     group: String,
     epoch: u64,
     node: Option<String>,
 }
 
-impl fmt::Display for Record {
+impl fmt::Display for LockContents {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        write!(f, "{MARK}\ngroup {}\nepoch {}\n", self.group, self.epoch)?;
+        write!(f, "{HEADER}\ngroup {}\nepoch {}\n", self.group, self.epoch)?;
         self.node.as_ref().map_or(Ok(()), |node| writeln!(f, "node {node}"))
     }
 }
 
-impl Record {
-    fn read(text: &str) -> Option<Record> {
+impl LockContents {
+    fn parse(text: &str) -> Option<LockContents> {
         let mut lines = text.lines();
-        (lines.next()? == MARK && text.ends_with('\n')).then_some(())?;
+        (lines.next()? == HEADER && text.ends_with('\n')).then_some(())?;
         let group = lines.next()?.strip_prefix("group ")?.to_owned();
         let epoch = lines.next()?.strip_prefix("epoch ")?.parse().ok()?;
         let node = lines.next().map(|line| line.strip_prefix("node ").map(str::to_owned));
-        Some(Record { group, epoch, node: node.map_or(Some(None), |node| node.map(Some))? })
+        Some(LockContents { group, epoch, node: node.map_or(Some(None), |node| node.map(Some))? })
     }
 
     /// Describes who holds the lock, for error messages.
-    fn holder(&self) -> String {
+    fn describe_holder(&self) -> String {
         let node = self.node.as_deref().unwrap_or("an unnamed node");
         format!("{node} holds it with token {}", self.epoch)
     }
@@ -129,18 +129,18 @@ impl Record {
 
 /// The reason why this guard does not hold the lock.
 #[derive(Debug)]
-enum Why {
+enum LockError {
     /// The file belongs to another guard, or is not a lock file.
     Lost(String),
     /// The file could not be accessed, so its holder is unknown.
     Io(io::Error),
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for LockError {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self {
-            Why::Lost(words) => f.write_str(words),
-            Why::Io(e) => e.fmt(f),
+            LockError::Lost(words) => f.write_str(words),
+            LockError::Io(e) => e.fmt(f),
         }
     }
 }
@@ -148,84 +148,84 @@ impl fmt::Display for Why {
 #[derive(Clone)]
 struct Lock {
     file: PathBuf,
-    record: Record,
+    record: LockContents,
 }
 
 impl Lock {
-    fn failed(&self, what: &str, why: &Why) -> Failure {
+    fn failure(&self, what: &str, why: &LockError) -> Failure {
         let ours = self.record.epoch;
         Failure::new(Code::Failed, format!("cannot {what} {} under token {ours}: {why}", self.file.display()))
     }
 
     /// Reads and parses the file. Returns `None` if it does not exist.
-    fn current(&self) -> Result<Option<Record>, Why> {
-        let mut text = self.text()?;
-        if text.as_ref().is_some_and(|text| Record::read(text).is_none()) {
+    fn current(&self) -> Result<Option<LockContents>, LockError> {
+        let mut text = self.read_text()?;
+        if text.as_ref().is_some_and(|text| LockContents::parse(text).is_none()) {
             // Another guard may be writing it right now.
-            std::thread::park_timeout(SETTLES);
-            text = self.text()?;
+            std::thread::park_timeout(REREAD_DELAY);
+            text = self.read_text()?;
         }
         let Some(text) = text else { return Ok(None) };
         let first = text.lines().next().unwrap_or_default();
-        let strange = || Why::Lost(format!("it is not a woodward lock file: {first:?}"));
-        Record::read(&text).map(Some).ok_or_else(strange)
+        let strange = || LockError::Lost(format!("it is not a woodward lock file: {first:?}"));
+        LockContents::parse(&text).map(Some).ok_or_else(strange)
     }
 
-    fn text(&self) -> Result<Option<String>, Why> {
+    fn read_text(&self) -> Result<Option<String>, LockError> {
         match fs::read_to_string(&self.file) {
             Ok(text) => Ok(Some(text)),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(Why::Io(e)),
+            Err(e) => Err(LockError::Io(e)),
         }
     }
 
     /// Returns whether this guard must write the file, because it is missing or has an older epoch. Fails if
     /// another guard holds it.
-    fn wanting(&self) -> Result<bool, Why> {
+    fn needs_write(&self) -> Result<bool, LockError> {
         let Some(found) = self.current()? else { return Ok(true) };
         let ours = &self.record;
         if found.group != ours.group {
-            return Err(Why::Lost(format!("it is the lock of {}", found.group)));
+            return Err(LockError::Lost(format!("it is the lock of {}", found.group)));
         }
         let another = found.node.is_some() && ours.node.is_some() && found.node != ours.node;
         if found.epoch > ours.epoch || found.epoch == ours.epoch && another {
-            return Err(Why::Lost(found.holder()));
+            return Err(LockError::Lost(found.describe_holder()));
         }
         Ok(found.epoch < ours.epoch)
     }
 
     /// Writes this guard's epoch to the file, unless the file has a newer one.
-    fn take(&self) -> Result<(), Why> {
+    fn take(&self) -> Result<(), LockError> {
         let name = self.file.file_name().unwrap_or_default().to_string_lossy();
         let node = self.record.node.as_deref().unwrap_or("unnamed");
         let new = self.file.with_file_name(format!(".{name}.{node}.{}", std::process::id()));
         for _ in 0..ATTEMPTS {
-            written(&new, &self.record.to_string()).map_err(Why::Io)?;
-            match self.wanting() {
-                Ok(true) => in_place(&new, &self.file).map_err(Why::Io)?,
+            write_synced(&new, &self.record.to_string()).map_err(LockError::Io)?;
+            match self.needs_write() {
+                Ok(true) => rename_synced(&new, &self.file).map_err(LockError::Io)?,
                 answer => {
                     let _ = fs::remove_file(&new);
                     return answer.map(|_| ());
                 }
             }
-            if !self.wanting()? {
+            if !self.needs_write()? {
                 return Ok(());
             }
         }
-        Err(Why::Lost("other processes keep overwriting it".into()))
+        Err(LockError::Lost("other processes keep overwriting it".into()))
     }
 
     /// Checks the file periodically and sends to `lost` when the lock is lost. An unreadable file does not
     /// count as lost, because the command cannot write to that storage either.
-    fn watch(&mut self, every: Duration, lost: &Sender<Why>) {
+    fn watch(&mut self, every: Duration, lost: &Sender<LockError>) {
         let mut silent = false;
         loop {
             std::thread::park_timeout(every);
             // If the running group has received a newer token, the lock follows it.
             self.record.epoch = super::token().unwrap_or(self.record.epoch).max(self.record.epoch);
-            let looked = match self.wanting() {
+            let looked = match self.needs_write() {
                 Ok(true) => {
-                    say(format_args!(
+                    print_stderr(format_args!(
                         "{} contained a token older than {}: corrected",
                         self.file.display(),
                         self.record.epoch
@@ -237,10 +237,10 @@ impl Lock {
             };
             match looked {
                 Ok(()) => silent = false,
-                Err(Why::Io(e)) if silent => drop(e),
-                Err(Why::Io(e)) => {
+                Err(LockError::Io(e)) if silent => drop(e),
+                Err(LockError::Io(e)) => {
                     silent = true;
-                    say(format_args!("{} cannot be read: {e}", self.file.display()));
+                    print_stderr(format_args!("{} cannot be read: {e}", self.file.display()));
                 }
                 Err(why) => {
                     let _ = lost.send(why);
@@ -258,15 +258,15 @@ mod tests {
     use super::*;
 
     fn lock(directory: &Path, epoch: u64, node: &str) -> Lock {
-        let record = Record { group: "g".into(), epoch, node: Some(node.into()) };
+        let record = LockContents { group: "g".into(), epoch, node: Some(node.into()) };
         Lock { file: directory.join("lock"), record }
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn lock_contents_round_trip() {
         for node in [None, Some("h1".to_owned())] {
-            let record = Record { group: "acs".into(), epoch: 812, node };
-            assert_eq!(Record::read(&record.to_string()), Some(record));
+            let record = LockContents { group: "acs".into(), epoch: 812, node };
+            assert_eq!(LockContents::parse(&record.to_string()), Some(record));
         }
         for text in [
             "",
@@ -274,12 +274,12 @@ mod tests {
             "woodward lock 1\ngroup a\nepoch x\n",
             "woodward lock 1\ngroup a\nepoch 1",
         ] {
-            assert_eq!(Record::read(text), None, "{text:?}");
+            assert_eq!(LockContents::parse(text), None, "{text:?}");
         }
     }
 
     #[test]
-    fn only_a_newer_token_takes_it() {
+    fn only_a_newer_token_takes_the_lock() {
         let dir = tempfile::tempdir().expect("a directory");
         lock(dir.path(), 5, "h1").take().expect("nobody has it");
         lock(dir.path(), 5, "h1").take().expect("a service that was restarted");

@@ -42,13 +42,13 @@ fn group(given: Option<&String>) -> Result<String, Failure> {
 
 /// Replaces `file` with `text` atomically and durably, even on a file server. `new` is a temporary path in
 /// the same directory.
-fn lasting(file: &Path, new: &Path, text: &str) -> io::Result<()> {
-    written(new, text)?;
-    in_place(new, file)
+fn write_atomically(file: &Path, new: &Path, text: &str) -> io::Result<()> {
+    write_synced(new, text)?;
+    rename_synced(new, file)
 }
 
 /// Creates the file `new` with `text` and syncs it. A file left by an earlier attempt is replaced.
-fn written(new: &Path, text: &str) -> io::Result<()> {
+fn write_synced(new: &Path, text: &str) -> io::Result<()> {
     match fs::remove_file(new) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
         _ => {}
@@ -63,7 +63,7 @@ fn written(new: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Renames `new` to `file` and syncs the directory.
-fn in_place(new: &Path, file: &Path) -> io::Result<()> {
+fn rename_synced(new: &Path, file: &Path) -> io::Result<()> {
     fs::rename(new, file)?;
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()

@@ -12,7 +12,7 @@
 /// The maximum length of a line in bytes, including the newline.
 pub(super) const MAX_LINE: usize = 256;
 /// The name and version of the protocol.
-const MARK: &str = "WOODWARD/1";
+const PROTOCOL: &str = "WOODWARD/1";
 
 /// The client's first line, which names its group and fencing token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,36 +24,36 @@ pub(super) struct Preamble {
 impl Preamble {
     /// Formats the preamble as a line, including the newline.
     pub fn line(&self) -> String {
-        format!("{MARK} {} {}\n", self.group, self.epoch)
+        format!("{PROTOCOL} {} {}\n", self.group, self.epoch)
     }
 
     /// Parses a line without its newline.
-    pub fn read(line: &[u8]) -> Option<Preamble> {
+    pub fn parse(line: &[u8]) -> Option<Preamble> {
         let line = std::str::from_utf8(line).ok()?;
         let mut words = line.strip_suffix('\r').unwrap_or(line).split(' ');
         let (mark, group, epoch) = (words.next()?, words.next()?, words.next()?);
         // Only plain digits are accepted, not forms such as `+5`.
         let digits = epoch.bytes().all(|b| b.is_ascii_digit());
-        let whole = mark == MARK && is_name(group) && digits && words.next().is_none();
+        let whole = mark == PROTOCOL && is_name(group) && digits && words.next().is_none();
         whole.then_some(())?;
         Some(Preamble { group: group.to_owned(), epoch: epoch.parse().ok()? })
     }
 }
 
 /// Formats the proxy's response. `refused` is the reason for a refusal.
-pub(super) fn answer(refused: Option<&str>) -> String {
+pub(super) fn format_response(refused: Option<&str>) -> String {
     match refused {
-        None => format!("{MARK} ok\n"),
+        None => format!("{PROTOCOL} ok\n"),
         Some(why) => {
             let why: String = why.chars().filter(|c| !c.is_control()).take(MAX_LINE / 2).collect();
-            format!("{MARK} refused: {why}\n")
+            format!("{PROTOCOL} refused: {why}\n")
         }
     }
 }
 
 /// Parses the proxy's response without its newline. The error is the reason for the refusal.
-pub(super) fn understand(line: &str) -> Result<(), String> {
-    match line.strip_prefix(MARK).map(str::trim) {
+pub(super) fn parse_response(line: &str) -> Result<(), String> {
+    match line.strip_prefix(PROTOCOL).map(str::trim) {
         Some("ok") => Ok(()),
         Some(words) => Err(words.strip_prefix("refused: ").unwrap_or(words).to_owned()),
         None => Err(format!("it is not a `woodward guard proxy`: it sent {line:?}")),
@@ -70,26 +70,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_is_understood() {
+    fn preamble_and_response_round_trip() {
         let one = Preamble { group: "acs-1.main".into(), epoch: u64::MAX };
-        assert_eq!(Preamble::read(one.line().trim_end().as_bytes()), Some(one));
-        assert_eq!(understand(answer(None).trim_end()), Ok(()));
-        assert_eq!(understand(answer(Some("too\nold")).trim_end()), Err("tooold".to_owned()));
-        assert!(understand("220 mail.example ESMTP").is_err());
+        assert_eq!(Preamble::parse(one.line().trim_end().as_bytes()), Some(one));
+        assert_eq!(parse_response(format_response(None).trim_end()), Ok(()));
+        assert_eq!(parse_response(format_response(Some("too\nold")).trim_end()), Err("tooold".to_owned()));
+        assert!(parse_response("220 mail.example ESMTP").is_err());
     }
 
     #[test]
-    fn anything_else_is_not() {
+    fn malformed_preambles_are_rejected() {
         for line in
             ["", "WOODWARD/1", "WOODWARD/1 acs", "WOODWARD/1 acs x", "WOODWARD/1 acs -1", "WOODWARD/1 acs +1"]
         {
-            assert_eq!(Preamble::read(line.as_bytes()), None, "{line}");
+            assert_eq!(Preamble::parse(line.as_bytes()), None, "{line}");
         }
         for line in
             ["WOODWARD/2 acs 1", "WOODWARD/1  1", "WOODWARD/1 acs 1 2", "WOODWARD/1 acs 99999999999999999999"]
         {
-            assert_eq!(Preamble::read(line.as_bytes()), None, "{line}");
+            assert_eq!(Preamble::parse(line.as_bytes()), None, "{line}");
         }
-        assert_eq!(Preamble::read(b"\xff\xfe"), None);
+        assert_eq!(Preamble::parse(b"\xff\xfe"), None);
     }
 }

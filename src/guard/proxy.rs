@@ -22,8 +22,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::preamble::{MAX_LINE, Preamble, answer, is_name};
-use crate::report::{Code, Failure, say};
+use super::preamble::{MAX_LINE, Preamble, format_response, is_name};
+use crate::report::{Code, Failure, print_stderr};
 
 /// The timeout for receiving the preamble, and for connecting to the resource.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,55 +53,55 @@ pub struct Args {
 
 /// Runs `guard proxy` until the process is killed.
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
-    let newest = Newest::open(args.group, args.state)?;
+    let newest = TokenStore::open(args.group, args.state)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| Failure::new(Code::Failed, format!("cannot start the proxy: {e}")))?;
     runtime.block_on(serve(&args.listen, args.to, newest))
 }
 
-async fn serve(listen: &str, to: String, newest: Newest) -> Result<ExitCode, Failure> {
+async fn serve(listen: &str, to: String, newest: TokenStore) -> Result<ExitCode, Failure> {
     let cannot = |e| Failure::new(Code::Failed, format!("cannot listen at {listen}: {e}"));
     let listener = TcpListener::bind(listen).await.map_err(cannot)?;
     if let Ok(at) = listener.local_addr() {
-        say(format_args!("listening at {at}, for {to}"));
+        print_stderr(format_args!("listening at {at}, for {to}"));
     }
     if newest.file.is_none() {
-        say("no --state: after a restart, an outdated token is accepted until a newer one is seen");
+        print_stderr("no --state: after a restart, an outdated token is accepted until a newer one is seen");
     }
     let shared = Arc::new((to, Mutex::new(newest)));
     loop {
         match listener.accept().await {
-            Ok((client, from)) => _ = tokio::spawn(connection(client, from, Arc::clone(&shared))),
+            Ok((client, from)) => _ = tokio::spawn(handle_connection(client, from, Arc::clone(&shared))),
             // The process is out of file descriptors until a connection closes.
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
 }
 
-type Shared = Arc<(String, Mutex<Newest>)>;
+type Shared = Arc<(String, Mutex<TokenStore>)>;
 
-async fn connection(mut client: TcpStream, from: SocketAddr, shared: Shared) {
+async fn handle_connection(mut client: TcpStream, from: SocketAddr, shared: Shared) {
     let (to, newest) = &*shared;
-    match admitted(&mut client, to, newest).await {
+    match open_session(&mut client, to, newest).await {
         Ok(Some(mut let_in)) => {
             keep_alive(&client);
             keep_alive(&let_in.resource);
-            let_in.pass(&mut client).await;
+            let_in.forward(&mut client).await;
         }
         // A client that sent nothing was probably checking whether the port is open.
         Ok(None) | Err(Refusal::Gone) => {}
-        Err(Refusal::Words(why)) => {
-            say(format_args!("refused {from}: {why}"));
+        Err(Refusal::Rejected(why)) => {
+            print_stderr(format_args!("refused {from}: {why}"));
             let _ = timeout(TIMEOUT, refuse(&mut client, &why)).await;
         }
-        Err(Refusal::Late) => say(format_args!("refused {from}: timed out")),
+        Err(Refusal::TimedOut) => print_stderr(format_args!("refused {from}: timed out")),
     }
 }
 
 /// Sends the refusal and waits until the client closes. Closing with unread data would reset the connection
 /// and discard the response.
 async fn refuse(client: &mut TcpStream, why: &str) -> io::Result<()> {
-    client.write_all(answer(Some(why)).as_bytes()).await?;
+    client.write_all(format_response(Some(why)).as_bytes()).await?;
     client.shutdown().await?;
     let mut rest = [0; 1024];
     loop {
@@ -118,9 +118,9 @@ enum Refusal {
     /// The client has gone away.
     Gone,
     /// The client or the resource did not respond in time.
-    Late,
+    TimedOut,
     /// The connection is refused for this reason.
-    Words(String),
+    Rejected(String),
 }
 
 impl From<io::Error> for Refusal {
@@ -130,7 +130,7 @@ impl From<io::Error> for Refusal {
 }
 
 /// An accepted connection, which is forwarded as long as no newer epoch appears.
-struct LetIn {
+struct Session {
     resource: TcpStream,
     epoch: u64,
     newest: watch::Receiver<u64>,
@@ -140,40 +140,40 @@ struct LetIn {
 /// client sent nothing.
 ///
 /// The time that saving the epoch takes does not count toward a timeout.
-async fn admitted(
+async fn open_session(
     client: &mut TcpStream,
     to: &str,
-    newest: &Mutex<Newest>,
-) -> Result<Option<LetIn>, Refusal> {
-    let said = timeout(TIMEOUT, preamble(client)).await.map_err(|_| Refusal::Late)??;
+    newest: &Mutex<TokenStore>,
+) -> Result<Option<Session>, Refusal> {
+    let said = timeout(TIMEOUT, read_preamble(client)).await.map_err(|_| Refusal::TimedOut)??;
     let Some((Preamble { group, epoch }, rest)) = said else { return Ok(None) };
-    let receiver = lock(newest).admit(&group, epoch).map_err(Refusal::Words)?;
+    let receiver = lock(newest).admit(&group, epoch).map_err(Refusal::Rejected)?;
     let connected = async {
         let resource = TcpStream::connect(to).await;
-        let resource = resource.map_err(|e| Refusal::Words(format!("cannot reach {to}: {e}")))?;
-        let mut let_in = LetIn { resource, epoch, newest: receiver };
+        let resource = resource.map_err(|e| Refusal::Rejected(format!("cannot reach {to}: {e}")))?;
+        let mut let_in = Session { resource, epoch, newest: receiver };
         // A newer epoch may have arrived while connecting.
-        if let_in.is_over() {
-            return Err(Refusal::Words(older(epoch, &group, *let_in.newest.borrow())));
+        if let_in.is_outdated() {
+            return Err(Refusal::Rejected(outdated_message(epoch, &group, *let_in.newest.borrow())));
         }
-        client.write_all(answer(None).as_bytes()).await?;
+        client.write_all(format_response(None).as_bytes()).await?;
         let (_, mut resource) = let_in.resource.split();
-        hand_over(&rest, &mut resource, epoch, &let_in.newest).await?;
+        write_if_current(&rest, &mut resource, epoch, &let_in.newest).await?;
         Ok(Some(let_in))
     };
-    timeout(TIMEOUT, connected).await.map_err(|_| Refusal::Late)?
+    timeout(TIMEOUT, connected).await.map_err(|_| Refusal::TimedOut)?
 }
 
 /// Reads the preamble and returns it with the data that followed it. Returns `None` if the client sent
 /// nothing.
-async fn preamble(client: &mut TcpStream) -> Result<Option<(Preamble, Vec<u8>)>, Refusal> {
+async fn read_preamble(client: &mut TcpStream) -> Result<Option<(Preamble, Vec<u8>)>, Refusal> {
     let mut received = Vec::new();
     let end = loop {
         if let Some(end) = received.iter().position(|b| *b == b'\n') {
             break end;
         }
         if received.len() >= MAX_LINE {
-            return Err(Refusal::Words("the connection did not start with a guard handshake".into()));
+            return Err(Refusal::Rejected("the connection did not start with a guard handshake".into()));
         }
         client.readable().await?;
         let mut piece = [0; MAX_LINE];
@@ -185,18 +185,18 @@ async fn preamble(client: &mut TcpStream) -> Result<Option<(Preamble, Vec<u8>)>,
             Err(e) => return Err(e.into()),
         }
     };
-    let preamble = Preamble::read(&received[..end])
-        .ok_or_else(|| Refusal::Words("the connection did not start with a guard handshake".into()))?;
+    let preamble = Preamble::parse(&received[..end])
+        .ok_or_else(|| Refusal::Rejected("the connection did not start with a guard handshake".into()))?;
     Ok(Some((preamble, received.split_off(end + 1))))
 }
 
-impl LetIn {
-    fn is_over(&self) -> bool {
+impl Session {
+    fn is_outdated(&self) -> bool {
         *self.newest.borrow() > self.epoch
     }
 
     /// Forwards data until both sides have closed, or until a newer epoch appears.
-    async fn pass(&mut self, client: &mut TcpStream) {
+    async fn forward(&mut self, client: &mut TcpStream) {
         let epoch = self.epoch;
         let mut seen = self.newest.clone();
         let cut = {
@@ -230,7 +230,7 @@ async fn pump(
         from.readable().await?;
         match from.try_read(&mut piece) {
             Ok(0) => return to.shutdown().await,
-            Ok(n) => hand_over(&piece[..n], to, epoch, newest).await?,
+            Ok(n) => write_if_current(&piece[..n], to, epoch, newest).await?,
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
             Err(e) => return Err(e),
         }
@@ -239,7 +239,7 @@ async fn pump(
 
 /// Writes `bytes`, checking the newest epoch immediately before each write. No other task can run between the
 /// check and the write.
-async fn hand_over(
+async fn write_if_current(
     mut bytes: &[u8],
     to: &mut WriteHalf<'_>,
     epoch: u64,
@@ -264,18 +264,18 @@ fn keep_alive(stream: &TcpStream) {
     let _ = setsockopt(stream, sockopt::KeepAlive, &true);
 }
 
-fn older(epoch: u64, group: &str, newest: u64) -> String {
+fn outdated_message(epoch: u64, group: &str, newest: u64) -> String {
     format!("token {epoch} of {group} is outdated, {newest} has been seen")
 }
 
-fn lock(newest: &Mutex<Newest>) -> MutexGuard<'_, Newest> {
+fn lock(newest: &Mutex<TokenStore>) -> MutexGuard<'_, TokenStore> {
     newest.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The newest fencing token of each group.
 #[derive(Debug)]
-struct Newest {
-    only: Option<String>,
+struct TokenStore {
+    only_group: Option<String>,
     groups: BTreeMap<String, watch::Sender<u64>>,
     file: Option<PathBuf>,
     /// A lock that keeps a second proxy from using the same file, because each would trust only its own
@@ -283,13 +283,13 @@ struct Newest {
     _lock: Option<Flock<File>>,
 }
 
-impl Newest {
-    fn open(only: Option<String>, file: Option<PathBuf>) -> Result<Newest, Failure> {
-        let mut newest = Newest { only, groups: BTreeMap::new(), file, _lock: None };
+impl TokenStore {
+    fn open(only_group: Option<String>, file: Option<PathBuf>) -> Result<TokenStore, Failure> {
+        let mut newest = TokenStore { only_group, groups: BTreeMap::new(), file, _lock: None };
         let Some(file) = &newest.file else { return Ok(newest) };
         let cannot =
             |why: String| Failure::new(Code::Failed, format!("cannot use {}: {why}", file.display()));
-        let name = beside(file, ".lock");
+        let name = with_suffix(file, ".lock");
         let lock = File::options().create(true).truncate(false).write(true).open(&name);
         let lock = lock.map_err(|e| cannot(e.to_string()))?;
         let lock = Flock::lock(lock, FlockArg::LockExclusiveNonblock)
@@ -315,37 +315,41 @@ impl Newest {
     /// Admits a token unless it is outdated. A newer token is saved before it takes effect, and then
     /// connections with older tokens are notified.
     fn admit(&mut self, group: &str, epoch: u64) -> Result<watch::Receiver<u64>, String> {
-        if self.only.as_deref().is_some_and(|only| only != group) {
+        if self.only_group.as_deref().is_some_and(|only| only != group) {
             return Err(format!("this proxy does not accept the group {group}"));
         }
         let newest = self.groups.get(group).map_or(0, |sender| *sender.borrow());
         if epoch < newest {
-            return Err(older(epoch, group, newest));
+            return Err(outdated_message(epoch, group, newest));
         }
         if epoch > newest {
-            self.write_down(group, epoch).map_err(|e| format!("cannot save the token: {e}"))?;
+            self.save(group, epoch).map_err(|e| format!("cannot save the token: {e}"))?;
         }
         let sender = self.groups.entry(group.to_owned()).or_insert_with(|| watch::channel(epoch).0);
         if epoch > newest {
             let cut = sender.receiver_count();
             sender.send_replace(epoch);
-            let cut = if cut == 0 { String::new() } else { format!("; closed {cut} connection(s) with older tokens") };
-            say(format_args!("accepted the new token {epoch} of {group}{cut}"));
+            let cut = if cut == 0 {
+                String::new()
+            } else {
+                format!("; closed {cut} connection(s) with older tokens")
+            };
+            print_stderr(format_args!("accepted the new token {epoch} of {group}{cut}"));
         }
         Ok(sender.subscribe())
     }
 
-    fn write_down(&self, group: &str, epoch: u64) -> io::Result<()> {
+    fn save(&self, group: &str, epoch: u64) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         let mut all: BTreeMap<&str, u64> =
             self.groups.iter().map(|(group, sender)| (group.as_str(), *sender.borrow())).collect();
         all.insert(group, epoch);
         let text: String = all.iter().map(|(group, epoch)| format!("{group} {epoch}\n")).collect();
-        super::lasting(file, &beside(file, ".new"), &text)
+        super::write_atomically(file, &with_suffix(file, ".new"), &text)
     }
 }
 
-fn beside(file: &Path, end: &str) -> PathBuf {
+fn with_suffix(file: &Path, end: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(end);
     name.into()
@@ -356,16 +360,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_written_down_before_it_is_believed() {
+    fn a_token_is_saved_before_it_takes_effect() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("newest");
-        let open = || Newest::open(None, Some(file.clone()));
+        let open = || TokenStore::open(None, Some(file.clone()));
         let mut newest = open().expect("it can be used");
         newest.admit("a", 7).expect("the first");
         newest.admit("b", 3).expect("of another group");
         assert!(open().is_err(), "it is in use");
         drop(newest);
-        crate::os::tests::closed_everywhere();
+        crate::os::tests::wait_for_pending_execs();
         let mut newest = open().expect("it can be used again");
         assert!(
             newest.admit("a", 6).is_err() && newest.admit("a", 7).is_ok() && newest.admit("b", 4).is_ok()
@@ -376,11 +380,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_understood_lets_nobody_in() {
+    fn a_corrupt_state_file_prevents_the_proxy_from_starting() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("newest");
         fs::write(&file, "a 7\nb\n").expect("it can be written");
-        let failure = Newest::open(None, Some(file)).expect_err("line 2 is broken");
+        let failure = TokenStore::open(None, Some(file)).expect_err("line 2 is broken");
         assert!(failure.message.contains("line 2"), "{}", failure.message);
     }
 }

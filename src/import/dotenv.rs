@@ -13,7 +13,7 @@ pub struct Variable {
     pub name: String,
     pub value: String,
     /// Whether woodward's `environment_file` parser would produce the same value.
-    pub is_same_here: bool,
+    pub same_in_woodward: bool,
 }
 
 /// Parses a file as Compose does, and returns its variables in order. `$NAME` can refer to `environment` and
@@ -42,13 +42,14 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
             return Err(wrong("no variable name before `=`"));
         }
-        let fill = |text: &str| interpolation::fill(text, &known, &mut Vec::new()).map_err(|why| wrong(&why));
+        let fill =
+            |text: &str| interpolation::interpolate(text, &known, &mut Vec::new()).map_err(|why| wrong(&why));
         let (value, is_same) = match value.chars().next() {
             Some(quote @ ('"' | '\'')) => {
                 let mut rest = value[1..].to_owned();
                 let mut last_line = 0;
                 let end = loop {
-                    if let Some(end) = closing(&rest[last_line..], quote) {
+                    if let Some(end) = find_closing_quote(&rest[last_line..], quote) {
                         break last_line + end;
                     }
                     let (_, more) = lines.next().ok_or_else(|| wrong("a quote is never closed"))?;
@@ -58,7 +59,7 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
                 let inner = &rest[..end];
                 match quote {
                     '\'' => (inner.replace("\\'", "'"), !inner.contains("\\'")),
-                    _ => (fill(&unescaped(inner))?, !inner.contains('$') && has_known_escapes(inner)),
+                    _ => (fill(&unescape(inner))?, !inner.contains('$') && has_known_escapes(inner)),
                 }
             }
             _ => {
@@ -70,7 +71,7 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
         // The value is kept twice.
         EXPANDED_SIZE.add(&mut expanded, 2 * value.len()).map_err(|exceeded| wrong(&exceeded.to_string()))?;
         known.insert(name.to_owned(), value.clone());
-        all.push(Variable { name: name.to_owned(), value, is_same_here: is_same && !has_colon });
+        all.push(Variable { name: name.to_owned(), value, same_in_woodward: is_same && !has_colon });
     }
     // The last assignment to a name wins.
     let mut names = BTreeSet::new();
@@ -84,8 +85,9 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
 pub fn read_raw(text: &str) -> Vec<Variable> {
     let pairs = text.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
         let (name, value) = line.trim_start().split_once('=')?;
-        let is_same_here = value == value.trim() && !value.starts_with(['"', '\'']) && !value.ends_with('\\');
-        Some(Variable { name: name.to_owned(), value: value.to_owned(), is_same_here })
+        let same_in_woodward =
+            value == value.trim() && !value.starts_with(['"', '\'']) && !value.ends_with('\\');
+        Some(Variable { name: name.to_owned(), value: value.to_owned(), same_in_woodward })
     });
     pairs.collect()
 }
@@ -135,7 +137,7 @@ fn has_known_escapes(text: &str) -> bool {
 }
 
 /// Returns the offset of the closing quote.
-fn closing(text: &str, quote: char) -> Option<usize> {
+fn find_closing_quote(text: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     text.char_indices().find_map(|(at, c)| {
         let ends = c == quote && !escaped;
@@ -144,7 +146,7 @@ fn closing(text: &str, quote: char) -> Option<usize> {
     })
 }
 
-fn unescaped(text: &str) -> String {
+fn unescape(text: &str) -> String {
     let mut out = String::new();
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -180,12 +182,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_read_as_compose_does() {
+    fn values_are_parsed_like_in_compose() {
         let environment = BTreeMap::from([("HOME".to_owned(), "/home/ana".to_owned())]);
         let check = |text: &str, value: &str, is_same_here: bool| {
             let all = read(text, &environment).expect("readable");
             let last = all.last().expect("a variable");
-            assert_eq!((&*last.value, last.is_same_here), (value, is_same_here), "{text}");
+            assert_eq!((&*last.value, last.same_in_woodward), (value, is_same_here), "{text}");
         };
         check("A=1\nexport B = two words\n", "two words", true);
         check("B=two words # c\n", "two words", false);
@@ -202,14 +204,14 @@ mod tests {
     }
 
     #[test]
-    fn a_raw_value_is_all_that_stands_behind_the_name() {
+    fn a_raw_value_is_everything_after_the_equals_sign() {
         let all = read_raw("# c\nA=s3c$ret # x\nB='b'\n");
-        let all: Vec<_> = all.iter().map(|one| (&*one.name, &*one.value, one.is_same_here)).collect();
+        let all: Vec<_> = all.iter().map(|one| (&*one.name, &*one.value, one.same_in_woodward)).collect();
         assert_eq!(all, [("A", "s3c$ret # x", true), ("B", "'b'", false)]);
     }
 
     #[test]
-    fn foreman_fills_nothing_in() {
+    fn foreman_does_not_substitute_variables() {
         let check = |text: &str, value: &str| {
             assert_eq!(read_for_foreman(text), [("A".to_owned(), value.to_owned())], "{text}");
         };

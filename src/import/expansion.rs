@@ -6,7 +6,7 @@ use crate::input::limits::VALUE_SIZE;
 
 /// Expands each `%(name)s`, using `value` to look up the name. `%%` is a percent sign. As in Python, any
 /// other use of `%` is an error.
-pub fn percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>) -> Result<String, String> {
+pub fn expand_percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>) -> Result<String, String> {
     let mut out = String::new();
     let mut rest = text;
     while let Some(at) = rest.find('%') {
@@ -24,7 +24,7 @@ pub fn percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>) -> Res
         let value = value(name).ok_or_else(|| format!("cannot expand %({name})s: unknown name"))?;
         VALUE_SIZE.check(width(format).unwrap_or(0))?;
         out.push_str(
-            &formatted(&value, format, kind)
+            &format_value(&value, format, kind)
                 .ok_or_else(|| format!("cannot expand %({name}){format}{kind}: unsupported format"))?,
         );
         VALUE_SIZE.check(out.len())?;
@@ -44,7 +44,7 @@ fn width(format: &str) -> Option<usize> {
 
 /// Formats a value by a specification such as `02d`, `s` or `-5s`. It adds the padding itself, because
 /// `format!` panics at a width over 65535.
-fn formatted(value: &str, format: &str, kind: &str) -> Option<String> {
+fn format_value(value: &str, format: &str, kind: &str) -> Option<String> {
     let text = match kind {
         "d" | "i" | "u" => value.parse::<i64>().ok()?.to_string(),
         "s" => value.to_owned(),
@@ -62,8 +62,8 @@ fn formatted(value: &str, format: &str, kind: &str) -> Option<String> {
 }
 
 /// Parses a list of assignments such as `A="x,y",B=z`. Any one token may separate two assignments.
-pub fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
-    let words = words(text)?;
+pub fn parse_assignments(text: &str) -> Result<BTreeMap<String, String>, String> {
+    let words = tokenize(text)?;
     let mut pairs = BTreeMap::new();
     for pair in words.chunks(4) {
         match pair {
@@ -82,7 +82,7 @@ pub fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
 }
 
 /// Splits text into tokens: bare words, quoted strings, and single characters of any other kind.
-fn words(text: &str) -> Result<Vec<String>, String> {
+fn tokenize(text: &str) -> Result<Vec<String>, String> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || "_/.+-():\u{e000}\u{e001}".contains(c);
     let mut words = Vec::new();
     let mut rest = text.trim_start();
@@ -107,9 +107,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_filled_in_as_python_does() {
+    fn names_are_expanded_like_in_python() {
         let check = |text: &str, expected: Result<&str, &str>| {
-            let filled = percent(text, &mut |name| (name == "n").then(|| "7".to_owned()));
+            let filled = expand_percent(text, &mut |name| (name == "n").then(|| "7".to_owned()));
             match (filled, expected) {
                 (Ok(filled), Ok(expected)) => assert_eq!(filled, expected, "{text}"),
                 (Err(why), Err(expected)) => assert!(why.contains(expected), "{text}: {why}"),
@@ -122,17 +122,17 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_split_as_shlex_does() {
+    fn assignments_are_split_like_in_shlex() {
         let check = |text: &str, expected: &[(&str, &str)]| {
             let expected =
                 expected.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-            assert_eq!(pairs(text), Ok(expected), "{text}");
+            assert_eq!(parse_assignments(text), Ok(expected), "{text}");
         };
         check(
             "A=1,\n  B=\"x,y=z\" , C='it is',D=/usr/bin:/bin,",
             &[("A", "1"), ("B", "x,y=z"), ("C", "it is"), ("D", "/usr/bin:/bin")],
         );
         check("", &[]);
-        assert!(["A", "A=\"x", "A=a@b"].iter().all(|text| pairs(text).is_err()));
+        assert!(["A", "A=\"x", "A=a@b"].iter().all(|text| parse_assignments(text).is_err()));
     }
 }

@@ -14,48 +14,48 @@ pub struct Section {
     /// The name between the brackets.
     pub name: String,
     /// The position of the section's first header, as `FILE:LINE`.
-    pub place: String,
+    pub location: String,
     /// The caller's index of the file that has the first header.
     pub file: usize,
     /// The section's values, by lower-case key.
-    pub keys: BTreeMap<String, Entry>,
+    pub keys: BTreeMap<String, IniValue>,
 }
 
 /// The value of a key and its position.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Entry {
+pub struct IniValue {
     /// The text of the value. Continuation lines are joined with newlines.
     pub value: String,
     /// The position, as `FILE:LINE`.
-    pub place: String,
+    pub location: String,
     /// The caller's index of the file that contains the value.
     pub file: usize,
 }
 
 /// Parses a file, adding its contents to `sections` and its syntax errors to `errors`.
-pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, wrong: &mut Vec<String>) {
+pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, errors: &mut Vec<String>) {
     let (mut section, mut key) = (None, None::<String>);
     let mut indent = 0;
     let mut positions: BTreeMap<String, usize> =
         sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect();
     for (number, line) in text.lines().enumerate() {
         let place = format!("{name}:{}", number + 1);
-        if let Err(exceeded) = ERRORS.check(wrong.len()).and(CHILDREN.check(sections.len())) {
-            wrong.push(format!("{place}: {exceeded}"));
+        if let Err(exceeded) = ERRORS.check(errors.len()).and(CHILDREN.check(sections.len())) {
+            errors.push(format!("{place}: {exceeded}"));
             return;
         }
-        let (code, commented) = uncommented(line);
+        let (code, commented) = strip_comment(line);
         let value = code.trim();
         if value.is_empty() {
             // A blank line can be part of a multi-line value, but a comment line is not.
-            if let (Some(entry), false) = (entry(sections, section, key.as_deref()), commented) {
+            if let (Some(entry), false) = (current_value(sections, section, key.as_deref()), commented) {
                 entry.value.push('\n');
             }
             continue;
         }
         let own = line.len() - line.trim_start().len();
         if own > indent
-            && let Some(entry) = entry(sections, section, key.as_deref())
+            && let Some(entry) = current_value(sections, section, key.as_deref())
         {
             entry.value.push('\n');
             entry.value.push_str(value);
@@ -66,21 +66,26 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, wr
         {
             key = None;
             section = Some(*positions.entry(header.to_owned()).or_insert_with(|| {
-                sections.push(Section { name: header.to_owned(), place, file, ..Section::default() });
+                sections.push(Section {
+                    name: header.to_owned(),
+                    location: place,
+                    file,
+                    ..Section::default()
+                });
                 sections.len() - 1
             }));
         } else if let Some(section) = section {
             let Some((name, value)) = value.split_once(['=', ':']) else {
-                wrong
+                errors
                     .push(format!("{place}: expected a section, KEY=VALUE or an indented continuation line"));
                 continue;
             };
             let name = name.trim().to_lowercase();
-            let entry = Entry { value: value.trim().to_owned(), place, file };
+            let entry = IniValue { value: value.trim().to_owned(), location: place, file };
             sections[section].keys.insert(name.clone(), entry);
             key = Some(name);
         } else {
-            wrong.push(format!("{place}: this line comes before the first section"));
+            errors.push(format!("{place}: this line comes before the first section"));
             return;
         }
     }
@@ -89,16 +94,16 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, wr
     }
 }
 
-fn entry<'a>(
+fn current_value<'a>(
     sections: &'a mut [Section],
     section: Option<usize>,
     key: Option<&str>,
-) -> Option<&'a mut Entry> {
+) -> Option<&'a mut IniValue> {
     sections[section?].keys.get_mut(key?)
 }
 
 /// Returns a line without its comment, and whether it had one.
-fn uncommented(line: &str) -> (&str, bool) {
+fn strip_comment(line: &str) -> (&str, bool) {
     if line.trim_start().starts_with([';', '#']) {
         return ("", true);
     }
@@ -117,12 +122,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sections_are_read_as_configparser_does() {
+    fn sections_are_parsed_like_in_configparser() {
         let (mut sections, mut wrong) = (Vec::new(), Vec::new());
         let text = "; a comment\n[program:a]\nCommand = x --y=1;2 ; not this\nenvironment=A=1,\n   B=2\n# nor this\n\n  , C=3\n\
                     autostart: no\nnonsense\n[program:b]\n[program:a]\ncommand=z\n";
         read("s.conf", 0, text, &mut sections, &mut wrong);
-        let value = |key: &str| sections[0].keys.get(key).map(|entry| (&*entry.value, &*entry.place));
+        let value = |key: &str| sections[0].keys.get(key).map(|entry| (&*entry.value, &*entry.location));
         assert_eq!(value("command"), Some(("z", "s.conf:13")));
         assert_eq!(value("environment"), Some(("A=1,\nB=2\n\n, C=3", "s.conf:4")));
         assert_eq!(value("autostart"), Some(("no", "s.conf:9")));

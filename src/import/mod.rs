@@ -84,8 +84,8 @@ impl Asked {
 
     /// Formats a path for the tree file. A path below the tree's directory is written relative to `${dir}`,
     /// so that both can be moved together.
-    fn path(&self, path: &Path) -> String {
-        let path = clean(path);
+    fn path_in_tree(&self, path: &Path) -> String {
+        let path = normalize(path);
         match self.tree.as_ref().and_then(|tree| path.strip_prefix(tree).ok()) {
             Some(rest) if rest.as_os_str().is_empty() => variable("dir"),
             Some(rest) => format!("{}/{}", variable("dir"), rest.display()),
@@ -95,7 +95,7 @@ impl Asked {
 }
 
 /// Removes `.` and `..` from a path without accessing the file system.
-fn clean(path: &Path) -> PathBuf {
+fn normalize(path: &Path) -> PathBuf {
     let mut clean = PathBuf::new();
     for part in path.components() {
         match part {
@@ -109,29 +109,29 @@ fn clean(path: &Path) -> PathBuf {
 
 /// Placeholders for the `${` and `}` of a tree variable. They distinguish it from a literal `${` in the
 /// imported text.
-const OPEN: char = '\u{e000}';
-const CLOSE: char = '\u{e001}';
+const VARIABLE_OPEN: char = '\u{e000}';
+const VARIABLE_CLOSE: char = '\u{e001}';
 
 /// Returns a placeholder that becomes `${NAME}` in the tree file.
 fn variable(name: &str) -> String {
-    format!("{OPEN}{name}{CLOSE}")
+    format!("{VARIABLE_OPEN}{name}{VARIABLE_CLOSE}")
 }
 
 /// Returns the text of a tree file, with the placeholders replaced by variables.
-fn tree(root: &Node) -> String {
-    root.root().replace(OPEN, "${").replace(CLOSE, "}")
+fn render_tree(root: &Node) -> String {
+    root.to_toml().replace(VARIABLE_OPEN, "${").replace(VARIABLE_CLOSE, "}")
 }
 
 /// Returns the tree file comment for an item that was not imported. It names the source file without its
 /// directory.
-fn comment(place: &str, what: &str, why: &str) -> String {
+fn skipped_comment(place: &str, what: &str, why: &str) -> String {
     format!("left: {what} ({}): {why}", place.rsplit('/').next().unwrap_or(place))
 }
 
 /// Shortens a line of input for use in a message, and replaces its control characters.
-fn short(text: &str) -> String {
+fn abbreviate(text: &str) -> String {
     let clean: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    let clean = clean.replace(OPEN, "${").replace(CLOSE, "}");
+    let clean = clean.replace(VARIABLE_OPEN, "${").replace(VARIABLE_CLOSE, "}");
     match clean.char_indices().nth(57) {
         Some((at, _)) => format!("{}...", &clean[..at]),
         None => clean,
@@ -140,11 +140,11 @@ fn short(text: &str) -> String {
 
 /// The IDs that are already in use among siblings.
 #[derive(Default)]
-struct Ids(std::collections::BTreeSet<String>);
+struct UniqueIds(std::collections::BTreeSet<String>);
 
-impl Ids {
+impl UniqueIds {
     /// Returns an unused ID for `name`, appending `_` as often as needed.
-    fn take(&mut self, name: &str) -> String {
+    fn allocate(&mut self, name: &str) -> String {
         let mut id = crate::tree::write::id(name);
         while !self.0.insert(id.clone()) {
             id.push('_');
@@ -154,9 +154,9 @@ impl Ids {
 }
 
 /// Marks a child as one that an operator must start manually.
-fn not_at_boot(node: &mut Node) {
+fn disable_autostart(node: &mut Node) {
     node.set("autostart", "false");
 }
 
 /// The note for a child that is not started automatically.
-const NOT_AT_BOOT: &str = "this service does not start automatically; start it with `woodward start`";
+const NO_AUTOSTART_NOTE: &str = "this service does not start automatically; start it with `woodward start`";

@@ -47,7 +47,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             }
             _ => out.left.push(Remark {
                 place,
-                what: super::short(line),
+                what: super::abbreviate(line),
                 why: "this line is not of the form NAME: COMMAND, so foreman ignores it too".into(),
             }),
         }
@@ -67,11 +67,12 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
         "Generated from a Procfile by `woodward import procfile`.{}",
         if out.left.is_empty() { "" } else { " Lines that begin with \"left:\" were not imported." }
     )];
-    root.comments.extend(out.left.iter().map(|left| super::comment(&left.place, &left.what, &left.why)));
-    let variables = variables(asked, foreman, &mut root, &mut out, &mut wrong);
-    root.set("defaults.working_directory", string(&asked.path(&directory)));
+    root.comments
+        .extend(out.left.iter().map(|left| super::skipped_comment(&left.place, &left.what, &left.why)));
+    let variables = import_env_files(asked, foreman, &mut root, &mut out, &mut wrong);
+    root.set("defaults.working_directory", string(&asked.path_in_tree(&directory)));
     root.set("defaults.stop", "{ kill = \"group\" }");
-    let formation = formation(&foreman.formation, &types).unwrap_or_else(|why| {
+    let formation = parse_formation(&foreman.formation, &types).unwrap_or_else(|why| {
         wrong.push(why);
         BTreeMap::new()
     });
@@ -91,7 +92,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
         for number in 1..=count {
             let one = if count == 1 { name.clone() } else { format!("{name}.{number}") };
             let mut node = Node { id: id(&one), ..Node::default() };
-            node.set("command", list(words(command)));
+            node.set("command", list(command_arguments(command)));
             if name == "release" {
                 node.set("kind", string("oneshot"));
                 let why = "imported as a one-shot, because Heroku runs this command once per release";
@@ -109,12 +110,12 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     if root.children.is_empty() && wrong.is_empty() {
         wrong.push(format!("{shown}: --formation gives every process type 0 instances"));
     }
-    if wrong.is_empty() { Ok(Imported { text: super::tree(&root), ..out }) } else { Err(wrong) }
+    if wrong.is_empty() { Ok(Imported { text: super::render_tree(&root), ..out }) } else { Err(wrong) }
 }
 
 /// Reads the environment files and returns their variables. The tree refers to the files if woodward parses
 /// all of them as foreman does. Otherwise the values are copied into the tree.
-fn variables(
+fn import_env_files(
     asked: &Asked,
     foreman: &Foreman,
     root: &mut Node,
@@ -137,7 +138,8 @@ fn variables(
             Err(why) => wrong.push(why),
         }
     }
-    let absolute = |file: &PathBuf| asked.path(&std::path::absolute(file).unwrap_or_else(|_| file.clone()));
+    let absolute =
+        |file: &PathBuf| asked.path_in_tree(&std::path::absolute(file).unwrap_or_else(|_| file.clone()));
     if files.is_empty() {
     } else if plain {
         root.set("environment_file", list(files.iter().map(absolute)));
@@ -153,7 +155,7 @@ fn variables(
 }
 
 /// Parses a formation and returns the number of processes of each type.
-fn formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<String, u32>, String> {
+fn parse_formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<String, u32>, String> {
     let text = if text.trim().is_empty() { "all=1" } else { text };
     let (mut counts, mut all) = (BTreeMap::new(), 0);
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
@@ -173,7 +175,7 @@ fn formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<String, u3
 }
 
 /// Returns the arguments for a command, wrapped in `sh -c` if it needs a shell.
-fn words(command: &str) -> Vec<String> {
+fn command_arguments(command: &str) -> Vec<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || " _./:@,+=-".contains(c);
     let assigns = command.split(' ').next().is_some_and(|word| word.contains('='));
     if command.chars().all(plain) && !assigns {
@@ -193,16 +195,16 @@ mod tests {
 
     #[test]
     fn a_command_goes_through_a_shell_only_if_it_needs_one() {
-        assert_eq!(words("bin/rails  server -p 3000"), ["bin/rails", "server", "-p", "3000"]);
-        assert_eq!(words("puma -p $PORT"), ["sh", "-c", "exec puma -p $PORT"]);
-        assert_eq!(words("A=1 puma"), ["sh", "-c", "A=1 puma"]);
-        assert_eq!(words("cd x && puma"), ["sh", "-c", "cd x && puma"]);
+        assert_eq!(command_arguments("bin/rails  server -p 3000"), ["bin/rails", "server", "-p", "3000"]);
+        assert_eq!(command_arguments("puma -p $PORT"), ["sh", "-c", "exec puma -p $PORT"]);
+        assert_eq!(command_arguments("A=1 puma"), ["sh", "-c", "A=1 puma"]);
+        assert_eq!(command_arguments("cd x && puma"), ["sh", "-c", "cd x && puma"]);
     }
 
     #[test]
-    fn a_formation_counts_what_it_names_and_nothing_else() {
+    fn a_formation_starts_only_the_types_that_it_names() {
         let types = [("web".to_owned(), "a"), ("job".to_owned(), "b")];
-        let counts = |text: &str| formation(text, &types).map(|counts| (counts["web"], counts["job"]));
+        let counts = |text: &str| parse_formation(text, &types).map(|counts| (counts["web"], counts["job"]));
         assert_eq!(counts(""), Ok((1, 1)));
         assert_eq!(counts("web=2"), Ok((2, 0)));
         assert_eq!(counts("all=1, web=3"), Ok((3, 1)));

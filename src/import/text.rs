@@ -7,7 +7,7 @@ use std::path::Path;
 pub fn read(path: &Path) -> Result<String, String> {
     let name = path.display();
     let bytes = crate::input::read(path)
-        .map_err(|error| format!("cannot read {name}: {}", crate::tree::plain(&error)))?;
+        .map_err(|error| format!("cannot read {name}: {}", crate::tree::describe_io_error(&error)))?;
     decode(&bytes).map_err(|why| format!("cannot read {name}: {why}"))
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_read_as_people_save_them() {
+    fn byte_order_marks_and_crlf_line_endings_are_accepted() {
         let check = |bytes: &[u8]| assert_eq!(decode(bytes).as_deref(), Ok("ü = 1\nb\n"), "{bytes:?}");
         check("ü = 1\nb\n".as_bytes());
         check("\u{feff}ü = 1\r\nb\r\n".as_bytes());
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_said_with_its_line() {
+    fn a_decoding_error_names_its_line() {
         let check = |bytes: &[u8], expected: &str| {
             let why = decode(bytes).expect_err("it is refused");
             assert!(why.contains(expected), "{why}");

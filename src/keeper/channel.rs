@@ -21,11 +21,11 @@ pub(crate) struct Channel {
     /// The slot and generation of each refused request that has not been reported yet.
     pub refused: VecDeque<(u32, u64)>,
     /// A ping is waiting to be sent.
-    pub ping: bool,
+    pub ping_due: bool,
     /// The number of pings that the daemon has not answered yet.
     pub unanswered: u32,
     /// The daemon must be notified that the reader of the log pipes has changed.
-    pub logs: bool,
+    pub log_reader_changed: bool,
     /// The number of reaped orphans that was last reported.
     pub orphans: u64,
 }
@@ -42,7 +42,7 @@ pub(crate) enum Phase {
 
 /// The contents of a composed message, so that they can be marked as delivered once it is sent.
 #[derive(Clone, Copy)]
-pub(crate) struct Composed {
+pub(crate) struct MessageContents {
     pub phase: Phase,
     pub held: usize,
     pub refused: usize,
@@ -64,9 +64,9 @@ pub(crate) struct PendingReports<'a> {
 
 impl Channel {
     /// Fills `message` with as many pending reports as fit, and returns what it contains.
-    pub fn compose(&self, message: &mut Message, state: &PendingReports) -> Composed {
+    pub fn compose(&self, message: &mut Message, state: &PendingReports) -> MessageContents {
         let &PendingReports { table, held, lease, signals, orphans } = state;
-        let mut composed = Composed {
+        let mut composed = MessageContents {
             phase: self.phase,
             held: 0,
             refused: 0,
@@ -78,11 +78,12 @@ impl Channel {
         };
         // Skip a phase that has nothing to report. Its message would be empty and never sent, so the phase
         // would never end.
-        let behind_bank = if lease.standing().is_some() { Phase::Lease(0) } else { Phase::Entries(0) };
+        let after_descriptors = if lease.status().is_some() { Phase::Lease(0) } else { Phase::Entries(0) };
         match self.phase {
             Phase::Hello => {
                 message.report(&Report::Hello { pid: std::process::id() });
-                composed.phase = if held.get(0).is_some() { Phase::HeldDescriptors(0) } else { behind_bank };
+                composed.phase =
+                    if held.get(0).is_some() { Phase::HeldDescriptors(0) } else { after_descriptors };
             }
             Phase::HeldDescriptors(from) => {
                 while let Some((name, _)) = held.get(from + composed.held)
@@ -94,21 +95,21 @@ impl Channel {
                 }
                 let next = from + composed.held;
                 composed.phase =
-                    if held.get(next).is_some() { Phase::HeldDescriptors(next) } else { behind_bank };
+                    if held.get(next).is_some() { Phase::HeldDescriptors(next) } else { after_descriptors };
             }
             Phase::Lease(from) => {
-                if let (Some(standing), 0) = (lease.standing(), from) {
+                if let (Some(standing), 0) = (lease.status(), from) {
                     message.report(&Report::Lease(standing));
                 }
                 let mut next = from;
-                while let Some((group, term)) = lease.bound(next)
+                while let Some((group, term)) = lease.bound_group(next)
                     && message.has_room()
                 {
                     message.report(&Report::Bound { group, term });
                     next += 1;
                 }
                 composed.phase =
-                    if lease.bound(next).is_some() { Phase::Lease(next) } else { Phase::Entries(0) };
+                    if lease.bound_group(next).is_some() { Phase::Lease(next) } else { Phase::Entries(0) };
             }
             Phase::Entries(from) => {
                 let mut next = from;
@@ -127,7 +128,7 @@ impl Channel {
             Phase::Live => {
                 // Report an expired lease before the exits of the processes that were killed because of it.
                 if lease.changed
-                    && let Some(standing) = lease.standing()
+                    && let Some(standing) = lease.status()
                 {
                     message.report(&Report::Lease(standing));
                     composed.lease = true;
@@ -154,7 +155,7 @@ impl Channel {
                         message.report(&Report::Signalled { signal });
                         composed.signals |= 1 << (signal - 1);
                     }
-                    if self.logs {
+                    if self.log_reader_changed {
                         message.report(&Report::Logs);
                     }
                     if self.orphans != orphans {
@@ -162,7 +163,7 @@ impl Channel {
                         composed.orphans = orphans;
                     }
                     // The answer to this ping confirms that the daemon has read the signal reports.
-                    if self.ping || composed.signals != 0 {
+                    if self.ping_due || composed.signals != 0 {
                         message.report(&Report::Ping);
                         composed.ping = true;
                     }
@@ -172,14 +173,14 @@ impl Channel {
         composed
     }
 
-    pub fn sent(&mut self, composed: Composed) {
+    pub fn mark_sent(&mut self, composed: MessageContents) {
         let was_live = matches!(self.phase, Phase::Live);
         self.phase = composed.phase;
         self.refused.drain(..composed.refused);
         self.orphans = composed.orphans;
         self.unanswered += u32::from(composed.ping);
         if was_live {
-            (self.ping, self.logs) = (false, false);
+            (self.ping_due, self.log_reader_changed) = (false, false);
         }
     }
 }
@@ -190,18 +191,18 @@ impl Channel {
 pub(crate) struct Closed;
 
 #[repr(C, align(8))]
-struct Control([u8; 64 + 4 * DESCRIPTORS]);
+struct ControlBuffer([u8; 64 + 4 * DESCRIPTORS]);
 
 pub(crate) struct Received {
     pub length: usize,
     pub descriptors: Vec<OwnedFd>,
     /// Some of the message's descriptors could not be received (`MSG_CTRUNC`).
-    pub lost: bool,
+    pub descriptors_lost: bool,
 }
 
 /// Receives one message with its descriptors, or returns `None` if no message is waiting.
 pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, Closed> {
-    let mut control = Control([0; 64 + 4 * DESCRIPTORS]);
+    let mut control = ControlBuffer([0; 64 + 4 * DESCRIPTORS]);
     let mut piece = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
     // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received descriptor is new
     // and gets exactly one owner.
@@ -236,8 +237,8 @@ pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, 
             0 => Err(Closed),
             _ if head.msg_flags & libc::MSG_TRUNC != 0 => Err(Closed),
             n => {
-                let lost = head.msg_flags & libc::MSG_CTRUNC != 0;
-                Ok(Some(Received { length: n as usize, descriptors, lost }))
+                let descriptors_lost = head.msg_flags & libc::MSG_CTRUNC != 0;
+                Ok(Some(Received { length: n as usize, descriptors, descriptors_lost }))
             }
         }
     }
@@ -255,7 +256,7 @@ pub(crate) fn send_to(
     message: &[u8],
     descriptors: &[RawFd],
 ) -> Result<(), i32> {
-    let mut control = Control([0; 64 + 4 * DESCRIPTORS]);
+    let mut control = ControlBuffer([0; 64 + 4 * DESCRIPTORS]);
     let mut piece = libc::iovec { iov_base: message.as_ptr().cast_mut().cast(), iov_len: message.len() };
     // SAFETY: a zeroed `msghdr` is valid. Its buffers outlive the call and are only read.
     let n = unsafe {

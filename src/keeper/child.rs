@@ -8,7 +8,7 @@ use std::ffi::c_char;
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 
-use crate::image::{BOUND, HAS_DIRECTORY, HAS_IDS, HAS_NICE, HAS_UMASK, Head, Limit, Step};
+use crate::image::{BOUND, HAS_DIRECTORY, HAS_IDS, HAS_NICE, HAS_UMASK, Header, Limit, Step};
 use crate::start::Inherited;
 use crate::sys::raw;
 use crate::wire::EXTRAS;
@@ -21,7 +21,7 @@ pub(crate) struct Job {
     /// Zero on success. Otherwise the failed [`Step`] in the upper half and its errno in the lower half. The
     /// initial value is the outcome to report if the child never runs.
     pub outcome: AtomicU64,
-    pub head: Head,
+    pub head: Header,
     pub program: *const c_char,
     pub directory: *const c_char,
     pub argv: *const *const c_char,
@@ -29,7 +29,7 @@ pub(crate) struct Job {
     pub limits: *const Limit,
     pub groups: *const u32,
     /// The descriptors to use as stdin, stdout and stderr. A negative value keeps the keeper's own.
-    pub standard: [RawFd; 3],
+    pub stdio: [RawFd; 3],
     /// Additional descriptors, as pairs of the number in the child and the source descriptor.
     pub extras: [(RawFd, RawFd); EXTRAS],
     pub extra_count: usize,
@@ -42,7 +42,7 @@ pub(crate) struct Job {
     /// not needed.
     pub own_pid: *mut u8,
     /// The PID of the keeper, which is the child's parent.
-    pub keeper: u32,
+    pub keeper_pid: u32,
     pub inherited: Inherited,
 }
 
@@ -57,13 +57,13 @@ const CLOSE_RANGE_CLOEXEC: usize = 4;
 ///
 /// # Safety
 /// `job` must be the address of a [`Job`] that the keeper does not modify until `alive` is 0.
-pub(crate) unsafe extern "C" fn begin(job: usize) -> ! {
+pub(crate) unsafe extern "C" fn child_main(job: usize) -> ! {
     // SAFETY: guaranteed by the caller.
     let job = unsafe { &*(job as *const Job) };
     job.outcome.store(0, Ordering::Release);
     // SAFETY: every pointer in the job points into its slot, as `set_up_and_exec` requires.
-    let (step, errno) = unsafe { run(job) };
-    job.outcome.store(failed(step, errno as i32), Ordering::Release);
+    let (step, errno) = unsafe { set_up_and_exec(job) };
+    job.outcome.store(encode_failure(step, errno as i32), Ordering::Release);
     loop {
         // SAFETY: this exits only the child.
         unsafe { raw(libc::SYS_exit_group, [127, 0, 0, 0, 0]) };
@@ -72,7 +72,7 @@ pub(crate) unsafe extern "C" fn begin(job: usize) -> ! {
 
 /// Encodes a failure in the format of [`Job::outcome`].
 #[inline(always)]
-pub(crate) fn failed(step: Step, errno: i32) -> u64 {
+pub(crate) fn encode_failure(step: Step, errno: i32) -> u64 {
     (step as u64) << 32 | errno as u32 as u64
 }
 
@@ -93,7 +93,7 @@ fn padded<const N: usize>(given: [usize; N]) -> [usize; 5] {
 ///
 /// # Safety
 /// The same as for [`child_main`].
-unsafe fn run(job: &Job) -> (Step, isize) {
+unsafe fn set_up_and_exec(job: &Job) -> (Step, isize) {
     macro_rules! step {
         ($step:expr, $number:expr $(, $arg:expr)*) => {{
             let given = [$($arg as usize),*];
@@ -132,7 +132,7 @@ unsafe fn run(job: &Job) -> (Step, isize) {
         raw(libc::SYS_close_range, [3, u32::MAX as usize, CLOSE_RANGE_CLOEXEC, 0, 0]);
         let mut i = 0;
         while i < 3 {
-            let source = *job.standard.as_ptr().add(i);
+            let source = *job.stdio.as_ptr().add(i);
             if source >= 0 {
                 step!(Step::Descriptors, libc::SYS_dup3, source, i, 0);
             }
@@ -186,7 +186,7 @@ unsafe fn run(job: &Job) -> (Step, isize) {
             // This must follow the change of user, which would clear the setting. The signal is not sent if
             // the keeper has already died, so check the parent as well.
             step!(Step::Lease, libc::SYS_prctl, libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0);
-            if raw(libc::SYS_getppid, [0; 5]) != job.keeper as isize {
+            if raw(libc::SYS_getppid, [0; 5]) != job.keeper_pid as isize {
                 return (Step::Lease, libc::ESRCH as isize);
             }
         }

@@ -4,26 +4,26 @@ use std::fs::File;
 use std::io::Write;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-use crate::daemon::{Life, SECOND};
-use crate::foreign::{self, Identity};
+use crate::adoption::{self, ProcessIdentity};
+use crate::daemon::{DaemonState, SECOND};
 use crate::image::Step;
-use crate::keeper::{ENTRY_EVENT, Keeper, Owner};
-use crate::lease::Right;
-use crate::start::{Failure, NO_RIGHT, Source, Start};
+use crate::keeper::{ENTRY_EVENT, Keeper, SlotOwner};
+use crate::lease::LeaseState;
+use crate::start::{Failure, ImageSource, NO_LEASE, StartRequest};
 use crate::sys;
-use crate::table::{Entry, Image, State};
+use crate::table::{EntryImage, EntryState, ProcessEntry};
 use crate::wire::Status;
 
 /// The delay between SIGCHLD and the scan for orphans. Waiting for any child makes the kernel walk over all
 /// children, and reaping an orphan is not urgent.
-pub(crate) const ORPHANS: u64 = SECOND / 20;
+pub(crate) const ORPHAN_REAP_DELAY: u64 = SECOND / 20;
 
 /// The most table entries that one scan for orphans also reaps. The scan must handle some, because epoll may
 /// not be watching an entry's pidfd.
-const MISSED: usize = 8;
+const MAX_ENTRIES_PER_SCAN: usize = 8;
 
 /// A start that is waiting for a free starter slot.
-pub(crate) struct Waiting {
+pub(crate) struct QueuedStart {
     pub slot: u32,
     pub generation: u64,
     pub cgroup: Option<OwnedFd>,
@@ -32,35 +32,35 @@ pub(crate) struct Waiting {
 }
 
 impl Keeper {
-    pub fn start_waiting(&mut self, now: u64) {
-        while !self.waiting.is_empty() && self.starter.has_room(now) {
-            let Some(waiting) = self.waiting.pop_front() else { return };
+    pub fn start_queued(&mut self, now: u64) {
+        while !self.start_queue.is_empty() && self.starter.can_start(now) {
+            let Some(waiting) = self.start_queue.pop_front() else { return };
             self.start(waiting, now);
         }
     }
 
-    fn start(&mut self, waiting: Waiting, now: u64) {
+    fn start(&mut self, waiting: QueuedStart, now: u64) {
         let slot = waiting.slot;
-        self.look_at_deadline();
-        let name = self.table.get(slot).map(Entry::name);
-        let right = name.map_or(Right::Unbound, |name| self.lease.right(name));
-        if right == Right::Over {
-            return self.table.set(slot, State::Failed(NO_RIGHT));
+        self.enforce_lease();
+        let name = self.table.get(slot).map(ProcessEntry::name);
+        let right = name.map_or(LeaseState::Unbound, |name| self.lease.state_for(name));
+        if right == LeaseState::Invalid {
+            return self.table.set_state(slot, EntryState::Failed(NO_LEASE));
         }
-        self.table.cloning(slot);
+        self.table.save_cloning(slot);
         let Some(entry) = self.table.get(slot) else { return };
         let Some(image) = &entry.image else { return };
         let started = self.starter.start(
-            &Start {
+            &StartRequest {
                 image: match image {
-                    Image::File(file, length) => Source::File(file.as_raw_fd(), *length),
-                    Image::Once(bytes) => Source::Bytes(bytes),
+                    EntryImage::File(file, length) => ImageSource::File(file.as_raw_fd(), *length),
+                    EntryImage::Once(bytes) => ImageSource::Bytes(bytes),
                 },
                 additions: &waiting.additions,
                 output: entry.output.as_ref().map(AsRawFd::as_raw_fd),
                 cgroup: waiting.cgroup.as_ref().map(AsRawFd::as_raw_fd),
                 extras: &waiting.extras,
-                bound: right == Right::Stands,
+                has_lease: right == LeaseState::Valid,
             },
             now,
         );
@@ -71,47 +71,48 @@ impl Keeper {
                     // epoll will not report this exit, so the scan for orphans reaps the child.
                     sys::kill(child.pid, libc::SIGKILL, false);
                 }
-                self.owners[child.slot] = Owner::Entry(slot);
-                self.order += 1;
+                self.owners[child.slot] = SlotOwner::Entry(slot);
+                self.start_count += 1;
                 if let Some(entry) = self.table.get_mut(slot) {
                     entry.pid = child.pid;
-                    entry.identity = Identity::of(&child, entry.identity.born[0]);
+                    entry.identity = ProcessIdentity::of(&child, entry.identity.born[0]);
                     entry.pidfd = Some(child.pidfd);
-                    entry.order = self.order;
+                    entry.start_order = self.start_count;
                     entry.oom_score_adjust = child.oom_score_adjust;
                 }
-                self.table.set(slot, State::Starting { slot: child.slot });
-                self.store(slot);
+                self.table.set_state(slot, EntryState::Starting { slot: child.slot });
+                self.add_to_fd_store(slot);
             }
-            Err(failure) => self.table.set(slot, State::Failed(failure)),
+            Err(failure) => self.table.set_state(slot, EntryState::Failed(failure)),
         }
     }
 
     /// Removes a start from the queue and marks it as failed with `ECANCELED`.
-    pub fn cancel(&mut self, slot: u32) {
-        self.waiting.retain(|w| w.slot != slot);
-        self.table.set(slot, State::Failed(Failure { step: Step::Prepare, errno: libc::ECANCELED }));
+    pub fn cancel_start(&mut self, slot: u32) {
+        self.start_queue.retain(|w| w.slot != slot);
+        self.table
+            .set_state(slot, EntryState::Failed(Failure { step: Step::Prepare, errno: libc::ECANCELED }));
     }
 
     /// Checks every start in progress and handles those that have finished.
-    pub fn outcomes(&mut self, now: u64) {
+    pub fn poll_starts(&mut self, now: u64) {
         for slot in 0..self.owners.len() {
             match self.owners[slot] {
-                Owner::Nobody => {}
-                Owner::Daemon => {
-                    if let Some(outcome) = self.outcome(slot) {
-                        self.daemon_started(outcome, now);
+                SlotOwner::Free => {}
+                SlotOwner::Daemon => {
+                    if let Some(outcome) = self.take_start_outcome(slot) {
+                        self.handle_daemon_start(outcome, now);
                     }
                 }
-                Owner::Entry(entry) => match self.outcome(slot) {
-                    Some(Ok(())) => self.executed(entry),
+                SlotOwner::Entry(entry) => match self.take_start_outcome(slot) {
+                    Some(Ok(())) => self.mark_running(entry),
                     Some(Err(failure)) => {
                         // The child has exited or is about to. Reap it, but report the failed start instead
                         // of its exit status.
                         if let Some(e) = self.table.get(entry) {
-                            wait_for(e.pid);
+                            reap_blocking(e.pid);
                         }
-                        self.ended(entry, State::Failed(failure));
+                        self.record_exit(entry, EntryState::Failed(failure));
                     }
                     None => {}
                 },
@@ -119,14 +120,14 @@ impl Keeper {
         }
     }
 
-    pub fn outcome(&mut self, slot: usize) -> Option<Result<(), Failure>> {
+    pub fn take_start_outcome(&mut self, slot: usize) -> Option<Result<(), Failure>> {
         let outcome = self.starter.outcome(slot)?;
-        self.owners[slot] = Owner::Nobody;
+        self.owners[slot] = SlotOwner::Free;
         Some(outcome)
     }
 
-    pub fn executed(&mut self, slot: u32) {
-        self.table.set(slot, State::Running);
+    pub fn mark_running(&mut self, slot: u32) {
+        self.table.set_state(slot, EntryState::Running);
         if let Some(entry) = self.table.get(slot)
             && let Some(adjust) = entry.oom_score_adjust
             && let Ok(mut file) =
@@ -143,33 +144,33 @@ impl Keeper {
         let Some(entry) = self.table.get(slot) else { return false };
         let (state, pid) = (entry.state(), entry.pid);
         let Some(pidfd) = entry.pidfd.as_ref().map(AsRawFd::as_raw_fd) else { return false };
-        if let State::Starting { slot: place } = state {
-            match self.outcome(place) {
+        if let EntryState::Starting { slot: starter_slot } = state {
+            match self.take_start_outcome(starter_slot) {
                 Some(Ok(())) => {}
                 Some(Err(failure)) => {
-                    wait_for(pid);
-                    self.ended(slot, State::Failed(failure));
+                    reap_blocking(pid);
+                    self.record_exit(slot, EntryState::Failed(failure));
                     return true;
                 }
                 None => return false,
             }
         }
-        let Some(status) = wait(pidfd, pid) else { return false };
-        self.ended(slot, State::Ended(status));
+        let Some(status) = try_wait(pidfd, pid) else { return false };
+        self.record_exit(slot, EntryState::Ended(status));
         true
     }
 
-    fn ended(&mut self, slot: u32, state: State) {
+    fn record_exit(&mut self, slot: u32, state: EntryState) {
         if let Some(entry) = self.table.get_mut(slot)
             && let Some(pidfd) = entry.pidfd.take()
         {
-            self.ended.push(pidfd);
-            if matches!(state, State::Failed(_)) {
+            self.reaped_pidfds.push(pidfd);
+            if matches!(state, EntryState::Failed(_)) {
                 entry.pid = 0;
             }
             let generation = entry.generation;
-            self.table.set(slot, state);
-            self.unstore(slot, generation);
+            self.table.set_state(slot, state);
+            self.remove_from_fd_store(slot, generation);
         }
     }
 
@@ -190,19 +191,19 @@ impl Keeper {
                 }
                 info.si_pid()
             };
-            let known = self.table.iter().find(|(_, e)| e.lives() && e.pid == pid).map(|(slot, _)| slot);
-            match (pid, known, &self.daemon.life) {
+            let known = self.table.iter().find(|(_, e)| e.is_alive() && e.pid == pid).map(|(slot, _)| slot);
+            match (pid, known, &self.daemon.state) {
                 (0, ..) => return,
                 (_, Some(slot), _) => {
                     known_ones += 1;
-                    if known_ones > MISSED || !self.reap(slot) {
-                        self.orphans.due = Some(now + ORPHANS);
+                    if known_ones > MAX_ENTRIES_PER_SCAN || !self.reap(slot) {
+                        self.orphans.due = Some(now + ORPHAN_REAP_DELAY);
                         return;
                     }
                 }
-                (_, None, Life::Alive { pid: daemon, .. }) if *daemon == pid => self.daemon_ended(now),
+                (_, None, DaemonState::Alive { pid: daemon, .. }) if *daemon == pid => self.reap_daemon(now),
                 _ => {
-                    wait_for(pid);
+                    reap_blocking(pid);
                     self.orphans.reaped += 1;
                 }
             }
@@ -211,14 +212,14 @@ impl Keeper {
 }
 
 /// Reaps the process of this pidfd and returns its exit status, or `None` if it is still running.
-pub(crate) fn wait(pidfd: RawFd, pid: i32) -> Option<Status> {
+pub(crate) fn try_wait(pidfd: RawFd, pid: i32) -> Option<Status> {
     // SAFETY: a zeroed `siginfo_t` is valid, and the call writes only to `info`.
     unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
         if libc::waitid(libc::P_PIDFD, pidfd as libc::id_t, &mut info, libc::WEXITED | libc::WNOHANG) != 0 {
             // The process is not our child. Either a previous keeper started it, or other code in this
             // program has reaped it.
-            return foreign::wait(pidfd, pid);
+            return adoption::poll_exit_status(pidfd, pid);
         }
         match (info.si_pid(), info.si_code) {
             (0, _) => None,
@@ -229,7 +230,7 @@ pub(crate) fn wait(pidfd: RawFd, pid: i32) -> Option<Status> {
 }
 
 /// Waits for a child and reaps it. Use this only for a child that is about to exit.
-pub(crate) fn wait_for(pid: i32) {
+pub(crate) fn reap_blocking(pid: i32) {
     // SAFETY: a zeroed `siginfo_t` is valid.
     unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();

@@ -22,14 +22,14 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use crate::CHANNEL;
-use crate::children::{ORPHANS, wait, wait_for};
-use crate::foreign::Identity;
-use crate::keeper::{DAEMON_EVENT, Keeper, LogReader, Owner, TAKING};
-use crate::setup::say;
-use crate::start::{Failure, Source, Start};
-use crate::table::State;
+use crate::adoption::ProcessIdentity;
+use crate::children::{ORPHAN_REAP_DELAY, reap_blocking, try_wait};
+use crate::keeper::{DAEMON_EVENT, Keeper, LOG_TAKEOVER_DELAY, LogMonitor, SlotOwner};
+use crate::setup::log_line;
+use crate::start::{Failure, ImageSource, StartRequest};
+use crate::table::EntryState;
 use crate::wire::{MARK, Status};
-use crate::{strays, sweep, sys};
+use crate::{descendants, sweep, sys};
 
 /// One second, in nanoseconds.
 pub(crate) const SECOND: u64 = 1_000_000_000;
@@ -39,23 +39,23 @@ pub(crate) const MAX_MISSED_PONGS: u32 = 1;
 /// daemon restarts that are allowed during a shutdown.
 pub(crate) const HUNG_AFTER: u32 = 5;
 /// The time between SIGTERM and SIGKILL when the keeper stops the services itself.
-pub(crate) const GRACE: u64 = 10 * SECOND;
+pub(crate) const STOP_GRACE: u64 = 10 * SECOND;
 
 /// How long the keeper waits for killed processes to disappear before it exits, in milliseconds.
-const DYING: u32 = 5000;
+const KILL_WAIT_MS: u32 = 5000;
 
 /// SIGRTMIN+3, as container runtimes and systemd number it. It is the stop signal for container images that
 /// run systemd.
-const HALT: i32 = 37;
+const HALT_SIGNAL: i32 = 37;
 
 /// The signals that request a shutdown, as a mask with bit n-1 for signal n.
-pub(crate) const STOPPING: u64 =
-    1 << (libc::SIGTERM - 1) | 1 << (libc::SIGINT - 1) | 1 << (libc::SIGPWR - 1) | 1 << (HALT - 1);
+pub(crate) const STOP_SIGNALS: u64 =
+    1 << (libc::SIGTERM - 1) | 1 << (libc::SIGINT - 1) | 1 << (libc::SIGPWR - 1) | 1 << (HALT_SIGNAL - 1);
 
 /// The state of the process at the other end of the channel.
-pub(crate) enum Life {
+pub(crate) enum DaemonState {
     /// The peer is a program that embeds woodward. The keeper is a child process or a thread of that program.
-    Program,
+    HostProgram,
     /// The daemon is running as a child of the keeper.
     Alive {
         pid: i32,
@@ -65,19 +65,19 @@ pub(crate) enum Life {
         starting: Option<usize>,
     },
     /// The daemon is down and will be started at `until`.
-    Resting { until: u64 },
+    Backoff { until: u64 },
     /// The daemon has exited and will not be restarted.
     Gone,
 }
 
 /// The progress of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum ShutdownStage {
     /// No shutdown has been requested.
-    No,
+    NotRequested,
     /// The stop signal was forwarded to the daemon. `silent` counts the seconds since its last message, and
     /// `deaths` how often it has exited since the signal.
-    Told { silent: u32, deaths: u32 },
+    Forwarded { silent: u32, deaths: u32 },
     /// The keeper has sent SIGTERM to all services, and sends SIGKILL at `until`.
     Terminated { until: u64 },
     /// The keeper has sent SIGKILL to all services.
@@ -86,13 +86,13 @@ pub(crate) enum Stop {
 
 /// Computes the delay between restarts of the daemon.
 #[derive(Default)]
-pub(crate) struct Rest {
+pub(crate) struct RestartBackoff {
     failures: u32,
 }
 
-impl Rest {
+impl RestartBackoff {
     /// Returns when to restart a daemon that ran from `since` until `now`.
-    pub fn after(&mut self, since: u64, now: u64) -> u64 {
+    pub fn next_start(&mut self, since: u64, now: u64) -> u64 {
         if now.saturating_sub(since) > 10 * SECOND {
             self.failures = 0;
         }
@@ -104,9 +104,9 @@ impl Rest {
 
 impl Keeper {
     /// Queues a ping, and counts the seconds until the daemon sends any message.
-    pub fn ask(&mut self, now: u64) {
+    pub fn ping_daemon(&mut self, now: u64) {
         if let Some(channel) = &mut self.daemon.channel {
-            channel.ping = true;
+            channel.ping_due = true;
             if self.daemon.silence.is_none() {
                 self.daemon.silence = Some((now + SECOND, 0));
             }
@@ -114,143 +114,158 @@ impl Keeper {
     }
 
     /// Returns when the daemon is due to be restarted.
-    pub fn daemon_due(&self) -> Option<u64> {
-        if let Life::Resting { until } = self.daemon.life { Some(until) } else { None }
+    pub fn daemon_start_due(&self) -> Option<u64> {
+        if let DaemonState::Backoff { until } = self.daemon.state { Some(until) } else { None }
     }
 
     /// Starts the daemon or, if an upgrade is pending, executes the new keeper binary first.
-    pub fn bring_daemon(&mut self, now: u64) {
-        if self.finished().is_some() {
+    pub fn start_daemon_or_replace(&mut self, now: u64) {
+        if self.exit_code_if_done().is_some() {
             return;
         }
         if self.is_being_replaced() { self.replace(now) } else { self.start_daemon(now) }
     }
 
     pub fn start_daemon(&mut self, now: u64) {
-        if !self.starter.has_room(now) {
+        if !self.starter.can_start(now) {
             // Do not block here: programs on an unreachable file server can hang in exec for hours.
-            self.daemon.life = Life::Resting { until: now + SECOND / 100 };
+            self.daemon.state = DaemonState::Backoff { until: now + SECOND / 100 };
             return;
         }
-        let Ok((ours, theirs)) = sys::channel() else { return self.daemon_rests(now, now) };
+        let Ok((ours, theirs)) = sys::channel() else { return self.schedule_daemon_restart(now, now) };
         let extras = [(CHANNEL as u32, theirs)];
-        let image = Source::Bytes(&self.daemon.image);
-        let start =
-            Start { image, additions: b"", output: None, cgroup: None, extras: &extras, bound: false };
+        let image = ImageSource::Bytes(&self.daemon.image);
+        let start = StartRequest {
+            image,
+            additions: b"",
+            output: None,
+            cgroup: None,
+            extras: &extras,
+            has_lease: false,
+        };
         let born = sys::since_boot();
         match self.starter.start(&start, now) {
             Ok(child) => {
-                self.owners[child.slot] = Owner::Daemon;
+                self.owners[child.slot] = SlotOwner::Daemon;
                 let _ = self.epoll.add(child.pidfd.as_raw_fd(), libc::EPOLLIN, DAEMON_EVENT);
-                self.table.note_daemon(&Identity::of(&child, born));
-                self.daemon.life = Life::Alive {
+                self.table.save_daemon(&ProcessIdentity::of(&child, born));
+                self.daemon.state = DaemonState::Alive {
                     pid: child.pid,
                     pidfd: child.pidfd,
                     since: now,
                     starting: Some(child.slot),
                 };
-                if self.open(ours).is_err() {
+                if self.attach_channel(ours).is_err() {
                     sys::kill(child.pid, libc::SIGKILL, false);
                 }
             }
             Err(failure) => {
-                say(&format!("cannot start the daemon: {failure}"));
-                self.daemon_rests(now, now);
+                log_line(&format!("cannot start the daemon: {failure}"));
+                self.schedule_daemon_restart(now, now);
             }
         }
     }
 
-    pub fn daemon_started(&mut self, outcome: Result<(), Failure>, now: u64) {
-        match (outcome, &mut self.daemon.life) {
-            (Ok(()), Life::Alive { starting, .. }) => *starting = None,
-            (Err(failure), Life::Alive { pid, pidfd, since, .. }) => {
-                say(&format!("cannot start the daemon: {failure}"));
+    pub fn handle_daemon_start(&mut self, outcome: Result<(), Failure>, now: u64) {
+        match (outcome, &mut self.daemon.state) {
+            (Ok(()), DaemonState::Alive { starting, .. }) => *starting = None,
+            (Err(failure), DaemonState::Alive { pid, pidfd, since, .. }) => {
+                log_line(&format!("cannot start the daemon: {failure}"));
                 self.epoll.remove(pidfd.as_raw_fd());
-                wait_for(*pid);
+                reap_blocking(*pid);
                 let since = *since;
-                self.daemon.life = Life::Gone;
-                self.daemon_gone(since, now);
+                self.daemon.state = DaemonState::Gone;
+                self.handle_daemon_exit(since, now);
             }
-            (_, Life::Program | Life::Resting { .. } | Life::Gone) => {}
+            (_, DaemonState::HostProgram | DaemonState::Backoff { .. } | DaemonState::Gone) => {}
         }
     }
 
-    pub fn daemon_ended(&mut self, now: u64) {
-        let Life::Alive { pid, pidfd, starting, .. } = &self.daemon.life else { return };
+    pub fn reap_daemon(&mut self, now: u64) {
+        let DaemonState::Alive { pid, pidfd, starting, .. } = &self.daemon.state else { return };
         let (pid, pidfd, starting) = (*pid, pidfd.as_raw_fd(), *starting);
         if let Some(slot) = starting {
-            match self.outcome(slot) {
-                Some(outcome @ Err(_)) => return self.daemon_started(outcome, now),
+            match self.take_start_outcome(slot) {
+                Some(outcome @ Err(_)) => return self.handle_daemon_start(outcome, now),
                 Some(Ok(())) => {}
                 None => return,
             }
         }
-        let Some(status) = wait(pidfd, pid) else { return };
+        let Some(status) = try_wait(pidfd, pid) else { return };
         // The daemon has been reaped, so its PID may be reused and must not be signalled.
-        let Life::Alive { pidfd, since, .. } = std::mem::replace(&mut self.daemon.life, Life::Gone) else {
+        let DaemonState::Alive { pidfd, since, .. } =
+            std::mem::replace(&mut self.daemon.state, DaemonState::Gone)
+        else {
             return;
         };
         self.epoll.remove(pidfd.as_raw_fd());
         // Carry out the requests that the daemon sent before it exited.
         self.receive(now, usize::MAX);
-        if self.daemon.code.is_none() && self.shutdown.stage == Stop::No && !self.is_being_replaced() {
+        if self.daemon.exit_code.is_none()
+            && self.shutdown.stage == ShutdownStage::NotRequested
+            && !self.is_being_replaced()
+        {
             let how = match status {
                 Status::Code(code) => format!("exit {code}"),
                 Status::Signal(signal) => format!("signal {signal}"),
                 Status::Unknown => "unknown status".to_owned(),
             };
-            say(&format!("the daemon exited ({how}) and is being restarted; services keep running"));
+            log_line(&format!("the daemon exited ({how}) and is being restarted; services keep running"));
         }
-        self.table.note_daemon(&Identity::default());
-        self.daemon_gone(since, now);
+        self.table.save_daemon(&ProcessIdentity::default());
+        self.handle_daemon_exit(since, now);
     }
 
-    fn daemon_gone(&mut self, since: u64, now: u64) {
+    fn handle_daemon_exit(&mut self, since: u64, now: u64) {
         self.close_channel();
-        match (self.daemon.code, self.shutdown.stage) {
-            (Some(_), _) if self.init && self.table.living() == 0 => {}
+        match (self.daemon.exit_code, self.shutdown.stage) {
+            (Some(_), _) if self.init && self.table.alive_count() == 0 => {}
             (Some(_), _) => self.kill_all(now),
-            (None, Stop::No) if self.is_being_replaced() => self.daemon.life = Life::Resting { until: now },
+            (None, ShutdownStage::NotRequested) if self.is_being_replaced() => {
+                self.daemon.state = DaemonState::Backoff { until: now }
+            }
             // A daemon that keeps crashing will never finish the shutdown, even if it sends messages in
             // between.
-            (None, Stop::Told { deaths, .. }) if deaths >= HUNG_AFTER => self.terminate(now),
-            (None, Stop::Told { silent, deaths }) => {
-                self.shutdown.stage = Stop::Told { silent, deaths: deaths + 1 };
-                self.daemon_rests(since, now);
+            (None, ShutdownStage::Forwarded { deaths, .. }) if deaths >= HUNG_AFTER => {
+                self.terminate_services(now)
             }
-            (None, Stop::No) => self.daemon_rests(since, now),
-            (None, Stop::Terminated { .. } | Stop::Killed) => {}
+            (None, ShutdownStage::Forwarded { silent, deaths }) => {
+                self.shutdown.stage = ShutdownStage::Forwarded { silent, deaths: deaths + 1 };
+                self.schedule_daemon_restart(since, now);
+            }
+            (None, ShutdownStage::NotRequested) => self.schedule_daemon_restart(since, now),
+            (None, ShutdownStage::Terminated { .. } | ShutdownStage::Killed) => {}
         }
     }
 
-    fn daemon_rests(&mut self, since: u64, now: u64) {
-        self.daemon.life = Life::Resting { until: self.daemon.rest.after(since, now) };
+    fn schedule_daemon_restart(&mut self, since: u64, now: u64) {
+        self.daemon.state = DaemonState::Backoff { until: self.daemon.backoff.next_start(since, now) };
     }
 
     /// Counts another second without a message from the daemon. Takes over the log pipes or kills the daemon
     /// when a threshold is reached.
-    pub fn silent(&mut self, now: u64) {
+    pub fn count_silent_second(&mut self, now: u64) {
         let Some((_, seconds)) = &mut self.daemon.silence else { return };
         *seconds += 1;
         let seconds = *seconds;
         self.daemon.silence = Some((now + SECOND, seconds));
         if seconds == MAX_MISSED_PONGS && !self.logs.is_ours() {
             self.logs.take(false);
-            self.log_reader = LogReader::Taking { until: now + TAKING };
+            self.log_monitor = LogMonitor::TakingOver { until: now + LOG_TAKEOVER_DELAY };
             if let Some(channel) = &mut self.daemon.channel {
-                channel.logs = true;
+                channel.log_reader_changed = true;
             }
         }
-        let Life::Alive { pid, .. } = &self.daemon.life else { return };
-        if self.shutdown.stage == Stop::No && seconds >= HUNG_AFTER {
-            say("killing the daemon because it hangs");
+        let DaemonState::Alive { pid, .. } = &self.daemon.state else { return };
+        if self.shutdown.stage == ShutdownStage::NotRequested && seconds >= HUNG_AFTER {
+            log_line("killing the daemon because it hangs");
             sys::kill(*pid, if seconds == HUNG_AFTER { libc::SIGABRT } else { libc::SIGKILL }, false);
         }
     }
 
     // ---- signals and shutdown ----
 
-    pub fn signalled(&mut self, now: u64) {
+    pub fn handle_signals(&mut self, now: u64) {
         let Some(fd) = self.signals.as_ref().map(AsRawFd::as_raw_fd) else { return };
         loop {
             // SAFETY: a zeroed `signalfd_siginfo` is valid, and the call writes only to `info`.
@@ -264,13 +279,15 @@ impl Keeper {
             }
             let signal = info.ssi_signo as i32;
             if signal == libc::SIGCHLD {
-                self.orphans.due = self.orphans.due.or(Some(now + ORPHANS));
+                self.orphans.due = self.orphans.due.or(Some(now + ORPHAN_REAP_DELAY));
                 continue;
             }
-            if let Life::Program = self.daemon.life {
-                if signal == libc::SIGTERM && self.daemon.channel.is_none() && self.shutdown.stage == Stop::No
+            if let DaemonState::HostProgram = self.daemon.state {
+                if signal == libc::SIGTERM
+                    && self.daemon.channel.is_none()
+                    && self.shutdown.stage == ShutdownStage::NotRequested
                 {
-                    self.terminate(now);
+                    self.terminate_services(now);
                 }
                 continue;
             }
@@ -280,53 +297,53 @@ impl Keeper {
                 continue;
             }
             let bit = 1 << (signal - 1);
-            self.daemon.signals |= bit;
-            if STOPPING & bit != 0 && self.shutdown.stage == Stop::No {
-                self.shutdown.stage = Stop::Told { silent: 0, deaths: 0 };
-                self.shutdown.second = Some(now + SECOND);
-                self.ask(now);
+            self.daemon.pending_signals |= bit;
+            if STOP_SIGNALS & bit != 0 && self.shutdown.stage == ShutdownStage::NotRequested {
+                self.shutdown.stage = ShutdownStage::Forwarded { silent: 0, deaths: 0 };
+                self.shutdown.next_tick = Some(now + SECOND);
+                self.ping_daemon(now);
             }
         }
     }
 
     /// Advances the shutdown. Runs once a second after a stop signal, or after the daemon's `Exit` request
     /// has timed out.
-    pub fn stop_second(&mut self, now: u64) {
-        self.shutdown.second = Some(now + SECOND);
-        if self.daemon.code.is_some() {
-            match &self.daemon.life {
-                Life::Alive { pid, .. } => sys::kill(*pid, libc::SIGKILL, false),
+    pub fn shutdown_tick(&mut self, now: u64) {
+        self.shutdown.next_tick = Some(now + SECOND);
+        if self.daemon.exit_code.is_some() {
+            match &self.daemon.state {
+                DaemonState::Alive { pid, .. } => sys::kill(*pid, libc::SIGKILL, false),
                 _ => self.kill_all(now),
             }
             return;
         }
         match &mut self.shutdown.stage {
-            Stop::No => self.shutdown.second = None,
-            Stop::Told { silent, .. } => {
+            ShutdownStage::NotRequested => self.shutdown.next_tick = None,
+            ShutdownStage::Forwarded { silent, .. } => {
                 *silent += 1;
-                if *silent > HUNG_AFTER { self.terminate(now) } else { self.ask(now) }
+                if *silent > HUNG_AFTER { self.terminate_services(now) } else { self.ping_daemon(now) }
             }
-            Stop::Terminated { until } if now >= *until => self.kill_all(now),
-            Stop::Terminated { .. } => {}
-            Stop::Killed => self.kill_all(now),
+            ShutdownStage::Terminated { until } if now >= *until => self.kill_all(now),
+            ShutdownStage::Terminated { .. } => {}
+            ShutdownStage::Killed => self.kill_all(now),
         }
     }
 
     /// Stops the services without the daemon: kills the daemon, then sends SIGTERM to the services in reverse
     /// start order.
-    pub fn terminate(&mut self, now: u64) {
-        if matches!(self.daemon.life, Life::Alive { .. }) {
-            say("the daemon is not responding, so the keeper is stopping the services");
+    pub fn terminate_services(&mut self, now: u64) {
+        if matches!(self.daemon.state, DaemonState::Alive { .. }) {
+            log_line("the daemon is not responding, so the keeper is stopping the services");
         }
-        self.close_door();
-        self.shutdown.stage = Stop::Terminated { until: now + GRACE };
-        self.shutdown.second = Some(now + SECOND);
-        if let Life::Alive { pid, .. } = &self.daemon.life {
+        self.close_reconnect_socket();
+        self.shutdown.stage = ShutdownStage::Terminated { until: now + STOP_GRACE };
+        self.shutdown.next_tick = Some(now + SECOND);
+        if let DaemonState::Alive { pid, .. } = &self.daemon.state {
             sys::kill(*pid, libc::SIGKILL, false);
         }
-        self.cancel_waiting();
+        self.cancel_queued_starts();
         let mut living: Vec<_> =
-            self.table.iter().filter(|(_, e)| e.lives()).map(|(_, e)| (e.order, e)).collect();
+            self.table.iter().filter(|(_, e)| e.is_alive()).map(|(_, e)| (e.start_order, e)).collect();
         living.sort_unstable_by_key(|(order, _)| *order);
         for (_, entry) in living.into_iter().rev() {
             entry.signal(libc::SIGTERM, false);
@@ -335,13 +352,13 @@ impl Keeper {
 
     /// Sends SIGKILL to all services. Repeated every second until none is left.
     fn kill_all(&mut self, now: u64) {
-        self.shutdown.stage = Stop::Killed;
-        self.shutdown.second = Some(now + SECOND);
-        self.cancel_waiting();
+        self.shutdown.stage = ShutdownStage::Killed;
+        self.shutdown.next_tick = Some(now + SECOND);
+        self.cancel_queued_starts();
         if let Some(file) = &mut self.cgroup_kill {
             let _ = file.write_all(b"1");
         }
-        for (_, entry) in self.table.iter().filter(|(_, e)| e.lives()) {
+        for (_, entry) in self.table.iter().filter(|(_, e)| e.is_alive()) {
             entry.signal(libc::SIGKILL, false);
             entry.signal(libc::SIGKILL, true);
         }
@@ -352,54 +369,55 @@ impl Keeper {
     /// There can be some if the services were stopped without the daemon, or if the daemon spared them
     /// (`stop.kill = "process"`). An init skips this step, because it sends them SIGTERM first, after the
     /// event loop.
-    pub fn end_leftovers(&mut self) {
-        let alone = self.daemon.code.is_none() && matches!(self.shutdown.stage, Stop::Terminated { .. });
+    pub fn kill_leftovers(&mut self) {
+        let without_daemon = self.daemon.exit_code.is_none()
+            && matches!(self.shutdown.stage, ShutdownStage::Terminated { .. });
         if self.init {
             return;
         }
         let is_thread = self.signals.is_none();
         match &mut self.cgroup_kill {
-            Some(file) if alone => {
+            Some(file) if without_daemon => {
                 let _ = file.write_all(b"1");
-                emptied(file);
+                wait_until_empty(file);
             }
-            Some(file) if self.shutdown.stage == Stop::Killed => emptied(file),
+            Some(file) if self.shutdown.stage == ShutdownStage::Killed => wait_until_empty(file),
             Some(_) => {}
             // A keeper thread does not inherit orphans. Other descendants of this process belong to the host
             // program or to another keeper.
-            None if self.daemon.code.is_some() && is_thread => {}
-            None if self.daemon.code.is_some() => {
+            None if self.daemon.exit_code.is_some() && is_thread => {}
+            None if self.daemon.exit_code.is_some() => {
                 let trees: HashSet<&[u8]> = self
                     .table
                     .iter()
                     .filter_map(|(_, e)| e.name().split(|byte| *byte == b'/').next())
                     .collect();
                 let marks = trees.into_iter().map(|tree| [MARK.as_bytes(), b"=", tree, b"/"].concat());
-                strays::kill_marked(&marks.collect::<Vec<_>>());
+                descendants::kill_marked(&marks.collect::<Vec<_>>());
             }
-            None if !alone => {}
+            None if !without_daemon => {}
             None => {
-                let ended = self.table.iter().filter(|(_, e)| matches!(e.state(), State::Ended(_)));
-                sweep::end_sessions(ended.map(|(_, entry)| &entry.identity));
+                let ended = self.table.iter().filter(|(_, e)| matches!(e.state(), EntryState::Ended(_)));
+                sweep::kill_sessions(ended.map(|(_, entry)| &entry.identity));
             }
         }
     }
 
-    fn cancel_waiting(&mut self) {
-        while let Some(slot) = self.waiting.front().map(|w| w.slot) {
-            self.cancel(slot);
+    fn cancel_queued_starts(&mut self) {
+        while let Some(slot) = self.start_queue.front().map(|w| w.slot) {
+            self.cancel_start(slot);
         }
     }
 }
 
 /// Waits until the cgroup of this `cgroup.kill` file is empty, for at most [`KILL_WAIT_MS`].
-fn emptied(kill: &File) {
+fn wait_until_empty(kill: &File) {
     let Ok(file) = std::fs::read_link(format!("/proc/self/fd/{}", kill.as_raw_fd())) else { return };
     let events = file.with_file_name("cgroup.events");
-    for _ in 0..DYING {
+    for _ in 0..KILL_WAIT_MS {
         if !std::fs::read_to_string(&events).is_ok_and(|text| text.contains("populated 1")) {
             return;
         }
-        sys::pause(Duration::from_millis(1));
+        sys::sleep(Duration::from_millis(1));
     }
 }

@@ -20,7 +20,7 @@ pub const DATA: u64 = 64;
 /// The maximum number of unconsumed bytes in a segment.
 pub const SEGMENT: u64 = 4 << 20;
 /// How long a new daemon has to reopen its predecessor's pipes, in nanoseconds.
-const HELD: u64 = 10_000_000_000;
+const STALE_PIPE_TIMEOUT: u64 = 10_000_000_000;
 /// The offset of the header field that holds the position of the first unconsumed byte.
 pub const CONSUMED: u64 = 8;
 /// The offset of the header field that counts the bytes discarded by the keeper.
@@ -61,7 +61,7 @@ impl Turn {
         unsafe { (*self.word).load(Ordering::Acquire) == DAEMON }
     }
 
-    pub(crate) fn give(&self, to_daemon: bool) {
+    pub(crate) fn set_reader(&self, to_daemon: bool) {
         let who = if to_daemon { DAEMON } else { KEEPER };
         // SAFETY: the page stays mapped while `self` exists.
         unsafe { (*self.word).store(who, Ordering::Release) }
@@ -75,32 +75,39 @@ impl Drop for Turn {
     }
 }
 
-struct Log {
+struct LogPipe {
     fifo: OwnedFd,
     segment: OwnedFd,
     /// Whether the current daemon has registered this pipe.
-    fresh: bool,
+    registered: bool,
 }
 
 /// All log pipes, indexed by the slot that the daemon chose.
-pub(crate) struct Logs {
-    logs: Vec<Option<Log>>,
+pub(crate) struct LogPipes {
+    logs: Vec<Option<LogPipe>>,
     epoll: Epoll,
     null: OwnedFd,
     turn: Turn,
     pub page: OwnedFd,
     /// The previous daemon's pipes that were not registered again, and the time at which they are closed.
-    held: Option<(Vec<OwnedFd>, u64)>,
+    stale: Option<(Vec<OwnedFd>, u64)>,
 }
 
-impl Logs {
-    pub fn new() -> io::Result<Logs> {
+impl LogPipes {
+    pub fn new() -> io::Result<LogPipes> {
         // SAFETY: the name is a valid C string.
         let page = sys::owned(unsafe { libc::memfd_create(c"turn".as_ptr(), libc::MFD_CLOEXEC) })?;
         // SAFETY: the call takes no pointers.
         sys::check(unsafe { libc::ftruncate(page.as_raw_fd(), 4096) })?;
         let null = sys::open(c"/dev/null", libc::O_WRONLY)?;
-        Ok(Logs { logs: Vec::new(), epoll: Epoll::new()?, null, turn: Turn::map(&page)?, page, held: None })
+        Ok(LogPipes {
+            logs: Vec::new(),
+            epoll: Epoll::new()?,
+            null,
+            turn: Turn::map(&page)?,
+            page,
+            stale: None,
+        })
     }
 
     /// Returns a descriptor that is readable when any of the pipes is.
@@ -128,7 +135,7 @@ impl Logs {
             self.logs.push(None);
         }
         self.epoll.add(fifo.as_raw_fd(), libc::EPOLLIN, u64::from(slot))?;
-        self.logs[slot as usize] = Some(Log { fifo, segment, fresh: true });
+        self.logs[slot as usize] = Some(LogPipe { fifo, segment, registered: true });
         Ok(())
     }
 
@@ -145,32 +152,32 @@ impl Logs {
     pub fn give(&mut self, now: u64) {
         let mut stale = Vec::new();
         for log in self.logs.iter_mut() {
-            if let Some(log) = log.take_if(|log| !log.fresh) {
+            if let Some(log) = log.take_if(|log| !log.registered) {
                 self.epoll.remove(log.fifo.as_raw_fd());
                 stale.push(log.fifo);
             }
         }
         if !stale.is_empty() {
-            self.held = Some((stale, now + HELD));
+            self.stale = Some((stale, now + STALE_PIPE_TIMEOUT));
         }
-        self.turn.give(true);
+        self.turn.set_reader(true);
     }
 
     /// Returns when the pipes that the daemon has not registered are due to be closed.
     pub fn held_until(&self) -> Option<u64> {
-        self.held.as_ref().map(|(_, until)| *until)
+        self.stale.as_ref().map(|(_, until)| *until)
     }
 
     /// Closes the pipes that the daemon has not registered.
     pub fn let_go(&mut self) {
-        self.held = None;
+        self.stale = None;
     }
 
     /// Takes the log pipes from a daemon that has died (`dead`) or hangs.
     pub fn take(&mut self, dead: bool) {
-        self.turn.give(false);
+        self.turn.set_reader(false);
         for log in self.logs.iter_mut().flatten() {
-            log.fresh = !dead && log.fresh;
+            log.registered = !dead && log.registered;
         }
     }
 
@@ -186,10 +193,10 @@ impl Logs {
     }
 }
 
-impl Log {
+impl LogPipe {
     fn drain(&self, null: RawFd) {
         let (fifo, segment) = (self.fifo.as_raw_fd(), self.segment.as_raw_fd());
-        let end = length(segment).max(DATA);
+        let end = file_length(segment).max(DATA);
         let consumed = u64::from_le(read_word(segment, CONSUMED)).clamp(DATA, end);
         let room = (consumed + SEGMENT).saturating_sub(end) as usize;
         // If the segment cannot be written (full disk, quota, broken device), discard the output. The service
@@ -198,22 +205,22 @@ impl Log {
             return;
         }
         if let Ok(lost) = splice(fifo, null, None, SEGMENT as usize) {
-            write_word(segment, DISCARDED, read_word(segment, DISCARDED) + lost as u64);
+            write_header_field(segment, DISCARDED, read_word(segment, DISCARDED) + lost as u64);
         }
     }
 }
 
 /// Moves up to `max_bytes` without blocking, writing at `offset` if one is given. The error is an errno.
-fn splice(from: RawFd, to: RawFd, place: Option<u64>, most: usize) -> Result<usize, i32> {
+fn splice(from: RawFd, to: RawFd, offset: Option<u64>, max_bytes: usize) -> Result<usize, i32> {
     let flags = libc::SPLICE_F_MOVE | libc::SPLICE_F_NONBLOCK;
-    let mut place = place.map(|p| p as libc::loff_t);
+    let mut place = offset.map(|p| p as libc::loff_t);
     let at = place.as_mut().map_or(std::ptr::null_mut(), std::ptr::from_mut);
     // SAFETY: `at` is null or points to a local variable.
-    let n = unsafe { libc::splice(from, std::ptr::null_mut(), to, at, most, flags) };
+    let n = unsafe { libc::splice(from, std::ptr::null_mut(), to, at, max_bytes, flags) };
     usize::try_from(n).map_err(|_| io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO))
 }
 
-fn length(file: RawFd) -> u64 {
+fn file_length(file: RawFd) -> u64 {
     // SAFETY: a zeroed `stat` is valid, and the call writes only to it.
     unsafe {
         let mut stat: libc::stat = std::mem::zeroed();
@@ -231,7 +238,7 @@ pub fn read_word(segment: RawFd, at: u64) -> u64 {
 }
 
 /// Writes the 8-byte header field at offset `at` of a segment.
-fn write_word(segment: RawFd, at: u64, word: u64) {
+fn write_header_field(segment: RawFd, at: u64, word: u64) {
     // SAFETY: reads 8 bytes of `word`.
     unsafe { libc::pwrite(segment, word.to_ne_bytes().as_ptr().cast(), 8, at as libc::off_t) };
 }
@@ -241,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_segment_does_not_take_is_thrown_away_and_counted() {
+    fn output_that_a_segment_cannot_take_is_discarded_and_counted() {
         // SAFETY: the name is a valid C string, and the descriptor is new.
         let segment = sys::owned(unsafe { libc::memfd_create(c"segment".as_ptr(), libc::MFD_ALLOW_SEALING) })
             .expect("memory");
@@ -254,7 +261,7 @@ mod tests {
         let (reader, writer) = sys::pipe().expect("a pipe");
         // SAFETY: reads three bytes.
         assert_eq!(unsafe { libc::write(writer.as_raw_fd(), c"abc".as_ptr().cast(), 3) }, 3);
-        let mut logs = Logs::new().expect("no log pipes yet");
+        let mut logs = LogPipes::new().expect("no log pipes yet");
         let number = segment.as_raw_fd();
         logs.put(0, reader, segment).expect("a log pipe");
         logs.drain();

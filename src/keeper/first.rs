@@ -27,7 +27,7 @@ pub static BLOCKED: AtomicU64 = AtomicU64::new(UNKNOWN);
 #[doc(hidden)]
 pub static ALL: u64 = u64::MAX;
 /// Whether SIGPIPE was ignored at exec. Recorded early because Rust's startup code always ignores it.
-static PIPE: AtomicBool = AtomicBool::new(false);
+static SIGPIPE_IGNORED: AtomicBool = AtomicBool::new(false);
 
 /// Defines the entry point and the constructor that block all signals. Use it once, in the `main.rs` of a
 /// program that may run as PID 1.
@@ -88,7 +88,7 @@ pub extern "C" fn note() {
     unsafe {
         sys::raw(libc::SYS_rt_sigaction, [libc::SIGPIPE as usize, 0, action.as_mut_ptr() as usize, 8, 0])
     };
-    PIPE.store(action[0] == libc::SIG_IGN, Ordering::Relaxed);
+    SIGPIPE_IGNORED.store(action[0] == libc::SIG_IGN, Ordering::Relaxed);
     let blocked = set_mask(u64::MAX);
     let _ = BLOCKED.compare_exchange(UNKNOWN, blocked, Ordering::Relaxed, Ordering::Relaxed);
 }
@@ -108,14 +108,14 @@ pub fn unblock() {
 /// another program.
 pub fn give_back() {
     unblock();
-    if !PIPE.load(Ordering::Relaxed) {
+    if !SIGPIPE_IGNORED.load(Ordering::Relaxed) {
         // SAFETY: restoring the default action installs no handler.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     }
 }
 
 /// Blocks all signals and returns the mask that this process had at exec.
-pub(crate) fn block() -> u64 {
+pub(crate) fn block_all() -> u64 {
     let before = set_mask(u64::MAX);
     match BLOCKED.load(Ordering::Relaxed) {
         UNKNOWN => before,
@@ -124,7 +124,7 @@ pub(crate) fn block() -> u64 {
 }
 
 /// Returns the mask of the signals that were ignored at exec. Call this before changing any signal's action.
-pub(crate) fn ignored() -> u64 {
+pub(crate) fn ignored_at_exec() -> u64 {
     let mut ignored = 0;
     for signal in (1..=64usize).filter(|s| *s != libc::SIGPIPE as usize) {
         let mut action = [0usize; 4];
@@ -136,7 +136,7 @@ pub(crate) fn ignored() -> u64 {
             ignored |= 1 << (signal - 1);
         }
     }
-    ignored | u64::from(PIPE.load(Ordering::Relaxed)) << (libc::SIGPIPE - 1)
+    ignored | u64::from(SIGPIPE_IGNORED.load(Ordering::Relaxed)) << (libc::SIGPIPE - 1)
 }
 
 /// Sets this thread's signal mask, including the signals that libc reserves, and returns the previous mask.

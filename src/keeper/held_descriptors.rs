@@ -40,7 +40,7 @@ mod tests {
     use std::os::fd::AsRawFd;
 
     #[test]
-    fn a_name_is_held_once_and_until_it_is_dropped() {
+    fn a_descriptor_replaces_its_namesake_and_is_held_until_dropped() {
         let open = || crate::sys::open(c"/dev/null", libc::O_RDONLY).expect("/dev/null can be opened");
         let mut held = HeldDescriptors::default();
         held.put(b"a", open());

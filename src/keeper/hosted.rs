@@ -17,18 +17,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::keeper::Keeper;
-use crate::{TRY_AGAIN, setup, strays, sys};
+use crate::{TRY_AGAIN, descendants, setup, sys};
 
 /// The name of the socket in the state directory that the next host program connects to.
 pub const DOOR: &str = "keeper.sock";
 
 /// How long to wait for the previous program's keeper to stop its services and release the lock.
-const PATIENCE: Duration = Duration::from_secs(25);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The polling interval for processes that should exit soon.
-const SOON: Duration = Duration::from_millis(10);
+const FAST_POLL: Duration = Duration::from_millis(10);
 /// The polling interval for processes that are slow to exit.
-const PAUSE: Duration = Duration::from_secs(1);
+const SLOW_POLL: Duration = Duration::from_secs(1);
 
 /// The configuration of a keeper that serves a host program.
 pub struct Host<'a> {
@@ -48,20 +48,20 @@ pub struct Host<'a> {
 /// If the keeper cannot start, the error is its exit code: [`TRY_AGAIN`] if another program has locked the
 /// state directory, or else 1.
 pub fn host(host: Host<'_>, ready: impl FnOnce(), rest: impl FnOnce()) -> Result<(), u8> {
-    let lock = match lock(host.state) {
+    let lock = match wait_for_lock(host.state) {
         Ok(Some(lock)) => lock,
         Ok(None) => return Err(TRY_AGAIN),
         Err(_) => return Err(1),
     };
     let door = host.keeps.then(|| listen(host.state)).transpose();
-    match door.and_then(|door| Keeper::hosted(host.channel, door)) {
+    match door.and_then(|door| Keeper::new_hosted(host.channel, door)) {
         Ok(keeper) => {
             // Move the lock above the starter's descriptor windows, so that a child that hangs in exec does
             // not keep it open.
             let _lock = lock.try_clone().unwrap_or(lock);
             ready();
             if keeper.run() == TRY_AGAIN {
-                end_strays();
+                kill_descendants();
             }
             if host.keeps {
                 // Remove the socket, because nothing listens on it any more.
@@ -75,29 +75,29 @@ pub fn host(host: Host<'_>, ready: impl FnOnce(), rest: impl FnOnce()) -> Result
 }
 
 /// Kills and reaps the processes that the services left behind after the host program died.
-fn end_strays() {
+fn kill_descendants() {
     let begin = sys::now();
     loop {
         // SAFETY: a null status pointer is allowed.
         unsafe { while libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) > 0 {} }
-        if !strays::any() {
+        if !descendants::any_left() {
             return;
         }
-        strays::kill(|| ());
+        descendants::kill_all(|| ());
         // A process that is blocked on a disk may take hours to die, so slow down.
-        sys::pause(if sys::now() < begin + PAUSE.as_nanos() as u64 { SOON } else { PAUSE });
+        sys::sleep(if sys::now() < begin + SLOW_POLL.as_nanos() as u64 { FAST_POLL } else { SLOW_POLL });
     }
 }
 
 /// Locks the state directory, or returns `None` on timeout. Retries because the previous program's services
 /// may still be stopping.
-fn lock(state: &Path) -> io::Result<Option<std::fs::File>> {
-    let until = sys::now() + PATIENCE.as_nanos() as u64;
+fn wait_for_lock(state: &Path) -> io::Result<Option<std::fs::File>> {
+    let until = sys::now() + LOCK_TIMEOUT.as_nanos() as u64;
     loop {
         match setup::lock(state)? {
             Ok(lock) => return Ok(Some(lock)),
             Err(_) if sys::now() > until => return Ok(None),
-            Err(_) => sys::pause(SOON),
+            Err(_) => sys::sleep(FAST_POLL),
         }
     }
 }
@@ -107,7 +107,7 @@ fn listen(state: &Path) -> io::Result<OwnedFd> {
     let kind = libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // SAFETY: the call takes no pointers.
     let socket = sys::owned(unsafe { libc::socket(libc::AF_UNIX, kind, 0) })?;
-    let (address, length, _directory) = address(state)?;
+    let (address, length, _directory) = socket_address(state)?;
     // SAFETY: reads `address`.
     sys::check(unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) })?;
     // SAFETY: the call takes no pointers.
@@ -121,7 +121,7 @@ pub fn knock(state: &Path) -> io::Result<OwnedFd> {
     // SAFETY: the call takes no pointers.
     let socket =
         sys::owned(unsafe { libc::socket(libc::AF_UNIX, libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC, 0) })?;
-    let (address, length, _directory) = address(state)?;
+    let (address, length, _directory) = socket_address(state)?;
     // SAFETY: reads `address`.
     sys::check(unsafe { libc::connect(socket.as_raw_fd(), (&raw const address).cast(), length) })?;
     Ok(socket)
@@ -129,7 +129,7 @@ pub fn knock(state: &Path) -> io::Result<OwnedFd> {
 
 /// Returns the address of the [`DOOR`] socket, and the directory descriptor that the address refers to. The
 /// address goes through `/proc/self/fd` because the real path may be too long for a socket address.
-fn address(state: &Path) -> io::Result<(libc::sockaddr_un, libc::socklen_t, OwnedFd)> {
+fn socket_address(state: &Path) -> io::Result<(libc::sockaddr_un, libc::socklen_t, OwnedFd)> {
     let path = std::ffi::CString::new(state.as_os_str().as_bytes())?;
     let directory = sys::open(&path, libc::O_PATH | libc::O_DIRECTORY)?;
     let name = format!("/proc/self/fd/{}/{DOOR}", directory.as_raw_fd());
@@ -146,8 +146,8 @@ fn address(state: &Path) -> io::Result<(libc::sockaddr_un, libc::socklen_t, Owne
 impl Keeper {
     /// Accepts a connection from the next host program. Only one program is served at a time, so this first
     /// checks whether the previous one has just disconnected.
-    pub(crate) fn knocked(&mut self, now: u64) {
-        let Some(door) = self.door.as_ref().map(AsRawFd::as_raw_fd) else { return };
+    pub(crate) fn accept_host(&mut self, now: u64) {
+        let Some(door) = self.reconnect_socket.as_ref().map(AsRawFd::as_raw_fd) else { return };
         let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
         // The peer is not checked, because only the owner can access the directory. SAFETY: null address
         // pointers are allowed.
@@ -156,26 +156,27 @@ impl Keeper {
         self.receive(now, usize::MAX);
         if self.daemon.channel.is_none() {
             // If this fails, the program sees its channel close.
-            let _ = self.open(next);
+            let _ = self.attach_channel(next);
         }
     }
 
     /// Stops accepting host programs. The next program then starts its own keeper, which waits for this one
     /// to exit.
-    pub(crate) fn close_door(&mut self) {
-        if let Some(door) = self.door.take() {
+    pub(crate) fn close_reconnect_socket(&mut self) {
+        if let Some(door) = self.reconnect_socket.take() {
             self.epoll.remove(door.as_raw_fd());
         }
     }
 
     /// Handles the disconnect of the host program: stops the services, or waits for the next program.
-    pub(crate) fn abandoned(&mut self, now: u64) {
-        if self.door.is_none() || self.daemon.code.is_some() || self.table.living() == 0 {
-            self.terminate(now);
+    pub(crate) fn handle_host_disconnect(&mut self, now: u64) {
+        if self.reconnect_socket.is_none() || self.daemon.exit_code.is_some() || self.table.alive_count() == 0
+        {
+            self.terminate_services(now);
         } else {
             // Release the inherited stdio. Otherwise a reader of the program's output would never see end of
             // file.
-            sys::let_go_of_standard();
+            sys::redirect_stdio_to_null();
         }
     }
 }

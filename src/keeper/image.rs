@@ -127,7 +127,7 @@ impl Step {
 /// fields in pairs.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Head {
+pub(crate) struct Header {
     pub version: u32,
     pub flags: u32,
     pub program: u32,
@@ -144,8 +144,8 @@ pub(crate) struct Head {
     pub stdin: u32,
 }
 
-pub(crate) const HEAD: usize = size_of::<Head>();
-const _: () = assert!(HEAD.is_multiple_of(8));
+pub(crate) const HEADER_SIZE: usize = size_of::<Header>();
+const _: () = assert!(HEADER_SIZE.is_multiple_of(8));
 
 pub(crate) const HAS_DIRECTORY: u32 = 1;
 pub(crate) const HAS_IDS: u32 = 2;
@@ -174,7 +174,7 @@ impl Image {
     /// Like [`Image::encode`], with more environment variables. They are given as names and values, so that
     /// the caller need not allocate a string for each.
     pub fn encode_with<'a>(&self, more: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Vec<u8> {
-        let mut head = Head { version: VERSION, ..Head::default() };
+        let mut head = Header { version: VERSION, ..Header::default() };
         head.arguments = self.arguments.len() as u32;
         let variables = self.environment.len() + more.clone().count();
         head.environment = variables as u32;
@@ -183,7 +183,7 @@ impl Image {
         let ids = self.ids.clone().unwrap_or_default();
         head.groups = ids.groups.len() as u32;
         (head.uid, head.gid) = (ids.uid, ids.gid);
-        let tables = HEAD
+        let tables = HEADER_SIZE
             + 8 * (self.arguments.len() + variables)
             + size_of::<Limit>() * self.limits.len()
             + 4 * ids.groups.len();
@@ -191,15 +191,15 @@ impl Image {
         let single = || [&self.program].into_iter().chain(&self.directory);
         let lists = || self.arguments.iter().chain(&self.environment);
         let mut end = tables;
-        let mut place = |length: usize| {
+        let mut reserve = |length: usize| {
             let at = end as u32;
             end += length + 1;
             at
         };
-        head.program = place(self.program.len());
+        head.program = reserve(self.program.len());
         if let Some(directory) = &self.directory {
             head.flags |= HAS_DIRECTORY;
-            head.directory = place(directory.len());
+            head.directory = reserve(directory.len());
         }
         head.flags |= if self.ids.is_some() { HAS_IDS } else { 0 };
         head.flags |= if self.bound { BOUND } else { 0 };
@@ -227,7 +227,7 @@ impl Image {
         bytes.extend_from_slice(&head.oom_score_adjust.to_ne_bytes());
         bytes.extend_from_slice(&head.stdin.to_ne_bytes());
         for length in lists().map(Vec::len).chain(more.clone().map(length)) {
-            bytes.extend_from_slice(&u64::from(place(length)).to_ne_bytes());
+            bytes.extend_from_slice(&u64::from(reserve(length)).to_ne_bytes());
         }
         for &(resource, soft, hard) in &self.limits {
             [u64::from(resource), soft, hard].iter().for_each(|n| bytes.extend_from_slice(&n.to_ne_bytes()));
@@ -246,16 +246,16 @@ impl Image {
 
 /// A validated image: every offset is within the buffer and points to a NUL-terminated string.
 #[derive(Clone, Copy)]
-pub(crate) struct Checked<'a> {
-    pub head: Head,
+pub(crate) struct ValidImage<'a> {
+    pub head: Header,
     pub bytes: &'a [u8],
 }
 
-impl<'a> Checked<'a> {
+impl<'a> ValidImage<'a> {
     /// Validates `bytes`, and returns `None` if they are not a valid image.
-    pub fn new(bytes: &'a [u8]) -> Option<Checked<'a>> {
+    pub fn new(bytes: &'a [u8]) -> Option<ValidImage<'a>> {
         let word = |i: usize| Some(u32::from_ne_bytes(bytes.get(4 * i..4 * i + 4)?.try_into().ok()?));
-        let head = Head {
+        let head = Header {
             version: word(0)?,
             flags: word(1)?,
             program: word(2)?,
@@ -271,7 +271,7 @@ impl<'a> Checked<'a> {
             oom_score_adjust: word(12)? as i32,
             stdin: word(13)?,
         };
-        let checked = Checked { head, bytes };
+        let checked = ValidImage { head, bytes };
         let within = |offset: u64| offset < bytes.len() as u64;
         let fits = head.version == VERSION
             && bytes.last() == Some(&0)
@@ -287,13 +287,13 @@ impl<'a> Checked<'a> {
 
     /// Returns the offsets of the arguments, followed by those of the environment variables.
     pub fn strings(self) -> impl Iterator<Item = u64> + 'a {
-        let table = &self.bytes[HEAD..self.limits_at()];
+        let table = &self.bytes[HEADER_SIZE..self.limits_at()];
         table.as_chunks::<8>().0.iter().map(|bytes| u64::from_ne_bytes(*bytes))
     }
 
     /// Returns the offset of the resource limits.
     pub fn limits_at(self) -> usize {
-        HEAD + 8 * (self.head.arguments as usize + self.head.environment as usize)
+        HEADER_SIZE + 8 * (self.head.arguments as usize + self.head.environment as usize)
     }
 
     /// Returns the offset of the supplementary groups.
@@ -319,9 +319,9 @@ mod tests {
     }
 
     #[test]
-    fn offsets_lead_to_the_strings() {
+    fn encoded_offsets_point_to_the_right_strings() {
         let bytes = image().encode_with([(b"B".as_slice(), b"two".as_slice())].into_iter());
-        let checked = Checked::new(&bytes).unwrap();
+        let checked = ValidImage::new(&bytes).unwrap();
         let text = |offset: u64| {
             let rest = &bytes[offset as usize..];
             rest[..rest.iter().position(|&b| b == 0).unwrap()].to_vec()
@@ -341,11 +341,11 @@ mod tests {
             for value in [0, 0x7f, 0xff] {
                 let mut bad = good.clone();
                 bad[at] = value;
-                if let Some(checked) = Checked::new(&bad) {
+                if let Some(checked) = ValidImage::new(&bad) {
                     assert!(checked.strings().all(|o| o < bad.len() as u64));
                 }
             }
-            assert!(Checked::new(&good[..at]).is_none_or(|c| c.strings().all(|o| o < at as u64)));
+            assert!(ValidImage::new(&good[..at]).is_none_or(|c| c.strings().all(|o| o < at as u64)));
         }
     }
 }

@@ -28,9 +28,9 @@ use std::io;
 use std::os::fd::RawFd;
 use std::time::Duration;
 
-use crate::memory::Text;
-use crate::setup::{say, write_line};
-use crate::strays::{self, Strays};
+use crate::descendants::{self, Descendants};
+use crate::memory::ReadOnlySegments;
+use crate::setup::{log_line, write_line};
 use crate::{first, sys};
 
 /// The options of `woodward run -- COMMAND`.
@@ -76,7 +76,7 @@ const NOT_EXECUTABLE: i32 = 126;
 enum State {
     Running,
     /// The command has exited with `code`. The remaining processes have until `until` to exit.
-    Leaving {
+    Terminating {
         code: u8,
         until: u64,
     },
@@ -91,11 +91,11 @@ struct Init {
     command: Command,
     pid: i32,
     state: State,
-    strays: Strays,
+    descendants: Descendants,
     terminal: Terminal,
     /// When to send SIGKILL again.
-    again: u64,
-    text: Text,
+    next_kill: u64,
+    segments: ReadOnlySegments,
 }
 
 /// Runs the command until it and all its descendants have exited. Call this while the process has only one
@@ -107,8 +107,8 @@ struct Init {
 /// * 127 if the program is not found, or 126 if it cannot be executed;
 /// * 1 if no process can be created (the error is printed to standard error).
 pub fn supervise(command: Command) -> u8 {
-    let ignored = first::ignored();
-    let blocked = first::block();
+    let ignored = first::ignored_at_exec();
+    let blocked = first::block_all();
     // SAFETY: the pointers refer to local values, and no other thread is running.
     unsafe {
         let default = [0usize; 4];
@@ -116,7 +116,7 @@ pub fn supervise(command: Command) -> u8 {
             sys::raw(libc::SYS_rt_sigaction, [signal, default.as_ptr() as usize, 0, 8, 0]);
         }
         if libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0 && std::process::id() != 1 {
-            say("cannot reap orphans: this process is not PID 1 and cannot become a subreaper");
+            log_line("cannot reap orphans: this process is not PID 1 and cannot become a subreaper");
         }
         if let Some(signal) = command.parent_death {
             libc::prctl(libc::PR_SET_PDEATHSIG, libc::c_ulong::from(signal), 0, 0, 0);
@@ -126,7 +126,7 @@ pub fn supervise(command: Command) -> u8 {
     let pid = match start(&command, &terminal, blocked, ignored) {
         Ok(pid) => pid,
         Err(e) => {
-            write_line(format_args!("cannot run {}: {e}", name(&command)));
+            write_line(format_args!("cannot run {}: {e}", program_name(&command)));
             return 1;
         }
     };
@@ -141,7 +141,7 @@ pub fn supervise(command: Command) -> u8 {
 
 /// Cleans up before an init exits: sends SIGTERM to all remaining processes, and SIGKILL after five seconds.
 /// Returns `code`.
-pub(crate) fn leave(code: u8) -> u8 {
+pub(crate) fn terminate_remaining(code: u8) -> u8 {
     let command = Command {
         arguments: Vec::new(),
         rewrite: Vec::new(),
@@ -152,18 +152,19 @@ pub(crate) fn leave(code: u8) -> u8 {
         verbose: false,
     };
     let mut init = Init::new(command, 0, Terminal { fd: None, group: 0 });
-    init.ended(code);
+    init.handle_command_exit(code);
     init.run()
 }
 
-fn name(command: &Command) -> String {
+fn program_name(command: &Command) -> String {
     command.arguments.first().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
 }
 
 impl Init {
     fn new(command: Command, pid: i32, terminal: Terminal) -> Init {
-        let (state, strays, text) = (State::Running, Strays::default(), Text::find());
-        Init { command, pid, state, strays, terminal, again: 0, text }
+        let (state, descendants, segments) =
+            (State::Running, Descendants::default(), ReadOnlySegments::find());
+        Init { command, pid, state, descendants, terminal, next_kill: 0, segments }
     }
 
     fn run(mut self) -> u8 {
@@ -172,32 +173,32 @@ impl Init {
             let now = sys::now();
             let wake = match self.state {
                 State::Running => None,
-                State::Leaving { code, .. } | State::Killing { code, .. }
-                    if self.command.reach == Reach::Process || !strays::any() =>
+                State::Terminating { code, .. } | State::Killing { code, .. }
+                    if self.command.reach == Reach::Process || !descendants::any_left() =>
                 {
                     return code;
                 }
-                State::Leaving { code, until } if now >= until => {
-                    self.kill(code, now);
+                State::Terminating { code, until } if now >= until => {
+                    self.begin_killing(code, now);
                     continue;
                 }
                 State::Killing { code, until } if now >= until => return code,
                 // Repeat the kill, because a process may have forked in the meantime.
-                State::Killing { .. } if now >= self.again => {
-                    self.again = now + RETRY_DELAY;
-                    strays::kill(reaper(&self.command, self.pid));
+                State::Killing { .. } if now >= self.next_kill => {
+                    self.next_kill = now + RETRY_DELAY;
+                    descendants::kill_all(orphan_reaper(&self.command, self.pid));
                     continue;
                 }
-                State::Leaving { until, .. } | State::Killing { until, .. } => {
+                State::Terminating { until, .. } | State::Killing { until, .. } => {
                     Some(until.min(now + RETRY_DELAY))
                 }
             };
             if wake.is_none() {
                 // The next signal may be weeks away, so release memory first.
-                self.text.give_back();
+                self.segments.give_back();
             }
             if let Some(signal) = wait_for_signal(wake.map(|at| Duration::from_nanos(at - now))) {
-                self.signalled(signal);
+                self.handle_signal(signal);
             }
         }
     }
@@ -213,63 +214,63 @@ impl Init {
             }
             if libc::WIFSTOPPED(status) {
                 if pid == self.pid {
-                    self.stopped(libc::WSTOPSIG(status));
+                    self.handle_command_stop(libc::WSTOPSIG(status));
                 }
                 continue;
             }
             let code = exit_code(status);
             if pid == self.pid && matches!(self.state, State::Running) {
-                self.ended(code as u8);
+                self.handle_command_exit(code as u8);
             } else if self.command.verbose {
-                orphan_reaped(pid, code);
+                log_reaped_orphan(pid, code);
             }
         }
     }
 
     /// Handles the exit of the command. Sends SIGTERM to the remaining processes, except those that already
     /// received it together with the command.
-    fn ended(&mut self, code: u8) {
+    fn handle_command_exit(&mut self, code: u8) {
         let code = if self.command.success.contains(&code) { 0 } else { code };
         self.terminal.take_back(self.pid);
         if self.command.verbose {
-            say(&format!("{} exited with code {code}", name(&self.command)));
+            log_line(&format!("{} exited with code {code}", program_name(&self.command)));
         }
         if self.command.reach != Reach::Process {
-            self.strays.tell_new(libc::SIGTERM, reaper(&self.command, self.pid));
+            self.descendants.signal_new(libc::SIGTERM, orphan_reaper(&self.command, self.pid));
         }
-        self.state = State::Leaving { code, until: sys::now() + self.command.grace.as_nanos() as u64 };
+        self.state = State::Terminating { code, until: sys::now() + self.command.grace.as_nanos() as u64 };
     }
 
-    fn kill(&mut self, code: u8, now: u64) {
+    fn begin_killing(&mut self, code: u8, now: u64) {
         self.state = State::Killing { code, until: now + KILL_TIMEOUT };
     }
 
-    fn signalled(&mut self, signal: i32) {
+    fn handle_signal(&mut self, signal: i32) {
         if signal == libc::SIGCHLD {
             return;
         }
         let rewritten = self.command.rewrite.iter().find(|(from, _)| i32::from(*from) == signal);
         let signal = rewritten.map_or(signal, |(_, to)| i32::from(*to));
         match self.state {
-            State::Running => self.pass_on(signal),
-            State::Leaving { code, .. } if signal == libc::SIGINT => self.kill(code, sys::now()),
-            State::Leaving { .. } | State::Killing { .. } => {}
+            State::Running => self.forward_signal(signal),
+            State::Terminating { code, .. } if signal == libc::SIGINT => self.begin_killing(code, sys::now()),
+            State::Terminating { .. } | State::Killing { .. } => {}
         }
     }
 
-    fn pass_on(&mut self, signal: i32) {
+    fn forward_signal(&mut self, signal: i32) {
         let only = self.command.reach == Reach::Process;
         let group = self.command.reach == Reach::Group;
         match signal {
             0 => {}
             libc::SIGTERM if !only => {
-                if !self.strays.tell_all(signal, reaper(&self.command, self.pid)) {
+                if !self.descendants.signal_all(signal, orphan_reaper(&self.command, self.pid)) {
                     sys::kill(self.pid, signal, true);
                 }
             }
             libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU => {
                 sys::kill(self.pid, signal, !only);
-                stop();
+                suspend_self();
             }
             libc::SIGCONT => {
                 self.terminal.hand_over(self.pid);
@@ -281,17 +282,17 @@ impl Init {
 
     /// Handles a job control stop of the command. If the terminal caused it, this process takes the terminal
     /// back and stops too, so that the waiting shell regains control.
-    fn stopped(&mut self, signal: i32) {
+    fn handle_command_stop(&mut self, signal: i32) {
         let by_terminal = matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU);
         if by_terminal && self.terminal.take_back(self.pid) {
-            stop();
+            suspend_self();
         }
     }
 }
 
 /// Returns a function that reaps exited orphans. It stops when it reaches the command, which [`Init::reap`]
 /// must handle.
-fn reaper(command: &Command, pid: i32) -> impl Fn() {
+fn orphan_reaper(command: &Command, pid: i32) -> impl Fn() {
     move || {
         loop {
             // SAFETY: a zeroed `siginfo_t` is valid, and `WNOWAIT` does not reap the child.
@@ -308,7 +309,7 @@ fn reaper(command: &Command, pid: i32) -> impl Fn() {
             // SAFETY: writes to `status`.
             unsafe { libc::waitpid(ended, &mut status, 0) };
             if command.verbose {
-                orphan_reaped(ended, exit_code(status));
+                log_reaped_orphan(ended, exit_code(status));
             }
         }
     }
@@ -318,12 +319,12 @@ fn exit_code(status: i32) -> i32 {
     if libc::WIFSIGNALED(status) { 128 + libc::WTERMSIG(status) } else { libc::WEXITSTATUS(status) }
 }
 
-fn orphan_reaped(pid: i32, code: i32) {
-    say(&format!("reaped orphan {pid}, exit code {code}"));
+fn log_reaped_orphan(pid: i32, code: i32) {
+    log_line(&format!("reaped orphan {pid}, exit code {code}"));
 }
 
 /// Stops this process until it receives SIGCONT. The kernel ignores this for PID 1.
-fn stop() {
+fn suspend_self() {
     // SAFETY: the call takes no pointers.
     unsafe { libc::raise(libc::SIGSTOP) };
 }
@@ -366,14 +367,14 @@ fn start(command: &Command, terminal: &Terminal, blocked: u64, ignored: u64) -> 
         let mut argv: Vec<*const libc::c_char> = command.arguments.iter().map(|a| a.as_ptr()).collect();
         argv.push(std::ptr::null());
         libc::execvp(argv[0], argv.as_ptr());
-        let (code, why) = not_executed(&command.arguments[0], &io::Error::last_os_error());
-        write_line(format_args!("cannot run {}: {why}", name(command)));
+        let (code, why) = describe_exec_error(&command.arguments[0], &io::Error::last_os_error());
+        write_line(format_args!("cannot run {}: {why}", program_name(command)));
         libc::_exit(code)
     }
 }
 
 /// Returns the exit code and the error message for a failed exec.
-fn not_executed(program: &CStr, error: &io::Error) -> (i32, String) {
+fn describe_exec_error(program: &CStr, error: &io::Error) -> (i32, String) {
     let searched = !program.to_bytes().contains(&b'/');
     match error.raw_os_error() {
         Some(libc::ENOENT) if searched => (NOT_FOUND, "not found in PATH".to_owned()),

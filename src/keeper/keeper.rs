@@ -26,19 +26,19 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use crate::channel::{Channel, PendingReports, Phase, send};
-use crate::children::Waiting;
-use crate::daemon::{Life, Rest, SECOND, Stop};
-use crate::drain::Logs;
+use crate::children::QueuedStart;
+use crate::daemon::{DaemonState, RestartBackoff, SECOND, ShutdownStage};
+use crate::drain::LogPipes;
 use crate::held_descriptors::HeldDescriptors;
 use crate::lease::Lease;
 use crate::memory::trim_memory;
-use crate::replace::{Handed, Replace};
-use crate::saved_table::Tab;
-use crate::setup::{self, Listener, say};
+use crate::replace::{Handover, Replacement};
+use crate::saved_table::TableFile;
+use crate::setup::{self, Notifier, log_line};
 use crate::start::{self, Starter};
 use crate::state_directory::StateDirectory;
 use crate::sys::{self, Epoll};
-use crate::systemd::{self, Store};
+use crate::systemd::{self, SystemdState};
 use crate::table::Table;
 use crate::wire::{DESCRIPTORS, MESSAGE, Message};
 use crate::{Config, TRY_AGAIN};
@@ -51,33 +51,33 @@ const SIGNAL_EVENT: u64 = 2 << 60;
 const LOGS_EVENT: u64 = 3 << 60;
 pub(crate) const ENTRY_EVENT: u64 = 4 << 60;
 pub(crate) const LEASE_EVENT: u64 = 5 << 60;
-const DOOR_EVENT: u64 = 6 << 60;
+const RECONNECT_EVENT: u64 = 6 << 60;
 pub(crate) const STATE_EVENT: u64 = 7 << 60;
 
 /// The delay between taking the log pipes from the daemon and starting to read them.
-pub(crate) const TAKING: u64 = SECOND / 100;
+pub(crate) const LOG_TAKEOVER_DELAY: u64 = SECOND / 100;
 /// The maximum number of messages that are read in one wake-up.
-const MESSAGES: usize = 64;
+const MAX_MESSAGES: usize = 64;
 
 /// How the keeper monitors the log pipes. Pending output makes it ping the daemon, and it takes over the
 /// pipes if there is no answer.
-pub(crate) enum LogReader {
+pub(crate) enum LogMonitor {
     /// The keeper reads the pipes itself.
-    Shut,
+    Draining,
     /// The daemon reads the pipes. The keeper pings it as soon as a pipe is readable.
-    Open,
+    Watching,
     /// The keeper is waiting for the answer to its ping.
-    Asked,
+    Pinged,
     /// The daemon has answered. The keeper resumes watching at `until`.
-    Resting { until: u64 },
+    Paused { until: u64 },
     /// The daemon has not answered. The keeper starts reading at `until`, which gives the daemon time to
     /// finish a read in progress.
-    Taking { until: u64 },
+    TakingOver { until: u64 },
 }
 
 /// The reason for closing the channel.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum Disconnect {
     /// The peer closed the channel, most likely because it is about to exit.
     Closed,
     /// The peer sent an invalid message.
@@ -86,8 +86,8 @@ pub(crate) enum End {
 
 /// The user of a starter slot.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Owner {
-    Nobody,
+pub(crate) enum SlotOwner {
+    Free,
     Daemon,
     Entry(u32),
 }
@@ -96,25 +96,25 @@ pub(crate) enum Owner {
 pub(crate) struct Daemon {
     /// The encoded image from which the daemon is started.
     pub image: Vec<u8>,
-    pub life: Life,
-    pub rest: Rest,
+    pub state: DaemonState,
+    pub backoff: RestartBackoff,
     pub channel: Option<Channel>,
     /// While an answer is awaited: when the next second of silence ends, and how many have passed.
     pub silence: Option<(u64, u32)>,
     /// The exit code from the daemon's `Exit` request, once it has sent one.
-    pub code: Option<u8>,
+    pub exit_code: Option<u8>,
     /// The signals to forward, with bit n-1 for signal n. If the daemon dies first, the next daemon receives
     /// them.
-    pub signals: u64,
+    pub pending_signals: u64,
     /// The signals that were forwarded, but that the daemon may not have read yet.
-    pub unread: u64,
+    pub unconfirmed_signals: u64,
 }
 
 /// The state of the shutdown.
 pub(crate) struct Shutdown {
-    pub stage: Stop,
+    pub stage: ShutdownStage,
     /// When [`Keeper::shutdown_tick`] runs next.
-    pub second: Option<u64>,
+    pub next_tick: Option<u64>,
 }
 
 /// Bookkeeping for orphaned processes that were reparented to the keeper.
@@ -130,19 +130,19 @@ pub(crate) struct Keeper {
     pub table: Table,
     pub starter: Starter,
     /// The user of each starter slot.
-    pub owners: Vec<Owner>,
-    pub waiting: VecDeque<Waiting>,
+    pub owners: Vec<SlotOwner>,
+    pub start_queue: VecDeque<QueuedStart>,
     /// The pidfds of reaped processes. They are closed after the reports are sent, so that closing them does
     /// not delay a restart.
-    pub ended: Vec<OwnedFd>,
+    pub reaped_pidfds: Vec<OwnedFd>,
     /// The number of processes started so far.
-    pub order: u64,
+    pub start_count: u64,
     pub daemon: Daemon,
     pub shutdown: Shutdown,
     pub orphans: Orphans,
     pub held: HeldDescriptors,
-    pub logs: Logs,
-    pub log_reader: LogReader,
+    pub logs: LogPipes,
+    pub log_monitor: LogMonitor,
     pub lease: Lease,
     pub cgroup_kill: Option<File>,
     /// Whether the keeper acts as an init, which sends SIGTERM to all remaining processes after the loop.
@@ -150,14 +150,14 @@ pub(crate) struct Keeper {
     /// The signalfd, or `None` if the keeper is a thread and its host program handles signals.
     pub signals: Option<OwnedFd>,
     /// The sd_notify connection to the service manager, if there is one.
-    pub listener: Option<Listener>,
-    pub store: Store,
-    pub replace: Replace,
-    pub state: StateDirectory,
+    pub notifier: Option<Notifier>,
+    pub systemd: SystemdState,
+    pub replace: Replacement,
+    pub state_dir: StateDirectory,
     /// The socket that the next host program connects to, if the services are to outlive the current one.
-    pub door: Option<OwnedFd>,
+    pub reconnect_socket: Option<OwnedFd>,
     /// When to release the memory that was needed only during startup.
-    pub trim: Option<u64>,
+    pub trim_at: Option<u64>,
     pub message: Message,
     pub buffer: Vec<u8>,
 }
@@ -177,19 +177,19 @@ const TIMERS: [Timer; 11] = [
             keeper.reap_orphans(now);
         },
     },
-    Timer { at: |keeper| keeper.daemon.silence.map(|(at, _)| at), act: Keeper::silent },
-    Timer { at: |keeper| keeper.shutdown.second, act: Keeper::stop_second },
-    Timer { at: Keeper::reader_due, act: |keeper, _| keeper.change_reader() },
-    Timer { at: Keeper::store_due, act: Keeper::tell_store },
-    Timer { at: Keeper::watchdog_due, act: Keeper::feed },
+    Timer { at: |keeper| keeper.daemon.silence.map(|(at, _)| at), act: Keeper::count_silent_second },
+    Timer { at: |keeper| keeper.shutdown.next_tick, act: Keeper::shutdown_tick },
+    Timer { at: Keeper::log_monitor_due, act: |keeper, _| keeper.advance_log_monitor() },
+    Timer { at: Keeper::systemd_due, act: Keeper::notify_systemd },
+    Timer { at: Keeper::watchdog_due, act: Keeper::feed_watchdog_if_safe },
     Timer { at: |keeper| keeper.logs.held_until(), act: |keeper, _| keeper.logs.let_go() },
-    Timer { at: Keeper::state_due, act: Keeper::restore_state },
-    Timer { at: Keeper::replace_due, act: |keeper, _| keeper.end_replaced() },
-    Timer { at: Keeper::daemon_due, act: Keeper::bring_daemon },
+    Timer { at: Keeper::state_check_due, act: Keeper::restore_state_dir },
+    Timer { at: Keeper::replace_due, act: |keeper, _| keeper.kill_daemon_for_replacement() },
+    Timer { at: Keeper::daemon_start_due, act: Keeper::start_daemon_or_replace },
     Timer {
-        at: |keeper| keeper.trim,
+        at: |keeper| keeper.trim_at,
         act: |keeper, _| {
-            keeper.trim = None;
+            keeper.trim_at = None;
             trim_memory();
         },
     },
@@ -198,52 +198,56 @@ const TIMERS: [Timer; 11] = [
 impl Keeper {
     /// Creates a keeper that runs as its own process and starts the daemon. `handed` is the state from before
     /// an upgrade.
-    pub fn process(config: &Config, lock: File, handed: Option<Handed>) -> std::io::Result<Keeper> {
-        let mut inherited = setup::prepare()?;
+    pub fn new_process(config: &Config, lock: File, handed: Option<Handover>) -> std::io::Result<Keeper> {
+        let mut inherited = setup::prepare_process()?;
         // The descriptor windows need low numbers, and must leave most descriptors for the services.
         let slots = (inherited.files[1] / 64).clamp(4, 64) as usize;
         let handed = handed.map(|mut handed| {
-            handed.move_above(start::low(slots));
+            handed.move_above(start::first_fd_above_windows(slots));
             inherited = handed.inherited;
             handed
         });
         // After an upgrade there is nothing to collect: the previous binary received the fd store's
         // descriptors, and the exec closed them.
-        let held = if handed.is_none() { systemd::held(start::low(slots)) } else { Vec::new() };
+        let held = if handed.is_none() {
+            systemd::take_stored_pidfds(start::first_fd_above_windows(slots))
+        } else {
+            Vec::new()
+        };
         let starter = Starter::new(slots, inherited, true)?;
         // Move the lock above the starter's descriptor windows, so that a child that hangs in exec does not
         // keep it open.
         let lock = lock.try_clone().unwrap_or(lock);
-        let signals = signals(config.init)?;
+        let signals = open_signalfd(config.init)?;
         let mut keeper = Keeper::new(starter, slots)?;
         keeper.epoll.add(signals.as_raw_fd(), libc::EPOLLIN, SIGNAL_EVENT)?;
         keeper.signals = Some(signals);
-        keeper.daemon.image = setup::image(config);
-        keeper.listener = config.notify.as_deref().and_then(|address| Listener::new(address).ok());
-        keeper.daemon.life = Life::Resting { until: 0 };
+        keeper.daemon.image = setup::daemon_image(config);
+        keeper.notifier = config.notify.as_deref().and_then(|address| Notifier::new(address).ok());
+        keeper.daemon.state = DaemonState::Backoff { until: 0 };
         keeper.init = config.init;
-        keeper.may_be_replaced(config, &inherited, lock);
-        keeper.store = Store::new(sys::now());
+        keeper.enable_replacement(config, &inherited, lock);
+        keeper.systemd = SystemdState::new(sys::now());
         let stored: Vec<_> = held.iter().map(|held| (held.slot, held.generation)).collect();
         let mut held = held.into_iter().map(|held| held.pidfd).collect();
-        keeper.watch_state(&config.state);
-        match Tab::open(&config.state) {
+        keeper.watch_state_dir(&config.state);
+        match TableFile::open(&config.state) {
             Ok((tab, past)) => {
-                keeper.table.tab = Some(tab);
+                keeper.table.file = Some(tab);
                 let (alive, ended) = keeper.take_over(past, &mut held, &|name, generation| {
                     (config.members)(&config.state, name, generation)
                 });
                 if alive + ended > 0 && handed.is_none() {
                     let text = format!("{alive} of its processes are still running, {ended} have exited");
-                    say(&format!("the previous keeper has died: {text}"));
+                    log_line(&format!("the previous keeper has died: {text}"));
                 }
             }
-            Err(e) => say(&format!(
+            Err(e) => log_line(&format!(
                 "cannot save the process table, so services cannot be adopted if the keeper dies: {e}"
             )),
         }
         if handed.is_none() {
-            keeper.compare_store(&stored);
+            keeper.sync_fd_store(&stored);
         }
         if let Some(handed) = handed {
             handed.held.into_iter().for_each(|(name, fd)| keeper.held.put(&name, fd));
@@ -253,76 +257,76 @@ impl Keeper {
             }
             keeper.logs.take(true);
             keeper.orphans.reaped = handed.orphans;
-            keeper.take_lease(handed.lease);
+            keeper.restore_lease(handed.lease);
         }
         Ok(keeper)
     }
 
     /// Creates the keeper process of a host program. `fd` is the keeper's end of the channel, and `door` is
     /// the socket that the next host program connects to.
-    pub fn hosted(mut fd: OwnedFd, mut door: Option<OwnedFd>) -> std::io::Result<Keeper> {
-        let inherited = setup::prepare()?;
+    pub fn new_hosted(mut fd: OwnedFd, mut door: Option<OwnedFd>) -> std::io::Result<Keeper> {
+        let inherited = setup::prepare_process()?;
         let slots = (inherited.files[1] / 64).clamp(4, 64) as usize;
-        sys::move_above(&mut fd, start::low(slots));
-        door.iter_mut().for_each(|door| sys::move_above(door, start::low(slots)));
+        sys::move_above(&mut fd, start::first_fd_above_windows(slots));
+        door.iter_mut().for_each(|door| sys::move_above(door, start::first_fd_above_windows(slots)));
         let mut keeper = Keeper::new(Starter::new(slots, inherited, true)?, slots)?;
-        let signals = signals(false)?;
+        let signals = open_signalfd(false)?;
         keeper.epoll.add(signals.as_raw_fd(), libc::EPOLLIN, SIGNAL_EVENT)?;
         keeper.signals = Some(signals);
         if let Some(door) = &door {
-            keeper.epoll.add(door.as_raw_fd(), libc::EPOLLIN, DOOR_EVENT)?;
+            keeper.epoll.add(door.as_raw_fd(), libc::EPOLLIN, RECONNECT_EVENT)?;
         }
-        (keeper.daemon.life, keeper.door) = (Life::Program, door);
-        keeper.open(fd)?;
+        (keeper.daemon.state, keeper.reconnect_socket) = (DaemonState::HostProgram, door);
+        keeper.attach_channel(fd)?;
         Ok(keeper)
     }
 
     /// Creates a keeper that runs as a thread of this program. `fd` is the keeper's end of the channel.
-    pub fn thread(fd: OwnedFd) -> std::io::Result<Keeper> {
+    pub fn new_thread(fd: OwnedFd) -> std::io::Result<Keeper> {
         let inherited = setup::block_signals();
         let mut keeper = Keeper::new(Starter::new(16, inherited, true)?, 16)?;
-        keeper.daemon.life = Life::Program;
-        keeper.open(fd)?;
+        keeper.daemon.state = DaemonState::HostProgram;
+        keeper.attach_channel(fd)?;
         Ok(keeper)
     }
 
     fn new(starter: Starter, slots: usize) -> std::io::Result<Keeper> {
-        let (epoll, logs) = (Epoll::new()?, Logs::new()?);
+        let (epoll, logs) = (Epoll::new()?, LogPipes::new()?);
         epoll.add(logs.fd(), libc::EPOLLIN, LOGS_EVENT)?;
         let daemon = Daemon {
             image: Vec::new(),
-            life: Life::Gone,
-            rest: Rest::default(),
+            state: DaemonState::Gone,
+            backoff: RestartBackoff::default(),
             channel: None,
             silence: None,
-            code: None,
-            signals: 0,
-            unread: 0,
+            exit_code: None,
+            pending_signals: 0,
+            unconfirmed_signals: 0,
         };
         Ok(Keeper {
             epoll,
             table: Table::new(),
             starter,
-            owners: vec![Owner::Nobody; slots],
-            waiting: VecDeque::with_capacity(64),
-            ended: Vec::new(),
-            order: 0,
+            owners: vec![SlotOwner::Free; slots],
+            start_queue: VecDeque::with_capacity(64),
+            reaped_pidfds: Vec::new(),
+            start_count: 0,
             daemon,
-            shutdown: Shutdown { stage: Stop::No, second: None },
+            shutdown: Shutdown { stage: ShutdownStage::NotRequested, next_tick: None },
             orphans: Orphans::default(),
             held: HeldDescriptors::default(),
             logs,
-            log_reader: LogReader::Shut,
+            log_monitor: LogMonitor::Draining,
             lease: Lease::default(),
             cgroup_kill: None,
             init: false,
             signals: None,
-            listener: None,
-            store: Store::default(),
-            replace: Replace::default(),
-            state: StateDirectory::default(),
-            door: None,
-            trim: None,
+            notifier: None,
+            systemd: SystemdState::default(),
+            replace: Replacement::default(),
+            state_dir: StateDirectory::default(),
+            reconnect_socket: None,
+            trim_at: None,
             message: Message::default(),
             buffer: vec![0; MESSAGE],
         })
@@ -332,38 +336,42 @@ impl Keeper {
     pub fn run(mut self) -> u8 {
         let mut events = [libc::epoll_event { events: 0, u64: 0 }; 256];
         let mut now = sys::now();
-        self.due(now);
-        self.send();
+        self.run_due_timers(now);
+        self.send_reports();
         loop {
-            if let Some(code) = self.finished() {
-                self.end_leftovers();
-                self.leave_lease();
+            if let Some(code) = self.exit_code_if_done() {
+                self.kill_leftovers();
+                self.close_lease();
                 return code;
             }
-            let timeout = self.deadline(now).map(|at| Duration::from_nanos(at.saturating_sub(now)));
+            let timeout = self.next_wakeup(now).map(|at| Duration::from_nanos(at.saturating_sub(now)));
             let n = self.epoll.wait(&mut events, timeout);
-            self.look_at_deadline();
+            self.enforce_lease();
             now = sys::now();
             for event in &events[..n] {
-                self.event(event.u64, event.events, now);
+                self.handle_event(event.u64, event.events, now);
             }
-            self.outcomes(now);
-            self.start_waiting(now);
-            self.due(now);
-            self.send();
-            self.ended.drain(..).for_each(|pidfd| self.epoll.remove(pidfd.as_raw_fd()));
+            self.poll_starts(now);
+            self.start_queued(now);
+            self.run_due_timers(now);
+            self.send_reports();
+            self.reaped_pidfds.drain(..).for_each(|pidfd| self.epoll.remove(pidfd.as_raw_fd()));
         }
     }
 
-    pub fn finished(&self) -> Option<u8> {
-        let alone = matches!(self.daemon.life, Life::Gone | Life::Resting { .. } | Life::Program);
-        let left = self.door.is_some() && self.daemon.channel.is_none();
-        let stopped = left || matches!(self.shutdown.stage, Stop::Terminated { .. } | Stop::Killed);
-        let code = self.daemon.code.or(stopped.then_some(TRY_AGAIN))?;
-        (alone && self.daemon.channel.is_none() && self.table.living() == 0).then_some(code)
+    pub fn exit_code_if_done(&self) -> Option<u8> {
+        let alone = matches!(
+            self.daemon.state,
+            DaemonState::Gone | DaemonState::Backoff { .. } | DaemonState::HostProgram
+        );
+        let left = self.reconnect_socket.is_some() && self.daemon.channel.is_none();
+        let stopped =
+            left || matches!(self.shutdown.stage, ShutdownStage::Terminated { .. } | ShutdownStage::Killed);
+        let code = self.daemon.exit_code.or(stopped.then_some(TRY_AGAIN))?;
+        (alone && self.daemon.channel.is_none() && self.table.alive_count() == 0).then_some(code)
     }
 
-    fn event(&mut self, data: u64, events: u32, now: u64) {
+    fn handle_event(&mut self, data: u64, events: u32, now: u64) {
         match data & (15 << 60) {
             CHANNEL_EVENT => {
                 if events & libc::EPOLLOUT as u32 != 0
@@ -373,18 +381,21 @@ impl Keeper {
                     let _ = self.epoll.change(channel.fd.as_raw_fd(), libc::EPOLLIN, CHANNEL_EVENT);
                 }
                 if events & !(libc::EPOLLOUT as u32) != 0 {
-                    self.receive(now, MESSAGES);
+                    self.receive(now, MAX_MESSAGES);
                 }
             }
-            DAEMON_EVENT => self.daemon_ended(now),
-            SIGNAL_EVENT => self.signalled(now),
+            DAEMON_EVENT => self.reap_daemon(now),
+            SIGNAL_EVENT => self.handle_signals(now),
             LOGS_EVENT => self.pipes_readable(now),
-            LEASE_EVENT => self.timers(),
-            DOOR_EVENT => self.knocked(now),
-            STATE_EVENT => self.state_removed(now),
+            LEASE_EVENT => self.clear_lease_timers(),
+            RECONNECT_EVENT => self.accept_host(now),
+            STATE_EVENT => self.schedule_state_check(now),
             _ => {
                 let (slot, generation) = (data as u32, data >> 32 & 0x0fff_ffff);
-                if self.table.get(slot).is_some_and(|e| e.lives() && e.generation & 0x0fff_ffff == generation)
+                if self
+                    .table
+                    .get(slot)
+                    .is_some_and(|e| e.is_alive() && e.generation & 0x0fff_ffff == generation)
                 {
                     self.reap(slot);
                 }
@@ -395,46 +406,46 @@ impl Keeper {
     // ---- log pipes ------------------------------------------------------------------------------------------------
 
     pub fn watch_logs(&mut self) {
-        self.log_reader = LogReader::Open;
+        self.log_monitor = LogMonitor::Watching;
         let _ = self.epoll.change(self.logs.fd(), libc::EPOLLIN | libc::EPOLLONESHOT, LOGS_EVENT);
     }
 
-    pub fn read_logs(&mut self) {
-        self.log_reader = LogReader::Shut;
+    pub fn start_draining_logs(&mut self) {
+        self.log_monitor = LogMonitor::Draining;
         let _ = self.epoll.change(self.logs.fd(), libc::EPOLLIN, LOGS_EVENT);
     }
 
     fn pipes_readable(&mut self, now: u64) {
         if self.logs.is_ours() {
             self.logs.drain();
-        } else if matches!(self.log_reader, LogReader::Open) {
-            self.log_reader = LogReader::Asked;
-            self.ask(now);
+        } else if matches!(self.log_monitor, LogMonitor::Watching) {
+            self.log_monitor = LogMonitor::Pinged;
+            self.ping_daemon(now);
         }
     }
 
-    fn reader_due(&self) -> Option<u64> {
-        match self.log_reader {
-            LogReader::Resting { until } | LogReader::Taking { until } => Some(until),
-            LogReader::Shut | LogReader::Open | LogReader::Asked => None,
+    fn log_monitor_due(&self) -> Option<u64> {
+        match self.log_monitor {
+            LogMonitor::Paused { until } | LogMonitor::TakingOver { until } => Some(until),
+            LogMonitor::Draining | LogMonitor::Watching | LogMonitor::Pinged => None,
         }
     }
 
-    fn change_reader(&mut self) {
-        match self.log_reader {
-            LogReader::Resting { .. } => self.watch_logs(),
-            LogReader::Taking { .. } => self.read_logs(),
-            LogReader::Shut | LogReader::Open | LogReader::Asked => {}
+    fn advance_log_monitor(&mut self) {
+        match self.log_monitor {
+            LogMonitor::Paused { .. } => self.watch_logs(),
+            LogMonitor::TakingOver { .. } => self.start_draining_logs(),
+            LogMonitor::Draining | LogMonitor::Watching | LogMonitor::Pinged => {}
         }
     }
 
     // ---- timers ----
 
-    fn deadline(&self, now: u64) -> Option<u64> {
-        TIMERS.iter().filter_map(|timer| (timer.at)(self)).chain(self.starter.look_at(now)).min()
+    fn next_wakeup(&self, now: u64) -> Option<u64> {
+        TIMERS.iter().filter_map(|timer| (timer.at)(self)).chain(self.starter.next_poll(now)).min()
     }
 
-    fn due(&mut self, now: u64) {
+    fn run_due_timers(&mut self, now: u64) {
         for timer in &TIMERS {
             if (timer.at)(self).is_some_and(|at| at <= now) {
                 (timer.act)(self, now);
@@ -444,14 +455,14 @@ impl Keeper {
 
     // ---- reports --------------------------------------------------------------------------------------------------
 
-    fn send(&mut self) {
+    fn send_reports(&mut self) {
         while let Some(channel) = self.daemon.channel.as_mut().filter(|c| !c.blocked) {
             self.message.clear();
             let state = PendingReports {
                 table: &self.table,
                 held: &self.held,
                 lease: &self.lease,
-                signals: self.daemon.signals,
+                signals: self.daemon.pending_signals,
                 orphans: self.orphans.reaped,
             };
             let composed = channel.compose(&mut self.message, &state);
@@ -472,11 +483,11 @@ impl Keeper {
             };
             match send(channel.fd.as_raw_fd(), self.message.bytes(), &descriptors[..count]) {
                 Ok(()) => {
-                    self.table.sent(composed.pending);
+                    self.table.mark_sent(composed.pending);
                     self.lease.changed &= !composed.lease;
-                    self.daemon.signals &= !composed.signals;
-                    self.daemon.unread |= composed.signals;
-                    channel.sent(composed);
+                    self.daemon.pending_signals &= !composed.signals;
+                    self.daemon.unconfirmed_signals |= composed.signals;
+                    channel.mark_sent(composed);
                 }
                 Err(libc::EAGAIN) => {
                     channel.blocked = true;
@@ -494,7 +505,7 @@ impl Keeper {
 }
 
 /// Creates a signalfd for the stop signals, SIGHUP and SIGCHLD, or for every signal if `all` is set.
-fn signals(all: bool) -> std::io::Result<OwnedFd> {
+fn open_signalfd(all: bool) -> std::io::Result<OwnedFd> {
     // SAFETY: the calls only access `set`, whose first eight bytes are the kernel's signal mask.
     unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();

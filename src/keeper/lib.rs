@@ -45,13 +45,14 @@
 // The print macros panic if the write fails, for example on a full disk. A keeper or a gate must not panic.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+mod adoption;
 mod channel;
 mod child;
 mod children;
 mod daemon;
+mod descendants;
 pub mod drain;
 pub mod first;
-mod foreign;
 mod held_descriptors;
 mod hosted;
 pub mod image;
@@ -60,16 +61,15 @@ mod keeper;
 mod lease;
 mod memory;
 #[cfg(test)]
-mod older;
-mod orders;
+mod old_kernel;
 mod process_tree;
 mod replace;
+mod requests;
 pub mod rights;
 mod saved_table;
 mod setup;
 mod start;
 mod state_directory;
-mod strays;
 mod sweep;
 mod sys;
 mod systemd;
@@ -100,7 +100,7 @@ pub struct Config {
     pub members: Members,
 }
 
-pub use foreign::Members;
+pub use adoption::Members;
 pub use hosted::{Host, host, knock};
 pub use memory::trim_memory;
 pub use process_tree::{Noted, environment, noted, process_tree, served};
@@ -108,7 +108,7 @@ pub use replace::LANGUAGE;
 pub use setup::raise_descriptors;
 pub use sweep::sweep;
 
-use replace::Handed;
+use replace::Handover;
 
 /// The descriptor number at which the daemon inherits its channel to the keeper.
 pub const CHANNEL: i32 = 3;
@@ -141,7 +141,7 @@ pub fn run(config: Config) -> u8 {
             return 1;
         }
     };
-    serve(&config, state, None)
+    run_keeper(&config, state, None)
 }
 
 /// Resumes the keeper after this process has executed a new binary ([`wire::Order::Replace`]). Call this at
@@ -149,22 +149,22 @@ pub fn run(config: Config) -> u8 {
 ///
 /// Returns the same exit codes as [`run`], or `None` if this process did not replace a keeper.
 pub fn resume(members: Members) -> Option<u8> {
-    let (config, lock, handed) = replace::handed(members)?;
-    Some(serve(&config, lock, Some(handed)))
+    let (config, lock, handed) = replace::read_handover(members)?;
+    Some(run_keeper(&config, lock, Some(handed)))
 }
 
 /// Counts the processes in the saved table of this state directory, even while another keeper is using it.
 /// Fails if there is no table from this boot, or if the table has a different format ([`LANGUAGE`]).
 pub fn look(state: &Path) -> io::Result<usize> {
-    saved_table::look(state).map(|marks| marks.len())
+    saved_table::read_entries(state).map(|marks| marks.len())
 }
 
-fn serve(config: &Config, lock: File, handed: Option<Handed>) -> u8 {
-    match keeper::Keeper::process(config, lock, handed) {
+fn run_keeper(config: &Config, lock: File, handed: Option<Handover>) -> u8 {
+    match keeper::Keeper::new_process(config, lock, handed) {
         Ok(keeper) => {
             trim_memory();
             let code = keeper.run();
-            if config.init { init::leave(code) } else { code }
+            if config.init { init::terminate_remaining(code) } else { code }
         }
         Err(e) => {
             setup::write_line(format_args!("error: cannot set up the keeper: {e}"));
@@ -187,7 +187,7 @@ pub fn thread() -> io::Result<OwnedFd> {
     let (ours, theirs) = sys::channel()?;
     let (ready, started) = std::sync::mpsc::channel();
     std::thread::Builder::new().name("keeper".to_owned()).spawn(move || {
-        match keeper::Keeper::thread(ours) {
+        match keeper::Keeper::new_thread(ours) {
             Ok(keeper) => {
                 let _ = ready.send(Ok(()));
                 keeper.run();

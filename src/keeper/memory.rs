@@ -15,21 +15,21 @@ pub fn trim_memory() {
         // SAFETY: plain call.
         unsafe { libc::malloc_trim(0) };
     }
-    give_back_stack();
-    Text::find().give_back();
+    release_unused_stack();
+    ReadOnlySegments::find().give_back();
 }
 
 /// The address ranges of the read-only segments of this program and its libraries: code, constants and unwind
 /// tables.
-pub(crate) struct Text(Vec<(usize, usize)>);
+pub(crate) struct ReadOnlySegments(Vec<(usize, usize)>);
 
-impl Text {
-    pub fn find() -> Text {
+impl ReadOnlySegments {
+    pub fn find() -> ReadOnlySegments {
         let mut ranges = Vec::new();
         // SAFETY: the callback receives the vector type that it expects, and is not called after this
         // returns.
-        unsafe { libc::dl_iterate_phdr(Some(note), (&raw mut ranges).cast()) };
-        Text(ranges)
+        unsafe { libc::dl_iterate_phdr(Some(collect_segments), (&raw mut ranges).cast()) };
+        ReadOnlySegments(ranges)
     }
 
     /// Releases the pages. They are never written, so they can be mapped back in from the page cache.
@@ -49,7 +49,7 @@ impl Text {
 ///
 /// # Safety
 /// Must be called by `dl_iterate_phdr`, with `ranges` pointing to a `Vec<(usize, usize)>`.
-unsafe extern "C" fn note(
+unsafe extern "C" fn collect_segments(
     object: *mut libc::dl_phdr_info,
     _: usize,
     ranges: *mut libc::c_void,
@@ -64,7 +64,7 @@ unsafe extern "C" fn note(
     }
     // SAFETY: the program headers stay valid while the object is loaded.
     let headers = unsafe { std::slice::from_raw_parts(object.dlpi_phdr, object.dlpi_phnum as usize) };
-    let page = page();
+    let page = page_size();
     for header in headers.iter().filter(|h| h.p_type == libc::PT_LOAD && h.p_flags & libc::PF_W == 0) {
         let from = object.dlpi_addr as usize + header.p_vaddr as usize;
         let to = from + header.p_memsz as usize;
@@ -74,7 +74,7 @@ unsafe extern "C" fn note(
 }
 
 /// Releases the part of the main thread's stack that is no longer in use.
-pub(crate) fn give_back_stack() {
+pub(crate) fn release_unused_stack() {
     /// The bytes that are kept for this function and the functions that it calls.
     const MARGIN: usize = 16 << 10;
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
@@ -85,13 +85,13 @@ pub(crate) fn give_back_stack() {
     let here = (&raw const maps).addr();
     if let Some(stack) = stack.filter(|stack| stack.contains(&here)) {
         let unused = (here - stack.start).saturating_sub(MARGIN);
-        let unused = unused - unused % page();
+        let unused = unused - unused % page_size();
         // SAFETY: the range is below every live stack frame.
         unsafe { raw(libc::SYS_madvise, [stack.start, unused, libc::MADV_DONTNEED as usize, 0, 0]) };
     }
 }
 
-fn page() -> usize {
+fn page_size() -> usize {
     // SAFETY: the call takes no pointers.
     usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4 << 10)
 }
@@ -108,11 +108,11 @@ mod tests {
     static WRITTEN: AtomicU64 = AtomicU64::new(1);
 
     #[test]
-    fn what_nobody_writes_is_given_back_and_all_else_stays() {
+    fn read_only_pages_are_released_and_written_pages_are_kept() {
         WRITTEN.store(2, Ordering::Relaxed);
-        let text = Text::find();
+        let text = ReadOnlySegments::find();
         let gives_back = |at: usize| text.0.iter().any(|&(from, to)| (from..to).contains(&at));
-        assert!(gives_back(page as *const () as usize) && gives_back((&raw const CONSTANT).addr()));
+        assert!(gives_back(page_size as *const () as usize) && gives_back((&raw const CONSTANT).addr()));
         assert!(!gives_back((&raw const POINTER).addr()) && !gives_back((&raw const WRITTEN).addr()));
         trim_memory();
         assert_eq!((*POINTER, WRITTEN.load(Ordering::Relaxed)), ([7; 8], 2));

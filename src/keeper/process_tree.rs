@@ -16,12 +16,12 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::foreign::Stat;
+use crate::adoption::ProcStat;
 use crate::saved_table::{self, Stage};
 use crate::{setup, sys};
 
 /// How long to wait for an exec to finish before assuming that a process has no environment, in milliseconds.
-const EXECUTION: usize = 50;
+const EXEC_WAIT_MS: usize = 50;
 
 /// A running process that a keeper has recorded in its state directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,10 +37,10 @@ pub struct Noted {
 /// Returns the running processes that are recorded in this state directory, whether or not a keeper is
 /// running. Each is checked against PID reuse. The result is empty if there is no table from this boot.
 pub fn noted(state: &Path) -> Vec<Noted> {
-    let marks = saved_table::look(state).unwrap_or_default().into_iter();
+    let marks = saved_table::read_entries(state).unwrap_or_default().into_iter();
     let alive = marks.filter(|mark| mark.stage == Stage::Alive && mark.identity.open().is_some());
     alive
-        .filter(|mark| Stat::of(mark.identity.pid).is_some_and(|stat| !stat.zombie))
+        .filter(|mark| ProcStat::of(mark.identity.pid).is_some_and(|stat| !stat.zombie))
         .map(|mark| Noted {
             name: String::from_utf8_lossy(&mark.name).into_owned(),
             generation: mark.generation,
@@ -76,8 +76,8 @@ pub(crate) fn process_tree_among(
     // SAFETY: the calls take no pointers.
     let sessions_of_ours = unsafe { [libc::getsid(0), libc::getsid(parent)] };
     let others = pids.filter(|pid| *pid > 1 && *pid != own && *pid != parent);
-    let all: HashMap<i32, Stat> =
-        others.filter_map(|pid| Some((pid, Stat::of(pid).filter(|stat| !stat.zombie)?))).collect();
+    let all: HashMap<i32, ProcStat> =
+        others.filter_map(|pid| Some((pid, ProcStat::of(pid).filter(|stat| !stat.zombie)?))).collect();
     let mut found: HashSet<i32> = all
         .iter()
         .filter(|(pid, stat)| leaders.contains(&stat.session) || is_marked(**pid, marks))
@@ -90,7 +90,7 @@ pub(crate) fn process_tree_among(
             .filter(|session| *session > 0 && !sessions_of_ours.contains(session))
             .collect();
         let before = found.len();
-        let related = |stat: &Stat| found.contains(&stat.parent) || sessions.contains(&stat.session);
+        let related = |stat: &ProcStat| found.contains(&stat.parent) || sessions.contains(&stat.session);
         let more: Vec<i32> = all.iter().filter(|(_, stat)| related(stat)).map(|(pid, _)| *pid).collect();
         found.extend(more);
         if found.len() == before {
@@ -117,10 +117,12 @@ pub fn environment(pid: i32) -> Vec<u8> {
         }
         std::io::Result::Ok(environment)
     };
-    for _ in 0..EXECUTION {
+    for _ in 0..EXEC_WAIT_MS {
         match read() {
-            Ok(none) if none.is_empty() && Stat::of(pid).is_some_and(|stat| stat.may_have_environment()) => {
-                sys::pause(Duration::from_millis(1));
+            Ok(none)
+                if none.is_empty() && ProcStat::of(pid).is_some_and(|stat| stat.may_have_environment()) =>
+            {
+                sys::sleep(Duration::from_millis(1));
             }
             found => return found.unwrap_or_default(),
         }
@@ -147,7 +149,7 @@ mod tests {
 
     /// Runs `script` as a session leader, like a service. Returns the child and the two PIDs that the script
     /// prints.
-    fn service(script: &str) -> (std::process::Child, Vec<i32>) {
+    fn spawn_service(script: &str) -> (std::process::Child, Vec<i32>) {
         let mut command = Command::new("sh");
         command.args(["-c", script]).env_clear().env("PATH", "/usr/bin:/bin").stdout(Stdio::piped());
         // SAFETY: `setsid` is safe to call between fork and exec.
@@ -163,17 +165,17 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_mark_is_found_by_session_and_parent() {
+    fn processes_without_a_marker_are_found_by_session_and_parent() {
         // `setsid` leaves the session. The shell that it runs has no marker, like a process that has set its
         // title.
-        let (mut main, pids) = service("setsid sh -c 'echo $$; exec sleep 1000' & echo $$; wait");
+        let (mut main, pids) = spawn_service("setsid sh -c 'echo $$; exec sleep 1000' & echo $$; wait");
         let leader = main.id() as i32;
         let other = *pids.iter().find(|pid| **pid != leader).expect("the child's number");
         let found = process_tree(&[leader], &[]);
         assert!(found.contains(&leader) && found.contains(&other), "{leader} {other} of {found:?}");
         assert!(!found.contains(&(std::process::id() as i32)));
         // The leader's PID still identifies the session after the leader has exited.
-        let (mut short, pids) = service("sleep 1000 & echo $!; echo $$");
+        let (mut short, pids) = spawn_service("sleep 1000 & echo $!; echo $$");
         short.wait().expect("reaped");
         let found_later = process_tree(&[short.id() as i32], &[]);
         assert_eq!(found_later, [pids[0]]);
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_just_being_executed_is_found_by_its_mark() {
+    fn a_process_is_found_by_its_marker_during_an_exec() {
         let mark = format!("WOODWARD_TEST_EXEC={}", std::process::id());
         let (name, value) = mark.split_once('=').expect("a variable");
         // The script executes itself in an endless loop.
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_looked_at_but_those_who_are_asked_about() {
+    fn only_the_given_pids_are_inspected() {
         let mark = format!("WOODWARD_TEST={}", std::process::id());
         let (name, value) = mark.split_once('=').expect("a variable");
         let mut both = [(); 2].map(|()| {

@@ -1,7 +1,7 @@
 //! Upgrades the keeper by executing a new binary in the same process, so that its children remain its
 //! children.
 //!
-//! 1. The daemon checks the new binary in a trial run, sends a `Replace` request with it, and exits.
+//! 1. The daemon checks the new binary in a trial run, sends a `Replacement` request with it, and exits.
 //! 2. The keeper waits until no start is in progress, and executes the binary.
 //! 3. The new binary resumes from the saved table and the handover file. If the exec fails, the old keeper
 //!    starts a new daemon instead.
@@ -21,16 +21,16 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::sync::atomic::Ordering;
 
-use crate::daemon::{Life, SECOND, Stop};
-use crate::foreign::Members;
-use crate::keeper::{Keeper, Owner};
-use crate::lease::{self, HandedGroup, Piece};
-use crate::setup::say;
+use crate::adoption::Members;
+use crate::daemon::{DaemonState, SECOND, ShutdownStage};
+use crate::keeper::{Keeper, SlotOwner};
+use crate::lease::{self, GroupHandover, HandoverItem};
+use crate::setup::log_line;
 use crate::start::Inherited;
 use crate::{Config, first, sys};
 
 /// The environment variable that passes the handover file's descriptor number to the new binary.
-pub(crate) const VARIABLE: &str = "WOODWARD_KEEPER";
+pub(crate) const HANDOVER_VARIABLE: &str = "WOODWARD_KEEPER";
 /// The first bytes of the handover file.
 const MAGIC: &[u8; 8] = b"woodhan2";
 /// Names the format versions of the saved table and the handover file. A binary that prints the same string
@@ -43,14 +43,14 @@ const RETRY_DELAY: u64 = SECOND / 1000;
 
 /// The state that a keeper needs in order to be replaced.
 #[derive(Default)]
-pub(crate) struct Replace {
-    config: Items,
+pub(crate) struct Replacement {
+    config: HandoverRecords,
     lock: Option<File>,
     /// The binary to execute, and the deadline for the daemon to exit.
-    wanted: Option<(OwnedFd, u64)>,
+    pending: Option<(OwnedFd, u64)>,
 }
 
-impl Replace {
+impl Replacement {
     /// Returns the lock file of the state directory.
     pub fn lock(&mut self) -> Option<&mut File> {
         self.lock.as_mut()
@@ -58,21 +58,21 @@ impl Replace {
 }
 
 /// The state received from the previous binary.
-pub(crate) struct Handed {
+pub(crate) struct Handover {
     pub inherited: Inherited,
     pub orphans: u64,
     pub held: Vec<(Vec<u8>, OwnedFd)>,
     /// The slot, pipe and segment of each log.
     pub logs: Vec<(u32, OwnedFd, OwnedFd)>,
-    pub lease: lease::Handed,
+    pub lease: lease::LeaseHandover,
 }
 
 // ---- the old binary ----
 
 impl Keeper {
     /// Stores the configuration and the lock for a later handover.
-    pub fn may_be_replaced(&mut self, config: &Config, inherited: &Inherited, lock: File) {
-        let mut items = Items::default();
+    pub fn enable_replacement(&mut self, config: &Config, inherited: &Inherited, lock: File) {
+        let mut items = HandoverRecords::default();
         config.daemon.iter().for_each(|word| items.put(Tag::Daemon, 0, word.as_bytes()));
         items.put(Tag::State, 0, config.state.as_os_str().as_bytes());
         config.notify.iter().for_each(|notify| items.put(Tag::Notify, 0, notify.as_bytes()));
@@ -81,29 +81,32 @@ impl Keeper {
         items.put(Tag::HardFiles, inherited.files[1], b"");
         items.put(Tag::Slack, inherited.slack as u64, b"");
         items.put(Tag::Blocked, first::BLOCKED.load(Ordering::Relaxed), b"");
-        self.replace = Replace { config: items, lock: Some(lock), wanted: None };
+        self.replace = Replacement { config: items, lock: Some(lock), pending: None };
     }
 
-    /// Handles a `Replace` request. `file` is executed once the daemon has exited.
-    pub fn replace_by(&mut self, file: OwnedFd, now: u64) {
-        if self.replace.lock.is_some() && self.shutdown.stage == Stop::No && self.daemon.code.is_none() {
-            self.replace.wanted = Some((file, now + TIMEOUT));
+    /// Handles a `Replacement` request. `file` is executed once the daemon has exited.
+    pub fn schedule_replacement(&mut self, file: OwnedFd, now: u64) {
+        if self.replace.lock.is_some()
+            && self.shutdown.stage == ShutdownStage::NotRequested
+            && self.daemon.exit_code.is_none()
+        {
+            self.replace.pending = Some((file, now + TIMEOUT));
         }
     }
 
     pub fn is_being_replaced(&self) -> bool {
-        self.replace.wanted.is_some()
+        self.replace.pending.is_some()
     }
 
     /// Returns the deadline for the daemon to exit, if a replacement is waiting for it.
     pub fn replace_due(&self) -> Option<u64> {
-        let (_, until) = self.replace.wanted.as_ref()?;
-        matches!(self.daemon.life, Life::Alive { .. }).then_some(*until)
+        let (_, until) = self.replace.pending.as_ref()?;
+        matches!(self.daemon.state, DaemonState::Alive { .. }).then_some(*until)
     }
 
     /// Kills a daemon that has not exited in time for the replacement.
-    pub fn end_replaced(&mut self) {
-        if let Life::Alive { pid, .. } = &self.daemon.life {
+    pub fn kill_daemon_for_replacement(&mut self) {
+        if let DaemonState::Alive { pid, .. } = &self.daemon.state {
             sys::kill(*pid, libc::SIGKILL, false);
         }
     }
@@ -111,33 +114,33 @@ impl Keeper {
     /// Executes the new binary after the daemon has exited. Returns if the exec must wait for starts in
     /// progress, if a shutdown has begun, or if the exec fails.
     pub fn replace(&mut self, now: u64) {
-        let Some((file, until)) = self.replace.wanted.take() else { return };
-        let busy = !self.waiting.is_empty() || self.owners.iter().any(|owner| *owner != Owner::Nobody);
-        if self.shutdown.stage != Stop::No {
+        let Some((file, until)) = self.replace.pending.take() else { return };
+        let busy = !self.start_queue.is_empty() || self.owners.iter().any(|owner| *owner != SlotOwner::Free);
+        if self.shutdown.stage != ShutdownStage::NotRequested {
             return self.start_daemon(now);
         }
         if busy && now < until {
-            self.replace.wanted = Some((file, until));
-            self.daemon.life = Life::Resting { until: now + RETRY_DELAY };
+            self.replace.pending = Some((file, until));
+            self.daemon.state = DaemonState::Backoff { until: now + RETRY_DELAY };
             return;
         }
         // These signals have not been forwarded to a daemon. Raise them again: they are blocked, so they stay
         // pending for the new binary.
-        for signal in (1..=64).filter(|signal| self.daemon.signals >> (signal - 1) & 1 == 1) {
+        for signal in (1..=64).filter(|signal| self.daemon.pending_signals >> (signal - 1) & 1 == 1) {
             // SAFETY: the call takes no pointers.
             unsafe { libc::raise(signal) };
         }
         let error = self.execute(&file).err();
-        self.lease.take_back();
+        self.lease.cancel_handover();
         let why = error.map(|e| e.to_string()).unwrap_or_default();
-        say(&format!("cannot upgrade the keeper: {why}; the current version keeps running"));
+        log_line(&format!("cannot upgrade the keeper: {why}; the current version keeps running"));
         self.start_daemon(now);
     }
 
     fn execute(&mut self, file: &OwnedFd) -> std::io::Result<()> {
-        let mut items = Items(self.replace.config.0.clone());
+        let mut items = HandoverRecords(self.replace.config.0.clone());
         let mut numbers: Vec<RawFd> = Vec::new();
-        let mut keep = |items: &mut Items, tag, fd: RawFd, name: &[u8]| {
+        let mut keep = |items: &mut HandoverRecords, tag, fd: RawFd, name: &[u8]| {
             items.put(tag, fd as u64, name);
             numbers.push(fd);
         };
@@ -151,14 +154,16 @@ impl Keeper {
             keep(&mut items, Tag::Segment, segment, b"");
         }
         items.put(Tag::Orphans, self.orphans.reaped, b"");
-        self.lease.hand_on(|piece| match piece {
-            Piece::Term(words) => items.put(Tag::Term, 0, words.map(u64::to_ne_bytes).as_flattened()),
-            Piece::Group(name, term, files) => {
+        self.lease.hand_over(|piece| match piece {
+            HandoverItem::Term(words) => items.put(Tag::Term, 0, words.map(u64::to_ne_bytes).as_flattened()),
+            HandoverItem::Group(name, term, files) => {
                 items.put(Tag::Group, term, name);
                 files.iter().flatten().for_each(|&fd| keep(&mut items, Tag::GroupFile, fd, b""));
             }
-            Piece::Messages(messages) => items.put(Tag::Messages, 0, messages),
-            Piece::Watchdog(fd, timeout) => keep(&mut items, Tag::Watchdog, fd, &timeout.to_ne_bytes()),
+            HandoverItem::Messages(messages) => items.put(Tag::Messages, 0, messages),
+            HandoverItem::Watchdog(fd, timeout) => {
+                keep(&mut items, Tag::Watchdog, fd, &timeout.to_ne_bytes())
+            }
         });
         // SAFETY: the name is a valid C string, and the descriptor is new.
         let memory = sys::owned(unsafe { libc::memfd_create(c"keeper".as_ptr(), 0) })?;
@@ -168,8 +173,8 @@ impl Keeper {
 
         let text = |text: OsString| CString::new(text.into_vec());
         let arguments = std::env::args_os().map(text).collect::<Result<Vec<_>, _>>()?;
-        let handed = format!("{VARIABLE}={}", memory.as_raw_fd());
-        let others = std::env::vars_os().filter(|(name, _)| name != VARIABLE);
+        let handed = format!("{HANDOVER_VARIABLE}={}", memory.as_raw_fd());
+        let others = std::env::vars_os().filter(|(name, _)| name != HANDOVER_VARIABLE);
         let environment = others
             .map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()))
             .chain([CString::new(handed)])
@@ -197,8 +202,8 @@ impl Keeper {
 
 /// Reads the configuration, the lock and the other state that the previous binary handed over. Returns `None`
 /// if there is no valid handover.
-pub(crate) fn handed(members: Members) -> Option<(Config, File, Handed)> {
-    let number: RawFd = std::env::var(VARIABLE).ok()?.parse().ok().filter(|n| *n > 2)?;
+pub(crate) fn read_handover(members: Members) -> Option<(Config, File, Handover)> {
+    let number: RawFd = std::env::var(HANDOVER_VARIABLE).ok()?.parse().ok().filter(|n| *n > 2)?;
     // SAFETY: the call only queries the descriptor's flags.
     if unsafe { libc::fcntl(number, libc::F_GETFD) } < 0 {
         return None;
@@ -209,18 +214,18 @@ pub(crate) fn handed(members: Members) -> Option<(Config, File, Handed)> {
     let mut bytes = Vec::new();
     memory.rewind().ok()?;
     memory.read_to_end(&mut bytes).ok()?;
-    let items = Items(bytes.strip_prefix(MAGIC)?.to_vec());
+    let items = HandoverRecords(bytes.strip_prefix(MAGIC)?.to_vec());
     drop(std::mem::ManuallyDrop::into_inner(memory));
 
     let program = std::env::current_exe().ok()?;
     let mut config =
         Config { daemon: Vec::new(), state: Default::default(), notify: None, init: false, members };
-    let mut handed = Handed {
+    let mut handed = Handover {
         inherited: Inherited::default(),
         orphans: 0,
         held: Vec::new(),
         logs: Vec::new(),
-        lease: lease::Handed::default(),
+        lease: lease::LeaseHandover::default(),
     };
     let (mut lock, mut pipe) = (None, None);
     for (tag, value, bytes) in items.iter() {
@@ -241,8 +246,8 @@ pub(crate) fn handed(members: Members) -> Option<(Config, File, Handed)> {
             Some(Tag::HeldDescriptors) => handed.held.push((bytes.to_vec(), fd())),
             Some(Tag::Pipe) => pipe = bytes.try_into().ok().map(|slot| (u32::from_ne_bytes(slot), fd())),
             Some(Tag::Segment) => handed.logs.extend(pipe.take().map(|(slot, pipe)| (slot, pipe, fd()))),
-            Some(Tag::Term) => handed.lease.term = words(bytes),
-            Some(Tag::Group) => handed.lease.groups.push(HandedGroup {
+            Some(Tag::Term) => handed.lease.term = decode_term(bytes),
+            Some(Tag::Group) => handed.lease.groups.push(GroupHandover {
                 name: bytes.to_vec(),
                 term: value,
                 files: Vec::new(),
@@ -261,7 +266,7 @@ pub(crate) fn handed(members: Members) -> Option<(Config, File, Handed)> {
     Some((config, lock?, handed))
 }
 
-impl Handed {
+impl Handover {
     /// Moves all descriptors to `least` or above, because the starter needs the lower numbers.
     pub fn move_above(&mut self, least: RawFd) {
         let logs = self.logs.iter_mut().flat_map(|(_, pipe, segment)| [pipe, segment]);
@@ -270,7 +275,7 @@ impl Handed {
     }
 }
 
-fn words(bytes: &[u8]) -> Option<[u64; 5]> {
+fn decode_term(bytes: &[u8]) -> Option<[u64; 5]> {
     let (words, _) = bytes.as_chunks::<8>();
     words.iter().map(|word| u64::from_ne_bytes(*word)).collect::<Vec<_>>().try_into().ok()
 }
@@ -279,7 +284,7 @@ fn words(bytes: &[u8]) -> Option<[u64; 5]> {
 
 /// The records of the handover file. Each has a tag, a length, a number and bytes. Unknown tags are skipped.
 #[derive(Default)]
-struct Items(Vec<u8>);
+struct HandoverRecords(Vec<u8>);
 
 #[derive(Clone, Copy)]
 #[repr(u8)]
@@ -331,7 +336,7 @@ impl Tag {
     }
 }
 
-impl Items {
+impl HandoverRecords {
     fn put(&mut self, tag: Tag, number: u64, bytes: &[u8]) {
         self.0.push(tag as u8);
         self.0.extend_from_slice(&(bytes.len() as u32).to_ne_bytes());

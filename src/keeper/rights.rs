@@ -87,9 +87,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_engine_forbids_is_found_out() {
+    fn restrictions_of_a_container_runtime_are_detected() {
         let all = [(libc::SYS_unshare, libc::EPERM)];
-        assert!(!crate::older::kernel(&all, || may_mount(0) || may_mount(libc::CLONE_NEWUSER)));
+        assert!(!crate::old_kernel::with_failing_syscalls(&all, || may_mount(0)
+            || may_mount(libc::CLONE_NEWUSER)));
         // Check CAP_CHOWN (0), and two numbers that no kernel uses.
         assert_eq!((capable(0), capable(63), capable(200)), (sys::is_root(), false, false));
     }

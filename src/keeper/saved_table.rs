@@ -23,7 +23,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use crate::foreign::{Identity, Stat};
+use crate::adoption::{ProcStat, ProcessIdentity};
 use crate::image::Step;
 use crate::start::Failure;
 use crate::sys;
@@ -34,15 +34,15 @@ const FILE: &str = "keeper.tab";
 /// The first bytes of the file: `woodtab` and the format version.
 const MAGIC: [u8; 8] = *b"woodtab1";
 const HEADER: usize = 4096;
-const PLACES: usize = SLOTS + 1;
-const LENGTH: usize = HEADER + PLACES * 2 * RECORD;
+const MAX_INDEXES: usize = SLOTS + 1;
+const LENGTH: usize = HEADER + MAX_INDEXES * 2 * RECORD;
 /// The number of indexes for which disk space is reserved at once.
-const PIECE: usize = 64;
+const CHUNK: usize = 64;
 /// The index of the daemon's record.
-pub(crate) const DAEMON: usize = 0;
+pub(crate) const DAEMON_INDEX: usize = 0;
 
 /// Returns the index of the record for a table slot.
-pub(crate) fn place(slot: u32) -> usize {
+pub(crate) fn record_index(slot: u32) -> usize {
     1 + slot as usize
 }
 
@@ -52,9 +52,9 @@ pub(crate) struct SavedEntry {
     pub name: Vec<u8>,
     pub generation: u64,
     pub stage: Stage,
-    pub identity: Identity,
+    pub identity: ProcessIdentity,
     /// The position of this start among all starts.
-    pub order: u64,
+    pub start_order: u64,
 }
 
 /// The lifecycle stage of a saved process.
@@ -87,7 +87,7 @@ struct Record {
     length: u8,
     unused: [u8; 5],
     name: [u8; NAME + 1],
-    check: u64,
+    checksum: u64,
 }
 
 const RECORD: usize = size_of::<Record>();
@@ -95,8 +95,8 @@ const WORDS: usize = RECORD / 8;
 const _: () = assert!(RECORD == 328 && LENGTH.is_multiple_of(8));
 
 impl Record {
-    fn of(mark: &SavedEntry, sequence: u64) -> Record {
-        let (stage, detail, value) = match mark.stage {
+    fn encode(entry: &SavedEntry, sequence: u64) -> Record {
+        let (stage, detail, value) = match entry.stage {
             Stage::Idle => (0, 0, 0),
             Stage::Cloning => (1, 0, 0),
             Stage::Alive => (2, 0, 0),
@@ -106,10 +106,10 @@ impl Record {
             Stage::Failed(failure) => (4, failure.step as u8, failure.errno),
         };
         let mut name = [0; NAME + 1];
-        let length = mark.name.len().min(NAME);
-        name[..length].copy_from_slice(&mark.name[..length]);
-        let Identity { pid, inode, born } = mark.identity;
-        let (generation, order, length) = (mark.generation, mark.order, length as u8);
+        let length = entry.name.len().min(NAME);
+        name[..length].copy_from_slice(&entry.name[..length]);
+        let ProcessIdentity { pid, inode, born } = entry.identity;
+        let (generation, order, length) = (entry.generation, entry.start_order, length as u8);
         let unused = [0; 5];
         let mut record = Record {
             sequence,
@@ -124,9 +124,9 @@ impl Record {
             length,
             unused,
             name,
-            check: 0,
+            checksum: 0,
         };
-        record.check = record.sum();
+        record.checksum = record.compute_checksum();
         record
     }
 
@@ -136,7 +136,7 @@ impl Record {
     }
 
     /// Computes the checksum over all other fields.
-    fn sum(&self) -> u64 {
+    fn compute_checksum(&self) -> u64 {
         let words = self.words();
         words[..WORDS - 1].iter().fold(0x5bd1_e995_9d1b_54a5, |sum, &word| {
             (sum ^ word).wrapping_mul(0x2545_f491_4f6c_dd1d).rotate_left(29)
@@ -144,9 +144,9 @@ impl Record {
     }
 
     /// Decodes the record. Returns `None` if it is partly written, was never written, or is invalid.
-    fn mark(&self) -> Option<SavedEntry> {
+    fn decode(&self) -> Option<SavedEntry> {
         let stage = match (self.stage, self.detail) {
-            _ if self.sequence == 0 || self.check != self.sum() => return None,
+            _ if self.sequence == 0 || self.checksum != self.compute_checksum() => return None,
             (0, _) => Stage::Idle,
             (1, _) => Stage::Cloning,
             (2, _) => Stage::Alive,
@@ -160,41 +160,42 @@ impl Record {
             name: self.name[..usize::from(self.length)].to_vec(),
             generation: self.generation,
             stage,
-            identity: Identity { pid: self.pid, inode: self.inode, born: self.born },
-            order: self.order,
+            identity: ProcessIdentity { pid: self.pid, inode: self.inode, born: self.born },
+            start_order: self.order,
         })
     }
 }
 
 /// The memory-mapped `keeper.tab` file.
-pub(crate) struct Tab {
+pub(crate) struct TableFile {
     base: *mut u8,
     file: File,
     /// The number of indexes for which disk space is reserved.
-    room: usize,
+    reserved: usize,
     /// The last sequence number written at each index.
     sequences: Vec<u64>,
 }
 
 // SAFETY: this value owns the mapping.
-unsafe impl Send for Tab {}
+unsafe impl Send for TableFile {}
 
-impl Tab {
+impl TableFile {
     /// Opens or creates the file in a state directory that the caller has locked.
     ///
     /// Also returns the entries that a previous keeper saved, with their indexes. Entries from another boot,
     /// another PID namespace or an earlier run of this container are discarded.
-    pub fn open(state: &Path) -> io::Result<(Tab, Vec<(usize, SavedEntry)>)> {
+    pub fn open(state: &Path) -> io::Result<(TableFile, Vec<(usize, SavedEntry)>)> {
         let mut options = File::options();
-        let file = options.read(true).write(true).create(true).truncate(false).open(Tab::place(state))?;
+        let file =
+            options.read(true).write(true).create(true).truncate(false).open(TableFile::path(state))?;
         let header = header();
         let mut old = vec![0; header.len()];
         let same = file.metadata()?.len() == LENGTH as u64
             && file.read_exact_at(&mut old, 0).is_ok()
             && old == header;
-        let found = if same { read(&file)? } else { Vec::new() };
-        let before = is_of_an_earlier_life(&found);
-        if !same || before {
+        let found = if same { read_records(&file)? } else { Vec::new() };
+        let stale = predates_pid_1(&found);
+        if !same || stale {
             file.set_len(0)?;
             file.set_len(LENGTH as u64)?;
             file.write_all_at(&header, 0)?;
@@ -207,18 +208,18 @@ impl Tab {
         if base == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        let mut tab = Tab { base: base.cast(), file, room: 0, sequences: Vec::new() };
+        let mut tab = TableFile { base: base.cast(), file, reserved: 0, sequences: Vec::new() };
         let mut past = Vec::new();
-        for (at, copies) in if before { Vec::new() } else { found } {
+        for (at, copies) in if stale { Vec::new() } else { found } {
             tab.sequences.resize(tab.sequences.len().max(at + 1), 0);
             tab.sequences[at] = copies.sequence;
-            past.extend(copies.mark().map(|mark| (at, mark)));
+            past.extend(copies.decode().map(|mark| (at, mark)));
         }
         Ok((tab, past))
     }
 
     /// Returns the path of the file in this state directory.
-    pub fn place(state: &Path) -> PathBuf {
+    pub fn path(state: &Path) -> PathBuf {
         state.join(FILE)
     }
 
@@ -228,8 +229,8 @@ impl Tab {
     }
 
     /// Saves an entry at index `at`. Does nothing if no disk space can be reserved for it.
-    pub fn write(&mut self, at: usize, mark: &SavedEntry) {
-        if at >= self.room && !self.make_room(at) {
+    pub fn write(&mut self, at: usize, entry: &SavedEntry) {
+        if at >= self.reserved && !self.reserve_space(at) {
             return;
         }
         if self.sequences.len() <= at {
@@ -237,7 +238,7 @@ impl Tab {
         }
         let sequence = self.sequences[at] + 1;
         self.sequences[at] = sequence;
-        let record = Record::of(mark, sequence).words();
+        let record = Record::encode(entry, sequence).words();
         // SAFETY: the address is aligned and within the mapping, and its disk space is reserved.
         unsafe {
             let copy = self.base.add(HEADER + (2 * at + (sequence & 1) as usize) * RECORD).cast::<u64>();
@@ -247,29 +248,31 @@ impl Tab {
         }
     }
 
-    fn make_room(&mut self, at: usize) -> bool {
-        let places = (at + 1).next_multiple_of(PIECE).min(PLACES);
-        let from = HEADER + self.room * 2 * RECORD;
-        let length = (places - self.room) * 2 * RECORD;
+    fn reserve_space(&mut self, at: usize) -> bool {
+        let places = (at + 1).next_multiple_of(CHUNK).min(MAX_INDEXES);
+        let from = HEADER + self.reserved * 2 * RECORD;
+        let length = (places - self.reserved) * 2 * RECORD;
         // SAFETY: the call takes no pointers.
         let result =
             unsafe { libc::fallocate(self.file.as_raw_fd(), 0, from as libc::off_t, length as libc::off_t) };
         let made = match io::Error::last_os_error() {
             _ if result == 0 => Ok(()),
             // NFS before 4.2 and 9p do not support `fallocate`.
-            error if error.raw_os_error() == Some(libc::EOPNOTSUPP) => self.fill(from as u64, length),
+            error if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
+                self.reserve_by_rewriting(from as u64, length)
+            }
             error => Err(error),
         };
         if let Err(error) = made {
-            crate::setup::say(&format!("cannot save the process table in {FILE}: {error}"));
+            crate::setup::log_line(&format!("cannot save the process table in {FILE}: {error}"));
             return false;
         }
-        self.room = places;
+        self.reserved = places;
         true
     }
 
     /// Reserves disk space by writing a range back unchanged.
-    fn fill(&self, from: u64, length: usize) -> io::Result<()> {
+    fn reserve_by_rewriting(&self, from: u64, length: usize) -> io::Result<()> {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, from)?;
         self.file.write_all_at(&bytes, from)
@@ -277,18 +280,18 @@ impl Tab {
 }
 
 /// Returns the newest valid record at each index that has one.
-fn read(file: &File) -> io::Result<Vec<(usize, Record)>> {
+fn read_records(file: &File) -> io::Result<Vec<(usize, Record)>> {
     let mut found = Vec::new();
-    let mut bytes = vec![0; 2 * RECORD * PIECE];
+    let mut bytes = vec![0; 2 * RECORD * CHUNK];
     let start = |place: usize| HEADER + place * 2 * RECORD;
     let mut from = 0;
-    while let Some(written) = written_from(file, start(from)) {
+    while let Some(written) = next_data_offset(file, start(from)) {
         // Skip holes, since most of the file is never written.
         from += written.saturating_sub(start(from)) / (2 * RECORD);
-        if from >= PLACES {
+        if from >= MAX_INDEXES {
             break;
         }
-        let places = PIECE.min(PLACES - from);
+        let places = CHUNK.min(MAX_INDEXES - from);
         let bytes = &mut bytes[..2 * RECORD * places];
         file.read_exact_at(bytes, start(from) as u64)?;
         for at in 0..places {
@@ -297,7 +300,7 @@ fn read(file: &File) -> io::Result<Vec<(usize, Record)>> {
                 // SAFETY: the slice is as long as a record, and every bit pattern is a valid `Record`.
                 unsafe { bytes[start..start + RECORD].as_ptr().cast::<Record>().read_unaligned() }
             };
-            let valid = [copy(0), copy(1)].into_iter().filter(|record| record.mark().is_some());
+            let valid = [copy(0), copy(1)].into_iter().filter(|record| record.decode().is_some());
             found.extend(valid.max_by_key(|record| record.sequence).map(|record| (from + at, record)));
         }
         from += places;
@@ -310,7 +313,7 @@ fn read(file: &File) -> io::Result<Vec<(usize, Record)>> {
 ///
 /// The file's block count cannot be used for this, because some file systems update it seconds later or
 /// compress the data.
-fn written_from(file: &File, at: usize) -> Option<usize> {
+fn next_data_offset(file: &File, at: usize) -> Option<usize> {
     // SAFETY: the call takes no pointers, and nothing else uses the file position.
     let found = unsafe { libc::lseek(file.as_raw_fd(), at as libc::off_t, libc::SEEK_DATA) };
     match usize::try_from(found) {
@@ -322,7 +325,7 @@ fn written_from(file: &File, at: usize) -> Option<usize> {
 
 /// Returns the saved entries that are not idle, without the daemon's. This is safe to call while a keeper is
 /// writing the file.
-pub(crate) fn look(state: &Path) -> io::Result<Vec<SavedEntry>> {
+pub(crate) fn read_entries(state: &Path) -> io::Result<Vec<SavedEntry>> {
     let file = File::open(state.join(FILE))?;
     let header = header();
     let mut there = vec![0; header.len()];
@@ -330,11 +333,11 @@ pub(crate) fn look(state: &Path) -> io::Result<Vec<SavedEntry>> {
     if there != header || file.metadata()?.len() != LENGTH as u64 {
         return Err(io::Error::other(format!("{FILE} is from another version, boot or namespace")));
     }
-    let found = read(&file)?;
-    if is_of_an_earlier_life(&found) {
+    let found = read_records(&file)?;
+    if predates_pid_1(&found) {
         return Err(io::Error::other(format!("{FILE} is from an earlier run of this container")));
     }
-    let marks = found.into_iter().filter(|(at, _)| *at != DAEMON).filter_map(|(_, r)| r.mark());
+    let marks = found.into_iter().filter(|(at, _)| *at != DAEMON_INDEX).filter_map(|(_, r)| r.decode());
     Ok(marks.filter(|mark| mark.stage != Stage::Idle).collect())
 }
 
@@ -347,13 +350,13 @@ fn header() -> Vec<u8> {
 }
 
 /// Returns whether any record was cloned before PID 1 of this namespace started, according to `/proc`.
-fn is_of_an_earlier_life(found: &[(usize, Record)]) -> bool {
-    let began = Stat::of(1).map_or(0, |first| first.started.saturating_mul(sys::tick()));
+fn predates_pid_1(found: &[(usize, Record)]) -> bool {
+    let began = ProcStat::of(1).map_or(0, |first| first.started.saturating_mul(sys::tick_nanos()));
     // A time of 0 means that nothing was cloned.
     found.iter().any(|(_, record)| (1..began).contains(&record.born[0]))
 }
 
-impl Drop for Tab {
+impl Drop for TableFile {
     fn drop(&mut self) {
         // SAFETY: this value owns the mapping.
         unsafe { libc::munmap(self.base.cast(), LENGTH) };
@@ -374,8 +377,8 @@ mod tests {
             Dir(dir)
         }
 
-        fn past(&self) -> Vec<(usize, SavedEntry)> {
-            Tab::open(&self.0).expect("the table again").1
+        fn saved_entries(&self) -> Vec<(usize, SavedEntry)> {
+            TableFile::open(&self.0).expect("the table again").1
         }
     }
 
@@ -385,17 +388,17 @@ mod tests {
         }
     }
 
-    fn mark(generation: u64, stage: Stage) -> SavedEntry {
+    fn saved_entry(generation: u64, stage: Stage) -> SavedEntry {
         static BORN: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
         let born = *BORN.get_or_init(sys::since_boot);
-        let identity = Identity { pid: 4711, inode: 8, born: [born, born + 1] };
-        SavedEntry { name: b"acs/naming".to_vec(), generation, stage, identity, order: 23 }
+        let identity = ProcessIdentity { pid: 4711, inode: 8, born: [born, born + 1] };
+        SavedEntry { name: b"acs/naming".to_vec(), generation, stage, identity, start_order: 23 }
     }
 
     #[test]
-    fn the_next_keeper_reads_what_was_noted_last() {
+    fn the_next_keeper_reads_the_latest_record() {
         let dir = Dir::new("last");
-        let (mut tab, past) = Tab::open(&dir.0).expect("a table");
+        let (mut tab, past) = TableFile::open(&dir.0).expect("a table");
         assert_eq!(past, []);
         let stages = [
             Stage::Cloning,
@@ -407,78 +410,86 @@ mod tests {
             Stage::Idle,
         ];
         for (n, stage) in stages.into_iter().enumerate() {
-            for at in [DAEMON, place(0), place(63), place(wire_last())] {
-                tab.write(at, &mark(n as u64, stage));
+            for at in [DAEMON_INDEX, record_index(0), record_index(63), record_index(last_slot())] {
+                tab.write(at, &saved_entry(n as u64, stage));
             }
-            let expected =
-                [DAEMON, place(0), place(63), place(wire_last())].map(|at| (at, mark(n as u64, stage)));
-            assert_eq!(dir.past(), expected);
+            let expected = [DAEMON_INDEX, record_index(0), record_index(63), record_index(last_slot())]
+                .map(|at| (at, saved_entry(n as u64, stage)));
+            assert_eq!(dir.saved_entries(), expected);
         }
     }
 
-    fn wire_last() -> u32 {
+    fn last_slot() -> u32 {
         SLOTS as u32 - 1
     }
 
     #[test]
-    fn a_record_torn_by_a_kill_leaves_the_one_before() {
+    fn a_partly_written_record_falls_back_to_the_previous_one() {
         let dir = Dir::new("torn");
-        let (mut tab, _) = Tab::open(&dir.0).expect("a table");
+        let (mut tab, _) = TableFile::open(&dir.0).expect("a table");
         for generation in 1..=2 {
-            tab.write(place(7), &mark(generation, Stage::Alive));
+            tab.write(record_index(7), &saved_entry(generation, Stage::Alive));
         }
-        let next = Record::of(&mark(3, Stage::Ended(Status::Code(0))), 3).words();
-        let over = (HEADER + (2 * place(7) + 1) * RECORD) as u64;
-        let older = Record::of(&mark(1, Stage::Alive), 1).words();
+        let next = Record::encode(&saved_entry(3, Stage::Ended(Status::Code(0))), 3).words();
+        let over = (HEADER + (2 * record_index(7) + 1) * RECORD) as u64;
+        let older = Record::encode(&saved_entry(1, Stage::Alive), 1).words();
         for words in 0..WORDS {
             let torn: Vec<u8> =
                 next[..words].iter().chain(&older[words..]).flat_map(|w| w.to_ne_bytes()).collect();
             tab.file.write_all_at(&torn, over).expect("written");
-            assert_eq!(dir.past(), [(place(7), mark(2, Stage::Alive))], "{words} words");
+            assert_eq!(
+                dir.saved_entries(),
+                [(record_index(7), saved_entry(2, Stage::Alive))],
+                "{words} words"
+            );
         }
-        let (mut tab, _) = Tab::open(&dir.0).expect("the table again");
-        tab.write(place(7), &mark(4, Stage::Alive));
-        assert_eq!(dir.past(), [(place(7), mark(4, Stage::Alive))]);
+        let (mut tab, _) = TableFile::open(&dir.0).expect("the table again");
+        tab.write(record_index(7), &saved_entry(4, Stage::Alive));
+        assert_eq!(dir.saved_entries(), [(record_index(7), saved_entry(4, Stage::Alive))]);
     }
 
     #[test]
-    fn what_runs_is_noted_where_no_room_can_be_set_aside_too() {
+    fn entries_are_saved_on_file_systems_without_fallocate() {
         let dir = Dir::new("room");
         let note = |generation: u64| {
-            let (mut tab, past) = Tab::open(&dir.0).expect("a table");
-            tab.write(place(generation as u32), &mark(generation, Stage::Alive));
+            let (mut tab, past) = TableFile::open(&dir.0).expect("a table");
+            tab.write(record_index(generation as u32), &saved_entry(generation, Stage::Alive));
             past.len()
         };
         let refused = [(libc::SYS_fallocate, libc::EOPNOTSUPP)];
-        let found = crate::older::kernel(&refused, || [note(1), note(2), note(3)]);
+        let found = crate::old_kernel::with_failing_syscalls(&refused, || [note(1), note(2), note(3)]);
         assert_eq!(found, [0, 1, 2]);
     }
 
     #[test]
-    fn a_table_of_another_boot_is_void() {
+    fn a_table_from_another_boot_is_discarded() {
         let dir = Dir::new("boot");
-        let (mut tab, _) = Tab::open(&dir.0).expect("a table");
-        tab.write(place(7), &mark(1, Stage::Alive));
+        let (mut tab, _) = TableFile::open(&dir.0).expect("a table");
+        tab.write(record_index(7), &saved_entry(1, Stage::Alive));
         tab.file.write_all_at(b"another boot id", 16).expect("written");
-        assert_eq!(dir.past(), []);
-        assert_eq!(dir.past(), [], "nor is anything of it there later");
+        assert_eq!(dir.saved_entries(), []);
+        assert_eq!(dir.saved_entries(), [], "nor is anything of it there later");
     }
 
     /// This happens when a container is restarted with its files: the boot ID and the namespace number are
     /// the same.
     #[test]
-    fn a_table_from_before_the_first_process_is_void() {
+    fn a_table_older_than_pid_1_is_discarded() {
         let dir = Dir::new("life");
-        let (mut tab, _) = Tab::open(&dir.0).expect("a table");
-        let began = Stat::of(1).expect("a first process").started * sys::tick();
-        let mut former = mark(1, Stage::Alive);
+        let (mut tab, _) = TableFile::open(&dir.0).expect("a table");
+        let began = ProcStat::of(1).expect("a first process").started * sys::tick_nanos();
+        let mut former = saved_entry(1, Stage::Alive);
         former.identity.born = [began, began + 1];
-        tab.write(place(7), &former);
-        assert_eq!(look(&dir.0).expect("the table").len(), 1, "the first process may be the keeper itself");
+        tab.write(record_index(7), &former);
+        assert_eq!(
+            read_entries(&dir.0).expect("the table").len(),
+            1,
+            "the first process may be the keeper itself"
+        );
         former.identity.born = [began - 1, began];
-        tab.write(place(7), &former);
-        assert!(look(&dir.0).is_err());
-        assert_eq!(dir.past(), []);
-        assert_eq!(dir.past(), [], "nor is anything of it there later");
+        tab.write(record_index(7), &former);
+        assert!(read_entries(&dir.0).is_err());
+        assert_eq!(dir.saved_entries(), []);
+        assert_eq!(dir.saved_entries(), [], "nor is anything of it there later");
     }
 }

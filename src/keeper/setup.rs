@@ -9,18 +9,18 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
 use crate::Config;
+use crate::adoption::ProcStat;
 use crate::channel;
-use crate::foreign::Stat;
 use crate::image::{Image, Stdin};
-use crate::replace::VARIABLE;
+use crate::replace::HANDOVER_VARIABLE;
 use crate::start::Inherited;
 use crate::sys;
 
 /// systemd's default hard limit on open descriptors.
-const DESCRIPTORS: u64 = 512 << 10;
+const DEFAULT_FD_LIMIT: u64 = 512 << 10;
 
 /// Encodes the image from which the daemon is started. The daemon inherits the keeper's environment.
-pub(crate) fn image(config: &Config) -> Vec<u8> {
+pub(crate) fn daemon_image(config: &Config) -> Vec<u8> {
     let arguments: Vec<Vec<u8>> = config.daemon.iter().map(|a| a.as_bytes().to_vec()).collect();
     let variable = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         [name.into_vec(), b"=".to_vec(), value.into_vec()].concat()
@@ -28,7 +28,10 @@ pub(crate) fn image(config: &Config) -> Vec<u8> {
     Image {
         program: arguments.first().cloned().unwrap_or_default(),
         arguments,
-        environment: std::env::vars_os().filter(|(name, _)| name != VARIABLE).map(variable).collect(),
+        environment: std::env::vars_os()
+            .filter(|(name, _)| name != HANDOVER_VARIABLE)
+            .map(variable)
+            .collect(),
         stdin: Stdin::Inherit,
         ..Image::default()
     }
@@ -42,7 +45,7 @@ pub(crate) const LOCK: &str = "keeper.pid";
 pub(crate) fn lock(state: &Path) -> io::Result<Result<std::fs::File, i32>> {
     let mut options = std::fs::File::options();
     let mut file = options.read(true).write(true).create(true).truncate(false).open(state.join(LOCK))?;
-    if let Some(pid) = holder(&mut file, libc::LOCK_EX)? {
+    if let Some(pid) = lock_or_find_holder(&mut file, libc::LOCK_EX)? {
         return Ok(Err(pid));
     }
     file.set_len(0)?;
@@ -56,13 +59,13 @@ pub(crate) fn lock(state: &Path) -> io::Result<Result<std::fs::File, i32>> {
 /// The check briefly takes a shared lock. A keeper that starts at that moment finds no live PID in the file,
 /// so it retries.
 pub(crate) fn locked_by(state: &Path) -> Option<i32> {
-    holder(&mut std::fs::File::open(state.join(LOCK)).ok()?, libc::LOCK_SH).ok()?
+    lock_or_find_holder(&mut std::fs::File::open(state.join(LOCK)).ok()?, libc::LOCK_SH).ok()?
 }
 
 /// Takes an `flock` of the given kind and returns `None`, or returns the PID of the process that holds the
 /// lock.
-fn holder(file: &mut std::fs::File, kind: i32) -> io::Result<Option<i32>> {
-    let mut patience = 1000;
+fn lock_or_find_holder(file: &mut std::fs::File, kind: i32) -> io::Result<Option<i32>> {
+    let mut retries = 1000;
     // SAFETY: plain call.
     while unsafe { libc::flock(file.as_raw_fd(), kind | libc::LOCK_NB) } != 0 {
         let error = io::Error::last_os_error();
@@ -73,12 +76,12 @@ fn holder(file: &mut std::fs::File, kind: i32) -> io::Result<Option<i32>> {
         file.rewind()?;
         file.read_to_string(&mut text)?;
         let pid = text.trim().parse().unwrap_or(0);
-        if patience == 0 || Stat::of(pid).is_some_and(|stat| !stat.zombie) {
+        if retries == 0 || ProcStat::of(pid).is_some_and(|stat| !stat.zombie) {
             return Ok(Some(pid));
         }
         // The holder has just died. Either the kernel has not closed its descriptors yet, or a child that it
         // was cloning has not run yet.
-        patience -= 1;
+        retries -= 1;
         // SAFETY: with no descriptors, the call only sleeps for ten milliseconds.
         unsafe { libc::poll(std::ptr::null_mut(), 0, 10) };
     }
@@ -90,7 +93,7 @@ fn holder(file: &mut std::fs::File, kind: i32) -> io::Result<Option<i32>> {
 /// * All signals are blocked, and none is ignored.
 /// * The process becomes a subreaper.
 /// * The descriptor limit is raised, and inherited descriptors are marked close-on-exec.
-pub(crate) fn prepare() -> io::Result<Inherited> {
+pub(crate) fn prepare_process() -> io::Result<Inherited> {
     while sys::open(c"/dev/null", libc::O_RDWR)?.as_raw_fd() <= 2 {
         // A standard descriptor was closed, so leave `/dev/null` open in its place.
         std::mem::forget(sys::open(c"/dev/null", libc::O_RDWR)?);
@@ -122,7 +125,7 @@ pub fn raise_descriptors() -> io::Result<()> {
     unsafe {
         let mut limit: libc::rlimit = std::mem::zeroed();
         sys::check(libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit))?;
-        let most = limit.rlim_max.max(DESCRIPTORS);
+        let most = limit.rlim_max.max(DEFAULT_FD_LIMIT);
         let whole = libc::rlimit { rlim_cur: most, rlim_max: most };
         if libc::setrlimit(libc::RLIMIT_NOFILE, &whole) != 0 {
             limit.rlim_cur = limit.rlim_max;
@@ -159,17 +162,17 @@ pub(crate) fn block_signals() -> Inherited {
 }
 
 /// Sends sd_notify messages to the service manager that started woodward.
-pub(crate) struct Listener {
+pub(crate) struct Notifier {
     socket: OwnedFd,
     address: libc::sockaddr_un,
     length: libc::socklen_t,
     /// Messages that could not be sent yet, in order. Only the newest message for each variable is kept.
-    waiting: Vec<Box<[u8]>>,
+    queue: Vec<Box<[u8]>>,
 }
 
-impl Listener {
+impl Notifier {
     /// Creates a notifier for `address`, which is a path or `@` followed by an abstract name.
-    pub fn new(address: &str) -> io::Result<Listener> {
+    pub fn new(address: &str) -> io::Result<Notifier> {
         // SAFETY: the call takes no pointers.
         let socket =
             sys::owned(unsafe { libc::socket(libc::AF_UNIX, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) })?;
@@ -187,34 +190,34 @@ impl Listener {
             to.sun_path[0] = 0;
         }
         let length = size_of::<libc::sa_family_t>() + bytes.len();
-        Ok(Listener { socket, address: to, length: length as libc::socklen_t, waiting: Vec::new() })
+        Ok(Notifier { socket, address: to, length: length as libc::socklen_t, queue: Vec::new() })
     }
 
     /// Sends a state message. If the socket is full, the message is queued for [`Notifier::flush`], replacing
     /// any queued message that starts with the same variable.
-    pub fn tell(&mut self, text: &[u8]) {
+    pub fn notify(&mut self, text: &[u8]) {
         let name = |text: &[u8]| text.split(|&byte| byte == b'=').next().map(<[u8]>::to_vec);
-        self.waiting.retain(|waiting| name(waiting) != name(text));
-        self.waiting.push(text.into());
-        self.tell_waiting();
+        self.queue.retain(|waiting| name(waiting) != name(text));
+        self.queue.push(text.into());
+        self.flush();
     }
 
     /// Sends the queued messages. Returns false if some still do not fit.
-    pub fn tell_waiting(&mut self) -> bool {
-        let waiting = std::mem::take(&mut self.waiting);
-        let told = waiting.iter().take_while(|text| self.pass(text, None)).count();
-        self.waiting = waiting.into_iter().skip(told).collect();
-        self.waiting.is_empty()
+    pub fn flush(&mut self) -> bool {
+        let waiting = std::mem::take(&mut self.queue);
+        let told = waiting.iter().take_while(|text| self.try_send(text, None)).count();
+        self.queue = waiting.into_iter().skip(told).collect();
+        self.queue.is_empty()
     }
 
     /// Returns whether any message is waiting to be sent.
-    pub fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub fn has_queued(&self) -> bool {
+        !self.queue.is_empty()
     }
 
     /// Sends a message, optionally with a descriptor. Returns false if the socket is full. Other errors, such
     /// as a missing receiver, are ignored.
-    pub fn pass(&self, text: &[u8], descriptor: Option<RawFd>) -> bool {
+    pub fn try_send(&self, text: &[u8], descriptor: Option<RawFd>) -> bool {
         let to = Some((&raw const self.address, self.length));
         let descriptors = descriptor.as_slice();
         !matches!(
@@ -225,7 +228,7 @@ impl Listener {
 }
 
 /// Writes a line to standard error, unless that would block.
-pub(crate) fn say(text: &str) {
+pub(crate) fn log_line(text: &str) {
     let mut poll = libc::pollfd { fd: 2, events: libc::POLLOUT, revents: 0 };
     // SAFETY: writes to `poll`.
     if unsafe { libc::poll(&mut poll, 1, 0) } == 1 && poll.revents == libc::POLLOUT {
@@ -245,7 +248,7 @@ mod tests {
     use std::os::unix::net::{SocketAddr, UnixDatagram};
 
     #[test]
-    fn whoever_asks_for_a_keeper_is_not_taken_for_one() {
+    fn checking_the_lock_does_not_look_like_a_running_keeper() {
         let state = std::env::temp_dir().join(format!("woodward-lock-{}", std::process::id()));
         std::fs::create_dir(&state).expect("a directory");
         let lock = lock(&state).expect("a lock").expect("nobody has it");
@@ -260,28 +263,28 @@ mod tests {
     }
 
     #[test]
-    fn what_a_busy_manager_has_no_room_for_is_told_when_there_is_some() {
+    fn notifications_are_queued_until_a_busy_manager_can_take_them() {
         let name = format!("woodward-test-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(&name).expect("a name");
         let manager = UnixDatagram::bind_addr(&address).expect("a socket");
         manager.set_nonblocking(true).expect("does not wait");
-        let heard = || {
+        let receive = || {
             let mut buffer = [0; 64];
             manager.recv(&mut buffer).ok().map(|n| String::from_utf8_lossy(&buffer[..n]).into_owned())
         };
-        let mut listener = Listener::new(&format!("@{name}")).expect("a listener");
-        while listener.pass(b"X=1", None) {}
+        let mut listener = Notifier::new(&format!("@{name}")).expect("a listener");
+        while listener.try_send(b"X=1", None) {}
         for text in ["STATUS=a", "RELOADING=1", "STATUS=b", "READY=1"] {
-            listener.tell(text.as_bytes());
+            listener.notify(text.as_bytes());
         }
-        assert!(listener.has_waiting() && !listener.tell_waiting(), "there is no room");
+        assert!(listener.has_queued() && !listener.flush(), "there is no room");
         let mut all = Vec::new();
-        while let Some(text) = heard() {
+        while let Some(text) = receive() {
             all.push(text);
-            listener.tell_waiting();
+            listener.flush();
         }
         all.retain(|text| text != "X=1");
         assert_eq!(all, ["RELOADING=1", "STATUS=b", "READY=1"], "of each kind the newest, in order");
-        assert!(!listener.has_waiting());
+        assert!(!listener.has_queued());
     }
 }

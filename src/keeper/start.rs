@@ -19,20 +19,20 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 
 use crate::child::{self, Job, PID_DIGITS};
-use crate::image::{Checked, Head, MAX_IMAGE, Stdin, Step};
+use crate::image::{Header, MAX_IMAGE, Stdin, Step, ValidImage};
 use crate::sys;
 use crate::wire::{EXTRAS, KILLED_ON_ENTRY};
 
 /// The age in nanoseconds at which a start stops counting toward the concurrency limit.
-pub(crate) const HANGING: u64 = 100_000_000;
+pub(crate) const HUNG_START: u64 = 100_000_000;
 
 const STACK: usize = 64 << 10;
 const PAGE: usize = 4 << 10;
 /// The number of descriptors in a window: the output, the cgroup and the extra descriptors.
 const WINDOW: usize = 2 + EXTRAS;
 /// The size of a slot in bytes: a guard page, the stack, the job, and the image with its pointer arrays.
-const SLOT: usize = PAGE + STACK + PAGE + MAX_IMAGE;
-const SLOTS: usize = 64;
+const SLOT_SIZE: usize = PAGE + STACK + PAGE + MAX_IMAGE;
+const MAX_SLOTS: usize = 64;
 /// The child writes its own PID into an extra environment variable that has this prefix and room for
 /// [`PID_DIGITS`] digits.
 const OWN_PID: &[u8] = b"LISTEN_PID=";
@@ -41,7 +41,7 @@ const CLONE_CLEAR_SIGHAND: u64 = 1 << 32;
 const CLONE_INTO_CGROUP: u64 = 1 << 33;
 
 /// Returns the lowest descriptor number that is safely above the windows of this many slots.
-pub(crate) fn low(slots: usize) -> RawFd {
+pub(crate) fn first_fd_above_windows(slots: usize) -> RawFd {
     (slots * WINDOW + 64) as RawFd
 }
 
@@ -59,7 +59,7 @@ impl std::fmt::Display for Failure {
 }
 
 /// The failure of a start whose failover group has no valid lease.
-pub(crate) const NO_RIGHT: Failure = Failure { step: Step::Lease, errno: libc::ESTALE };
+pub(crate) const NO_LEASE: Failure = Failure { step: Step::Lease, errno: libc::ESTALE };
 
 impl Failure {
     fn at(step: Step) -> impl Fn(io::Error) -> Failure {
@@ -68,26 +68,26 @@ impl Failure {
 }
 
 /// The location of the image for a start.
-pub(crate) enum Source<'a> {
+pub(crate) enum ImageSource<'a> {
     File(RawFd, usize),
     Bytes(&'a [u8]),
 }
 
 /// The parameters of one start. The caller keeps ownership of the descriptors, and may close them once
 /// [`Starter::start`] returns.
-pub(crate) struct Start<'a> {
-    pub image: Source<'a>,
+pub(crate) struct StartRequest<'a> {
+    pub image: ImageSource<'a>,
     pub additions: &'a [u8],
     pub output: Option<RawFd>,
     pub cgroup: Option<RawFd>,
     pub extras: &'a [(u32, OwnedFd)],
     /// Whether the process's group has a valid lease. An image that is marked as bound is started only if
     /// this is set.
-    pub bound: bool,
+    pub has_lease: bool,
 }
 
 /// A child that has just been cloned.
-pub(crate) struct Child {
+pub(crate) struct ClonedChild {
     pub pid: i32,
     pub pidfd: OwnedFd,
     /// The child's starter slot, to pass to [`Starter::outcome`].
@@ -113,10 +113,10 @@ pub(crate) struct Starter {
     slots: Vec<Slot>,
     null: OwnedFd,
     /// The standard input for [`Stdin::Open`]: a pipe that never delivers data.
-    hush: OwnedFd,
+    open_stdin: OwnedFd,
     /// The write end of `open_stdin`, which prevents end of file.
-    _hush: OwnedFd,
-    at_once: usize,
+    _stdin_writer: OwnedFd,
+    max_concurrent: usize,
     inherited: Inherited,
     clone3: bool,
 }
@@ -137,23 +137,23 @@ impl Starter {
     /// need low numbers. If `clone3` is false, the fallback for older kernels is used.
     pub fn new(slots: usize, inherited: Inherited, clone3: bool) -> io::Result<Starter> {
         let null = sys::open(c"/dev/null", libc::O_RDWR)?;
-        let (reader, _hush) = sys::pipe()?;
+        let (reader, _stdin_writer) = sys::pipe()?;
         // Reopen the pipe for reading and writing, so that its users never see end of file, even if the
         // keeper dies.
         let both = std::ffi::CString::new(format!("/proc/self/fd/{}", reader.as_raw_fd()))?;
-        let hush = sys::open(&both, libc::O_RDWR).unwrap_or(reader);
+        let open_stdin = sys::open(&both, libc::O_RDWR).unwrap_or(reader);
         // SAFETY: the call takes no pointers.
         let cpus = unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) };
         let mut starter = Starter {
             slots: Vec::with_capacity(slots),
             null,
-            hush,
-            _hush,
-            at_once: 2 * usize::try_from(cpus).unwrap_or(1).max(1),
+            open_stdin,
+            _stdin_writer,
+            max_concurrent: 2 * usize::try_from(cpus).unwrap_or(1).max(1),
             inherited,
             clone3,
         };
-        for _ in 0..slots.min(SLOTS) {
+        for _ in 0..slots.min(MAX_SLOTS) {
             let window = (0..WINDOW)
                 .map(|_| sys::copy_above(starter.null.as_raw_fd(), 3))
                 .collect::<io::Result<_>>()?;
@@ -161,7 +161,7 @@ impl Starter {
             let base = unsafe {
                 let protection = libc::PROT_READ | libc::PROT_WRITE;
                 let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
-                libc::mmap(std::ptr::null_mut(), SLOT, protection, flags, -1, 0)
+                libc::mmap(std::ptr::null_mut(), SLOT_SIZE, protection, flags, -1, 0)
             };
             if base == libc::MAP_FAILED {
                 return Err(io::Error::last_os_error());
@@ -174,53 +174,53 @@ impl Starter {
     }
 
     /// Returns whether another process may be started now.
-    pub fn has_room(&self, now: u64) -> bool {
-        let counts = |s: &&Slot| s.since.is_some_and(|since| now.saturating_sub(since) < HANGING);
-        self.slots.iter().filter(counts).count() < self.at_once
+    pub fn can_start(&self, now: u64) -> bool {
+        let counts = |s: &&Slot| s.since.is_some_and(|since| now.saturating_sub(since) < HUNG_START);
+        self.slots.iter().filter(counts).count() < self.max_concurrent
             && self.slots.iter().any(|s| s.since.is_none())
     }
 
     /// Returns when to poll for outcomes next, or `None` if no start is in progress.
-    pub fn look_at(&self, now: u64) -> Option<u64> {
+    pub fn next_poll(&self, now: u64) -> Option<u64> {
         let youngest = self.slots.iter().filter_map(|s| s.since).max()?;
         Some(now + (now.saturating_sub(youngest) / 4).clamp(50_000, 250_000_000))
     }
 
     /// Clones a child. Call this only if [`Starter::can_start`] returns true.
-    pub fn start(&mut self, start: &Start, now: u64) -> Result<Child, Failure> {
+    pub fn start(&mut self, start: &StartRequest, now: u64) -> Result<ClonedChild, Failure> {
         let prepare = Failure::at(Step::Prepare);
         let at = self
             .slots
             .iter()
             .position(|s| s.since.is_none())
             .ok_or(Failure { step: Step::Prepare, errno: libc::EAGAIN })?;
-        let (null, hush) = (self.null.as_raw_fd(), self.hush.as_raw_fd());
+        let (null, hush) = (self.null.as_raw_fd(), self.open_stdin.as_raw_fd());
         let slot = &mut self.slots[at];
         slot.used = 0;
-        let mut job = load(slot, start)?;
+        let mut job = load_job(slot, start)?;
 
-        let mut place = |fd: RawFd| -> Result<RawFd, Failure> {
+        let mut copy_to_window = |fd: RawFd| -> Result<RawFd, Failure> {
             let number = slot.window[slot.used].as_raw_fd();
             sys::copy_to(fd, number).map_err(&prepare)?;
             slot.used += 1;
             Ok(number)
         };
         let output = match start.output {
-            Some(fd) => place(fd)?,
+            Some(fd) => copy_to_window(fd)?,
             None => null,
         };
-        job.standard = match job.head.stdin {
+        job.stdio = match job.head.stdin {
             n if n == Stdin::Open as u32 => [hush, output, output],
             n if n == Stdin::Inherit as u32 && start.output.is_none() => [-1; 3],
             n if n == Stdin::Inherit as u32 => [-1, output, output],
             _ => [null, output, output],
         };
         for (i, (target, fd)) in start.extras.iter().enumerate() {
-            job.extras[i] = (*target as RawFd, place(fd.as_raw_fd())?);
+            job.extras[i] = (*target as RawFd, copy_to_window(fd.as_raw_fd())?);
         }
         job.extra_count = start.extras.len();
         if let Some(fd) = start.cgroup.filter(|_| !self.clone3) {
-            job.cgroup = place(fd)?;
+            job.cgroup = copy_to_window(fd)?;
         }
         let highest = slot.window.iter().map(AsRawFd::as_raw_fd).max().unwrap_or(2);
         job.window_end = highest.max(null).max(hush) + 1;
@@ -231,11 +231,11 @@ impl Starter {
             job.inherited.ignored = u64::MAX;
         }
 
-        let place = slot.job();
+        let job_address = slot.job();
         let oom_score_adjust =
             (job.head.flags & crate::image::HAS_OOM != 0).then_some(job.head.oom_score_adjust);
         // SAFETY: the slot is free, so no child is reading the job.
-        unsafe { place.write(job) };
+        unsafe { job_address.write(job) };
         let mut pidfd: RawFd = -1;
         let mut pid = if self.clone3 {
             self.slots[at].clone3(&mut pidfd, start.cgroup)
@@ -247,7 +247,7 @@ impl Starter {
                 self.release(at);
                 return self.start(start, now);
             }
-            pid = self.slots[at].clone2(&mut pidfd);
+            pid = self.slots[at].clone_legacy(&mut pidfd);
         }
         if pid < 0 {
             self.release(at);
@@ -255,7 +255,7 @@ impl Starter {
         }
         self.slots[at].since = Some(now);
         let pidfd = sys::owned(pidfd).map_err(Failure::at(Step::Clone))?;
-        Ok(Child { pid: pid as i32, pidfd, slot: at, oom_score_adjust })
+        Ok(ClonedChild { pid: pid as i32, pidfd, slot: at, oom_score_adjust })
     }
 
     /// Returns the outcome of the start in this slot, or `None` while it is in progress. Returning an outcome
@@ -326,7 +326,7 @@ impl Slot {
             sys::clone_into(
                 libc::SYS_clone3,
                 [&raw const args as usize, size, 0, 0, 0],
-                child::begin,
+                child::child_main,
                 job as usize,
             )
         }
@@ -334,7 +334,7 @@ impl Slot {
 
     /// Clones with the legacy call, for kernels before 5.7 and containers that block `clone3`. The child then
     /// enters its cgroup and resets its signal handlers itself.
-    fn clone2(&self, pidfd: &mut RawFd) -> isize {
+    fn clone_legacy(&self, pidfd: &mut RawFd) -> isize {
         let job = self.job();
         let flags = libc::CLONE_VM
             | libc::CLONE_FILES
@@ -349,22 +349,22 @@ impl Slot {
             let args = [flags as usize, stack, pidfd, alive, 0];
             #[cfg(target_arch = "aarch64")]
             let args = [flags as usize, stack, pidfd, 0, alive];
-            sys::clone_into(libc::SYS_clone, args, child::begin, job as usize)
+            sys::clone_into(libc::SYS_clone, args, child::child_main, job as usize)
         }
     }
 }
 
 /// Loads the image into the slot, appends the extra environment variables, and turns the offsets into
 /// pointers.
-fn load(slot: &mut Slot, start: &Start) -> Result<Job, Failure> {
+fn load_job(slot: &mut Slot, start: &StartRequest) -> Result<Job, Failure> {
     let failure = |errno| Failure { step: Step::Prepare, errno };
     let buffer = slot.buffer();
     let length = match start.image {
-        Source::Bytes(bytes) => {
+        ImageSource::Bytes(bytes) => {
             buffer.get_mut(..bytes.len()).ok_or(failure(libc::E2BIG))?.copy_from_slice(bytes);
             bytes.len()
         }
-        Source::File(fd, length) => {
+        ImageSource::File(fd, length) => {
             let piece = buffer.get_mut(..length).ok_or(failure(libc::E2BIG))?;
             // SAFETY: writes into `piece`.
             let n = unsafe { libc::pread(fd, piece.as_mut_ptr().cast(), length, 0) };
@@ -374,10 +374,10 @@ fn load(slot: &mut Slot, start: &Start) -> Result<Job, Failure> {
             length
         }
     };
-    let image = Checked::new(&buffer[..length]).ok_or(failure(libc::EBADMSG))?;
+    let image = ValidImage::new(&buffer[..length]).ok_or(failure(libc::EBADMSG))?;
     let (head, limits, groups) = (image.head, image.limits_at(), image.groups_at());
-    if head.flags & crate::image::BOUND != 0 && !start.bound {
-        return Err(NO_RIGHT);
+    if head.flags & crate::image::BOUND != 0 && !start.has_lease {
+        return Err(NO_LEASE);
     }
     let additions_at = length;
     let table_at = (length + start.additions.len()).next_multiple_of(8);
@@ -390,7 +390,7 @@ fn load(slot: &mut Slot, start: &Start) -> Result<Job, Failure> {
 
     let base = buffer.as_ptr();
     let (strings, table) = buffer.split_at_mut(table_at);
-    let image = Checked::new(&strings[..length]).ok_or(failure(libc::EBADMSG))?;
+    let image = ValidImage::new(&strings[..length]).ok_or(failure(libc::EBADMSG))?;
     let mut places = table.as_chunks_mut::<8>().0.iter_mut();
     let mut put = |offset: Option<usize>| {
         let pointer = offset.map_or(0, |o| base as usize + o);
@@ -417,21 +417,23 @@ fn load(slot: &mut Slot, start: &Start) -> Result<Job, Failure> {
     let argv = at(table_at).cast();
     Ok(Job {
         alive: AtomicI32::new(1),
-        outcome: AtomicU64::new(start.cgroup.map_or(0, |_| child::failed(Step::Cgroup, KILLED_ON_ENTRY))),
-        head: Head { ..head },
+        outcome: AtomicU64::new(
+            start.cgroup.map_or(0, |_| child::encode_failure(Step::Cgroup, KILLED_ON_ENTRY)),
+        ),
+        head: Header { ..head },
         program: at(head.program as usize).cast(),
         directory: at(head.directory as usize).cast(),
         argv,
         envp: argv.wrapping_add(head.arguments as usize + 1),
         limits: at(limits).cast(),
         groups: at(groups).cast(),
-        standard: [-1; 3],
+        stdio: [-1; 3],
         extras: [(-1, -1); EXTRAS],
         extra_count: 0,
         window_end: 3,
         cgroup: -1,
         own_pid: own_pid.map_or(std::ptr::null_mut(), |at| base.cast_mut().wrapping_add(at)),
-        keeper: std::process::id(),
+        keeper_pid: std::process::id(),
         inherited: Inherited::default(),
     })
 }
@@ -442,7 +444,7 @@ impl Drop for Starter {
             // A child that still hangs in exec is using its slot, so that slot stays mapped.
             if slot.since.is_none() {
                 // SAFETY: the slot is free, so nothing uses its memory.
-                unsafe { libc::munmap(slot.base.cast(), SLOT) };
+                unsafe { libc::munmap(slot.base.cast(), SLOT_SIZE) };
             }
         }
     }
@@ -455,15 +457,22 @@ mod tests {
 
     /// Starts `program` with the arguments `-c SCRIPT`, and returns the outcome of the start and the exit
     /// code.
-    fn check(clone3: bool, program: &str, script: &str) -> (Result<(), Failure>, i32) {
+    fn run_script(clone3: bool, program: &str, script: &str) -> (Result<(), Failure>, i32) {
         let inherited = Inherited { files: [1024, 1024], slack: 50_000, ignored: 0 };
         let mut starter = Starter::new(2, inherited, clone3).expect("slots");
         let text = |s: &str| s.as_bytes().to_vec();
         let arguments = vec![text("sh"), text("-c"), text(script)];
         let image = Image { program: text(program), arguments, ..Image::default() }.encode();
-        let source = Source::Bytes(&image);
+        let source = ImageSource::Bytes(&image);
         let additions = b"X=7\0LISTEN_PID=##########\0";
-        let start = Start { image: source, additions, output: None, cgroup: None, extras: &[], bound: false };
+        let start = StartRequest {
+            image: source,
+            additions,
+            output: None,
+            cgroup: None,
+            extras: &[],
+            has_lease: false,
+        };
         let child = starter.start(&start, sys::now()).expect("cloned");
         let mut status = 0;
         // SAFETY: waits for the child above.
@@ -472,23 +481,24 @@ mod tests {
     }
 
     #[test]
-    fn both_kinds_of_clone_execute_and_tell_why_not() {
+    fn both_clone_calls_execute_programs_and_report_failures() {
         for clone3 in [true, false] {
             assert_eq!(
-                check(clone3, "/bin/sh", "[ $LISTEN_PID = $$ ] && exit $X"),
+                run_script(clone3, "/bin/sh", "[ $LISTEN_PID = $$ ] && exit $X"),
                 (Ok(()), 7),
                 "clone3: {clone3}"
             );
             let failure = Failure { step: Step::Execute, errno: libc::ENOENT };
-            assert_eq!(check(clone3, "/no/such", "").0, Err(failure), "clone3: {clone3}");
+            assert_eq!(run_script(clone3, "/no/such", "").0, Err(failure), "clone3: {clone3}");
         }
     }
 
     #[test]
-    fn a_clone3_that_does_not_know_the_flags_or_is_forbidden_is_done_without() {
+    fn starts_fall_back_when_clone3_is_unsupported_or_blocked() {
         for errno in [libc::ENOSYS, libc::EPERM, libc::EINVAL, libc::E2BIG] {
             let older = [(libc::SYS_clone3, errno), (libc::SYS_close_range, libc::ENOSYS)];
-            let executed = crate::older::kernel(&older, || check(true, "/bin/sh", "exit $X"));
+            let executed =
+                crate::old_kernel::with_failing_syscalls(&older, || run_script(true, "/bin/sh", "exit $X"));
             assert_eq!(executed, (Ok(()), 7), "clone3 answers {errno}");
         }
     }

@@ -10,16 +10,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use crate::daemon::{Life, SECOND};
-use crate::foreign::{Identity, Stat};
+use crate::adoption::{ProcStat, ProcessIdentity};
+use crate::daemon::{DaemonState, SECOND};
 use crate::keeper::{Keeper, STATE_EVENT};
-use crate::saved_table::Tab;
-use crate::setup::{self, say};
+use crate::saved_table::TableFile;
+use crate::setup::{self, log_line};
 use crate::{start, sys};
 
 /// The delay between the first deletion and the repair. Without it, a recursive delete would find the
 /// directory filled again.
-const REMOVING: u64 = SECOND;
+const RESTORE_DELAY: u64 = SECOND;
 /// The delay before a failed repair is retried.
 const RETRY_DELAY: u64 = 10 * SECOND;
 
@@ -29,49 +29,49 @@ pub(crate) struct StateDirectory {
     path: PathBuf,
     removals: Option<OwnedFd>,
     due: Option<u64>,
-    told: bool,
+    warned: bool,
 }
 
 impl Keeper {
     /// Starts watching the directory for deletions. If inotify is unavailable, deletions go unnoticed.
-    pub fn watch_state(&mut self, path: &Path) {
-        self.state.path = path.to_owned();
-        let Some(removals) = removals(path) else { return };
+    pub fn watch_state_dir(&mut self, path: &Path) {
+        self.state_dir.path = path.to_owned();
+        let Some(removals) = watch_removals(path) else { return };
         let _ = self.epoll.add(removals.as_raw_fd(), libc::EPOLLIN, STATE_EVENT);
-        self.state.removals = Some(removals);
+        self.state_dir.removals = Some(removals);
     }
 
     /// Schedules a check after a deletion. The deletion may be harmless, since the daemon removes its own
     /// files too.
-    pub fn state_removed(&mut self, now: u64) {
-        if let Some(removals) = self.state.removals.take() {
+    pub fn schedule_state_check(&mut self, now: u64) {
+        if let Some(removals) = self.state_dir.removals.take() {
             self.epoll.remove(removals.as_raw_fd());
-            self.state.due = Some(now + REMOVING);
+            self.state_dir.due = Some(now + RESTORE_DELAY);
         }
     }
 
     /// Returns when the state directory is due to be checked.
-    pub fn state_due(&self) -> Option<u64> {
-        self.state.due
+    pub fn state_check_due(&self) -> Option<u64> {
+        self.state_dir.due
     }
 
     /// Recreates the directory, the lock file and the saved table if they are missing.
-    pub fn restore_state(&mut self, now: u64) {
-        let path = std::mem::take(&mut self.state.path);
+    pub fn restore_state_dir(&mut self, now: u64) {
+        let path = std::mem::take(&mut self.state_dir.path);
         let _ = fs::DirBuilder::new().recursive(true).mode(0o700).create(&path);
         // Watch first, so that a deletion during the repair is not missed.
-        self.watch_state(&path);
-        let restored = self.lock_again(&path).and_then(|()| self.note_again(&path));
-        self.state.due = restored.is_err().then_some(now + RETRY_DELAY);
+        self.watch_state_dir(&path);
+        let restored = self.restore_lock(&path).and_then(|()| self.restore_table_file(&path));
+        self.state_dir.due = restored.is_err().then_some(now + RETRY_DELAY);
         if let Err(why) = &restored
-            && !self.state.told
+            && !self.state_dir.warned
         {
-            say(&format!("services may be started twice if the keeper dies: {why}"));
+            log_line(&format!("services may be started twice if the keeper dies: {why}"));
         }
-        self.state.told = restored.is_err();
+        self.state_dir.warned = restored.is_err();
     }
 
-    fn lock_again(&mut self, state: &Path) -> Result<(), String> {
+    fn restore_lock(&mut self, state: &Path) -> Result<(), String> {
         let Some(lock) = self.replace.lock() else { return Ok(()) };
         if !is_removed(lock, &state.join(setup::LOCK)) {
             return Ok(());
@@ -82,41 +82,43 @@ impl Keeper {
                 // Move the lock above the starter's descriptor windows, so that a child that hangs in exec
                 // does not keep it open.
                 let mut new = OwnedFd::from(new);
-                sys::move_above(&mut new, start::low(self.owners.len()));
+                sys::move_above(&mut new, start::first_fd_above_windows(self.owners.len()));
                 *lock = File::from(new);
                 Ok(())
             }
-            Ok(Err(pid)) => Err(format!("{at} was removed, and another woodward is now using it (pid {pid})")),
+            Ok(Err(pid)) => {
+                Err(format!("{at} was removed, and another woodward is now using it (pid {pid})"))
+            }
             Err(e) => Err(format!("{at} was removed, and cannot be locked again: {e}")),
         }
     }
 
-    fn note_again(&mut self, state: &Path) -> Result<(), String> {
-        if self.table.tab.as_ref().is_some_and(|tab| !is_removed(tab.file(), &Tab::place(state))) {
+    fn restore_table_file(&mut self, state: &Path) -> Result<(), String> {
+        if self.table.file.as_ref().is_some_and(|tab| !is_removed(tab.file(), &TableFile::path(state))) {
             return Ok(());
         }
         // Any file at that path is stale, for example restored from a backup.
-        let _ = fs::remove_file(Tab::place(state));
-        let (tab, _) = Tab::open(state)
+        let _ = fs::remove_file(TableFile::path(state));
+        let (tab, _) = TableFile::open(state)
             .map_err(|e| format!("cannot save the process table in {}: {e}", state.display()))?;
-        self.table.note_all(tab);
-        if let Life::Alive { pid, pidfd, .. } = &self.daemon.life
-            && let Some(stat) = Stat::of(*pid)
+        self.table.save_all_to(tab);
+        if let DaemonState::Alive { pid, pidfd, .. } = &self.daemon.state
+            && let Some(stat) = ProcStat::of(*pid)
         {
-            self.table.note_daemon(&Identity::of_found(*pid, pidfd, &stat));
+            self.table.save_daemon(&ProcessIdentity::of_found(*pid, pidfd, &stat));
         }
         Ok(())
     }
 }
 
 /// Returns an inotify descriptor that becomes readable when the directory or a file in it is deleted.
-fn removals(directory: &Path) -> Option<OwnedFd> {
+fn watch_removals(directory: &Path) -> Option<OwnedFd> {
     let directory = std::ffi::CString::new(directory.as_os_str().as_bytes()).ok()?;
-    let what = libc::IN_DELETE | libc::IN_DELETE_SELF | libc::IN_MOVE_SELF | libc::IN_ONLYDIR;
+    let events = libc::IN_DELETE | libc::IN_DELETE_SELF | libc::IN_MOVE_SELF | libc::IN_ONLYDIR;
     // SAFETY: the path is a valid C string, and the descriptor is new.
     unsafe {
         let fd = sys::owned(libc::inotify_init1(libc::IN_CLOEXEC | libc::IN_NONBLOCK)).ok()?;
-        (libc::inotify_add_watch(fd.as_raw_fd(), directory.as_ptr(), what) >= 0).then_some(fd)
+        (libc::inotify_add_watch(fd.as_raw_fd(), directory.as_ptr(), events) >= 0).then_some(fd)
     }
 }
 

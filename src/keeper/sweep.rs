@@ -5,14 +5,14 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::foreign::{Identity, Stat};
+use crate::adoption::{ProcStat, ProcessIdentity};
 use crate::process_tree::process_tree;
-use crate::saved_table::{self, Stage, Tab};
+use crate::saved_table::{self, Stage, TableFile};
 use crate::{setup, sys};
 
 /// The maximum number of `/proc` scans. A process that is forked during one round of kills is found by the
 /// next scan.
-const LOOKS: usize = 100;
+const MAX_SCANS: usize = 100;
 
 /// Stops the processes that a previous keeper left in this state directory:
 ///
@@ -28,26 +28,29 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
         Ok(lock) => lock,
         Err(pid) => return Ok(Err(pid)),
     };
-    let (mut tab, past) = Tab::open(state)?;
+    let (mut tab, past) = TableFile::open(state)?;
     let alive = past.iter().filter(|(_, mark)| mark.stage == Stage::Alive);
     let mut left: Vec<(bool, u64, OwnedFd)> = alive
-        .filter_map(|(at, mark)| Some((*at == saved_table::DAEMON, mark.order, mark.identity.open()?)))
+        .filter_map(|(at, mark)| {
+            Some((*at == saved_table::DAEMON_INDEX, mark.start_order, mark.identity.open()?))
+        })
         .collect();
     left.sort_by_key(|(daemon, order, _)| (!daemon, std::cmp::Reverse(*order)));
     for (daemon, _, pidfd) in &left {
-        sys::signal(pidfd.as_raw_fd(), if *daemon { libc::SIGKILL } else { libc::SIGTERM }, false);
+        sys::pidfd_signal(pidfd.as_raw_fd(), if *daemon { libc::SIGKILL } else { libc::SIGTERM }, false);
     }
     let end = sys::now() + within.as_nanos() as u64;
     for (_, _, pidfd) in &left {
         if !sys::readable(pidfd.as_raw_fd(), Duration::from_nanos(end.saturating_sub(sys::now()))) {
-            sys::signal(pidfd.as_raw_fd(), libc::SIGKILL, false);
-            sys::signal(pidfd.as_raw_fd(), libc::SIGKILL, true);
+            sys::pidfd_signal(pidfd.as_raw_fd(), libc::SIGKILL, false);
+            sys::pidfd_signal(pidfd.as_raw_fd(), libc::SIGKILL, true);
         }
     }
     rest();
     // Without cgroups, the remaining processes are found by their sessions.
-    let noted = past.iter().filter(|(at, mark)| *at != saved_table::DAEMON && mark.stage == Stage::Alive);
-    end_sessions(noted.map(|(_, mark)| &mark.identity));
+    let noted =
+        past.iter().filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.stage == Stage::Alive);
+    kill_sessions(noted.map(|(_, mark)| &mark.identity));
     for (at, mut mark) in past {
         mark.stage = Stage::Idle;
         tab.write(at, &mark);
@@ -57,21 +60,21 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
 
 /// Kills all processes in the sessions that `leaders` created. A leader whose PID now belongs to another
 /// process is skipped.
-pub(crate) fn end_sessions<'i>(leaders: impl Iterator<Item = &'i Identity>) {
-    let leads = |identity: &&Identity| {
-        identity.pid > 1 && (identity.open().is_some() || Stat::of(identity.pid).is_none())
+pub(crate) fn kill_sessions<'i>(leaders: impl Iterator<Item = &'i ProcessIdentity>) {
+    let leads = |identity: &&ProcessIdentity| {
+        identity.pid > 1 && (identity.open().is_some() || ProcStat::of(identity.pid).is_none())
     };
     let leaders: Vec<i32> = leaders.filter(leads).map(|identity| identity.pid).collect();
     if leaders.is_empty() {
         return;
     }
-    for _ in 0..LOOKS {
+    for _ in 0..MAX_SCANS {
         let left = process_tree(&leaders, &[]);
         if left.is_empty() {
             return;
         }
         left.into_iter().for_each(|pid| sys::kill(pid, libc::SIGKILL, false));
         // Killed processes take a moment to exit.
-        sys::pause(Duration::from_millis(1));
+        sys::sleep(Duration::from_millis(1));
     }
 }

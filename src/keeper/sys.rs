@@ -157,11 +157,11 @@ pub(crate) fn open(path: &std::ffi::CStr, flags: i32) -> io::Result<OwnedFd> {
 }
 
 /// The buffer size for the contents of `/proc/PID/stat`.
-pub(crate) const STAT: usize = 1024;
+pub(crate) const STAT_SIZE: usize = 1024;
 
 /// Reads `/proc/PID/stat` with a single `read` call. To kill processes that keep forking, the scan must be
 /// faster than they are.
-pub(crate) fn stat(pid: i32, text: &mut [u8; STAT]) -> Option<&[u8]> {
+pub(crate) fn read_stat(pid: i32, text: &mut [u8; STAT_SIZE]) -> Option<&[u8]> {
     let length = std::fs::File::open(format!("/proc/{pid}/stat")).ok()?.read(text).ok()?;
     text.get(..length)
 }
@@ -176,7 +176,7 @@ pub(crate) fn kill(pid: i32, signal: i32, group: bool) {
 }
 
 /// Redirects standard input, output and error to `/dev/null`.
-pub(crate) fn let_go_of_standard() {
+pub(crate) fn redirect_stdio_to_null() {
     if let Ok(null) = open(c"/dev/null", libc::O_RDWR) {
         for standard in 0..=2 {
             // SAFETY: the call takes no pointers, and nothing in this process owns these three descriptors.
@@ -198,10 +198,10 @@ impl Epoll {
         self.0.as_raw_fd()
     }
 
-    fn control(&self, what: i32, fd: RawFd, events: i32, data: u64) -> io::Result<()> {
+    fn control(&self, operation: i32, fd: RawFd, events: i32, data: u64) -> io::Result<()> {
         let mut event = libc::epoll_event { events: events as u32, u64: data };
         // SAFETY: reads `event`.
-        check(unsafe { libc::epoll_ctl(self.fd(), what, fd, &mut event) }).map(drop)
+        check(unsafe { libc::epoll_ctl(self.fd(), operation, fd, &mut event) }).map(drop)
     }
 
     pub fn add(&self, fd: RawFd, events: i32, data: u64) -> io::Result<()> {
@@ -252,7 +252,7 @@ impl Epoll {
 // ---- pidfds ----
 
 /// Opens a pidfd for the process that currently has this PID.
-pub(crate) fn pidfd(pid: i32) -> Option<OwnedFd> {
+pub(crate) fn pidfd_open(pid: i32) -> Option<OwnedFd> {
     // SAFETY: the call takes no pointers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
     owned(fd as i32).ok()
@@ -275,7 +275,7 @@ pub(crate) fn pidfd_inode(pidfd: RawFd) -> Option<u64> {
 
 /// Sends a signal to a process or, with `group`, to the process group that it created. Returns false if the
 /// kernel does not support this.
-pub(crate) fn signal(pidfd: RawFd, signal: i32, group: bool) -> bool {
+pub(crate) fn pidfd_signal(pidfd: RawFd, signal: i32, group: bool) -> bool {
     const PROCESS_GROUP: usize = 1 << 2;
     let flags = if group { PROCESS_GROUP } else { 0 };
     // SAFETY: a null `siginfo_t` pointer is allowed.
@@ -283,7 +283,7 @@ pub(crate) fn signal(pidfd: RawFd, signal: i32, group: bool) -> bool {
     sent || !matches!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOSYS | libc::EINVAL))
 }
 
-pub(crate) fn pause(time: Duration) {
+pub(crate) fn sleep(time: Duration) {
     // SAFETY: with no descriptors, the call only sleeps.
     unsafe { libc::poll(std::ptr::null_mut(), 0, time.as_millis() as libc::c_int) };
 }
@@ -298,7 +298,7 @@ pub(crate) fn readable(fd: RawFd, within: Duration) -> bool {
 
 /// Returns the exit status of a reaped process, in the format of `wait`. Returns `None` if the process has
 /// not been reaped, and before Linux 6.15, which does not keep the status.
-pub(crate) fn exit_of(pidfd: RawFd) -> Option<i32> {
+pub(crate) fn pidfd_exit_status(pidfd: RawFd) -> Option<i32> {
     const EXIT: u64 = 1 << 3;
     /// The first version of the kernel's `struct pidfd_info`.
     #[repr(C)]
@@ -334,7 +334,7 @@ pub(crate) fn wall() -> i64 {
 }
 
 /// Returns the length of a clock tick in nanoseconds.
-pub(crate) fn tick() -> u64 {
+pub(crate) fn tick_nanos() -> u64 {
     // SAFETY: the call takes no pointers.
     let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
     1_000_000_000 / u64::try_from(per_second).unwrap_or(100).max(1)
@@ -351,28 +351,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_epoll_without_exact_times_waits_all_the_same() {
+    fn epoll_waits_correctly_without_epoll_pwait2() {
         for errno in [libc::ENOSYS, libc::EPERM] {
-            let (found, waited) = crate::older::kernel(&[(libc::SYS_epoll_pwait2, errno)], || {
-                let (reader, writer) = pipe().expect("a pipe");
-                let epoll = Epoll::new().expect("an epoll");
-                epoll.add(reader.as_raw_fd(), libc::EPOLLIN, 7).expect("added");
-                let mut events = [libc::epoll_event { events: 0, u64: 0 }; 4];
-                let begun = now();
-                let nothing = epoll.wait(&mut events, Some(Duration::from_millis(20)));
-                let waited = Duration::from_nanos(now() - begun);
-                drop(writer);
-                ((nothing, epoll.wait(&mut events, None), { events[0].u64 }), waited)
-            });
+            let (found, waited) =
+                crate::old_kernel::with_failing_syscalls(&[(libc::SYS_epoll_pwait2, errno)], || {
+                    let (reader, writer) = pipe().expect("a pipe");
+                    let epoll = Epoll::new().expect("an epoll");
+                    epoll.add(reader.as_raw_fd(), libc::EPOLLIN, 7).expect("added");
+                    let mut events = [libc::epoll_event { events: 0, u64: 0 }; 4];
+                    let begun = now();
+                    let nothing = epoll.wait(&mut events, Some(Duration::from_millis(20)));
+                    let waited = Duration::from_nanos(now() - begun);
+                    drop(writer);
+                    ((nothing, epoll.wait(&mut events, None), { events[0].u64 }), waited)
+                });
             assert_eq!(found, (0, 1, 7), "epoll_pwait2 answers {errno}");
             assert!(waited >= Duration::from_millis(20), "{waited:?}");
         }
     }
 
     #[test]
-    fn inherited_descriptors_are_closed_on_exec_without_close_range_too() {
+    fn inherited_descriptors_are_closed_on_exec_without_close_range() {
         for errno in [libc::ENOSYS, libc::EINVAL, libc::EPERM] {
-            let flags = crate::older::kernel(&[(libc::SYS_close_range, errno)], || {
+            let flags = crate::old_kernel::with_failing_syscalls(&[(libc::SYS_close_range, errno)], || {
                 // SAFETY: the descriptor is new, and its number is too high for other tests to use.
                 let inherited = owned(unsafe { libc::fcntl(2, libc::F_DUPFD, 700) }).expect("a descriptor");
                 close_all_on_exec(inherited.as_raw_fd());

@@ -15,15 +15,15 @@
 use std::collections::VecDeque;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use crate::foreign::Identity;
-use crate::saved_table::{self, SavedEntry, Stage, Tab};
+use crate::adoption::ProcessIdentity;
+use crate::saved_table::{self, SavedEntry, Stage, TableFile};
 use crate::start::Failure;
 use crate::sys;
 use crate::wire::{self, HELPER, SLOTS, Status};
 
 /// The state of a table entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum EntryState {
     /// Nothing is running.
     Idle,
     /// The start is queued.
@@ -39,7 +39,7 @@ pub(crate) enum State {
 }
 
 /// The image from which an entry's process is started.
-pub(crate) enum Image {
+pub(crate) enum EntryImage {
     /// A file and the image's length. It is used for every start until the entry is redefined.
     File(OwnedFd, usize),
     /// An image that is used only for the next start.
@@ -47,30 +47,30 @@ pub(crate) enum Image {
 }
 
 /// The table entry of one service or helper process.
-pub(crate) struct Entry {
+pub(crate) struct ProcessEntry {
     /// The name that the daemon assigned. Empty if the entry is free.
     name: Box<[u8]>,
-    state: State,
+    state: EntryState,
     pending: bool,
     /// The generation of the current or most recent start.
     pub generation: u64,
     pub pid: i32,
-    pub identity: Identity,
+    pub identity: ProcessIdentity,
     /// The pidfd, until the process is reaped.
     pub pidfd: Option<OwnedFd>,
-    pub image: Option<Image>,
+    pub image: Option<EntryImage>,
     pub output: Option<OwnedFd>,
     /// The position of this start among all starts. Services are stopped in reverse order.
-    pub order: u64,
+    pub start_order: u64,
     pub oom_score_adjust: Option<i32>,
 }
 
-impl Entry {
+impl ProcessEntry {
     pub fn name(&self) -> &[u8] {
         &self.name
     }
 
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> EntryState {
         self.state
     }
 
@@ -85,7 +85,7 @@ impl Entry {
     }
 
     /// Returns whether the entry has a process that has not been reaped yet.
-    pub fn lives(&self) -> bool {
+    pub fn is_alive(&self) -> bool {
         self.pidfd.is_some()
     }
 
@@ -93,7 +93,7 @@ impl Entry {
     /// reaped.
     pub fn signal(&self, signal: i32, group: bool) {
         if let Some(pidfd) = &self.pidfd
-            && !sys::signal(pidfd.as_raw_fd(), signal, group)
+            && !sys::pidfd_signal(pidfd.as_raw_fd(), signal, group)
         {
             // Signalling through a pidfd needs Linux 5.1, or 6.9 for a process group.
             sys::kill(self.pid, signal, group);
@@ -101,19 +101,19 @@ impl Entry {
     }
 
     /// Returns the entry in the form that is saved for the next keeper.
-    fn mark(&self, stage: Stage) -> SavedEntry {
+    fn to_saved(&self, stage: Stage) -> SavedEntry {
         let (name, generation) = (self.name().to_vec(), self.generation);
-        SavedEntry { name, generation, stage, identity: self.identity, order: self.order }
+        SavedEntry { name, generation, stage, identity: self.identity, start_order: self.start_order }
     }
 
     /// Returns the report of this entry for the daemon. `named` includes the name, as a snapshot does.
     pub fn report(&self, slot: u32, named: bool) -> wire::Report<'_> {
         let state = match self.state {
-            State::Idle => wire::State::Idle,
-            State::Waiting | State::Starting { .. } => wire::State::Starting,
-            State::Running => wire::State::Running,
-            State::Ended(status) => wire::State::Ended(status),
-            State::Failed(f) => wire::State::Failed { step: f.step as u8, errno: f.errno },
+            EntryState::Idle => wire::State::Idle,
+            EntryState::Waiting | EntryState::Starting { .. } => wire::State::Starting,
+            EntryState::Running => wire::State::Running,
+            EntryState::Ended(status) => wire::State::Ended(status),
+            EntryState::Failed(f) => wire::State::Failed { step: f.step as u8, errno: f.errno },
         };
         let name = if named { self.name() } else { &[] };
         wire::Report::Entry { slot, generation: self.generation, state, pid: self.pid, name }
@@ -122,11 +122,11 @@ impl Entry {
 
 /// The process table, indexed by slot.
 pub(crate) struct Table {
-    entries: Vec<Entry>,
+    entries: Vec<ProcessEntry>,
     pending: VecDeque<u32>,
     living: usize,
     /// The file that mirrors the table for the next keeper, or `None` if the table is not saved.
-    pub tab: Option<Tab>,
+    pub file: Option<TableFile>,
 }
 
 impl Table {
@@ -135,7 +135,7 @@ impl Table {
             entries: Vec::with_capacity(SLOTS),
             pending: VecDeque::with_capacity(64),
             living: 0,
-            tab: None,
+            file: None,
         }
     }
 
@@ -144,39 +144,39 @@ impl Table {
         self.entries.len()
     }
 
-    pub fn get(&self, slot: u32) -> Option<&Entry> {
+    pub fn get(&self, slot: u32) -> Option<&ProcessEntry> {
         self.entries.get(slot as usize).filter(|e| e.is_used())
     }
 
-    pub fn get_mut(&mut self, slot: u32) -> Option<&mut Entry> {
+    pub fn get_mut(&mut self, slot: u32) -> Option<&mut ProcessEntry> {
         self.entries.get_mut(slot as usize).filter(|e| e.is_used())
     }
 
     /// Returns the entries that are in use, with their slots.
-    pub fn iter(&self) -> impl Iterator<Item = (u32, &Entry)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u32, &ProcessEntry)> {
         self.entries.iter().enumerate().filter(|(_, e)| e.is_used()).map(|(i, e)| (i as u32, e))
     }
 
     /// Returns the number of processes that have not been reaped.
-    pub fn living(&self) -> usize {
+    pub fn alive_count(&self) -> usize {
         self.living
     }
 
     /// Returns the entry at `slot`, creating it if the slot is free. Returns `None` if the slot has a
     /// different name. `slot` must be below [`SLOTS`].
-    pub fn define(&mut self, slot: u32, name: &[u8]) -> Option<&mut Entry> {
+    pub fn define(&mut self, slot: u32, name: &[u8]) -> Option<&mut ProcessEntry> {
         while self.entries.len() <= slot as usize {
-            self.entries.push(Entry {
+            self.entries.push(ProcessEntry {
                 name: Box::default(),
-                state: State::Idle,
+                state: EntryState::Idle,
                 pending: false,
                 generation: 0,
                 pid: 0,
-                identity: Identity::default(),
+                identity: ProcessIdentity::default(),
                 pidfd: None,
                 image: None,
                 output: None,
-                order: 0,
+                start_order: 0,
                 oom_score_adjust: None,
             });
         }
@@ -191,7 +191,7 @@ impl Table {
     /// Frees an entry if it is idle, and returns whether it was.
     pub fn forget(&mut self, slot: u32) -> bool {
         match self.get_mut(slot) {
-            Some(entry) if entry.state == State::Idle => {
+            Some(entry) if entry.state == EntryState::Idle => {
                 entry.name = Box::default();
                 entry.image = None;
                 entry.output = None;
@@ -203,78 +203,88 @@ impl Table {
 
     /// Changes an entry's state, saves it, and queues a report if the daemon needs one. All state transitions
     /// go through here.
-    pub fn set(&mut self, slot: u32, state: State) {
+    pub fn set_state(&mut self, slot: u32, state: EntryState) {
         let entry = &mut self.entries[slot as usize];
         match (entry.state, state) {
             // An ended entry runs again when a `Follow` request names a new main process.
-            (_, State::Starting { .. }) | (State::Ended(_), State::Running) => self.living += 1,
-            (State::Starting { .. } | State::Running, State::Ended(_) | State::Failed(_)) => self.living -= 1,
+            (_, EntryState::Starting { .. }) | (EntryState::Ended(_), EntryState::Running) => {
+                self.living += 1
+            }
+            (
+                EntryState::Starting { .. } | EntryState::Running,
+                EntryState::Ended(_) | EntryState::Failed(_),
+            ) => self.living -= 1,
             _ => {}
         }
-        if entry.state == State::Waiting && matches!(entry.image, Some(Image::Once(_))) {
+        if entry.state == EntryState::Waiting && matches!(entry.image, Some(EntryImage::Once(_))) {
             (entry.image, entry.output) = (None, None);
         }
         entry.state = state;
-        self.note(slot);
-        if matches!(state, State::Running | State::Ended(_) | State::Failed(_)) {
-            self.tell(slot);
+        self.save(slot);
+        if matches!(state, EntryState::Running | EntryState::Ended(_) | EntryState::Failed(_)) {
+            self.mark_pending(slot);
         }
     }
 
     /// Sets the initial state of an entry that was adopted from a previous keeper.
-    pub fn adopt(&mut self, slot: u32, state: State) {
-        self.living += usize::from(self.entries[slot as usize].lives());
+    pub fn adopt(&mut self, slot: u32, state: EntryState) {
+        self.living += usize::from(self.entries[slot as usize].is_alive());
         self.entries[slot as usize].state = state;
-        self.note(slot);
+        self.save(slot);
     }
 
     /// Saves that a clone is about to happen. If the keeper dies before it saves the PID, the next keeper
     /// must search for the process.
-    pub fn cloning(&mut self, slot: u32) {
+    pub fn save_cloning(&mut self, slot: u32) {
         let entry = &mut self.entries[slot as usize];
-        entry.identity = Identity { pid: 0, inode: 0, born: [sys::since_boot(), 0] };
-        let mark = entry.mark(Stage::Cloning);
-        if let Some(tab) = &mut self.tab {
-            tab.write(saved_table::place(slot), &mark);
+        entry.identity = ProcessIdentity { pid: 0, inode: 0, born: [sys::since_boot(), 0] };
+        let mark = entry.to_saved(Stage::Cloning);
+        if let Some(tab) = &mut self.file {
+            tab.write(saved_table::record_index(slot), &mark);
         }
     }
 
     /// Saves the identity of the current daemon. A PID of 0 means that there is none.
-    pub fn note_daemon(&mut self, identity: &Identity) {
+    pub fn save_daemon(&mut self, identity: &ProcessIdentity) {
         let stage = if identity.pid > 0 { Stage::Alive } else { Stage::Idle };
-        let mark =
-            SavedEntry { name: b"daemon".to_vec(), generation: 0, stage, identity: *identity, order: 0 };
-        if let Some(tab) = &mut self.tab {
-            tab.write(saved_table::DAEMON, &mark);
+        let mark = SavedEntry {
+            name: b"daemon".to_vec(),
+            generation: 0,
+            stage,
+            identity: *identity,
+            start_order: 0,
+        };
+        if let Some(tab) = &mut self.file {
+            tab.write(saved_table::DAEMON_INDEX, &mark);
         }
     }
 
     /// Switches to a new table file and saves all entries in it.
-    pub fn note_all(&mut self, tab: Tab) {
-        self.tab = Some(tab);
+    pub fn save_all_to(&mut self, tab: TableFile) {
+        self.file = Some(tab);
         (0..self.entries.len() as u32).for_each(|slot| {
             if self.get(slot).is_some() {
-                self.note(slot);
+                self.save(slot);
             }
         });
     }
 
-    fn note(&mut self, slot: u32) {
+    fn save(&mut self, slot: u32) {
         let entry = &self.entries[slot as usize];
         let stage = match entry.state {
-            State::Idle | State::Waiting => Stage::Idle,
-            State::Starting { .. } | State::Running => Stage::Alive,
-            State::Ended(status) => Stage::Ended(status),
-            State::Failed(failure) => Stage::Failed(failure),
+            EntryState::Idle | EntryState::Waiting => Stage::Idle,
+            EntryState::Starting { .. } | EntryState::Running => Stage::Alive,
+            EntryState::Ended(status) => Stage::Ended(status),
+            EntryState::Failed(failure) => Stage::Failed(failure),
         };
-        let mark = entry.mark(stage);
-        if let Some(tab) = &mut self.tab {
-            tab.write(saved_table::place(slot), &mark);
+        let mark = entry.to_saved(stage);
+        if let Some(tab) = &mut self.file {
+            tab.write(saved_table::record_index(slot), &mark);
         }
     }
 
     /// Queues a report of this entry's state for the daemon.
-    pub fn tell(&mut self, slot: u32) {
+    pub fn mark_pending(&mut self, slot: u32) {
         let entry = &mut self.entries[slot as usize];
         if !std::mem::replace(&mut entry.pending, true) {
             self.pending.push_back(slot);
@@ -287,7 +297,7 @@ impl Table {
     }
 
     /// Marks the first `n` pending entries as sent.
-    pub fn sent(&mut self, n: usize) {
+    pub fn mark_sent(&mut self, n: usize) {
         for slot in self.pending.drain(..n) {
             self.entries[slot as usize].pending = false;
         }
@@ -299,13 +309,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_told_for_one_start_is_gone_with_it_and_a_file_stays() {
+    fn a_one_time_image_is_dropped_after_the_start_but_a_file_is_kept() {
         let file = sys::open(c"/dev/null", libc::O_RDONLY).expect("a file");
         let mut table = Table::new();
-        for (slot, image) in [(0, Image::Once(b"once".as_slice().into())), (1, Image::File(file, 4))] {
+        for (slot, image) in
+            [(0, EntryImage::Once(b"once".as_slice().into())), (1, EntryImage::File(file, 4))]
+        {
             table.define(slot, b"t/a").expect("a free slot").image = Some(image);
-            table.set(slot, State::Waiting);
-            table.set(slot, State::Starting { slot: 0 });
+            table.set_state(slot, EntryState::Waiting);
+            table.set_state(slot, EntryState::Starting { slot: 0 });
         }
         let is_there = |slot| table.get(slot).expect("defined").image.is_some();
         assert!(!is_there(0) && is_there(1));

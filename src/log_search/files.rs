@@ -5,8 +5,8 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 
 use super::filter::{Filter, strip_colours};
-use super::rotated::{self, Part, Region};
-use super::search::{Cursor, Entry};
+use super::rotated::{self, LogFile, Region};
+use super::search::{Cursor, FoundLine};
 use super::warnings::Warnings;
 use crate::record::format;
 use crate::record::spans::EXACT;
@@ -15,7 +15,7 @@ use crate::record::stores::StoredFile;
 /// A longer line is split, so that memory use does not depend on the file.
 const MAX_LINE: usize = 1 << 20;
 /// The length of `2026-11-21T03:12:40.118+01:00` and the space after it.
-const STAMP: usize = 30;
+const TIMESTAMP_LENGTH: usize = 30;
 /// A file server's clock, which sets modification times, may be behind by this many milliseconds.
 const CLOCK_SKEW: u64 = 60_000;
 
@@ -30,12 +30,12 @@ pub struct FileCursor {
     label: String,
     has_time: bool,
     has_stream: bool,
-    parts: Vec<Part>,
+    parts: Vec<LogFile>,
     regions: VecDeque<Region>,
     /// The region that is being read.
     reading: Option<(Region, Box<dyn Read>)>,
     /// Lines from this time on are taken from the daemon's memory instead.
-    before: u64,
+    memory_cutoff: u64,
     block: Block,
     times: TimeParser,
 }
@@ -59,21 +59,21 @@ impl FileCursor {
             parts,
             regions,
             reading: None,
-            before: u64::MAX,
+            memory_cutoff: u64::MAX,
             block: Block { buffer: vec![0; block_size], ..Block::default() },
             times: TimeParser::default(),
         })
     }
 
     /// Returns the number of rotated files.
-    pub fn rotated(&self) -> usize {
+    pub fn rotated_count(&self) -> usize {
         self.parts.len().saturating_sub(1)
     }
 
     /// Returns the time of the oldest stored line, and whether that time is exact.
     pub fn oldest(&mut self) -> (u64, bool) {
         let Some(region) = self.regions.front() else { return (0, false) };
-        let mut start = [0; STAMP];
+        let mut start = [0; TIMESTAMP_LENGTH];
         if self.has_time
             && self.parts[region.part].read(region).and_then(|mut text| text.read_exact(&mut start)).is_ok()
             && let Some(at) = self.times.parse(&start)
@@ -87,17 +87,17 @@ impl FileCursor {
     /// Leaves the newest lines to the daemon's memory, which has every line from the time `memory` on.
     /// Returns the time from which lines must be taken from memory. It is later than `memory` if a region spans that time.
     pub fn leave_to_memory(&mut self, memory: u64) -> u64 {
-        self.before = memory;
+        self.memory_cutoff = memory;
         if !self.has_time {
             self.regions.retain(|region| {
-                let is_read = !region.is_indexed || region.earliest < self.before;
+                let is_read = !region.is_indexed || region.earliest < self.memory_cutoff;
                 if is_read {
-                    self.before = self.before.max(region.latest + 1);
+                    self.memory_cutoff = self.memory_cutoff.max(region.latest + 1);
                 }
                 is_read
             });
         }
-        self.before
+        self.memory_cutoff
     }
 
     /// Reads the next block that may contain lines of the range. Returns false at the end of the last file.
@@ -153,7 +153,7 @@ impl Cursor for FileCursor {
         }
     }
 
-    fn next(&mut self, filter: &Filter, entry: &mut Entry, warnings: &mut Warnings) -> bool {
+    fn next(&mut self, filter: &Filter, entry: &mut FoundLine, warnings: &mut Warnings) -> bool {
         loop {
             let (Some((region, _)), Some(mut text)) = (&self.reading, self.block.next_candidate(filter))
             else {
@@ -164,11 +164,11 @@ impl Cursor for FileCursor {
             };
             let stamp = if self.has_time { self.times.parse(text) } else { None };
             let (earliest, latest) = stamp.map_or((region.earliest, region.latest), |at| (at, at));
-            if !filter.overlaps(earliest, latest) || stamp.is_some_and(|at| at >= self.before) {
+            if !filter.overlaps(earliest, latest) || stamp.is_some_and(|at| at >= self.memory_cutoff) {
                 continue;
             }
             if stamp.is_some() {
-                text = &text[STAMP..];
+                text = &text[TIMESTAMP_LENGTH..];
             }
             let mut stream = None;
             if self.has_stream
@@ -195,7 +195,7 @@ impl Cursor for FileCursor {
             if line.stream.as_deref() != stream {
                 line.stream = stream.map(str::to_owned);
             }
-            entry.order = earliest;
+            entry.sort_time = earliest;
             return true;
         }
     }
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_whole_across_blocks_and_a_huge_line_is_split() {
+    fn lines_stay_whole_across_blocks_and_huge_lines_are_split() {
         let text =
             [b"one\n\n\x1b[1mtwo\x1b[0m and more\n", &vec![b'x'; MAX_LINE + 2][..], b"\nlast"].concat();
         let (mut reader, mut lengths) = (&text[..], Vec::new());

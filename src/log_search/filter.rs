@@ -40,7 +40,7 @@ pub struct Filter {
 }
 
 /// Parses the value of a time option.
-pub fn time(flag: &str, text: &str, now: u64) -> Result<u64, Failure> {
+pub fn parse_time(flag: &str, text: &str, now: u64) -> Result<u64, Failure> {
     moments::moment(text, now, clock::zone)
         .map_err(|why| Failure::usage(format!("cannot read {flag}: {why}")).hint(moments::SUCH_AS))
 }
@@ -49,8 +49,8 @@ impl Filter {
     /// Parses the options.
     pub fn new(options: &Options) -> Result<Filter, Failure> {
         let now = clock::wall();
-        let since = options.since.as_ref().map_or(Ok(0), |text| time("--since", text, now))?;
-        let until = options.until.as_ref().map_or(Ok(u64::MAX), |text| time("--until", text, now))?;
+        let since = options.since.as_ref().map_or(Ok(0), |text| parse_time("--since", text, now))?;
+        let until = options.until.as_ref().map_or(Ok(u64::MAX), |text| parse_time("--until", text, now))?;
         if since > until {
             return Err(Failure::usage("cannot use this time range: --since is later than --until")
                 .hint("swap the two values; a duration such as 10m means that long ago"));

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::filter::Filter;
 use super::program::Program;
-use super::search::{Cursor, Entry, StreamKey};
+use super::search::{Cursor, FoundLine, StreamKey};
 use super::warnings::Warnings;
 use crate::record::Line;
 
@@ -144,7 +144,7 @@ impl JournalCursor {
 }
 
 impl Cursor for JournalCursor {
-    fn next(&mut self, filter: &Filter, entry: &mut Entry, warnings: &mut Warnings) -> bool {
+    fn next(&mut self, filter: &Filter, entry: &mut FoundLine, warnings: &mut Warnings) -> bool {
         while self.released.is_empty() && !self.is_finished {
             match next_record(&mut self.output) {
                 Ok(Some(record)) => {
@@ -159,6 +159,6 @@ impl Cursor for JournalCursor {
                 }
             }
         }
-        self.released.pop_front().map(|line| *entry = Entry { order: line.at, line }).is_some()
+        self.released.pop_front().map(|line| *entry = FoundLine { sort_time: line.at, line }).is_some()
     }
 }

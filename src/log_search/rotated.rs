@@ -16,7 +16,7 @@ const COMPRESSED: [(&str, &str); 4] = [(".gz", "gzip"), (".zst", "zstd"), (".xz"
 const MTIME_LAG: u64 = 10;
 
 /// An open log file, current or rotated.
-pub struct Part {
+pub struct LogFile {
     /// Its name at the time it was opened.
     pub name: PathBuf,
     file: File,
@@ -41,14 +41,14 @@ pub struct Region {
 }
 
 /// Opens a log file and its rotated files, oldest first. Files that cannot be opened are returned separately.
-pub fn open(current: &Path) -> (Vec<Part>, Vec<(PathBuf, io::Error)>) {
+pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
     // Rotation happens next to the target of a symbolic link.
     let current = fs::canonicalize(current).unwrap_or_else(|_| current.to_owned());
     let inode = || fs::metadata(&current).map(|file| file.ino()).ok();
     let (mut parts, mut failures) = (Vec::new(), Vec::new());
     // A rotation while the files are being opened can hide one of them.
     for _ in 0..10 {
-        let before = (names(&current), inode());
+        let before = (list_file_names(&current), inode());
         (parts, failures) = (Vec::new(), Vec::new());
         for (name, number, decompressor) in before.0.iter().cloned() {
             // Opening a FIFO or a device could block, or take lines away from its reader.
@@ -57,12 +57,12 @@ pub fn open(current: &Path) -> (Vec<Part>, Vec<(PathBuf, io::Error)>) {
             }
             let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&name);
             match file.and_then(|file| Ok((file.metadata()?, file))) {
-                Ok((metadata, file)) => parts.push(Part { name, file, metadata, decompressor, number }),
+                Ok((metadata, file)) => parts.push(LogFile { name, file, metadata, decompressor, number }),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => failures.push((name, error)),
             }
         }
-        if before == (names(&current), inode()) {
+        if before == (list_file_names(&current), inode()) {
             break;
         }
     }
@@ -74,7 +74,7 @@ pub fn open(current: &Path) -> (Vec<Part>, Vec<(PathBuf, io::Error)>) {
 }
 
 /// Lists `web.log` and names such as `web.log.1`, `web.log.2.gz` and `web.log-20261121`.
-fn names(current: &Path) -> Vec<(PathBuf, Option<u32>, Option<&'static str>)> {
+fn list_file_names(current: &Path) -> Vec<(PathBuf, Option<u32>, Option<&'static str>)> {
     let base = current.file_name().unwrap_or_default().to_string_lossy();
     let rotated = |entry: fs::DirEntry| {
         let name = entry.file_name();
@@ -97,8 +97,8 @@ fn names(current: &Path) -> Vec<(PathBuf, Option<u32>, Option<&'static str>)> {
 }
 
 /// Divides the files into regions, oldest first. `spans` is the daemon's index of the files.
-pub fn regions(parts: &[Part], spans: &[Span]) -> Vec<Region> {
-    let born = |part: &Part| millis(part.metadata.created());
+pub fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
+    let born = |part: &LogFile| millis(part.metadata.created());
     let mut regions: Vec<Region> = Vec::new();
     for (index, part) in parts.iter().enumerate().filter(|(_, part)| part.metadata.len() > 0) {
         let (length, is_plain) = (part.metadata.len(), part.decompressor.is_none());
@@ -130,7 +130,7 @@ pub fn regions(parts: &[Part], spans: &[Span]) -> Vec<Region> {
     regions
 }
 
-impl Part {
+impl LogFile {
     /// Shortens a region to its last `count` lines. If it has too few, this returns `None` and subtracts them from `count`.
     pub fn shorten(&self, region: &mut Region, count: &mut usize) -> Option<()> {
         let mut buffer = vec![0; 64 << 10];

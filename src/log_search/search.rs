@@ -11,18 +11,18 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use super::files::FileCursor;
 use super::filter::Filter;
 use super::journal::{self, JournalCursor};
-use super::warnings::{Loss, Warnings};
+use super::warnings::{GapCause, Warnings};
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::record::stores::{Store, StoredFile};
 
 /// The read buffers of all files together take about this many bytes.
-const BUFFERS: usize = 8 << 20;
+const TOTAL_BUFFER_BYTES: usize = 8 << 20;
 /// The smallest and the largest read buffer. The largest still fits into the CPU's cache.
 const BLOCK_SIZE: (usize, usize) = (4 << 10, 128 << 10);
 /// A service is assumed to print its first line within this many milliseconds of starting.
-const QUIET_START: u64 = 60_000;
+const MAX_FIRST_LINE_DELAY: u64 = 60_000;
 /// A line is assumed to reach its file or the journal within this many milliseconds.
 const WRITE_DELAY: u64 = 1000;
 
@@ -31,24 +31,24 @@ pub type StreamKey = (String, Option<String>);
 
 /// A line that a search found, with its sort key.
 #[derive(Clone)]
-pub struct Entry {
+pub struct FoundLine {
     pub line: Line,
     /// The time by which it is merged: its own, or the earliest possible one if that is unknown.
-    pub order: u64,
+    pub sort_time: u64,
 }
 
-impl Entry {
-    fn empty() -> Entry {
+impl FoundLine {
+    fn empty() -> FoundLine {
         let line =
             Line { seq: 0, at: 0, path: String::new(), generation: 0, text: String::new(), stream: None };
-        Entry { line, order: 0 }
+        FoundLine { line, sort_time: 0 }
     }
 }
 
 /// A source of lines, oldest first.
 pub trait Cursor {
     /// Overwrites `entry` with the next line that `filter` selects, reusing its buffers. Returns false at the end.
-    fn next(&mut self, filter: &Filter, entry: &mut Entry, warnings: &mut Warnings) -> bool;
+    fn next(&mut self, filter: &Filter, entry: &mut FoundLine, warnings: &mut Warnings) -> bool;
 
     /// Tells the cursor that only its last `count` lines are needed, so that it may skip earlier ones.
     fn skip_to_last(&mut self, _count: usize) {}
@@ -56,8 +56,8 @@ pub trait Cursor {
 
 /// Lines from the daemon's memory that have already been filtered.
 impl Cursor for std::vec::IntoIter<Line> {
-    fn next(&mut self, _: &Filter, entry: &mut Entry, _: &mut Warnings) -> bool {
-        Iterator::next(self).map(|line| *entry = Entry { order: line.at, line }).is_some()
+    fn next(&mut self, _: &Filter, entry: &mut FoundLine, _: &mut Warnings) -> bool {
+        Iterator::next(self).map(|line| *entry = FoundLine { sort_time: line.at, line }).is_some()
     }
 }
 
@@ -86,16 +86,16 @@ impl Stream<'_> {
 
 /// Evidence from the history that a service may have written output earlier.
 #[derive(Default)]
-struct Past {
+struct EarlierActivity {
     /// The first start of each service.
     first_start: HashMap<String, u64>,
     /// The last event of each service in earlier runs of woodward, whose in-memory logs are gone.
     earlier_run: HashMap<String, u64>,
 }
 
-impl Past {
-    fn of(histories: Vec<Vec<FactLine>>) -> Past {
-        let mut past = Past::default();
+impl EarlierActivity {
+    fn from_histories(histories: Vec<Vec<FactLine>>) -> EarlierActivity {
+        let mut past = EarlierActivity::default();
         for facts in histories {
             let run =
                 facts.iter().rposition(|fact| fact.is(FactKind::DaemonStarted) && !fact.flag("follows"));
@@ -115,7 +115,7 @@ impl Past {
     fn has_output_before(&self, store: &Store, oldest: u64, delay: u64) -> bool {
         let started = self.first_start.get(&store.path).filter(|at| **at < store.opened);
         store.first_line.is_some_and(|at| at + delay < oldest)
-            || started.is_some_and(|at| at + QUIET_START < oldest)
+            || started.is_some_and(|at| at + MAX_FIRST_LINE_DELAY < oldest)
     }
 }
 
@@ -124,7 +124,7 @@ pub struct Search<'a> {
     filter: &'a Filter,
     cursors: Vec<Box<dyn Cursor>>,
     /// The number and time from which each stream's lines are taken from memory. All lines are taken for any other stream.
-    cuts: HashMap<StreamKey, (u64, u64)>,
+    memory_cutoffs: HashMap<StreamKey, (u64, u64)>,
     warnings: Warnings,
 }
 
@@ -136,9 +136,13 @@ impl<'a> Search<'a> {
         mut memory: Vec<Line>,
         histories: impl FnOnce() -> Vec<Vec<FactLine>>,
     ) -> Search<'a> {
-        let mut search =
-            Search { filter, cursors: Vec::new(), cuts: HashMap::new(), warnings: Warnings::default() };
-        let past = LazyCell::new(|| Past::of(histories()));
+        let mut search = Search {
+            filter,
+            cursors: Vec::new(),
+            memory_cutoffs: HashMap::new(),
+            warnings: Warnings::default(),
+        };
+        let past = LazyCell::new(|| EarlierActivity::from_histories(histories()));
         let runs = newest_runs(&memory);
         let mut files: BTreeMap<&std::path::Path, (&StoredFile, Vec<Stream<'_>>)> = BTreeMap::new();
         let mut journals: BTreeMap<u32, Vec<Stream<'_>>> = BTreeMap::new();
@@ -151,7 +155,7 @@ impl<'a> Search<'a> {
                 (None, None) => unstored.push(stream),
             }
         }
-        let block_size = (BUFFERS / files.len().max(1)).clamp(BLOCK_SIZE.0, BLOCK_SIZE.1);
+        let block_size = (TOTAL_BUFFER_BYTES / files.len().max(1)).clamp(BLOCK_SIZE.0, BLOCK_SIZE.1);
         for (file, streams) in files.into_values() {
             if !search.memory_suffices(&streams) && !search.add_file(file, &streams, block_size, &past) {
                 unstored.extend(streams);
@@ -178,7 +182,7 @@ impl<'a> Search<'a> {
                 _ if filter.since >= store.opened => None,
                 _ => past.earlier_run.get(&store.path).copied(),
             };
-            until.into_iter().for_each(|until| search.warnings.gap(&store.path, until, Loss::Memory));
+            until.into_iter().for_each(|until| search.warnings.add_gap(&store.path, until, GapCause::Memory));
         }
         search.filter_memory(stores, &mut memory);
         for mut cursor in journal_cursors {
@@ -193,7 +197,8 @@ impl<'a> Search<'a> {
     fn memory_suffices(&mut self, streams: &[Stream<'_>]) -> bool {
         let suffices = streams.iter().all(|stream| stream.memory_from() <= self.filter.since);
         if suffices {
-            self.cuts.extend(streams.iter().map(|stream| (stream.key(), (0, stream.memory_from()))));
+            self.memory_cutoffs
+                .extend(streams.iter().map(|stream| (stream.key(), (0, stream.memory_from()))));
         }
         suffices
     }
@@ -204,7 +209,7 @@ impl<'a> Search<'a> {
         file: &StoredFile,
         streams: &[Stream<'_>],
         block_size: usize,
-        past: &impl std::ops::Deref<Target = Past>,
+        past: &impl std::ops::Deref<Target = EarlierActivity>,
     ) -> bool {
         // A shared file does not record which service wrote a line.
         let label =
@@ -214,20 +219,22 @@ impl<'a> Search<'a> {
         };
         let memory_from = streams.iter().map(Stream::memory_from).max().unwrap_or(u64::MAX);
         let (oldest, is_exact) = cursor.oldest();
-        let is_full = file.keep.is_some_and(|keep| keep > 0 && cursor.rotated() >= keep as usize);
+        let is_full = file.keep.is_some_and(|keep| keep > 0 && cursor.rotated_count() >= keep as usize);
         let (oldest, delay) = (oldest.min(memory_from), if is_exact { 0 } else { WRITE_DELAY });
         if self.filter.since <= oldest
             && (is_full || streams.iter().any(|stream| past.has_output_before(stream.store, oldest, delay)))
         {
-            streams.iter().for_each(|stream| self.warnings.gap(&stream.store.path, oldest, Loss::File));
+            streams
+                .iter()
+                .for_each(|stream| self.warnings.add_gap(&stream.store.path, oldest, GapCause::File));
         }
         if file.writers > streams.iter().map(|stream| &stream.store.path).collect::<HashSet<_>>().len() {
             let name = file.name.display();
             self.warnings
-                .other(format!("{name} is shared; lines shown with that name may be from other services"));
+                .add(format!("{name} is shared; lines shown with that name may be from other services"));
         }
         let cut = cursor.leave_to_memory(memory_from);
-        self.cuts.extend(streams.iter().map(|stream| (stream.key(), (0, cut))));
+        self.memory_cutoffs.extend(streams.iter().map(|stream| (stream.key(), (0, cut))));
         self.cursors.push(Box::new(cursor));
         true
     }
@@ -237,18 +244,18 @@ impl<'a> Search<'a> {
         &mut self,
         uid: u32,
         streams: &[Stream<'_>],
-        past: &impl std::ops::Deref<Target = Past>,
+        past: &impl std::ops::Deref<Target = EarlierActivity>,
     ) -> std::io::Result<JournalCursor> {
         let oldest = journal::oldest(uid)?;
         let cut =
             |stream: &Stream<'_>| (stream.truncated_at().map_or(0, |(seq, _)| seq + 1), stream.store.opened);
         let cuts: HashMap<_, _> = streams.iter().map(|stream| (stream.key(), cut(stream))).collect();
         let cursor = JournalCursor::open(uid, cuts.clone(), self.filter)?;
-        self.cuts.extend(cuts);
+        self.memory_cutoffs.extend(cuts);
         for stream in streams {
             let oldest = oldest.min(stream.memory_from());
             if self.filter.since <= oldest && past.has_output_before(stream.store, oldest, WRITE_DELAY) {
-                self.warnings.gap(&stream.store.path, oldest, Loss::Journal);
+                self.warnings.add_gap(&stream.store.path, oldest, GapCause::Journal);
             }
         }
         Ok(cursor)
@@ -258,7 +265,7 @@ impl<'a> Search<'a> {
     fn filter_memory(&mut self, stores: &[Store], memory: &mut Vec<Line>) {
         let opened: HashMap<&str, u64> = stores.iter().map(|store| (&*store.path, store.opened)).collect();
         memory.retain(|line| {
-            let cut = self.cuts.get(&(line.path.clone(), line.stream.clone()));
+            let cut = self.memory_cutoffs.get(&(line.path.clone(), line.stream.clone()));
             // A line without a time was written before this daemon started.
             let latest = if line.at > 0 { line.at } else { opened.get(&*line.path).copied().unwrap_or(u64::MAX) };
             let is_selected = cut.is_none_or(|(seq, at)| line.seq >= *seq && line.at >= *at)
@@ -266,7 +273,7 @@ impl<'a> Search<'a> {
                 && self.filter.matches(&line.text);
             if is_selected && line.at == 0 && self.filter.has_range() {
                 let path = &line.path;
-                self.warnings.other(format!(
+                self.warnings.add(format!(
                     "some lines of {path} lost their times when the daemon restarted and may be outside the range"
                 ));
             }
@@ -280,12 +287,12 @@ impl<'a> Search<'a> {
     }
 
     /// Passes every line to `each`, oldest first, and returns the warnings. `each` may swap the entry for another one.
-    pub fn run(mut self, mut each: impl FnMut(&mut Entry)) -> Warnings {
-        let mut entries = vec![Entry::empty(); self.cursors.len()];
+    pub fn run(mut self, mut each: impl FnMut(&mut FoundLine)) -> Warnings {
+        let mut entries = vec![FoundLine::empty(); self.cursors.len()];
         let mut queue = BinaryHeap::new();
         for (index, (cursor, entry)) in self.cursors.iter_mut().zip(&mut entries).enumerate() {
             if cursor.next(self.filter, entry, &mut self.warnings) {
-                queue.push(Reverse((entry.order, index)));
+                queue.push(Reverse((entry.sort_time, index)));
             }
         }
         while let Some(mut first) = queue.peek_mut() {
@@ -293,7 +300,7 @@ impl<'a> Search<'a> {
             let entry = &mut entries[index];
             each(entry);
             if self.cursors[index].next(self.filter, entry, &mut self.warnings) {
-                first.0.0 = entry.order;
+                first.0.0 = entry.sort_time;
             } else {
                 PeekMut::pop(first);
             }

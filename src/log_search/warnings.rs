@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 
 use crate::os::clock;
 use crate::record::format;
-use crate::report::say;
+use crate::report::print_stderr;
 
 /// At most this many warnings of one kind are printed.
-const SHOWN: usize = 5;
+const MAX_SHOWN: usize = 5;
 
-const USE_A_FILE: &str =
+const LOG_FILE_HINT: &str =
     "to keep more, send the output to the journal or set `output = { file = ..., stamp = \"time\" }`";
-const USE_STAMPS: &str = "set `stamp = \"time\"` in `output` to search the file by exact times";
+const TIMESTAMP_HINT: &str = "set `stamp = \"time\"` in `output` to search the file by exact times";
 
 /// Why older output is missing.
 #[derive(Clone, Copy)]
-pub enum Loss {
+pub enum GapCause {
     /// The output is stored only in the daemon's memory.
     Memory,
     /// The log file was rotated away, truncated or deleted.
@@ -30,7 +30,7 @@ pub enum Loss {
 #[derive(Default)]
 pub struct Warnings {
     /// Services, the time before which their output is missing, and why.
-    gaps: Vec<(String, u64, Loss)>,
+    gaps: Vec<(String, u64, GapCause)>,
     /// Files without timestamps, and the times between which the lines that were shown were written.
     imprecise: Vec<(PathBuf, u64, u64)>,
     others: Vec<String>,
@@ -38,7 +38,7 @@ pub struct Warnings {
 
 impl Warnings {
     /// Notes that output of `path` from before `until` is missing. `u64::MAX` means all of its output.
-    pub fn gap(&mut self, path: &str, until: u64, loss: Loss) {
+    pub fn add_gap(&mut self, path: &str, until: u64, loss: GapCause) {
         match self.gaps.last_mut() {
             Some((last, known, _)) if last == path => *known = until.max(*known),
             _ => self.gaps.push((path.to_owned(), until, loss)),
@@ -56,11 +56,11 @@ impl Warnings {
     /// Notes that a file or the journal could not be read.
     pub fn unreadable(&mut self, what: impl Display, error: &io::Error) {
         let why = if error.raw_os_error().is_some() { error.kind().to_string() } else { error.to_string() };
-        self.other(format!("cannot read {what}: {why}; its lines are missing"));
+        self.add(format!("cannot read {what}: {why}; its lines are missing"));
     }
 
     /// Notes any other warning.
-    pub fn other(&mut self, text: String) {
+    pub fn add(&mut self, text: String) {
         if !self.others.contains(&text) {
             self.others.push(text);
         }
@@ -75,15 +75,15 @@ impl Warnings {
             }
             (until, loss) => {
                 let why = match loss {
-                    Loss::Memory => "only its most recent lines are kept, in memory",
-                    Loss::File => "its log files begin at that time",
-                    Loss::Journal => "the journal begins at that time",
+                    GapCause::Memory => "only its most recent lines are kept, in memory",
+                    GapCause::File => "its log files begin at that time",
+                    GapCause::Journal => "the journal begins at that time",
                 };
                 format!("output of {path} from before {} is no longer stored: {why}", time(until))
             }
         });
-        let in_memory = self.gaps.iter().any(|(.., loss)| matches!(loss, Loss::Memory));
-        print(gaps.collect(), in_memory.then_some(USE_A_FILE));
+        let in_memory = self.gaps.iter().any(|(.., loss)| matches!(loss, GapCause::Memory));
+        print(gaps.collect(), in_memory.then_some(LOG_FILE_HINT));
         let imprecise = self.imprecise.iter().map(|(file, earliest, latest)| {
             let between = match earliest {
                 0 => format!("before {}", time(*latest)),
@@ -94,18 +94,18 @@ impl Warnings {
                 file.display()
             )
         });
-        print(imprecise.collect(), Some(USE_STAMPS));
+        print(imprecise.collect(), Some(TIMESTAMP_HINT));
         print(self.others, None);
     }
 }
 
 fn print(warnings: Vec<String>, hint: Option<&str>) {
-    warnings.iter().take(SHOWN).for_each(|text| say(format_args!("warning: {text}")));
-    if warnings.len() > SHOWN {
-        say(format_args!("warning: {} similar warnings are not shown", warnings.len() - SHOWN));
+    warnings.iter().take(MAX_SHOWN).for_each(|text| print_stderr(format_args!("warning: {text}")));
+    if warnings.len() > MAX_SHOWN {
+        print_stderr(format_args!("warning: {} similar warnings are not shown", warnings.len() - MAX_SHOWN));
     }
     if let Some(hint) = hint.filter(|_| !warnings.is_empty()) {
-        say(format_args!("hint: {hint}"));
+        print_stderr(format_args!("hint: {hint}"));
     }
 }
 

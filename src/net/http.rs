@@ -176,7 +176,7 @@ impl Connection {
         self.sender.ready().await.map_err(|error| unsent(error.to_string()))?;
         self.sender.try_send_request(request).await.map_err(|mut failed| Miss {
             sent: failed.take_message().is_none(),
-            why: spelled_out(&failed.into_error()),
+            why: error_chain(&failed.into_error()),
         })
     }
 }
@@ -188,7 +188,7 @@ pub async fn whole(body: Incoming) -> Result<Bytes, String> {
 }
 
 /// Formats an error with its chain of causes.
-fn spelled_out(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_read_or_said_to_be_wrong() {
+    fn urls_are_parsed_and_invalid_ones_are_rejected() {
         let place = |secure, host: &str, port, path: &str| {
             Ok(Place { secure, host: host.to_owned(), port, path: path.to_owned() })
         };

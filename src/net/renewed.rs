@@ -22,7 +22,7 @@ use crate::os::clock;
 /// How long [`Reloadable::latest`] waits for the files to be read.
 const TIMEOUT: Duration = Duration::from_millis(100);
 /// An error that goes away within this time was part of a rotation in progress, and is not reported.
-const SETTLED: Duration = Duration::from_secs(3);
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// Identifies a version of a file by device, inode, size and ctime (seconds and nanoseconds). `None` if the
 /// file does not exist.
@@ -35,14 +35,14 @@ fn stamp(file: &PathBuf) -> Stamp {
 
 /// Returns `stamps`, or an empty list if a file is so new that another change could get the same ctime. File
 /// timestamps advance in steps, of 10 ms on some kernels. An empty list makes the files be read again.
-fn that_last(stamps: Vec<Stamp>) -> Vec<Stamp> {
+fn reliable_stamps(stamps: Vec<Stamp>) -> Vec<Stamp> {
     let now = clock::wall().cast_signed();
     let is_new = |(.., s, ns): &(_, _, _, i64, i64)| now.abs_diff(s * 1000 + ns / 1_000_000) <= 20;
     if stamps.iter().flatten().any(is_new) { Vec::new() } else { stamps }
 }
 
 /// A value that is loaded from files, and reloaded when they change.
-pub struct Renewed<T> {
+pub struct Reloadable<T> {
     files: Vec<PathBuf>,
     read: Box<dyn Fn() -> Result<T, String> + Send + Sync>,
     warn: fn(&str),
@@ -52,7 +52,7 @@ pub struct Renewed<T> {
 }
 
 struct State<T> {
-    used: Arc<T>,
+    current: Arc<T>,
     /// The versions of the files from which the value was loaded.
     stamps: Vec<Stamp>,
     /// Since when the newer files have been unusable, and whether that has been reported.
@@ -62,38 +62,38 @@ struct State<T> {
 /// A value that was loaded from newer files and is not in use yet.
 pub struct Candidate<T> {
     /// The loaded value.
-    pub made: Arc<T>,
+    pub value: Arc<T>,
     stamps: Vec<Stamp>,
 }
 
-impl<T> fmt::Debug for Renewed<T> {
+impl<T> fmt::Debug for Reloadable<T> {
     /// Omits the value, which may be secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Renewed").field("files", &self.files).finish_non_exhaustive()
     }
 }
 
-impl<T: Send + Sync + 'static> Renewed<T> {
+impl<T: Send + Sync + 'static> Reloadable<T> {
     /// Loads the value from `files` with `read`. Errors in later versions of the files are passed to `warn`.
     pub fn open<E: Display>(
         files: Vec<PathBuf>,
         warn: fn(&str),
         read: impl Fn() -> Result<T, E> + Send + Sync + 'static,
-    ) -> Result<Arc<Renewed<T>>, E> {
-        let stamps = that_last(files.iter().map(stamp).collect());
+    ) -> Result<Arc<Reloadable<T>>, E> {
+        let stamps = reliable_stamps(files.iter().map(stamp).collect());
         let first = read()?;
-        Ok(Renewed::new(first, stamps, files, warn, read))
+        Ok(Reloadable::new(first, stamps, files, warn, read))
     }
 
     /// Like [`Reloadable::open`], for a value that has already been loaded. If `files` is empty, the value
     /// never changes.
-    pub fn after<E: Display>(
+    pub fn with_initial<E: Display>(
         first: T,
         files: Vec<PathBuf>,
         warn: fn(&str),
         read: impl Fn() -> Result<T, E> + Send + Sync + 'static,
-    ) -> Arc<Renewed<T>> {
-        Renewed::new(first, Vec::new(), files, warn, read)
+    ) -> Arc<Reloadable<T>> {
+        Reloadable::new(first, Vec::new(), files, warn, read)
     }
 
     fn new<E: Display>(
@@ -102,10 +102,10 @@ impl<T: Send + Sync + 'static> Renewed<T> {
         files: Vec<PathBuf>,
         warn: fn(&str),
         read: impl Fn() -> Result<T, E> + Send + Sync + 'static,
-    ) -> Arc<Renewed<T>> {
-        let state = Mutex::new(State { used: Arc::new(first), stamps, fault: None });
+    ) -> Arc<Reloadable<T>> {
+        let state = Mutex::new(State { current: Arc::new(first), stamps, fault: None });
         let read = Box::new(move || read().map_err(|error| error.to_string()));
-        Arc::new(Renewed { files, read, warn, state, reading: Arc::default() })
+        Arc::new(Reloadable { files, read, warn, state, reading: Arc::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State<T>> {
@@ -113,32 +113,32 @@ impl<T: Send + Sync + 'static> Renewed<T> {
     }
 
     /// Returns the current value without checking the files.
-    pub fn used(&self) -> Arc<T> {
-        self.state().used.clone()
+    pub fn current(&self) -> Arc<T> {
+        self.state().current.clone()
     }
 
     /// Reloads the files if they have changed, and returns the value. If they are invalid or cannot be read
     /// in time, it returns the previous value.
-    pub async fn fresh(self: &Arc<Self>) -> Arc<T> {
-        let adopted = self.apart(|this| {
+    pub async fn latest(self: &Arc<Self>) -> Arc<T> {
+        let adopted = self.run_blocking(|this| {
             if let Some(candidate) = this.read_newer() {
                 this.adopt(candidate);
             }
         });
         // A read that times out continues in the background, and the next caller gets its result.
         let _ = timeout(TIMEOUT, adopted).await;
-        self.used()
+        self.current()
     }
 
     /// Loads the files without adopting the result. Returns `None` if they are unchanged or invalid.
     pub async fn candidate(self: &Arc<Self>) -> Option<Candidate<T>> {
-        self.apart(Renewed::read_newer).await.flatten()
+        self.run_blocking(Reloadable::read_newer).await.flatten()
     }
 
     /// Runs `what` on a blocking thread, after any read that is already in progress.
-    async fn apart<R: Send + 'static>(
+    async fn run_blocking<R: Send + 'static>(
         self: &Arc<Self>,
-        what: impl FnOnce(&Renewed<T>) -> R + Send + 'static,
+        what: impl FnOnce(&Reloadable<T>) -> R + Send + 'static,
     ) -> Option<R> {
         if self.files.is_empty() {
             return None;
@@ -157,10 +157,10 @@ impl<T: Send + Sync + 'static> Renewed<T> {
         if stamps == self.state().stamps {
             return None;
         }
-        let lasting = that_last(stamps.clone());
+        let lasting = reliable_stamps(stamps.clone());
         match (self.read)() {
             // If the stamps have changed during the read, the files are still being written.
-            Ok(made) => (now() == stamps).then(|| Candidate { made: Arc::new(made), stamps: lasting }),
+            Ok(made) => (now() == stamps).then(|| Candidate { value: Arc::new(made), stamps: lasting }),
             Err(why) => {
                 self.refuse(&why);
                 None
@@ -170,15 +170,15 @@ impl<T: Send + Sync + 'static> Renewed<T> {
 
     /// Makes `candidate` the current value.
     pub fn adopt(&self, candidate: Candidate<T>) {
-        let Candidate { made, stamps } = candidate;
-        *self.state() = State { used: made, stamps, fault: None };
+        let Candidate { value, stamps } = candidate;
+        *self.state() = State { current: value, stamps, fault: None };
     }
 
     /// Records that the newer files are unusable. Warns once if they stay that way.
     pub fn refuse(&self, why: &str) {
         let mut state = self.state();
         let (since, said) = state.fault.get_or_insert_with(|| (Instant::now(), false));
-        if !*said && since.elapsed() >= SETTLED {
+        if !*said && since.elapsed() >= WARN_AFTER {
             *said = true;
             drop(state);
             (self.warn)(&format!("{why}; the previous version stays in use"));
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     /// Loads two files that are valid if both contain the same text, ending with a period.
-    fn pair(files: &[PathBuf]) -> Result<String, String> {
+    fn read_pair(files: &[PathBuf]) -> Result<String, String> {
         let texts: Result<Vec<String>, _> = files.iter().map(fs::read_to_string).collect();
         let texts = texts.map_err(|error| format!("cannot read them: {error}"))?;
         match texts[0].ends_with('.') && texts.iter().all(|text| *text == texts[0]) {
@@ -204,13 +204,13 @@ mod tests {
         }
     }
 
-    async fn becomes(renewed: &Arc<Renewed<String>>, text: &str) {
-        let read = async { while *renewed.fresh().await != text {} };
+    async fn wait_for_value(renewed: &Arc<Reloadable<String>>, text: &str) {
+        let read = async { while *renewed.latest().await != text {} };
         timeout(crate::wait::timeout(), read).await.unwrap_or_else(|_| panic!("{text} is not used"));
     }
 
     #[tokio::test]
-    async fn what_is_renewed_in_any_way_is_used_when_it_is_whole_and_not_before() {
+    async fn rotated_files_are_used_only_once_they_are_complete() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let at = |name: &str| dir.path().join(name);
         let write = |name: &str, text: &str| fs::write(at(name), text).expect("a file can be written");
@@ -218,23 +218,23 @@ mod tests {
         write("b", "one.");
         let files = vec![at("a"), at("b")];
         let read = files.clone();
-        let renewed = Renewed::open(files, |_| {}, move || pair(&read)).expect("they are whole");
+        let renewed = Reloadable::open(files, |_| {}, move || read_pair(&read)).expect("they are whole");
         // The files are written in place, one after the other.
         for (name, text) in [("a", ""), ("a", "tw"), ("a", "two."), ("b", "tw")] {
             write(name, text);
-            assert_eq!(*renewed.fresh().await, "one.", "{name}: {text}");
+            assert_eq!(*renewed.latest().await, "one.", "{name}: {text}");
         }
         write("b", "two.");
-        becomes(&renewed, "two.").await;
+        wait_for_value(&renewed, "two.").await;
         // The files are replaced by renaming.
         for name in ["a", "b"] {
             write("new", "six.");
             fs::rename(at("new"), at(name)).expect("a file can be renamed");
         }
-        becomes(&renewed, "six.").await;
+        wait_for_value(&renewed, "six.").await;
         // One file is missing for a while.
         fs::remove_file(at("a")).expect("a file can be removed");
-        assert_eq!(*renewed.fresh().await, "six.");
+        assert_eq!(*renewed.latest().await, "six.");
         // The files are symlinks into a directory symlink, which is then switched.
         for (version, text) in [("v1", "ten."), ("v2", "old.")] {
             fs::create_dir(at(version)).expect("a directory can be made");
@@ -247,14 +247,14 @@ mod tests {
             symlink(format!("..data/{name}"), at("link")).expect("a link can be made");
             fs::rename(at("link"), at(name)).expect("a link can be renamed");
         }
-        becomes(&renewed, "ten.").await;
+        wait_for_value(&renewed, "ten.").await;
         symlink("v2", at("link")).expect("a link can be made");
         fs::rename(at("link"), at("..data")).expect("a link can be renamed");
-        becomes(&renewed, "old.").await;
+        wait_for_value(&renewed, "old.").await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_fault_that_lasts_is_said_once_and_one_that_passes_is_not() {
+    async fn a_lasting_error_is_reported_once_and_a_brief_one_never() {
         static SAID: AtomicUsize = AtomicUsize::new(0);
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
         let write = |text: &str| fs::write(file.path(), text).expect("a file can be written");
@@ -265,7 +265,7 @@ mod tests {
             assert!(why.starts_with("cannot use them: "), "{why}");
             SAID.fetch_add(1, Ordering::Relaxed);
         };
-        let renewed = Renewed::open(files, say, move || pair(&read)).expect("it is whole");
+        let renewed = Reloadable::open(files, say, move || read_pair(&read)).expect("it is whole");
         let look = async |after: Duration| {
             tokio::time::advance(after).await;
             drop(renewed.candidate().await);
@@ -274,28 +274,28 @@ mod tests {
         write("two");
         assert_eq!(look(Duration::ZERO).await, 0);
         write("two.");
-        becomes(&renewed, "two.").await;
+        wait_for_value(&renewed, "two.").await;
         write("three");
-        assert_eq!(look(SETTLED).await, 0, "another one");
+        assert_eq!(look(WARN_AFTER).await, 0, "another one");
         for _ in 0..3 {
-            assert_eq!(look(SETTLED).await, 1);
+            assert_eq!(look(WARN_AFTER).await, 1);
         }
     }
 
     #[tokio::test]
-    async fn files_that_hang_hold_nobody_up() {
+    async fn hung_files_do_not_block_the_caller() {
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
         let (answer, answers) = mpsc::channel::<String>();
         let answers = Mutex::new(answers);
         let hangs = move || answers.lock().map_err(|_| "poisoned")?.recv().map_err(|_| "gone");
-        let renewed = Renewed::after("one".to_owned(), vec![file.path().to_owned()], |_| {}, hangs);
+        let renewed = Reloadable::with_initial("one".to_owned(), vec![file.path().to_owned()], |_| {}, hangs);
         for _ in 0..3 {
             assert_eq!(
-                timeout(crate::wait::timeout(), renewed.fresh()).await.as_deref().map(String::as_str),
+                timeout(crate::wait::timeout(), renewed.latest()).await.as_deref().map(String::as_str),
                 Ok("one")
             );
         }
         answer.send("two".to_owned()).expect("it is being read");
-        becomes(&renewed, "two").await;
+        wait_for_value(&renewed, "two").await;
     }
 }

@@ -92,11 +92,11 @@ pub(crate) mod real {
         /// Loads the configuration from `files`.
         pub fn open(files: &Files) -> Result<Tls, TlsError> {
             let mut roots = RootCertStore::empty();
-            let mut own = Vec::new();
+            let mut configured_cas = Vec::new();
             match &files.ca {
                 Some(ca) => {
                     for certificate in certificates(ca)? {
-                        own.push(certificate.clone());
+                        configured_cas.push(certificate.clone());
                         roots.add(certificate).map_err(|error| unusable(ca, error))?;
                     }
                 }
@@ -108,12 +108,12 @@ pub(crate) mod real {
             }
             let provider = Arc::new(ring::default_provider());
             let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-            let usual = usual.build().map_err(|_| TlsError::Nobody)?;
+            let standard = usual.build().map_err(|_| TlsError::Nobody)?;
             let config = ClientConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()
                 .map_err(|error| unusable(Path::new("ring"), error))?
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(Verifier { usual, own }));
+                .with_custom_certificate_verifier(Arc::new(Verifier { standard, configured_cas }));
             let config = match (&files.certificate, &files.key) {
                 (Some(certificate), Some(key)) => {
                     let shown = certificates(certificate)?;
@@ -148,8 +148,8 @@ pub(crate) mod real {
     /// `openssl req -x509` marks it as a CA.
     #[derive(Debug)]
     struct Verifier {
-        usual: Arc<WebPkiServerVerifier>,
-        own: Vec<CertificateDer<'static>>,
+        standard: Arc<WebPkiServerVerifier>,
+        configured_cas: Vec<CertificateDer<'static>>,
     }
 
     impl ServerCertVerifier for Verifier {
@@ -161,10 +161,11 @@ pub(crate) mod real {
             ocsp: &[u8],
             now: UnixTime,
         ) -> Result<ServerCertVerified, Error> {
-            match self.usual.verify_server_cert(shown, behind, name, ocsp, now) {
+            match self.standard.verify_server_cert(shown, behind, name, ocsp, now) {
                 // The validity period has already been checked when this error is returned.
                 Err(Error::InvalidCertificate(CertificateError::Other(why)))
-                    if why.to_string() == "CaUsedAsEndEntity" && self.own.iter().any(|own| own == shown) =>
+                    if why.to_string() == "CaUsedAsEndEntity"
+                        && self.configured_cas.iter().any(|own| own == shown) =>
                 {
                     verify_server_name(&ParsedCertificate::try_from(shown)?, name)?;
                     Ok(ServerCertVerified::assertion())
@@ -179,7 +180,7 @@ pub(crate) mod real {
             shown: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.usual.verify_tls12_signature(message, shown, signed)
+            self.standard.verify_tls12_signature(message, shown, signed)
         }
 
         fn verify_tls13_signature(
@@ -188,11 +189,11 @@ pub(crate) mod real {
             shown: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.usual.verify_tls13_signature(message, shown, signed)
+            self.standard.verify_tls13_signature(message, shown, signed)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.usual.supported_verify_schemes()
+            self.standard.supported_verify_schemes()
         }
     }
 
@@ -200,7 +201,7 @@ pub(crate) mod real {
         TlsError::File { file: file.to_owned(), why: error.to_string() }
     }
 
-    fn no_pem(file: &Path, error: pem::Error) -> TlsError {
+    fn pem_error(file: &Path, error: pem::Error) -> TlsError {
         match error {
             // The message of this error is an unreadable list of bytes.
             pem::Error::MissingSectionEnd { .. } => unusable(file, "the file is truncated"),
@@ -219,7 +220,7 @@ pub(crate) mod real {
     pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let all: Vec<_> = CertificateDer::pem_slice_iter(&read(file)?)
             .collect::<Result<_, _>>()
-            .map_err(|error| no_pem(file, error))?;
+            .map_err(|error| pem_error(file, error))?;
         if all.is_empty() { Err(unusable(file, "it contains no certificate")) } else { Ok(all) }
     }
 
@@ -231,7 +232,7 @@ pub(crate) mod real {
                 true => {
                     unusable(file, "the key is encrypted; remove its password with `openssl pkey -in FILE`")
                 }
-                false => no_pem(file, error),
+                false => pem_error(file, error),
             }
         })
     }
@@ -270,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_are_no_certificates_are_said_with_their_name() {
+    fn an_invalid_certificate_file_is_reported_with_its_path() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let empty = dir.path().join("empty.pem");
         std::fs::write(&empty, "").expect("a file can be written");

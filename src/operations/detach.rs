@@ -13,7 +13,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use super::is_up::{self, Found};
+use super::is_up::{self, UpCheck};
 use crate::control::client::Client;
 use crate::control::places::Places;
 use crate::control::target::Target;
@@ -21,36 +21,36 @@ use crate::os::detach::detach;
 use crate::record::console::LOG;
 use crate::record::format::from_rfc3339;
 use crate::report::{self, Code, Failure};
-use crate::ui::wait::{Timeout, Wait};
+use crate::ui::wait::{Timeout, WaitMonitor};
 
 /// How long everything must stay up before the start counts as successful.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 /// The number of log lines shown if woodward has already exited.
-const LINES: usize = 20;
+const MAX_LOG_LINES: usize = 20;
 /// A timeout so long that it never expires.
 const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// Forks. Returns `None` in the background process, which goes on to run woodward. In the foreground process,
 /// waits for the start and returns the exit code.
-pub(crate) fn begin(places: &Places, timeout: &Timeout) -> Result<Option<ExitCode>, Failure> {
+pub(crate) fn fork_and_wait(places: &Places, timeout: &Timeout) -> Result<Option<ExitCode>, Failure> {
     let cannot = |path: &Path, error: std::io::Error| {
         Failure::new(Code::NotPermitted, format!("cannot run in the background: {}: {error}", path.display()))
     };
-    let (path, log) = log(places).map_err(|(path, error)| cannot(&path, error))?;
+    let (path, log) = open_log(places).map_err(|(path, error)| cannot(&path, error))?;
     let before = log.metadata().map_or(0, |meta| meta.len());
     let Some(pid) = detach(&log).map_err(|error| cannot(&path, error))? else { return Ok(None) };
     woodward_keeper::first::unblock();
     // Threads may only be started after the fork.
-    let wait = Wait::start("bring everything up", timeout);
-    wait.for_paths(&places.socket, Vec::new());
-    let outcome = follow(Pid::from_raw(pid), places, &path, before);
+    let wait = WaitMonitor::start("bring everything up", timeout);
+    wait.waiting_for_paths(&places.socket, Vec::new());
+    let outcome = wait_and_report(Pid::from_raw(pid), places, &path, before);
     drop(wait);
     Ok(Some(report::end(outcome)))
 }
 
 /// Opens the log file of a background woodward. It is in the history directory or, if that fails, in the run
 /// state directory.
-pub(crate) fn log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std::io::Error)> {
+pub(crate) fn open_log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std::io::Error)> {
     let open = |directory: &PathBuf| {
         let path = directory.join(LOG);
         match File::options().create(true).append(true).mode(0o640).open(&path) {
@@ -65,12 +65,12 @@ pub(crate) fn log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std::io:
 /// Waits until everything at and below `path` has been up for `settle`, or will not come up.
 ///
 /// `end` returns woodward's exit code once it has exited. That code is then returned as the outer `Err`.
-pub(crate) fn until_up(
+pub(crate) fn wait_until_up(
     path: Option<&str>,
     target: &Target,
     settle: Duration,
     mut end: impl FnMut() -> Option<i32>,
-) -> Result<Result<Found, Failure>, i32> {
+) -> Result<Result<UpCheck, Failure>, i32> {
     loop {
         let mut ended = None;
         let found = is_up::wait(path, NO_TIMEOUT, target, || {
@@ -93,15 +93,15 @@ pub(crate) fn until_up(
 }
 
 /// Waits until everything is up, something will not come up, or woodward has exited, and reports the result.
-fn follow(pid: Pid, places: &Places, log: &Path, before: u64) -> Result<Code, Failure> {
+fn wait_and_report(pid: Pid, places: &Places, log: &Path, before: u64) -> Result<Code, Failure> {
     let target = Target::at(places.socket.clone());
     let found = loop {
-        match until_up(None, &target, SETTLE_TIME, || end_of(pid)) {
+        match wait_until_up(None, &target, SETTLE_TIME, || try_exit_code(pid)) {
             // The daemon is gone but the keeper is not. Either a new daemon starts, or woodward is about to
             // exit, which gives a better error.
             Ok(Err(failure)) if failure.code == Code::NoDaemon => {}
             Ok(found) => break found?,
-            Err(code) => return over(code, log, before),
+            Err(code) => return report_early_exit(code, log, before),
         }
     };
     let runs = format!("woodward is running in the background, pid {pid}; its log is {}\n", log.display());
@@ -119,15 +119,17 @@ fn follow(pid: Pid, places: &Places, log: &Path, before: u64) -> Result<Code, Fa
 
 /// Handles an early exit of woodward: prints the last lines that it logged after offset `before`, and passes
 /// on its exit code.
-fn over(code: i32, log: &Path, before: u64) -> Result<Code, Failure> {
+fn report_early_exit(code: i32, log: &Path, before: u64) -> Result<Code, Failure> {
     let output = std::fs::read(log).unwrap_or_default();
     let output =
         String::from_utf8_lossy(output.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default());
     let lines: Vec<&str> = output.lines().collect();
-    if lines.len() > LINES {
-        report::say(format_args!("... ({})", log.display()));
+    if lines.len() > MAX_LOG_LINES {
+        report::print_stderr(format_args!("... ({})", log.display()));
     }
-    lines[lines.len().saturating_sub(LINES)..].iter().for_each(|line| report::say(without_timestamp(line)));
+    lines[lines.len().saturating_sub(MAX_LOG_LINES)..]
+        .iter()
+        .for_each(|line| report::print_stderr(without_timestamp(line)));
     if code != 0 {
         // All of woodward's output ends with a newline, so a missing one suggests lost output, as on a full
         // disk. Block SIGXFSZ so that reaching `ulimit -f` gives an error instead of killing this process.
@@ -153,7 +155,7 @@ fn without_timestamp(line: &str) -> &str {
 }
 
 /// Returns the exit code of the child process, or `None` if it is still running.
-fn end_of(pid: Pid) -> Option<i32> {
+fn try_exit_code(pid: Pid) -> Option<i32> {
     match waitpid(pid, Some(WaitPidFlag::WNOHANG)) {
         Ok(WaitStatus::Exited(_, code)) => Some(code),
         Ok(WaitStatus::Signaled(_, signal, _)) => Some(128 + signal as i32),

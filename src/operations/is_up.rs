@@ -7,7 +7,7 @@ use woodward_engine::Time;
 
 use crate::control::client::{Client, encode};
 use crate::control::message::{Problem, Up};
-use crate::control::offline::{self, Last};
+use crate::control::offline::{self, LastKnown};
 use crate::control::resolve::listed;
 use crate::control::target::{self, Target};
 use crate::os::clock;
@@ -17,17 +17,17 @@ use crate::report::{Code, Failure};
 use crate::runtime::view::{Row, State};
 use crate::ui::page;
 use crate::ui::style::Style;
-use crate::values::durations::lasted;
+use crate::values::durations::compact;
 
 /// The time between two queries while waiting.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two checks of whether waiting is pointless.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// The time within which a daemon that is upgraded or restarted is expected to be back.
 const MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(5);
 
 /// The result of a check: whether everything is up and, if not, why.
-pub(crate) struct Found {
+pub(crate) struct UpCheck {
     pub up: Up,
     /// The status of the trees in which something is not up.
     report: Report,
@@ -42,7 +42,7 @@ pub(crate) fn wait(
     time: Duration,
     target: &Target,
     is_over: impl FnMut() -> bool,
-) -> Result<Found, Failure> {
+) -> Result<UpCheck, Failure> {
     poll(path.as_slice(), time, 0, target, is_over)
 }
 
@@ -54,20 +54,26 @@ pub(crate) fn poll(
     retries_until: u64,
     target: &Target,
     mut is_over: impl FnMut() -> bool,
-) -> Result<Found, Failure> {
+) -> Result<UpCheck, Failure> {
     let begin = clock::now();
     let end = begin + time;
-    let mut progress =
-        Progress { seen: false, since: begin, looked: begin, stuck: Vec::new(), retries_until };
+    let mut progress = Progress {
+        daemon_responded: false,
+        last_response: begin,
+        last_check: begin,
+        stuck: Vec::new(),
+        retries_until,
+    };
     loop {
         let now = clock::now();
-        let answer = ask(paths, target, now >= end || now >= progress.looked + PROGRESS_INTERVAL);
+        let answer =
+            query_daemons(paths, target, now >= end || now >= progress.last_check + PROGRESS_INTERVAL);
         let over = match &answer {
             Ok(found) => found.up.up || progress.is_stuck(found, now),
             // While woodward starts there may be no daemon yet, and no such path yet.
             Err(failure) if failure.code == Code::NotPermitted => true,
             Err(failure) if failure.code == Code::NoDaemon && time > Duration::ZERO => {
-                if let Some(ended) = progress.has_ended(paths, target, now) {
+                if let Some(ended) = progress.exit_failure(paths, target, now) {
                     return Err(ended);
                 }
                 false
@@ -77,18 +83,18 @@ pub(crate) fn poll(
         if over || now >= end || is_over() {
             return answer;
         }
-        Client::pause(RETRY_DELAY);
+        Client::pause(POLL_INTERVAL);
     }
 }
 
 /// Tracks whether there is still anything to wait for.
 struct Progress {
     /// Whether a daemon has answered at all.
-    seen: bool,
+    daemon_responded: bool,
     /// When a daemon last answered.
-    since: Time,
+    last_response: Time,
     /// When progress was last checked.
-    looked: Time,
+    last_check: Time,
     /// The paths and generations that were down for good at that check.
     stuck: Vec<(String, u64)>,
     retries_until: u64,
@@ -97,9 +103,9 @@ struct Progress {
 impl Progress {
     /// Returns whether something was failed or stopped at two checks in a row. One check is not enough, because an operator
     /// may be starting it right now.
-    fn is_stuck(&mut self, found: &Found, now: Time) -> bool {
-        (self.seen, self.since) = (true, now);
-        if now < self.looked + PROGRESS_INTERVAL {
+    fn is_stuck(&mut self, found: &UpCheck, now: Time) -> bool {
+        (self.daemon_responded, self.last_response) = (true, now);
+        if now < self.last_check + PROGRESS_INTERVAL {
             return false;
         }
         let is_due = |at: &Option<String>| {
@@ -124,22 +130,22 @@ impl Progress {
             found.missing().filter(stays_down).map(|status| (status.row.path.clone(), status.row.generation));
         let stuck: Vec<_> = stuck.collect();
         let before: HashSet<_> = std::mem::replace(&mut self.stuck, stuck).into_iter().collect();
-        self.looked = now;
+        self.last_check = now;
         self.stuck.iter().any(|row| before.contains(row))
     }
 
     /// Returns an error if waiting for an unreachable daemon is pointless, because woodward has exited or a
     /// tree gave up and was not started again.
-    fn has_ended(&mut self, paths: &[&str], target: &Target, now: Time) -> Option<Failure> {
+    fn exit_failure(&mut self, paths: &[&str], target: &Target, now: Time) -> Option<Failure> {
         self.stuck.clear();
-        if now < self.since + PROGRESS_INTERVAL || now < self.looked + PROGRESS_INTERVAL {
+        if now < self.last_response + PROGRESS_INTERVAL || now < self.last_check + PROGRESS_INTERVAL {
             return None;
         }
-        self.looked = now;
-        let away = now >= self.since + MAX_DAEMON_ABSENCE;
-        match gave_up(paths, target) {
-            Some(failure) if self.seen || away => Some(failure),
-            None if self.seen && away => {
+        self.last_check = now;
+        let away = now >= self.last_response + MAX_DAEMON_ABSENCE;
+        match gave_up_failure(paths, target) {
+            Some(failure) if self.daemon_responded || away => Some(failure),
+            None if self.daemon_responded && away => {
                 let message = "cannot wait any longer: woodward has exited";
                 Some(Failure::new(Code::NoDaemon, message).hint("woodward status"))
             }
@@ -149,30 +155,30 @@ impl Progress {
 }
 
 /// Returns the trees that gave up since this host booted and are not among `running`.
-fn failed_since_boot(target: &Target, running: &[String]) -> Vec<Last> {
+fn failed_since_boot(target: &Target, running: &[String]) -> Vec<LastKnown> {
     let booted = clock::wall().saturating_sub(clock::lasting().0);
-    let mut trees = offline::not_running(&target::host(), None, target.is_settled(), running);
-    trees.retain(|last| last.seen >= booted && last.report().condition() == Condition::Failed);
+    let mut trees = offline::not_running(&target::host(), None, target.has_explicit_socket(), running);
+    trees.retain(|last| last.last_seen >= booted && last.report().condition() == Condition::Failed);
     trees
 }
 
 /// Returns the error to report if one of `paths` belongs to a tree that gave up and whose daemon has exited.
-pub(crate) fn gave_up(paths: &[&str], target: &Target) -> Option<Failure> {
-    let is_meant = |last: &&Last| {
+pub(crate) fn gave_up_failure(paths: &[&str], target: &Target) -> Option<Failure> {
+    let is_meant = |last: &&LastKnown| {
         paths.is_empty() || paths.iter().any(|path| offline::locate(std::slice::from_ref(last), path).is_ok())
     };
     let trees = failed_since_boot(target, &[]);
     let last = trees.iter().find(is_meant)?;
     let report = last.report();
     let root = report.iter().next()?;
-    let (tree, ago) = (&root.row.path, lasted(clock::wall().saturating_sub(last.end()?.at)));
+    let (tree, ago) = (&root.row.path, compact(clock::wall().saturating_sub(last.end_event()?.at)));
     let message = format!("cannot reach {tree}: {}, {ago} ago", page::clause(&root.verdict.reason));
     Some(Failure::new(Code::NoDaemon, message).hint(format!("woodward why {tree}")))
 }
 
 /// Asks the daemons whether `paths` are up. If `with_status` is set, also fetches the status that explains
 /// what is not up.
-fn ask(paths: &[&str], target: &Target, told: bool) -> Result<Found, Failure> {
+fn query_daemons(paths: &[&str], target: &Target, with_status: bool) -> Result<UpCheck, Failure> {
     let client = target.client()?;
     let mut asked = Vec::new();
     for path in paths {
@@ -184,31 +190,31 @@ fn ask(paths: &[&str], target: &Target, told: bool) -> Result<Found, Failure> {
     }
     let (mut reported, mut listed) = (HashSet::new(), HashSet::new());
     let trees = client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect();
-    let mut found = Found { up: Up { up: true, missing: Vec::new() }, report: Report::default(), trees };
+    let mut found = UpCheck { up: Up { up: true, missing: Vec::new() }, report: Report::default(), trees };
     for (endpoint, question) in asked {
         let up: Up = client.get(endpoint, &question)?;
         if up.up {
             continue;
         }
-        if told && reported.insert(&endpoint.socket) {
+        if with_status && reported.insert(&endpoint.socket) {
             found.report.extend(client.get(endpoint, "/v1/status")?);
         }
         found.up.missing.extend(up.missing.into_iter().filter(|path| listed.insert(path.clone())));
     }
     found.up.up = found.up.missing.is_empty();
-    judge(found, client.silent().filter(|_| paths.is_empty()))
+    fail_if_unknown(found, client.silent().filter(|_| paths.is_empty()))
 }
 
 /// Returns the error of a `silent` daemon if everything else is up, because the result is then unknown. If
 /// something is already known to be down, that is the result.
-fn judge(found: Found, silent: Option<&Problem>) -> Result<Found, Failure> {
+fn fail_if_unknown(found: UpCheck, silent: Option<&Problem>) -> Result<UpCheck, Failure> {
     match silent {
         Some(silent) if found.up.up => Err(silent.clone().into()),
         _ => Ok(found),
     }
 }
 
-impl Found {
+impl UpCheck {
     fn missing(&self) -> impl Iterator<Item = Status<'_>> {
         let missing: HashSet<&str> = self.up.missing.iter().map(String::as_str).collect();
         self.report.iter().filter(move |status| missing.contains(status.row.path.as_str()))
@@ -224,12 +230,13 @@ impl Found {
 
     /// Returns what is not up and why, or `None` if everything is up.
     pub fn failure(&self) -> Option<Failure> {
-        let (now, style) = (clock::wall(), Style::here());
+        let (now, style) = (clock::wall(), Style::for_stdout());
         let rows: HashMap<&str, Status<'_>> =
             self.missing().map(|status| (status.row.path.as_str(), status)).collect();
         let told = |path: &String| {
-            let why = rows.get(path.as_str()).map(|status| page::how(*status, now, clock::zone(now)));
-            style.text(format!("{path}  {}", why.unwrap_or_default()).trim_end())
+            let why =
+                rows.get(path.as_str()).map(|status| page::describe_state(*status, now, clock::zone(now)));
+            style.for_locale(format!("{path}  {}", why.unwrap_or_default()).trim_end())
         };
         // Leave out a supervisor if one of its children is listed, because the child is more specific.
         let above: HashSet<&str> = self.up.missing.iter().filter_map(|path| parent(path)).collect();
@@ -254,13 +261,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn not_all_is_well_while_a_daemon_is_silent() {
+    fn an_unresponsive_daemon_prevents_success() {
         let silent =
             Problem::new(75, "cannot hear from the daemon at /run/woodward/acs.sock: silent for 10s");
         let code = |missing: &[&str], silent| {
             let missing: Vec<String> = missing.iter().map(|path| (*path).to_owned()).collect();
             let up = Up { up: missing.is_empty(), missing };
-            match judge(Found { up, report: Report::default(), trees: Vec::new() }, silent) {
+            match fail_if_unknown(UpCheck { up, report: Report::default(), trees: Vec::new() }, silent) {
                 Ok(found) => found.failure().map_or(Code::Done, |failure| failure.code),
                 Err(failure) => failure.code,
             }

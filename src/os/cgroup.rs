@@ -31,36 +31,36 @@ use std::time::Duration;
 use nix::sys::stat::fstat;
 use tokio::io::{Interest, unix::AsyncFd};
 
-use super::kept_open::KeptOpen;
+use super::cgroup_cache::CachedCgroup;
 use super::process_tree;
 use super::stage::is_warden;
 use crate::plan::resources::without_leaf;
 
 /// The leaf cgroup for a cgroup's own processes once it has enabled controllers for its children.
-const ASIDE: &str = "aside";
+const LEAF: &str = "aside";
 /// The cgroup in which systemd runs the control commands of a unit with delegation.
 #[cfg(feature = "full")]
-const OF_COMMANDS: &str = ".control";
+const SYSTEMD_CONTROL: &str = ".control";
 /// The child cgroup for processes that are started in a cgroup after it was killed.
-const AGAIN: &str = "again";
+const AFTER_KILL: &str = "again";
 /// A child cgroup that marks the remaining processes of a stopped service as spared, for all later daemons
 /// (`stop.kill = "process"`).
-const LEFT_ALONE: &str = "woodward.left-alone";
+const SPARED: &str = "woodward.left-alone";
 /// The same marker for a failover group. Its processes are spared only while the current keeper holds a valid
 /// lease.
-const LEFT_BY_RIGHT: &str = "woodward.left-by-right";
+const SPARED_UNDER_LEASE: &str = "woodward.left-by-right";
 
 /// Separates the service ID from the generation number in a cgroup's name.
-pub(super) const MADE_FOR: char = '+';
+pub(super) const GENERATION_MARK: char = '+';
 
 /// The polling interval for changes that the kernel does not signal.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of cgroups that are removed between calls to [`Group::flush_cpu_stats`].
-const SUMMED_UP: u32 = 64;
+const REMOVALS_PER_FLUSH: u32 = 64;
 
 /// The file in the state directory that records where the cgroups are.
-pub(super) const NOTE: &str = "cgroup";
+pub(super) const LOCATION_FILE: &str = "cgroup";
 
 /// The root of this woodward instance's cgroups.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ pub(super) struct Cgroups {
 
 /// Returns the name of the root cgroup for a state directory, which is built from the directory's device and
 /// inode.
-pub(super) fn id_of(state: &Path) -> io::Result<String> {
+pub(super) fn instance_id(state: &Path) -> io::Result<String> {
     let state = fs::metadata(state)?;
     Ok(format!("woodward-{:x}-{:x}", state.dev(), state.ino()))
 }
@@ -81,13 +81,13 @@ impl Cgroups {
     /// Finds the v2 hierarchy and creates the root cgroup for this state directory. Returns `None` if there
     /// is no usable hierarchy.
     pub fn find(state: &Path) -> Option<Cgroups> {
-        if let Some(former) = Cgroups::former(state) {
+        if let Some(former) = Cgroups::previous(state) {
             return Some(former);
         }
         let own = group_of("self")?;
         let own = without_leaf(&own);
-        let mount = mounted(own)?;
-        let id = id_of(state).ok()?;
+        let mount = directory_of(own)?;
+        let id = instance_id(state).ok()?;
         let root = mount.join(&id);
         match fs::create_dir(&root) {
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return None,
@@ -99,14 +99,14 @@ impl Cgroups {
         let name = format!("{}/{id}", own.trim_end_matches('/'));
         // If this cannot be written, the cgroups are still found as long as woodward is started from the same
         // cgroup.
-        let _ = fs::write(state.join(NOTE), format!("{}\n{name}\n", root.display()));
+        let _ = fs::write(state.join(LOCATION_FILE), format!("{}\n{name}\n", root.display()));
         Some(Cgroups { root, name })
     }
 
     /// Returns the cgroups of an earlier run with this state directory, if they still contain processes. That
     /// run may have been started from a different cgroup.
-    pub fn former(state: &Path) -> Option<Cgroups> {
-        let note = fs::read_to_string(state.join(NOTE)).ok()?;
+    pub fn previous(state: &Path) -> Option<Cgroups> {
+        let note = fs::read_to_string(state.join(LOCATION_FILE)).ok()?;
         let mut lines = note.lines();
         let (root, name) = (PathBuf::from(lines.next()?), lines.next()?.to_owned());
         (!Group::new(root.clone()).is_empty()).then_some(Cgroups { root, name })
@@ -115,17 +115,19 @@ impl Cgroups {
     /// Returns the PID of the keeper that owns these cgroups, if `state` is only a copy of that keeper's
     /// state directory. Running from such a copy, for example a backup, would kill all of that keeper's
     /// services.
-    pub fn served_elsewhere(&self, state: &Path) -> Option<i32> {
-        if self.root.file_name()?.to_str() == id_of(state).ok().as_deref() {
+    pub fn owning_keeper(&self, state: &Path) -> Option<i32> {
+        if self.root.file_name()?.to_str() == instance_id(state).ok().as_deref() {
             return None;
         }
-        let note = fs::read(state.join(NOTE)).ok()?;
+        let note = fs::read(state.join(LOCATION_FILE)).ok()?;
         // A state directory that is deleted during a run is recreated with a new inode and the same location
         // file. That is not a copy.
-        let is_other = |directory: &Path| id_of(directory).ok() != id_of(state).ok();
+        let is_other = |directory: &Path| instance_id(directory).ok() != instance_id(state).ok();
         let serves = |keeper: &i32| {
-            let directory = served_by(*keeper);
-            directory.is_some_and(|at| is_other(&at) && fs::read(at.join(NOTE)).is_ok_and(|its| its == note))
+            let directory = state_dir_of(*keeper);
+            directory.is_some_and(|at| {
+                is_other(&at) && fs::read(at.join(LOCATION_FILE)).is_ok_and(|its| its == note)
+            })
         };
         let parents =
             Group::new(self.root.clone()).all_processes().into_iter().filter_map(process_tree::parent);
@@ -144,27 +146,33 @@ impl Cgroups {
 
     /// Returns a new cgroup for a generation and its successors. The directory is not created yet.
     pub fn group(&self, path: &str, generation: u64) -> Group {
-        Group::new(self.above(path).join(format!("{}{MADE_FOR}{generation}", escape(last(path)))))
+        Group::new(
+            self.parent_dir(path)
+                .join(format!("{}{GENERATION_MARK}{generation}", escape(last_component(path)))),
+        )
     }
 
     /// Like [`Cgroups::group`], but in the nested layout, for a service that may leave spared processes. The
     /// parent cgroup holds the limits of all generations.
-    pub fn group_below(&self, path: &str, generation: u64) -> Group {
-        Group::made(self.as_first_release(path, generation), true)
+    pub fn nested_group(&self, path: &str, generation: u64) -> Group {
+        Group::with_layout(self.nested_path(path, generation), true)
     }
 
     /// Returns the cgroups in which an earlier daemon started these generations. Each directory is read only
     /// once, because there may be thousands of services.
-    pub fn groups_of<'a>(&self, started: impl Iterator<Item = (&'a str, u64)>) -> Vec<Group> {
-        let mut read: HashMap<PathBuf, HashMap<String, Made>> = HashMap::new();
+    pub fn existing_groups<'a>(&self, started: impl Iterator<Item = (&'a str, u64)>) -> Vec<Group> {
+        let mut read: HashMap<PathBuf, HashMap<String, ServiceCgroups>> = HashMap::new();
         started
             .map(|(path, generation)| {
-                let names = read.entry(self.above(path)).or_insert_with_key(|above| made_in(above));
-                let Some(made) = names.get(&escape(last(path))) else { return self.group(path, generation) };
-                let numbers = made.numbers.iter().copied();
+                let names =
+                    read.entry(self.parent_dir(path)).or_insert_with_key(|above| scan_directory(above));
+                let Some(made) = names.get(&escape(last_component(path))) else {
+                    return self.group(path, generation);
+                };
+                let numbers = made.generations.iter().copied();
                 let number = numbers.filter(|number| *number <= generation).max();
-                if made.as_first_release {
-                    let first = self.group_below(path, generation);
+                if made.has_nested {
+                    let first = self.nested_group(path, generation);
                     // Both layouts exist if the processes were moved for a downgrade that did not happen.
                     if !first.is_empty() || (number.is_none() && first.directory().is_dir()) {
                         return first;
@@ -176,12 +184,12 @@ impl Cgroups {
     }
 
     /// Returns the directory of a generation in the nested layout.
-    pub fn as_first_release(&self, path: &str, generation: u64) -> PathBuf {
-        self.above(path).join(escape(last(path))).join(generation.to_string())
+    pub fn nested_path(&self, path: &str, generation: u64) -> PathBuf {
+        self.parent_dir(path).join(escape(last_component(path))).join(generation.to_string())
     }
 
     /// Returns the cgroup directory of a service's supervisor.
-    fn above(&self, path: &str) -> PathBuf {
+    fn parent_dir(&self, path: &str) -> PathBuf {
         let mut dir = self.root.clone();
         dir.extend(path.split('/').map(escape));
         dir.pop();
@@ -195,14 +203,14 @@ impl Cgroups {
 
     /// Returns the path of a process's cgroup relative to the root, such as `acs/naming+17` or a path below
     /// that.
-    pub fn owner(&self, pid: i32) -> Option<String> {
+    pub fn path_of_process(&self, pid: i32) -> Option<String> {
         let group = group_of(&pid.to_string())?;
         let rest = group.strip_prefix(&self.name)?.strip_prefix('/')?;
         Some(rest.split('/').map(unescape).collect::<Vec<_>>().join("/"))
     }
 
     /// Returns the path of a cgroup directory relative to the root.
-    pub fn place(&self, directory: &Path) -> Option<String> {
+    pub fn relative_path(&self, directory: &Path) -> Option<String> {
         let parts = directory.strip_prefix(&self.root).ok()?.iter().map(|part| part.to_str().map(unescape));
         Some(parts.collect::<Option<Vec<&str>>>()?.join("/"))
     }
@@ -221,7 +229,7 @@ impl Cgroups {
 }
 
 /// Returns the state directory of a keeper, which is where its open lock file is.
-fn served_by(keeper: i32) -> Option<PathBuf> {
+fn state_dir_of(keeper: i32) -> Option<PathBuf> {
     let open = fs::read_dir(format!("/proc/{keeper}/fd")).ok()?.flatten();
     let lock =
         open.filter_map(|fd| fs::read_link(fd.path()).ok()).find(|file| file.ends_with("keeper.pid"))?;
@@ -230,11 +238,11 @@ fn served_by(keeper: i32) -> Option<PathBuf> {
 
 /// Returns the cgroups in `all` that are [marked as spared](Group::mark_spared) and still contain processes.
 /// `has_lease` returns whether a cgroup's tree is bound to a valid lease.
-pub(super) fn left_alone(all: &[Group], has_right: impl Fn(&Group) -> bool) -> Vec<Group> {
+pub(super) fn spared_groups(all: &[Group], has_lease: impl Fn(&Group) -> bool) -> Vec<Group> {
     let groups = all.iter().filter_map(|mark| {
         let group = Group::new(mark.directory().parent()?.to_owned());
-        let by_right = mark.directory().ends_with(LEFT_BY_RIGHT) && has_right(&group);
-        (by_right || mark.directory().ends_with(LEFT_ALONE)).then_some(group)
+        let by_right = mark.directory().ends_with(SPARED_UNDER_LEASE) && has_lease(&group);
+        (by_right || mark.directory().ends_with(SPARED)).then_some(group)
     });
     groups.filter(|group| !group.is_empty()).collect()
 }
@@ -242,7 +250,7 @@ pub(super) fn left_alone(all: &[Group], has_right: impl Fn(&Group) -> bool) -> V
 /// Whether a cgroup's `cgroup.kill` has been used. Some kernels then also kill processes that are cloned into
 /// the cgroup later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kills {
+enum KillState {
     /// The cgroup has never been killed.
     Never,
     /// The cgroup has been killed.
@@ -259,21 +267,21 @@ pub(super) struct Group(Arc<Inner>);
 struct Inner {
     dir: Box<Path>,
     /// Whether the cgroup uses the nested layout, where its parent holds the limits.
-    is_below: bool,
+    is_nested: bool,
     shared: Mutex<Shared>,
 }
 
 /// The mutable state that all clones of a [`Group`] share.
 #[derive(Debug)]
 struct Shared {
-    kills: Kills,
+    kill_state: KillState,
     /// The cgroup's open descriptors, while they are in the cache.
-    open: Weak<KeptOpen>,
+    open: Weak<CachedCgroup>,
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        KeptOpen::close(&self.open);
+        CachedCgroup::evict(&self.open);
     }
 }
 
@@ -290,14 +298,14 @@ impl Group {
     }
 
     fn new(dir: PathBuf) -> Group {
-        Group::made(dir, false)
+        Group::with_layout(dir, false)
     }
 
-    fn made(dir: PathBuf, is_below: bool) -> Group {
-        let shared = Mutex::new(Shared { kills: Kills::Never, open: Weak::new() });
+    fn with_layout(dir: PathBuf, is_nested: bool) -> Group {
+        let shared = Mutex::new(Shared { kill_state: KillState::Never, open: Weak::new() });
         // Copy the path instead of shrinking it. Shrinking would leave a hole in the heap that is too small
         // to reuse.
-        Group(Arc::new(Inner { dir: dir.as_path().into(), is_below, shared }))
+        Group(Arc::new(Inner { dir: dir.as_path().into(), is_nested, shared }))
     }
 
     /// Returns the cgroup's directory.
@@ -306,22 +314,22 @@ impl Group {
     }
 
     /// Returns the generation for which the cgroup was created.
-    pub fn number(&self) -> Option<u64> {
+    pub fn created_for(&self) -> Option<u64> {
         let name = self.directory().file_name()?.to_str()?;
-        name.rsplit_once(MADE_FOR).map_or(name, |(_, number)| number).parse().ok()
+        name.rsplit_once(GENERATION_MARK).map_or(name, |(_, number)| number).parse().ok()
     }
 
     /// Returns the cgroup directory that holds the limits.
-    pub fn home(&self) -> &Path {
-        self.directory().parent().filter(|_| self.0.is_below).unwrap_or(self.directory())
+    pub fn limits_dir(&self) -> &Path {
+        self.directory().parent().filter(|_| self.0.is_nested).unwrap_or(self.directory())
     }
 
     /// Opens this empty cgroup for the next generation. Returns `None` if it cannot be reused: it has child
     /// cgroups, it is frozen, or the kernel may kill new processes in it.
-    pub fn open_again(&self) -> Option<Arc<OwnedFd>> {
-        let open = self.kept_open()?;
+    pub fn open_for_reuse(&self) -> Option<Arc<OwnedFd>> {
+        let open = self.cached_descriptors()?;
         // The read fails if the cgroup has been removed.
-        let is_frozen = says(&open.events, b"frozen 1").ok()?;
+        let is_frozen = has_line(&open.events, b"frozen 1").ok()?;
         // A directory without subdirectories has exactly two links.
         (!is_frozen && fstat(&open.directory).ok()?.st_nlink == 2).then(|| open.directory.clone())
     }
@@ -329,32 +337,32 @@ impl Group {
     /// Opens the cgroup of a running service ahead of its next restart, unless that would evict another one
     /// from the cache.
     pub fn open_ahead(&self) {
-        if !self.0.is_below && KeptOpen::has_room() {
-            self.kept_open();
+        if !self.0.is_nested && CachedCgroup::has_room() {
+            self.cached_descriptors();
         }
     }
 
     /// Returns the cgroup's descriptors from the cache, opening them if needed. Returns `None` if the cgroup
     /// must not be reused.
-    fn kept_open(&self) -> Option<Arc<KeptOpen>> {
+    fn cached_descriptors(&self) -> Option<Arc<CachedCgroup>> {
         let mut shared = self.shared();
-        if shared.kills != Kills::Never {
+        if shared.kill_state != KillState::Never {
             return None;
         }
         let open =
-            shared.open.upgrade().or_else(|| KeptOpen::keep(open_directory(self.directory()).ok()?))?;
+            shared.open.upgrade().or_else(|| CachedCgroup::insert(open_directory(self.directory()).ok()?))?;
         shared.open = Arc::downgrade(&open);
         Some(open)
     }
 
     /// Records that the cgroup's `cgroup.kill` has been used, or may have been used by another process.
-    pub fn may_have_been_killed(&self) {
-        self.shared().kills = Kills::Used;
+    pub fn mark_killed(&self) {
+        self.shared().kill_state = KillState::Used;
     }
 
     /// Returns whether the cgroup has been marked as killed.
     pub fn was_killed(&self) -> bool {
-        self.shared().kills != Kills::Never
+        self.shared().kill_state != KillState::Never
     }
 
     fn shared(&self) -> MutexGuard<'_, Shared> {
@@ -364,22 +372,22 @@ impl Group {
     /// Creates the cgroup if necessary, and opens its directory for a start.
     pub fn open(&self) -> io::Result<OwnedFd> {
         let mut dir = self.directory();
-        let below = self.directory().join(AGAIN);
+        let below = self.directory().join(AFTER_KILL);
         let mut shared = self.shared();
-        if shared.kills != Kills::Never {
+        if shared.kill_state != KillState::Never {
             // Use a new child cgroup, where the same limits apply.
-            if std::mem::replace(&mut shared.kills, Kills::MadeAgain) == Kills::Used {
+            if std::mem::replace(&mut shared.kill_state, KillState::MadeAgain) == KillState::Used {
                 let _ = fs::remove_dir(&below);
             }
             dir = &below;
         }
         drop(shared);
-        let aside = dir.join(ASIDE);
+        let aside = dir.join(LEAF);
         match fs::create_dir(dir) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => fs::create_dir_all(dir)?,
             // The service has enabled controllers for its own child cgroups, so processes must go into a
             // leaf.
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && hands_down(dir) => {
+            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && has_subtree_control(dir) => {
                 fs::create_dir_all(&aside)?;
                 dir = &aside;
             }
@@ -391,7 +399,7 @@ impl Group {
 
     /// Moves a main process and its descendants into this cgroup, if the cgroup does not exist yet. This
     /// happens if they were started without cgroups, or if the location of their cgroups has been lost.
-    pub fn take_in(&self, main: i32) {
+    pub fn adopt_processes(&self, main: i32) {
         if self.directory().is_dir() || fs::create_dir_all(self.directory()).is_err() {
             return;
         }
@@ -420,20 +428,20 @@ impl Group {
 
     /// Marks the remaining processes of a stopped service as spared, for later daemons. With `under_lease`,
     /// they are spared only while the lease is valid.
-    pub fn leave_alone(&self, by_right: bool) {
+    pub fn mark_spared(&self, under_lease: bool) {
         // If this fails, the next daemon kills the processes.
-        let _ = fs::create_dir(self.directory().join(if by_right { LEFT_BY_RIGHT } else { LEFT_ALONE }));
+        let _ = fs::create_dir(self.directory().join(if under_lease { SPARED_UNDER_LEASE } else { SPARED }));
     }
 
     /// Returns whether any daemon has marked the cgroup as spared.
-    pub fn is_left_alone(&self) -> bool {
-        [LEFT_ALONE, LEFT_BY_RIGHT].iter().any(|mark| self.directory().join(mark).is_dir())
+    pub fn is_spared(&self) -> bool {
+        [SPARED, SPARED_UNDER_LEASE].iter().any(|mark| self.directory().join(mark).is_dir())
     }
 
     /// Kills all processes in the cgroup. Before Linux 5.14 there is no `cgroup.kill`, so each one is
     /// signalled.
     pub fn kill(&self) {
-        self.may_have_been_killed();
+        self.mark_killed();
         match fs::write(self.directory().join("cgroup.kill"), "1") {
             Err(e) if e.kind() == io::ErrorKind::NotFound => self.signal(libc::SIGKILL),
             _ => {}
@@ -464,14 +472,14 @@ impl Group {
     }
 
     /// Waits until the cgroup is empty. With `kill`, it keeps killing the processes meanwhile.
-    pub async fn emptied(&self, kill: bool) {
+    pub async fn wait_until_empty(&self, kill: bool) {
         // Retry on errors. Without a free descriptor, there is no proof that the cgroup is empty.
-        while self.watch(kill).await.is_err_and(|e| !is_removed(&e)) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        while self.try_wait_until_empty(kill).await.is_err_and(|e| !is_removed(&e)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn watch(&self, kill: bool) -> io::Result<()> {
+    async fn try_wait_until_empty(&self, kill: bool) -> io::Result<()> {
         let events = File::open(self.directory().join("cgroup.events"))?;
         // SAFETY: the file owns its descriptor and keeps it open.
         let events = unsafe { AsyncFd::register_with_interest(events, Interest::PRIORITY) }?;
@@ -484,7 +492,7 @@ impl Group {
             }
             // The kernel signals when the cgroup becomes empty. Also poll while killing, because a process
             // that was being forked may need another kill.
-            let pause = if kill { LOOK_AGAIN } else { Duration::MAX };
+            let pause = if kill { POLL_INTERVAL } else { Duration::MAX };
             let _ = tokio::time::timeout(pause, async {
                 if let Ok(mut ready) = events.ready(Interest::PRIORITY).await {
                     ready.clear_ready();
@@ -498,8 +506,8 @@ impl Group {
     /// Removes an empty cgroup and its child cgroups. Returns false if it still contains processes.
     pub fn remove(&self) -> bool {
         static REMOVED: AtomicU32 = AtomicU32::new(1);
-        if REMOVED.fetch_add(1, Ordering::Relaxed).is_multiple_of(SUMMED_UP) {
-            self.sum_up();
+        if REMOVED.fetch_add(1, Ordering::Relaxed).is_multiple_of(REMOVALS_PER_FLUSH) {
+            self.flush_cpu_stats();
         }
         if fs::remove_dir(self.directory()).is_err_and(|e| e.raw_os_error() == Some(libc::EBUSY)) {
             if !self.is_empty() {
@@ -519,17 +527,17 @@ impl Group {
     ///
     /// Until they are read, all cgroups that have used CPU time are on one list, which the kernel walks for
     /// each removal. Removing ten thousand cgroups took thirty times as long as removing a thousand.
-    fn sum_up(&self) {
+    fn flush_cpu_stats(&self) {
         // This is only an optimization, so errors are ignored.
-        let _ = fs::read(self.home().with_file_name("cpu.stat"));
+        let _ = fs::read(self.limits_dir().with_file_name("cpu.stat"));
     }
 
     /// Like [`Group::remove`], but also tries to remove the parent that holds the limits in the nested
     /// layout.
-    pub fn remove_all(&self) -> bool {
+    pub fn remove_with_limits(&self) -> bool {
         let is_gone = self.remove();
-        if self.0.is_below {
-            let _ = fs::remove_dir(self.home());
+        if self.0.is_nested {
+            let _ = fs::remove_dir(self.limits_dir());
         }
         is_gone
     }
@@ -537,10 +545,10 @@ impl Group {
     /// Removes a cgroup that will not be used again. If it contains spared processes, it is removed when the
     /// last one exits.
     pub fn retire(self) {
-        if !self.remove_all() {
+        if !self.remove_with_limits() {
             tokio::spawn(async move {
-                self.emptied(false).await;
-                self.remove_all();
+                self.wait_until_empty(false).await;
+                self.remove_with_limits();
             });
         }
     }
@@ -552,11 +560,11 @@ fn open_directory(dir: &Path) -> io::Result<OwnedFd> {
 }
 
 fn is_empty(events: &File) -> bool {
-    says(events, b"populated 1").map_or_else(|e| is_removed(&e), |populated| !populated)
+    has_line(events, b"populated 1").map_or_else(|e| is_removed(&e), |populated| !populated)
 }
 
 /// Returns whether a `cgroup.events` file contains this line.
-fn says(events: &File, line: &[u8]) -> io::Result<bool> {
+fn has_line(events: &File, line: &[u8]) -> io::Result<bool> {
     let mut text = [0; 128];
     let length = events.read_at(&mut text, 0)?;
     Ok(text[..length].split(|&byte| byte == b'\n').any(|has| has == line))
@@ -567,7 +575,7 @@ fn is_removed(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV))
 }
 
-fn hands_down(dir: &Path) -> bool {
+fn has_subtree_control(dir: &Path) -> bool {
     fs::read_to_string(dir.join("cgroup.subtree_control")).is_ok_and(|given| !given.trim().is_empty())
 }
 
@@ -579,7 +587,7 @@ fn hands_down(dir: &Path) -> bool {
 #[cfg(feature = "full")]
 pub fn lend() -> Option<String> {
     let name = lent()?;
-    let aside = mounted(&name)?.join(ASIDE);
+    let aside = directory_of(&name)?.join(LEAF);
     match fs::create_dir(&aside) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return None,
         _ => {}
@@ -592,7 +600,7 @@ pub fn lend() -> Option<String> {
 #[cfg(feature = "full")]
 pub fn lent() -> Option<String> {
     let own = group_of("self")?;
-    let ours = |(_, last): &(&str, &str)| [ASIDE, AGAIN, OF_COMMANDS].contains(last);
+    let ours = |(_, last): &(&str, &str)| [LEAF, AFTER_KILL, SYSTEMD_CONTROL].contains(last);
     let above = own.rsplit_once('/').filter(ours).map(|(above, _)| above);
     Some(above.map_or(own.clone(), str::to_owned))
 }
@@ -602,7 +610,7 @@ pub fn lent() -> Option<String> {
 #[cfg(feature = "full")]
 pub fn child_of(name: &str) -> &str {
     let own = format!("/{}", std::env::var("WOODWARD_GENERATION").unwrap_or_default());
-    match name.rsplit_once(MADE_FOR) {
+    match name.rsplit_once(GENERATION_MARK) {
         Some((child, number)) if !number.contains('/') => child,
         // This is the nested layout.
         _ => name.strip_suffix(&own).unwrap_or(name),
@@ -613,10 +621,10 @@ pub fn child_of(name: &str) -> &str {
 /// was delegated.
 #[cfg(feature = "full")]
 pub fn has_guests() -> Option<bool> {
-    let dir = mounted(&lent()?)?;
+    let dir = directory_of(&lent()?)?;
     let below = fs::read_dir(&dir).ok()?.flatten().filter(|e| e.file_type().is_ok_and(|t| t.is_dir()));
-    let below = below.filter(|entry| entry.file_name() != AGAIN && entry.file_name() != OF_COMMANDS);
-    let (aside, guests): (Vec<_>, Vec<_>) = below.partition(|entry| entry.file_name() == ASIDE);
+    let below = below.filter(|entry| entry.file_name() != AFTER_KILL && entry.file_name() != SYSTEMD_CONTROL);
+    let (aside, guests): (Vec<_>, Vec<_>) = below.partition(|entry| entry.file_name() == LEAF);
     (!aside.is_empty()).then(|| guests.iter().any(|entry| !Group::new(entry.path()).is_empty()))
 }
 
@@ -624,7 +632,7 @@ pub fn has_guests() -> Option<bool> {
 #[cfg(feature = "full")]
 pub fn kill_with(pid: i32) {
     // Kill the whole delegated cgroup, because the container is not in the same leaf as its wrapper.
-    let group = lent().and_then(|name| Some(mounted(&name)?.join("cgroup.kill")));
+    let group = lent().and_then(|name| Some(directory_of(&name)?.join("cgroup.kill")));
     while !super::process_tree::ends_within(pid, Duration::from_secs(3600)) {}
     let _ = group.map(|kill| fs::write(kill, "1"));
 }
@@ -647,11 +655,11 @@ pub fn clear_v1(name: &str) {
 
 /// Returns the directory of this process's own cgroup.
 pub(super) fn own_directory() -> Option<PathBuf> {
-    mounted(&group_of("self")?)
+    directory_of(&group_of("self")?)
 }
 
 /// Returns the directory of a cgroup in the v2 hierarchy.
-fn mounted(group: &str) -> Option<PathBuf> {
+fn directory_of(group: &str) -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     mounts.lines().find_map(|line| {
         let (before, after) = line.split_once(" - ")?;
@@ -694,30 +702,30 @@ pub(super) fn escape(id: &str) -> String {
     if id.contains('.') || id.starts_with('_') { format!("_{id}") } else { id.to_owned() }
 }
 
-fn last(path: &str) -> &str {
+fn last_component(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
 /// The existing cgroups of one service.
 #[derive(Default)]
-struct Made {
+struct ServiceCgroups {
     /// The generations for which a cgroup was created.
-    numbers: Vec<u64>,
+    generations: Vec<u64>,
     /// Whether the service has a directory in the nested layout.
-    as_first_release: bool,
+    has_nested: bool,
 }
 
 /// Lists the cgroups in a directory, by service.
-fn made_in(dir: &Path) -> HashMap<String, Made> {
-    let mut found: HashMap<String, Made> = HashMap::new();
+fn scan_directory(dir: &Path) -> HashMap<String, ServiceCgroups> {
+    let mut found: HashMap<String, ServiceCgroups> = HashMap::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let Some(name) = name.to_str() else { continue };
-        match name.rsplit_once(MADE_FOR).map(|(id, number)| (id, number.parse())) {
-            Some((id, Ok(number))) => found.entry(id.to_owned()).or_default().numbers.push(number),
+        match name.rsplit_once(GENERATION_MARK).map(|(id, number)| (id, number.parse())) {
+            Some((id, Ok(number))) => found.entry(id.to_owned()).or_default().generations.push(number),
             // Skip the kernel's own files, whose names contain a dot.
             _ if !name.contains('.') || name.starts_with('_') => {
-                found.entry(name.to_owned()).or_default().as_first_release = true;
+                found.entry(name.to_owned()).or_default().has_nested = true;
             }
             _ => {}
         }
@@ -734,7 +742,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_child_can_be_taken_for_a_file_of_the_kernel() {
+    fn escaped_ids_do_not_collide_with_kernel_files() {
         for id in ["naming", "cgroup.procs", "_x", "..", "memory.max", "a.b"] {
             assert_eq!(unescape(&escape(id)), id);
         }
@@ -743,38 +751,38 @@ mod tests {
     }
 
     #[test]
-    fn who_was_left_alone_by_right_is_so_only_as_long_as_the_right_stands() {
+    fn processes_spared_under_a_lease_are_spared_only_while_it_is_valid() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let mut marks = Vec::new();
         for (name, by_right) in [("alone", false), ("bound", true)] {
             let group = Group::new(dir.path().join(name));
             fs::create_dir(group.directory()).expect("made");
-            assert!(!group.is_left_alone());
-            group.leave_alone(by_right);
-            assert!(group.is_left_alone());
+            assert!(!group.is_spared());
+            group.mark_spared(by_right);
+            assert!(group.is_spared());
             let below = fs::read_dir(group.directory()).expect("made").flatten();
             marks.extend(below.map(|entry| Group::new(entry.path())));
             fs::write(group.directory().join("cgroup.events"), "populated 1\n").expect("written");
         }
         let found = |stands: bool| {
-            let groups = left_alone(&marks, |group| stands && group.directory().ends_with("bound"));
+            let groups = spared_groups(&marks, |group| stands && group.directory().ends_with("bound"));
             groups.iter().map(|group| group.directory().ends_with("bound")).collect::<Vec<_>>()
         };
         assert_eq!((found(true), found(false)), (vec![false, true], vec![false]));
     }
 
     #[tokio::test]
-    async fn a_group_that_cannot_be_looked_at_counts_as_empty_only_when_it_is_gone() {
+    async fn an_unreadable_cgroup_counts_as_empty_only_once_it_is_removed() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let group = Group::new(dir.path().to_owned());
         let events = dir.path().join("cgroup.events");
         // A symlink loop cannot be opened, which simulates running out of descriptors.
         std::os::unix::fs::symlink("cgroup.events", &events).expect("a link can be made");
         assert!(!group.is_empty());
-        let emptied = group.emptied(false);
+        let emptied = group.wait_until_empty(false);
         tokio::pin!(emptied);
         assert!(
-            tokio::time::timeout(LOOK_AGAIN * 2, &mut emptied).await.is_err(),
+            tokio::time::timeout(POLL_INTERVAL * 2, &mut emptied).await.is_err(),
             "nobody knows who is left"
         );
         fs::remove_file(&events).expect("the link can be removed");

@@ -30,7 +30,7 @@ use super::lease;
 use super::limits::Limits;
 use super::process_tree::{self, ProcessTree};
 use super::remover::Remover;
-use super::slots::{Commanded, Slot, Stage, Staging, Table};
+use super::slots::{Slot, SlotState, Staging, StopCommand, Table};
 use super::socket::{Descriptor, malformed, receive, set_nonblocking};
 use super::stage::Outcome;
 use super::{ExitStatus, Found, Launch, ProcessEvent, Role, Sink, SpawnError, program};
@@ -41,7 +41,7 @@ pub(super) struct Client {
     pub keeper: i32,
     pub turn: Turn,
     /// Notified when the keeper hands the log pipes to this daemon.
-    pub turned: Notify,
+    pub logs_handed_over: Notify,
     pub cgroups: Option<Cgroups>,
     pub held_sockets: HeldSockets,
     pub limits: Limits,
@@ -49,39 +49,39 @@ pub(super) struct Client {
     /// program.
     pub exe: Option<Arc<OwnedFd>>,
     pub state: Mutex<Table>,
-    pub inbox: mpsc::UnboundedSender<Local>,
+    pub inbox: mpsc::UnboundedSender<LocalEvent>,
     pub runtime: tokio::runtime::Handle,
     pub found: Vec<Found>,
     /// The index of each path in `found`.
-    found_at: HashMap<Arc<str>, usize>,
+    found_index: HashMap<Arc<str>, usize>,
     /// Whether spared processes from an earlier run are still alive.
-    pub alone: bool,
-    pub lease: lease::Watch,
+    pub has_spared: bool,
+    pub lease: lease::LeaseTracker,
     /// Delivers the pending sd_notify messages.
-    pub hear: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    pub notify_flush: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The callback set by [`super::Os::on_leftovers`].
-    leftovers: Mutex<Option<Arc<Hear>>>,
+    leftovers: Mutex<Option<Arc<LeftoversCallback>>>,
 }
 
 /// The state of a start whose process was killed before its first instruction.
 const KILLED_ON_ENTRY: State = State::Failed { step: Step::Cgroup as u8, errno: wire::KILLED_ON_ENTRY };
 
-type Hear = dyn Fn(u64, String) + Send + Sync;
+type LeftoversCallback = dyn Fn(u64, String) + Send + Sync;
 
 /// An event that the client sends to its own task.
-pub(super) enum Local {
+pub(super) enum LocalEvent {
     /// Requests are queued because the channel is full.
     Blocked,
     /// A start failed before it reached the keeper.
-    Refused(Sink, SpawnError),
+    StartFailed(Sink, SpawnError),
     /// All processes of this generation have exited.
     Emptied(Arc<str>, u64),
     /// A found main process has been given a sink. Includes its exit status if it has exited.
     Adopted(u32, u64, Option<ExitStatus>),
     /// The stage of a start has reported its outcome.
-    Staged(u32, u64, Outcome),
+    StageFinished(u32, u64, Outcome),
     /// A stop command has finished, and the main process exited while it ran.
-    Uncommanded(Arc<str>, u64),
+    StopCommandFinished(Arc<str>, u64),
     /// The previous generation's processes are gone, so this start can proceed.
     Launch(Launch),
     /// The file systems that a start has waited for have responded.
@@ -91,33 +91,35 @@ pub(super) enum Local {
 }
 
 /// The processes of a generation, tracked by cgroup or, without cgroups, by process tree.
-pub(super) enum Left {
+pub(super) enum ProcessSet {
     Group(Group),
     ProcessTree(ProcessTree),
 }
 
-impl Left {
-    pub fn is_nothing(&self) -> bool {
+impl ProcessSet {
+    pub fn is_empty(&self) -> bool {
         match self {
-            Left::Group(group) => group.is_empty(),
-            Left::ProcessTree(process_tree) => process_tree.left().is_ok_and(|left| left.is_empty()),
+            ProcessSet::Group(group) => group.is_empty(),
+            ProcessSet::ProcessTree(process_tree) => {
+                process_tree.remaining().is_ok_and(|left| left.is_empty())
+            }
         }
     }
 
     /// Describes the processes briefly, as in `nginx, pid 4711, and 3 more`. Returns `None` if they are
     /// already exiting.
-    fn told(&self) -> Option<String> {
-        process_tree::told(match self {
-            Left::Group(group) => group.all_processes(),
-            Left::ProcessTree(process_tree) => process_tree.members(),
+    fn describe(&self) -> Option<String> {
+        process_tree::describe(match self {
+            ProcessSet::Group(group) => group.all_processes(),
+            ProcessSet::ProcessTree(process_tree) => process_tree.members(),
         })
     }
 
     /// Waits until no process is left. With `kill`, it keeps killing them meanwhile.
-    pub async fn emptied(self, kill: bool) {
+    pub async fn wait_until_empty(self, kill: bool) {
         match self {
-            Left::Group(group) => group.emptied(kill).await,
-            Left::ProcessTree(process_tree) => process_tree.emptied(kill).await,
+            ProcessSet::Group(group) => group.wait_until_empty(kill).await,
+            ProcessSet::ProcessTree(process_tree) => process_tree.wait_until_empty(kill).await,
         }
     }
 }
@@ -151,7 +153,7 @@ impl Client {
                         held.extend(descriptors.next().map(|fd| (name, fd)));
                     }
                     Report::Entry { slot, generation, state, pid, name } => {
-                        found.extend(table.enter(slot, generation, state, pid, name));
+                        found.extend(table.add_snapshot_entry(slot, generation, state, pid, name));
                     }
                     Report::Lease(lease) => standing = Some(lease),
                     Report::Bound { group, term } => {
@@ -163,44 +165,44 @@ impl Client {
             }
         }
         let page = page.ok_or_else(|| malformed(wire::Malformed))?;
-        let mut alone = false;
+        let mut has_spared = false;
         if let Some(cgroups) = &cgroups {
             let term = standing.filter(|standing| standing.fired == 0).map(|standing| standing.term);
             let has_right = |tree: &str| bound.iter().any(|(name, of)| **name == *tree && Some(*of) == term);
             let kept;
-            (kept, alone) = sweep(cgroups, &found, has_right).await;
+            (kept, has_spared) = remove_stale_cgroups(cgroups, &found, has_right).await;
             table.found_groups = found.iter().map(|found| found.path.clone()).zip(kept).collect();
         }
         let (inbox, locals) = mpsc::unbounded_channel();
         let (signals, receiver) = mpsc::unbounded_channel();
-        (table.signals, table.receiver) = (Some(signals), Some(receiver));
-        let lease = lease::Watch::new(keeper, standing, bound, cgroups.as_ref());
+        (table.signal_sender, table.signal_receiver) = (Some(signals), Some(receiver));
+        let lease = lease::LeaseTracker::new(keeper, standing, bound, cgroups.as_ref());
         let client = Arc::new(Client {
             channel: channel.clone(),
             keeper,
             turn: Turn::map(&page)?,
-            turned: Notify::new(),
+            logs_handed_over: Notify::new(),
             cgroups,
-            held_sockets: HeldSockets::of(held),
+            held_sockets: HeldSockets::from_snapshot(held),
             limits,
-            exe: hosted::can_be_staged().then(own_program).transpose()?,
+            exe: hosted::can_run_stage().then(open_own_binary).transpose()?,
             state: Mutex::new(table),
             inbox,
             runtime: tokio::runtime::Handle::current(),
-            found_at: found.iter().enumerate().map(|(at, found)| (found.path.clone(), at)).collect(),
+            found_index: found.iter().enumerate().map(|(at, found)| (found.path.clone(), at)).collect(),
             found,
-            alone,
+            has_spared,
             lease,
-            hear: OnceLock::new(),
+            notify_flush: OnceLock::new(),
             leftovers: Mutex::default(),
         });
         {
             let mut table = client.lock();
             if let Some(Ok(file)) = client.cgroups.as_ref().map(Cgroups::kill_file) {
-                client.order(&mut table, &Order::Cgroup, vec![Descriptor::Own(file)]);
+                client.send_request(&mut table, &Order::Cgroup, vec![Descriptor::Own(file)]);
             }
-            client.order(&mut table, &Order::Logs, Vec::new());
-            client.tidy_helpers(&mut table);
+            client.send_request(&mut table, &Order::Logs, Vec::new());
+            client.clean_up_old_helpers(&mut table);
         }
         tokio::spawn(serve(Arc::downgrade(&client), channel, locals, buffer));
         Ok(client)
@@ -208,18 +210,22 @@ impl Client {
 
     /// Kills the helper processes of an earlier daemon and frees their slots, because nothing waits for them
     /// any more.
-    fn tidy_helpers(&self, table: &mut Table) {
+    fn clean_up_old_helpers(&self, table: &mut Table) {
         for slot in 0..table.slots.len() as u32 {
             let Slot { role, generation, stage, .. } = table.slots[slot as usize];
             match (role, stage) {
                 (Role::Main, _) => {}
-                (_, Stage::Asked | Stage::Running) => {
+                (_, SlotState::Requested | SlotState::Running) => {
                     let signal = libc::SIGKILL as u8;
-                    self.order(table, &Order::Signal { slot, generation, signal, group: true }, Vec::new());
+                    self.send_request(
+                        table,
+                        &Order::Signal { slot, generation, signal, group: true },
+                        Vec::new(),
+                    );
                 }
-                (_, Stage::Idle | Stage::Ended) if !table.free.contains(&slot) => {
-                    self.order(table, &Order::Ack { slot, generation }, Vec::new());
-                    self.release(table, slot);
+                (_, SlotState::Idle | SlotState::Ended) if !table.free.contains(&slot) => {
+                    self.send_request(table, &Order::Ack { slot, generation }, Vec::new());
+                    self.release_slot(table, slot);
                 }
                 _ => {}
             }
@@ -232,13 +238,19 @@ impl Client {
 ///
 /// `has_lease` returns whether a tree is bound to a valid lease. Returns the cgroup of each found process,
 /// and whether there are any spared processes.
-async fn sweep(cgroups: &Cgroups, found: &[Found], has_right: impl Fn(&str) -> bool) -> (Vec<Group>, bool) {
-    let kept = cgroups.groups_of(found.iter().map(|f| (&*f.path, f.generation)));
+async fn remove_stale_cgroups(
+    cgroups: &Cgroups,
+    found: &[Found],
+    has_lease: impl Fn(&str) -> bool,
+) -> (Vec<Group>, bool) {
+    let kept = cgroups.existing_groups(found.iter().map(|f| (&*f.path, f.generation)));
     let living = found.iter().zip(&kept).filter(|(found, _)| found.ended.is_none() && found.pid > 0);
-    living.for_each(|(found, group)| group.take_in(found.pid));
+    living.for_each(|(found, group)| group.adopt_processes(found.pid));
     let all = cgroups.all();
-    let mut alone = cgroup::left_alone(&all, |group| {
-        cgroups.place(group.directory()).is_some_and(|place| place.split('/').next().is_some_and(&has_right))
+    let mut alone = cgroup::spared_groups(&all, |group| {
+        cgroups
+            .relative_path(group.directory())
+            .is_some_and(|place| place.split('/').next().is_some_and(&has_lease))
     });
     alone.retain(|group| !kept.contains(group));
     let themselves: HashSet<&Path> = kept.iter().chain(&alone).map(Group::directory).collect();
@@ -247,7 +259,7 @@ async fn sweep(cgroups: &Cgroups, found: &[Found], has_right: impl Fn(&str) -> b
         let is_theirs = above.contains(group.directory())
             || group.directory().ancestors().any(|dir| themselves.contains(dir));
         if !is_theirs {
-            group.emptied(true).await;
+            group.wait_until_empty(true).await;
             group.remove();
         }
     }
@@ -265,17 +277,17 @@ impl Client {
     }
 
     /// Returns the main process of this generation, if an earlier daemon started it.
-    pub fn found_as(&self, path: &str, generation: u64) -> Option<&Found> {
-        self.found_of(path).filter(|found| found.generation == generation)
+    pub fn found_generation(&self, path: &str, generation: u64) -> Option<&Found> {
+        self.found_process(path).filter(|found| found.generation == generation)
     }
 
     /// Returns the main process that an earlier daemon started for this path.
-    pub fn found_of(&self, path: &str) -> Option<&Found> {
-        self.found.get(*self.found_at.get(path)?)
+    pub fn found_process(&self, path: &str) -> Option<&Found> {
+        self.found.get(*self.found_index.get(path)?)
     }
 
-    pub fn on_leftovers(&self, hear: Arc<Hear>) {
-        *self.leftovers.lock().unwrap_or_else(PoisonError::into_inner) = Some(hear);
+    pub fn on_leftovers(&self, callback: Arc<LeftoversCallback>) {
+        *self.leftovers.lock().unwrap_or_else(PoisonError::into_inner) = Some(callback);
     }
 
     pub fn orphans(&self) -> u64 {
@@ -283,7 +295,7 @@ impl Client {
     }
 
     pub fn signals(&self) -> mpsc::UnboundedReceiver<i32> {
-        self.lock().receiver.take().unwrap_or_else(|| mpsc::unbounded_channel().1)
+        self.lock().signal_receiver.take().unwrap_or_else(|| mpsc::unbounded_channel().1)
     }
 
     /// Returns the path and generation that a process belongs to. A main process is recognized even after it
@@ -291,22 +303,22 @@ impl Client {
     pub fn owner(&self, pid: i32) -> Option<(Arc<str>, u64)> {
         self.owner_by_group(pid).or_else(|| {
             let table = self.lock();
-            let place = table.slots.iter().find(|p| p.pid == pid && pid > 0 && p.stage != Stage::Idle)?;
+            let place = table.slots.iter().find(|p| p.pid == pid && pid > 0 && p.stage != SlotState::Idle)?;
             Some((place.path.clone(), place.generation))
         })
     }
 
     /// Returns whether there may be a new process whose PID has not been reported yet. This matters only
     /// without cgroups, where nothing else identifies its service.
-    pub fn is_starting(&self) -> bool {
-        self.cgroups.is_none() && self.lock().slots.iter().any(|place| place.stage == Stage::Asked)
+    pub fn may_have_unknown_pid(&self) -> bool {
+        self.cgroups.is_none() && self.lock().slots.iter().any(|place| place.stage == SlotState::Requested)
     }
 
     fn owner_by_group(&self, pid: i32) -> Option<(Arc<str>, u64)> {
-        let place = self.cgroups.as_ref().map(|c| c.owner(pid));
+        let place = self.cgroups.as_ref().map(|c| c.path_of_process(pid));
         let table = self.lock();
         match place {
-            Some(place) => table.child_at(&place?),
+            Some(place) => table.owner_of_cgroup(&place?),
             None => {
                 let leader = process_tree::session(pid);
                 let mut children = table.children.iter();
@@ -320,7 +332,7 @@ impl Client {
 
     /// Registers a log pipe with the keeper, which drains it while the daemon is down. Returns the slot to
     /// pass to [`Client::unregister_log_pipe`].
-    pub fn share(&self, fifo: OwnedFd, segment: OwnedFd) -> u32 {
+    pub fn register_log_pipe(&self, fifo: OwnedFd, segment: OwnedFd) -> u32 {
         let mut table = self.lock();
         let free = table.logs.iter().position(|&used| !used);
         let slot = free.unwrap_or(table.logs.len());
@@ -332,17 +344,17 @@ impl Client {
         let slot = slot as u32;
         if (slot as usize) < wire::LOGS {
             let both = vec![Descriptor::Own(fifo), Descriptor::Own(segment)];
-            self.order(&mut table, &Order::Log { slot }, both);
+            self.send_request(&mut table, &Order::Log { slot }, both);
         }
         slot
     }
 
     /// Unregisters a log pipe that has been closed.
-    pub fn withdraw(&self, slot: u32) {
+    pub fn unregister_log_pipe(&self, slot: u32) {
         let mut table = self.lock();
         if let Some(used) = table.logs.get_mut(slot as usize) {
             *used = false;
-            self.order(&mut table, &Order::DropLog { slot }, Vec::new());
+            self.send_request(&mut table, &Order::DropLog { slot }, Vec::new());
         }
     }
 
@@ -359,7 +371,7 @@ impl Client {
 async fn serve(
     client: Weak<Client>,
     channel: Arc<AsyncFd<OwnedFd>>,
-    mut locals: mpsc::UnboundedReceiver<Local>,
+    mut locals: mpsc::UnboundedReceiver<LocalEvent>,
     mut buffer: Vec<u8>,
 ) {
     let mut refused = None;
@@ -368,13 +380,13 @@ async fn serve(
         tokio::select! {
             biased;
             local = locals.recv() => match (local, client.upgrade()) {
-                (Some(Local::Blocked), Some(_)) => blocked = true,
+                (Some(LocalEvent::Blocked), Some(_)) => blocked = true,
                 (Some(local), Some(client)) => client.deliver(local),
                 _ => return,
             },
             received = receive(&channel, &mut buffer) => {
                 let (Ok((length, _)), Some(client)) = (received, client.upgrade()) else { break };
-                if client.read(&buffer[..length], &mut refused).is_err() {
+                if client.handle_message(&buffer[..length], &mut refused).is_err() {
                     break;
                 }
             }
@@ -389,9 +401,9 @@ async fn serve(
         }
     }
     if let Some(client) = client.upgrade() {
-        client.unguarded().await;
+        client.handle_keeper_death().await;
         // Close the signal stream, so that its receiver learns that the keeper is gone.
-        client.lock().signals = None;
+        client.lock().signal_sender = None;
     }
     while let (Some(local), Some(client)) = (locals.recv().await, client.upgrade()) {
         client.deliver(local);
@@ -400,37 +412,45 @@ async fn serve(
 
 impl Client {
     /// Handles a message from the keeper. Any replies are batched into one message.
-    fn read(&self, message: &[u8], refused: &mut Option<(u32, u64)>) -> Result<(), wire::Malformed> {
+    fn handle_message(
+        &self,
+        message: &[u8],
+        refused: &mut Option<(u32, u64)>,
+    ) -> Result<(), wire::Malformed> {
         self.lock().corked = true;
-        let result = self.read_records(message, refused);
+        let result = self.handle_reports(message, refused);
         self.uncork(&mut self.lock());
         result
     }
 
-    fn read_records(&self, message: &[u8], refused: &mut Option<(u32, u64)>) -> Result<(), wire::Malformed> {
+    fn handle_reports(
+        &self,
+        message: &[u8],
+        refused: &mut Option<(u32, u64)>,
+    ) -> Result<(), wire::Malformed> {
         let mut records = Records::of(message)?;
         while let Some(report) = records.report()? {
             match report {
                 Report::Entry { slot, generation, state, pid, .. } => {
                     match refused.take().filter(|r| r.0 == slot) {
-                        Some((_, wanted)) if wanted != generation => self.refuse(slot, wanted),
-                        Some(_) => self.lock().slots[slot as usize].followed = None,
+                        Some((_, wanted)) if wanted != generation => self.fail_refused_start(slot, wanted),
+                        Some(_) => self.lock().slots[slot as usize].pending_main_pid = None,
                         None => {}
                     }
-                    self.entry(slot, generation, state, pid);
+                    self.handle_slot_state(slot, generation, state, pid);
                 }
                 Report::Refused { slot, generation } => *refused = Some((slot, generation)),
                 Report::Orphans { count } => self.lock().orphans = count,
                 Report::Signalled { signal } => {
-                    if let Some(signals) = &self.lock().signals {
+                    if let Some(signals) = &self.lock().signal_sender {
                         let _ = signals.send(i32::from(signal));
                     }
                 }
-                Report::Ping => self.order(&mut self.lock(), &Order::Pong, Vec::new()),
-                Report::Logs if self.turn.is_daemons() => self.turned.notify_one(),
+                Report::Ping => self.send_request(&mut self.lock(), &Order::Pong, Vec::new()),
+                Report::Logs if self.turn.is_daemons() => self.logs_handed_over.notify_one(),
                 // The keeper took the log pipes because this daemon did not answer. Ask for them back.
-                Report::Logs => self.order(&mut self.lock(), &Order::Logs, Vec::new()),
-                Report::Lease(standing) => self.lease.heard(standing),
+                Report::Logs => self.send_request(&mut self.lock(), &Order::Logs, Vec::new()),
+                Report::Lease(standing) => self.lease.handle_status(standing),
                 Report::Hello { .. }
                 | Report::HeldDescriptors { .. }
                 | Report::Bound { .. }
@@ -441,52 +461,52 @@ impl Client {
     }
 
     /// Fails a start that the keeper refused because another generation occupies the slot.
-    fn refuse(&self, slot: u32, generation: u64) {
+    fn fail_refused_start(&self, slot: u32, generation: u64) {
         let mut table = self.lock();
         let place = &mut table.slots[slot as usize];
-        if (place.generation, place.stage) == (generation, Stage::Asked) {
-            place.stage = Stage::Idle;
+        if (place.generation, place.stage) == (generation, SlotState::Requested) {
+            place.stage = SlotState::Idle;
             self.undefine(&mut table, slot);
             drop(table);
             let source = io::Error::other("a previous generation is still running");
             let error = SpawnError::Step { step: "start".to_owned(), source };
-            self.tell(slot, generation, ProcessEvent::Failed(error));
+            self.call_sink(slot, generation, ProcessEvent::Failed(error));
         }
     }
 
     /// Handles the keeper's report of a slot's state.
-    fn entry(&self, slot: u32, generation: u64, state: State, pid: i32) {
-        if state == KILLED_ON_ENTRY && self.start_again(slot, generation) {
+    fn handle_slot_state(&self, slot: u32, generation: u64, state: State, pid: i32) {
+        if state == KILLED_ON_ENTRY && self.retry_in_new_cgroup(slot, generation) {
             return;
         }
         if let State::Ended(_) = state {
             let mut table = self.lock();
             let place = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation);
-            if let Some(place) = place.filter(|place| place.stage == Stage::Asked) {
+            if let Some(place) = place.filter(|place| place.stage == SlotState::Requested) {
                 // If the process started and exited between two reports, only this PID links its sd_notify
                 // messages to the service.
                 place.pid = pid;
             }
             drop(table);
-            self.hear_words();
+            self.flush_notify_messages();
         }
         let mut table = self.lock();
         let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) else {
-            self.order(&mut table, &Order::Ack { slot, generation }, Vec::new());
+            self.send_request(&mut table, &Order::Ack { slot, generation }, Vec::new());
             return;
         };
         let (path, role, before) = (place.path.clone(), place.role, place.stage);
         if let Some(defined) = &mut place.defined {
-            (defined.under_way, defined.again) = (None, None);
+            (defined.in_flight, defined.retry) = (None, None);
         }
-        match (place.followed, state) {
-            (Some(followed), _) if followed == pid => place.followed = None,
+        match (place.pending_main_pid, state) {
+            (Some(followed), _) if followed == pid => place.pending_main_pid = None,
             // This is the exit of the previous main process. The keeper has not handled the `Follow` request
             // yet.
             (Some(_), State::Ended(_)) => return,
             _ => {}
         }
-        if before == Stage::Asked && self.is_on_stage(place, slot, state, pid) {
+        if before == SlotState::Requested && self.defer_for_stage(place, slot, state, pid) {
             if let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
                 && role == Role::Main
             {
@@ -495,17 +515,17 @@ impl Client {
             return;
         }
         let refused = match std::mem::take(&mut place.staging) {
-            Staging::Refused(error) => Some(*error),
+            Staging::Failed(error) => Some(*error),
             _ => None,
         };
         let mut events = Vec::with_capacity(2);
         let mut failed = false;
         match state {
-            State::Running if before == Stage::Asked => {
-                (place.stage, place.pid) = (Stage::Running, pid);
+            State::Running if before == SlotState::Requested => {
+                (place.stage, place.pid) = (SlotState::Running, pid);
                 events.push(ProcessEvent::Started { pid });
             }
-            State::Running if before == Stage::Running && place.pid != pid => {
+            State::Running if before == SlotState::Running && place.pid != pid => {
                 place.pid = pid;
                 events.push(ProcessEvent::Started { pid });
             }
@@ -513,68 +533,68 @@ impl Client {
                 events.extend(refused.map(ProcessEvent::Failed));
                 failed = true;
             }
-            State::Ended(status) if matches!(before, Stage::Asked | Stage::Running) => {
-                if before == Stage::Asked {
+            State::Ended(status) if matches!(before, SlotState::Requested | SlotState::Running) => {
+                if before == SlotState::Requested {
                     events.push(ProcessEvent::Started { pid });
                 }
                 events.push(ProcessEvent::Exited(status));
             }
-            State::Failed { step, errno } if before == Stage::Asked => {
-                let why = place.defined.as_ref().map(|d| program::explain(&d.attempt, step, errno));
+            State::Failed { step, errno } if before == SlotState::Requested => {
+                let why = place.defined.as_ref().map(|d| program::start_error(&d.details, step, errno));
                 events.extend(why.map(ProcessEvent::Failed));
             }
             _ => return,
         }
         let over = !matches!(state, State::Running);
         if over {
-            place.stage = Stage::Idle;
-            place.owed = true;
+            place.stage = SlotState::Idle;
+            place.ack_due = true;
             self.undefine(&mut table, slot);
             if role != Role::Main {
-                self.settle(&mut table, slot);
+                self.ack_if_due(&mut table, slot);
             }
         }
         if role == Role::Main
             && let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
         {
             child.killed = state == State::Ended(ExitStatus::Signal(libc::SIGKILL));
-            if before == Stage::Asked && pid > 0 {
+            if before == SlotState::Requested && pid > 0 {
                 child.leader = pid;
             }
         }
         drop(table);
         for event in events {
-            self.tell(slot, generation, event);
+            self.call_sink(slot, generation, event);
         }
         match (role, state) {
-            (Role::Main, State::Ended(_)) if !failed => self.main_ended(slot, &path, generation),
-            (Role::Main, State::Running) => self.executed(slot),
+            (Role::Main, State::Ended(_)) if !failed => self.handle_main_exit(slot, &path, generation),
+            (Role::Main, State::Running) => self.finish_start(slot),
             _ => {}
         }
         let mut table = self.lock();
         let place = &table.slots[slot as usize];
-        let same = place.generation == generation && *place.path == *path && place.stage == Stage::Idle;
+        let same = place.generation == generation && *place.path == *path && place.stage == SlotState::Idle;
         // Free a slot that will not be used again: it belongs to a helper, or its service has been forgotten.
         if over && same && (role != Role::Main || !table.children.contains_key(&path)) {
-            self.release(&mut table, slot);
+            self.release_slot(&mut table, slot);
         }
     }
 
     /// Delivers the pending sd_notify messages. They must come before a process's exit, because they may give
     /// the reason for it or name a new main process.
-    fn hear_words(&self) {
-        if let Some(hear) = self.hear.get() {
+    fn flush_notify_messages(&self) {
+        if let Some(hear) = self.notify_flush.get() {
             hear();
         }
     }
 
     /// Releases what was needed only for the start, now that the main process has executed its program.
-    fn executed(&self, slot: u32) {
+    fn finish_start(&self, slot: u32) {
         if self.cgroups.is_none() {
             // The process may have sent sd_notify messages before its PID was known.
-            self.hear_words();
+            self.flush_notify_messages();
         }
-        self.tidy();
+        self.retire_stale_cgroups();
         let mut table = self.lock();
         self.undefine(&mut table, slot);
         let child = table.children.get(&table.slots[slot as usize].path);
@@ -584,38 +604,38 @@ impl Client {
     /// Drops a slot's definition, and closes the keeper's copy if that is a file.
     fn undefine(&self, table: &mut Table, slot: u32) {
         if table.slots[slot as usize].defined.take().is_some_and(|defined| defined.in_file) {
-            self.order(table, &Order::Undefine { slot }, Vec::new());
+            self.send_request(table, &Order::Undefine { slot }, Vec::new());
         }
     }
 
     /// Returns true if the start is waiting for the stage's outcome. The keeper's report is then deferred
     /// until that outcome arrives.
-    fn is_on_stage(&self, place: &mut Slot, slot: u32, state: State, pid: i32) -> bool {
+    fn defer_for_stage(&self, entry: &mut Slot, slot: u32, state: State, pid: i32) -> bool {
         if !matches!(state, State::Running | State::Ended(_)) {
             return false;
         }
-        let generation = place.generation;
-        let on = match std::mem::take(&mut place.staging) {
+        let generation = entry.generation;
+        let on = match std::mem::take(&mut entry.staging) {
             Staging::Waiting(watch) => {
                 let inbox = self.inbox.clone();
                 tokio::spawn(async move {
                     let outcome = watch.outcome().await;
-                    let _ = inbox.send(Local::Staged(slot, generation, outcome));
+                    let _ = inbox.send(LocalEvent::StageFinished(slot, generation, outcome));
                 });
                 Staging::Watched
             }
-            other @ (Staging::Watched | Staging::Over(_)) => other,
-            other @ (Staging::None | Staging::Refused(_)) => {
-                place.staging = other;
+            other @ (Staging::Watched | Staging::Exited(_)) => other,
+            other @ (Staging::None | Staging::Failed(_)) => {
+                entry.staging = other;
                 return false;
             }
         };
-        place.pid = pid;
-        place.staging = if matches!(state, State::Ended(_)) { Staging::Over(state) } else { on };
+        entry.pid = pid;
+        entry.staging = if matches!(state, State::Ended(_)) { Staging::Exited(state) } else { on };
         true
     }
 
-    fn staged(&self, slot: u32, generation: u64, outcome: Outcome) {
+    fn handle_stage_outcome(&self, slot: u32, generation: u64, outcome: Outcome) {
         let mut table = self.lock();
         let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) else {
             return;
@@ -623,69 +643,69 @@ impl Client {
         let (before, pid) = (std::mem::take(&mut place.staging), place.pid);
         match outcome {
             Outcome::Executed if matches!(before, Staging::Watched) => {
-                place.stage = Stage::Running;
+                place.stage = SlotState::Running;
                 let role = place.role;
                 drop(table);
-                self.tell(slot, generation, ProcessEvent::Started { pid });
+                self.call_sink(slot, generation, ProcessEvent::Started { pid });
                 if role == Role::Main {
-                    self.executed(slot);
+                    self.finish_start(slot);
                 }
                 return;
             }
             Outcome::Executed | Outcome::Died => {}
             Outcome::Failed(why) => {
-                let error = place.defined.take().map(|d| why(&d.attempt));
-                place.staging = error.map_or(Staging::None, |error| Staging::Refused(Box::new(error)));
+                let error = place.defined.take().map(|d| why(&d.details));
+                place.staging = error.map_or(Staging::None, |error| Staging::Failed(Box::new(error)));
             }
         }
         drop(table);
-        if let Staging::Over(state) = before {
-            self.entry(slot, generation, state, pid);
+        if let Staging::Exited(state) = before {
+            self.handle_slot_state(slot, generation, state, pid);
         }
     }
 
     /// Handles the exit of a main process. Delivers `Emptied` immediately, or once the remaining processes
     /// are gone.
-    fn main_ended(&self, slot: u32, path: &Arc<str>, generation: u64) {
+    fn handle_main_exit(&self, slot: u32, path: &Arc<str>, generation: u64) {
         let mut table = self.lock();
         let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation) else { return };
-        if child.commanded != Commanded::No {
-            child.commanded = Commanded::Ended;
+        if child.stop_command != StopCommand::NotRunning {
+            child.stop_command = StopCommand::MainExited;
             return;
         }
         let left = match child.kill {
             KillMode::Process => {
-                self.leave_alone(path, child);
+                self.spare_leftovers(path, child);
                 None
             }
             KillMode::Mixed | KillMode::Group => {
-                Some(self.left(path, child)).filter(|left| !left.is_nothing())
+                Some(self.process_set(path, child)).filter(|left| !left.is_empty())
             }
         };
         let Some(left) = left else {
             child.empty = child.kill != KillMode::Process;
             drop(table);
-            self.tell(slot, generation, ProcessEvent::Emptied);
+            self.call_sink(slot, generation, ProcessEvent::Emptied);
             return;
         };
-        let kill = !child.asked;
+        let kill = !child.all_signalled;
         drop(table);
-        if let Some(told) = left.told().filter(|_| kill) {
+        if let Some(told) = left.describe().filter(|_| kill) {
             let hear = self.leftovers.lock().unwrap_or_else(PoisonError::into_inner).clone();
             hear.inspect(|hear| hear(generation, told));
         }
         let (inbox, path) = (self.inbox.clone(), path.clone());
         tokio::spawn(async move {
-            left.emptied(kill).await;
-            let _ = inbox.send(Local::Emptied(path, generation));
+            left.wait_until_empty(kill).await;
+            let _ = inbox.send(LocalEvent::Emptied(path, generation));
         });
     }
 
-    fn deliver(&self, local: Local) {
+    fn deliver(&self, local: LocalEvent) {
         match local {
-            Local::Blocked => {}
-            Local::Refused(mut sink, error) => sink(ProcessEvent::Failed(error)),
-            Local::Emptied(path, generation) => {
+            LocalEvent::Blocked => {}
+            LocalEvent::StartFailed(mut sink, error) => sink(ProcessEvent::Failed(error)),
+            LocalEvent::Emptied(path, generation) => {
                 let slot = {
                     let mut table = self.lock();
                     if let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
@@ -695,39 +715,43 @@ impl Client {
                     table.find(&path, Role::Main)
                 };
                 if let Some(slot) = slot {
-                    self.tell(slot, generation, ProcessEvent::Emptied);
+                    self.call_sink(slot, generation, ProcessEvent::Emptied);
                 }
             }
-            Local::Adopted(slot, generation, ended) => {
+            LocalEvent::Adopted(slot, generation, ended) => {
                 if ended.is_some() {
-                    self.hear_words();
+                    self.flush_notify_messages();
                 }
                 let (path, pid) = {
                     let mut table = self.lock();
-                    self.note_end(&mut table, slot, generation);
+                    self.mark_exit_delivered(&mut table, slot, generation);
                     (table.slots[slot as usize].path.clone(), table.slots[slot as usize].pid)
                 };
-                self.tell(slot, generation, ProcessEvent::Started { pid });
+                self.call_sink(slot, generation, ProcessEvent::Started { pid });
                 if let Some(status) = ended {
-                    self.tell(slot, generation, ProcessEvent::Exited(status));
-                    self.main_ended(slot, &path, generation);
+                    self.call_sink(slot, generation, ProcessEvent::Exited(status));
+                    self.handle_main_exit(slot, &path, generation);
                 }
             }
-            Local::Staged(slot, generation, outcome) => self.staged(slot, generation, outcome),
-            Local::Uncommanded(path, generation) => {
+            LocalEvent::StageFinished(slot, generation, outcome) => {
+                self.handle_stage_outcome(slot, generation, outcome)
+            }
+            LocalEvent::StopCommandFinished(path, generation) => {
                 let slot = self.lock().find(&path, Role::Main);
                 if let Some(slot) = slot {
-                    self.main_ended(slot, &path, generation);
+                    self.handle_main_exit(slot, &path, generation);
                 }
             }
-            Local::Launch(launch) => self.launch(launch),
-            Local::Prepared(path, generation, role, file) => self.prepared(&path, generation, role, file),
-            Local::Call(done) => done(),
+            LocalEvent::Launch(launch) => self.launch(launch),
+            LocalEvent::Prepared(path, generation, role, file) => {
+                self.resume_prepared_start(&path, generation, role, file)
+            }
+            LocalEvent::Call(done) => done(),
         }
     }
 
     /// Calls the sink of a slot without holding the lock.
-    fn tell(&self, slot: u32, generation: u64, event: ProcessEvent) {
+    fn call_sink(&self, slot: u32, generation: u64, event: ProcessEvent) {
         let sink = |table: &mut Table| {
             let place = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation);
             place.and_then(|p| p.sink.take())
@@ -742,8 +766,8 @@ impl Client {
         }
     }
 
-    /// See [`super::Os::ending`].
-    pub fn ending(&self) {
+    /// See [`super::Os::begin_shutdown`].
+    pub fn begin_shutdown(&self) {
         let mut table = self.lock();
         if table.remover.is_none() && self.cgroups.is_some() {
             table.remover = Remover::start();
@@ -751,18 +775,18 @@ impl Client {
     }
 
     /// Removes the cgroups of previous generations.
-    fn tidy(&self) {
+    fn retire_stale_cgroups(&self) {
         let stale = std::mem::take(&mut self.lock().stale);
         stale.into_iter().for_each(Group::retire);
     }
 
     /// Resolves when the keeper has handed the log pipes back.
     pub async fn log_turn(&self) {
-        self.turned.notified().await;
+        self.logs_handed_over.notified().await;
     }
 }
 
-fn own_program() -> io::Result<Arc<OwnedFd>> {
+fn open_own_binary() -> io::Result<Arc<OwnedFd>> {
     use std::os::unix::fs::OpenOptionsExt;
     let mut options = std::fs::File::options();
     let file = options.read(true).custom_flags(libc::O_PATH).open("/proc/self/exe")?;
@@ -781,7 +805,7 @@ impl fmt::Debug for Client {
 impl Client {
     /// Closes the channel. The keeper of a host program then stops its services, unless it is configured to
     /// keep them.
-    pub fn leave(&self) {
+    pub fn close_channel(&self) {
         // SAFETY: the call takes no pointers, and the socket is open.
         unsafe { libc::shutdown(self.channel.get_ref().as_raw_fd(), libc::SHUT_RDWR) };
     }
@@ -789,7 +813,7 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.leave();
+        self.close_channel();
     }
 }
 

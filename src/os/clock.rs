@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use woodward_engine::Time;
 
 /// Two clock readings that are closer together than this count as simultaneous.
-const AT_ONCE: Duration = Duration::from_millis(20);
+const MAX_READ_TIME: Duration = Duration::from_millis(20);
 
 /// Returns the monotonic clock in milliseconds. It stops during a suspend, and its values are valid only
 /// within one boot.
@@ -35,7 +35,7 @@ pub fn ahead() -> i64 {
     loop {
         let (before, wall, after) = (lasting(), wall(), lasting());
         // Retry if this thread was paused between the readings. The pause would look like a clock change.
-        if after.since(before) < AT_ONCE {
+        if after.since(before) < MAX_READ_TIME {
             return wall.cast_signed() - before.0.cast_signed();
         }
     }

@@ -33,7 +33,7 @@ use nix::time::ClockId;
 use nix::unistd::Pid;
 
 /// The signals that are forwarded to the command.
-const PASSED: [Signal; 8] = [
+const FORWARDED: [Signal; 8] = [
     Signal::SIGTERM,
     Signal::SIGINT,
     Signal::SIGHUP,
@@ -51,15 +51,15 @@ pub use {BoundCommand as Guarded, DeadManTimer as Fuse};
 /// A kernel timer that kills this process unless it is renewed in time, whatever the process is doing.
 pub struct DeadManTimer {
     timer: Timer,
-    lasts: Duration,
+    timeout: Duration,
 }
 
 impl DeadManTimer {
     /// Starts the timer. This process is killed after `lasts`, unless it calls [`DeadManTimer::renew`] first.
-    pub fn arm(lasts: Duration) -> io::Result<DeadManTimer> {
+    pub fn arm(timeout: Duration) -> io::Result<DeadManTimer> {
         let end = SigevNotify::SigevSignal { signal: Signal::SIGKILL, si_value: 0 };
         let timer = Timer::new(ClockId::CLOCK_BOOTTIME, SigEvent::new(end))?;
-        let mut dead_man_timer = DeadManTimer { timer, lasts };
+        let mut dead_man_timer = DeadManTimer { timer, timeout };
         dead_man_timer.renew()?;
         Ok(dead_man_timer)
     }
@@ -72,7 +72,7 @@ impl DeadManTimer {
 
     /// Restarts the countdown.
     pub fn renew(&mut self) -> io::Result<()> {
-        self.timer.set(Expiration::OneShot(self.lasts.into()), TimerSetTimeFlags::empty())?;
+        self.timer.set(Expiration::OneShot(self.timeout.into()), TimerSetTimeFlags::empty())?;
         Ok(())
     }
 }
@@ -87,17 +87,17 @@ pub struct BoundCommand {
 impl BoundCommand {
     /// Starts the command. From now on, signals sent to this process are forwarded to it.
     pub fn start(command: &[OsString]) -> io::Result<BoundCommand> {
-        let mut set = SigSet::from_iter(PASSED);
+        let mut set = SigSet::from_iter(FORWARDED);
         set.add(Signal::SIGCHLD);
         let mut before = SigSet::empty();
         sigprocmask(SigmaskHow::SIG_BLOCK, Some(&set), Some(&mut before))?;
         let signals = SignalFd::with_flags(&set, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
-        let mut to_be = Command::new(&command[0]);
-        to_be.args(&command[1..]);
+        let mut builder = Command::new(&command[0]);
+        builder.args(&command[1..]);
         let supervisor = std::process::id();
         // SAFETY: the closure only makes system calls and does not allocate.
         unsafe {
-            to_be.pre_exec(move || {
+            builder.pre_exec(move || {
                 sigprocmask(SigmaskHow::SIG_SETMASK, Some(&before), None)?;
                 if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
                     return Err(io::Error::last_os_error());
@@ -112,7 +112,7 @@ impl BoundCommand {
         // Become a subreaper, so that the command's orphans are reparented to this process.
         // SAFETY: the call takes no pointers.
         unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1) };
-        Ok(BoundCommand { child: to_be.spawn()?, signals })
+        Ok(BoundCommand { child: builder.spawn()?, signals })
     }
 
     /// Waits for up to `longest` and forwards signals. If the command has exited, returns its exit code as a
@@ -130,7 +130,7 @@ impl BoundCommand {
                 let _ = kill(Pid::from_raw(self.child.id() as i32), signal);
             }
         }
-        self.reap();
+        self.reap_orphans();
         let ended = self.child.try_wait()?;
         Ok(ended.map(|status| {
             let signalled = status.signal().map(|signal| 128 + signal);
@@ -139,7 +139,7 @@ impl BoundCommand {
     }
 
     /// Reaps the command's orphans that have exited.
-    fn reap(&self) {
+    fn reap_orphans(&self) {
         let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         while let Ok(ended) = waitid(Id::All, peek) {
             match ended.pid() {

@@ -40,12 +40,12 @@ use super::client::Client;
 use super::process_tree::{self, MARK};
 use super::socket::Descriptor;
 use super::{Os, Program, SpawnError};
-use super::{holders, prepare, program};
+use super::{address_holders, prepare, program};
 use crate::input::hang;
 use crate::plan::{Address, Identity, Listen};
 
 /// The name prefix of descriptors that are not a service's listening socket.
-const OWN: char = '@';
+const INTERNAL_PREFIX: char = '@';
 /// Creating and removing a socket file share this purpose, so that they never overlap.
 const SOCKET_FILE: &str = "socket file";
 
@@ -59,7 +59,7 @@ type ByName = HashMap<Box<str>, Arc<OwnedFd>>;
 
 impl HeldSockets {
     /// Creates the set from the descriptors in the keeper's snapshot.
-    pub fn of(found: Vec<(String, OwnedFd)>) -> HeldSockets {
+    pub fn from_snapshot(found: Vec<(String, OwnedFd)>) -> HeldSockets {
         let open = found.into_iter().map(|(name, fd)| (name.into(), Arc::new(fd))).collect();
         HeldSockets { open: Arc::new(Mutex::new(open)) }
     }
@@ -76,7 +76,7 @@ impl Os {
         if !sockets.is_empty() {
             program::make_directories(&program.directories, &program.identity)?;
         }
-        sockets.iter().map(|socket| self.client.socket(&program.path, socket)).collect()
+        sockets.iter().map(|socket| self.client.open_socket(&program.path, socket)).collect()
     }
 
     /// Like [`Os::sockets`], but a file system that hangs delays only the returned future.
@@ -91,9 +91,10 @@ impl Os {
             open.push(match &socket.address {
                 Address::Unix(file) if !hang::is_safe(file) => {
                     let (client, path, socket) = (self.client.clone(), program.path.clone(), socket.clone());
-                    hang::in_background(SOCKET_FILE, &[file], move || client.socket(&path, &socket)).await?
+                    hang::in_background(SOCKET_FILE, &[file], move || client.open_socket(&path, &socket))
+                        .await?
                 }
-                _ => self.client.socket(&program.path, socket)?,
+                _ => self.client.open_socket(&program.path, socket)?,
             });
         }
         Ok(open)
@@ -113,25 +114,31 @@ impl Os {
 
     /// Returns the names of all open listening sockets.
     pub fn open_sockets(&self) -> Vec<Box<str>> {
-        self.client.held_sockets.lock().keys().filter(|name| !name.starts_with(OWN)).cloned().collect()
+        self.client
+            .held_sockets
+            .lock()
+            .keys()
+            .filter(|name| !name.starts_with(INTERNAL_PREFIX))
+            .cloned()
+            .collect()
     }
 
     /// Stores a descriptor in the keeper for the next daemon, replacing any with the same name.
     pub fn keep(&self, name: &str, fd: Arc<OwnedFd>) {
-        let name = format!("{OWN}{name}");
+        let name = format!("{INTERNAL_PREFIX}{name}");
         let order = Order::Put { name: name.as_bytes() };
-        self.client.order(&mut self.client.lock(), &order, vec![Descriptor::Shared(fd.clone())]);
+        self.client.send_request(&mut self.client.lock(), &order, vec![Descriptor::Shared(fd.clone())]);
         self.client.held_sockets.lock().insert(name.into(), fd);
     }
 
     /// Returns a descriptor that this daemon or an earlier one stored with [`Os::keep`].
     pub fn kept(&self, name: &str) -> Option<Arc<OwnedFd>> {
-        self.client.held_sockets.lock().get(&*format!("{OWN}{name}")).cloned()
+        self.client.held_sockets.lock().get(&*format!("{INTERNAL_PREFIX}{name}")).cloned()
     }
 
     /// Closes a stored descriptor, here and in the keeper.
     pub fn drop_kept(&self, name: &str) {
-        self.client.release_socket(&format!("{OWN}{name}"));
+        self.client.release_socket(&format!("{INTERNAL_PREFIX}{name}"));
     }
 
     /// Closes a socket here and in the keeper, and removes the file of a unix socket. New connections are
@@ -175,7 +182,7 @@ impl Listen {
 }
 
 impl Client {
-    fn socket(&self, path: &str, wanted: &Listen) -> Result<Arc<OwnedFd>, SpawnError> {
+    fn open_socket(&self, path: &str, wanted: &Listen) -> Result<Arc<OwnedFd>, SpawnError> {
         let name = wanted.key();
         let step = |source| SpawnError::Step { step: format!("socket {}", name), source };
         // The file system calls below may hang, so they hold neither the lock nor the socket, which a stop has to close.
@@ -188,13 +195,19 @@ impl Client {
                 return Ok(socket);
             }
         }
-        let socket = match make(wanted) {
+        let socket = match create_socket(wanted) {
             Err(taken) if taken.raw_os_error() == Some(libc::EADDRINUSE) => {
-                let alone = self.left_alone(path);
-                let mut inherited = alone.iter().copied().flat_map(foreign);
-                let socket = inherited.find(|socket| is_bound(socket, &wanted.address));
-                let socket =
-                    socket.ok_or_else(|| step(who_has(&wanted.address, taken, &alone, holders::LIMIT)))?;
+                let alone = self.spared_processes(path);
+                let mut inherited = alone.iter().copied().flat_map(copy_sockets_from);
+                let socket = inherited.find(|socket| listens_on(socket, &wanted.address));
+                let socket = socket.ok_or_else(|| {
+                    step(explain_address_in_use(
+                        &wanted.address,
+                        taken,
+                        &alone,
+                        address_holders::CPU_TIME_LIMIT,
+                    ))
+                })?;
                 set_access(wanted).and_then(|()| set_backlog(&socket, wanted)).map_err(step)?;
                 socket
             }
@@ -202,31 +215,31 @@ impl Client {
         };
         let socket = Arc::new(socket);
         let order = Order::Put { name: name.as_bytes() };
-        self.order(&mut self.lock(), &order, vec![Descriptor::Shared(socket.clone())]);
+        self.send_request(&mut self.lock(), &order, vec![Descriptor::Shared(socket.clone())]);
         self.held_sockets.lock().insert(name.into(), socket.clone());
         Ok(socket)
     }
 
     /// Returns the spared processes of this service and of the other instances of its template.
-    fn left_alone(&self, path: &str) -> Vec<i32> {
+    fn spared_processes(&self, path: &str) -> Vec<i32> {
         let template = path.split('#').next().unwrap_or(path);
         let Some(cgroups) = &self.cgroups else {
             return woodward_keeper::process_tree(&[], &[format!("{MARK}={template}#").into_bytes()]);
         };
         let is_its = |group: &&Group| {
-            let place = cgroups.place(group.directory()).unwrap_or_default();
+            let place = cgroups.relative_path(group.directory()).unwrap_or_default();
             let service = place.rsplit_once('/').map_or("", |(service, _)| service);
             service.split('#').next() == Some(template)
         };
         // Ignore the lease here. It is checked when the service starts.
-        let alone = cgroup::left_alone(&cgroups.all(), |_| true);
+        let alone = cgroup::spared_groups(&cgroups.all(), |_| true);
         alone.iter().filter(is_its).flat_map(Group::all_processes).collect()
     }
 
     /// Closes a descriptor here and in the keeper. Returns the socket file that is left to remove, if any.
     fn release_socket(&self, name: &str) -> Option<PathBuf> {
         self.held_sockets.lock().remove(name)?;
-        self.order(&mut self.lock(), &Order::Drop { name: name.as_bytes() }, Vec::new());
+        self.send_request(&mut self.lock(), &Order::Drop { name: name.as_bytes() }, Vec::new());
         name.strip_prefix(Listen::UNIX).map(PathBuf::from)
     }
 
@@ -253,14 +266,14 @@ impl Client {
             let open = self.held_sockets.lock();
             sockets.iter().filter(|wanted| !open.contains_key(&*wanted.key())).collect()
         };
-        let process = self.found_as(path, generation);
+        let process = self.found_generation(path, generation);
         let Some(pid) = process.map(|f| f.pid).filter(|pid| *pid > 0 && !lost.is_empty()) else { return };
-        for socket in foreign(pid) {
-            let Some(wanted) = lost.iter().find(|wanted| is_bound(&socket, &wanted.address)) else {
+        for socket in copy_sockets_from(pid) {
+            let Some(wanted) = lost.iter().find(|wanted| listens_on(&socket, &wanted.address)) else {
                 continue;
             };
             let (name, socket) = (wanted.key(), Arc::new(socket));
-            self.order(
+            self.send_request(
                 &mut self.lock(),
                 &Order::Put { name: name.as_bytes() },
                 vec![Descriptor::Shared(socket.clone())],
@@ -284,22 +297,22 @@ impl Client {
 ///
 /// Only an operator stops spared processes, so the message suggests a `kill` command for them. It does so
 /// only after a complete search, because killing some of them would not free the address.
-fn who_has(address: &Address, taken: io::Error, alone: &[i32], limit: Duration) -> io::Error {
-    let (holders, all) = holders::of(address, limit);
+fn explain_address_in_use(address: &Address, taken: io::Error, spared: &[i32], limit: Duration) -> io::Error {
+    let (holders, all) = address_holders::find(address, limit);
     let alone: Vec<String> =
-        holders.iter().filter(|pid| all && alone.contains(pid)).map(ToString::to_string).collect();
+        holders.iter().filter(|pid| all && spared.contains(pid)).map(ToString::to_string).collect();
     let remedy = match alone.as_slice() {
         [] => String::new(),
         pids => format!(", left running by an earlier stop: `kill {}` frees it", pids.join(" ")),
     };
-    match process_tree::told(holders) {
+    match process_tree::describe(holders) {
         Some(who) => io::Error::new(taken.kind(), format!("Address already in use by {who}{remedy}")),
         None => taken,
     }
 }
 
 /// Duplicates the sockets of another process, as far as permissions allow.
-fn foreign(pid: i32) -> Vec<OwnedFd> {
+fn copy_sockets_from(pid: i32) -> Vec<OwnedFd> {
     // SAFETY: the call takes no pointers, and the descriptor is new.
     let process = unsafe {
         let fd = libc::syscall(libc::SYS_pidfd_open, pid, 0);
@@ -325,7 +338,7 @@ fn foreign(pid: i32) -> Vec<OwnedFd> {
 }
 
 /// Returns whether this is the socket that listens on `address`, as opposed to a connection accepted from it.
-fn is_bound(socket: &OwnedFd, address: &Address) -> bool {
+fn listens_on(socket: &OwnedFd, address: &Address) -> bool {
     let fd = socket.as_raw_fd();
     let kind = getsockopt(socket, sockopt::SockType);
     let accepts = getsockopt(socket, sockopt::AcceptConn).unwrap_or(false);
@@ -339,22 +352,22 @@ fn is_bound(socket: &OwnedFd, address: &Address) -> bool {
             // `UdpSocket` is used only to read the local address, which works for any socket type.
             let bound = socket.try_clone().and_then(|copy| UdpSocket::from(copy).local_addr()).ok();
             let wanted = Address::parse(text).ok();
-            right && bound.is_some() && (bound == wanted || bound == wanted.and_then(without_ipv6))
+            right && bound.is_some() && (bound == wanted || bound == wanted.and_then(ipv4_wildcard))
         }
     }
 }
 
-fn make(wanted: &Listen) -> io::Result<OwnedFd> {
+fn create_socket(wanted: &Listen) -> io::Result<OwnedFd> {
     match &wanted.address {
         Address::Stream(text) => {
-            let socket = OwnedFd::from(bound(parse(text)?, TcpListener::bind)?);
+            let socket = OwnedFd::from(bind_with_fallback(parse(text)?, TcpListener::bind)?);
             // Call `listen` again to set the configured backlog.
             listen(&socket, backlog(wanted)?)?;
             Ok(socket)
         }
-        Address::Datagram(text) => Ok(bound(parse(text)?, UdpSocket::bind)?.into()),
+        Address::Datagram(text) => Ok(bind_with_fallback(parse(text)?, UdpSocket::bind)?.into()),
         Address::Unix(file) => {
-            let socket = unix(file, wanted.mode)?;
+            let socket = bind_unix(file, wanted.mode)?;
             set_access(wanted)?;
             listen(&socket, backlog(wanted)?)?;
             Ok(socket)
@@ -371,33 +384,33 @@ fn backlog(wanted: &Listen) -> io::Result<Backlog> {
 }
 
 /// Binds an internet socket. On a host without IPv6, the IPv6 wildcard address falls back to the IPv4 one.
-fn bound<S>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<S>) -> io::Result<S> {
+fn bind_with_fallback<S>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<S>) -> io::Result<S> {
     match bind(address) {
         Err(e) if matches!(e.raw_os_error(), Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL)) => {
-            without_ipv6(address).map_or(Err(e), bind)
+            ipv4_wildcard(address).map_or(Err(e), bind)
         }
         other => other,
     }
 }
 
 /// Returns the IPv4 wildcard address if `address` is the IPv6 wildcard.
-fn without_ipv6(address: SocketAddr) -> Option<SocketAddr> {
+fn ipv4_wildcard(address: SocketAddr) -> Option<SocketAddr> {
     let all = address.is_ipv6() && address.ip().is_unspecified();
     all.then(|| SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port())))
 }
 
 /// Binds a unix socket whose file is never more accessible than `mode`. A stale socket file is replaced, but
 /// one that is in use is not.
-fn unix(file: &Path, mode: u32) -> io::Result<OwnedFd> {
+fn bind_unix(file: &Path, mode: u32) -> io::Result<OwnedFd> {
     let address = UnixAddr::new(file)?;
     if let Some(dir) = file.parent() {
-        program::make_way(dir)?;
+        program::create_public_dirs(dir)?;
     }
     match fs::symlink_metadata(file) {
         Ok(meta) if !meta.file_type().is_socket() => {
             return Err(io::Error::other("a file with this name exists and is not a socket"));
         }
-        Ok(_) if is_served(&address)? => return Err(io::Error::from_raw_os_error(libc::EADDRINUSE)),
+        Ok(_) if is_in_use(&address)? => return Err(io::Error::from_raw_os_error(libc::EADDRINUSE)),
         Ok(_) => fs::remove_file(file)?,
         Err(_) => {}
     }
@@ -411,7 +424,7 @@ fn unix(file: &Path, mode: u32) -> io::Result<OwnedFd> {
 
 /// Returns whether a socket of any type is bound to this address. The check does not block, because a stopped
 /// process accepts no connections and its backlog may be full.
-fn is_served(address: &UnixAddr) -> io::Result<bool> {
+fn is_in_use(address: &UnixAddr) -> io::Result<bool> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let asking = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
     let answer = connect(asking.as_raw_fd(), address);
@@ -423,7 +436,7 @@ fn set_access(wanted: &Listen) -> io::Result<()> {
     let Address::Unix(file) = &wanted.address else { return Ok(()) };
     fs::set_permissions(file, Permissions::from_mode(wanted.mode))?;
     let identity = Identity { user: wanted.user.clone(), group: wanted.group.clone(), ..Identity::default() };
-    match program::ids(&identity).map_err(io::Error::other)? {
+    match program::resolve_ids(&identity).map_err(io::Error::other)? {
         Some(ids) => std::os::unix::fs::chown(file, Some(ids.uid), Some(ids.gid)),
         None => Ok(()),
     }
@@ -443,25 +456,26 @@ mod tests {
     use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 
     #[test]
-    fn whoever_keeps_an_address_from_a_service_is_named() {
+    fn an_address_in_use_error_names_the_process() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = Address::Stream(listener.local_addr().expect("its address").to_string());
         let own = std::process::id() as i32;
         let taken = || io::Error::from_raw_os_error(libc::EADDRINUSE);
-        let text = |alone: &[i32]| who_has(&address, taken(), alone, Duration::MAX).to_string();
+        let text =
+            |alone: &[i32]| explain_address_in_use(&address, taken(), alone, Duration::MAX).to_string();
         let found = text(&[]);
         assert!(found.contains("Address already in use by ") && found.contains(&own.to_string()), "{found}");
         assert!(!found.contains("kill"), "{found}");
         assert!(text(&[own]).ends_with(&format!("`kill {own}` frees it")), "{}", text(&[own]));
-        let unfinished = who_has(&address, taken(), &[own], Duration::ZERO);
+        let unfinished = explain_address_in_use(&address, taken(), &[own], Duration::ZERO);
         assert_eq!(unfinished.to_string(), taken().to_string());
     }
 
     #[test]
-    fn a_socket_that_somebody_has_is_left_alone_and_one_of_the_dead_is_replaced() {
+    fn a_unix_socket_in_use_is_kept_and_a_stale_one_is_replaced() {
         let bed = tempfile::tempdir().expect("a directory");
         let [busy, datagram, dead] = ["busy", "datagram", "dead"].map(|name| bed.path().join(name));
-        let taken = |file: &Path| unix(file, 0o600).err().and_then(|error| error.raw_os_error());
+        let taken = |file: &Path| bind_unix(file, 0o600).err().and_then(|error| error.raw_os_error());
 
         let listener = UnixListener::bind(&busy).expect("a socket");
         listen(&listener, Backlog::new(0).expect("a number")).expect("fewer may wait");
@@ -472,7 +486,7 @@ mod tests {
         assert_eq!(taken(&datagram), Some(libc::EADDRINUSE));
 
         drop(UnixListener::bind(&dead).expect("a socket"));
-        crate::os::tests::closed_everywhere();
+        crate::os::tests::wait_for_pending_execs();
         assert_eq!(taken(&dead), None);
     }
 }

@@ -30,52 +30,54 @@ const NAME: &str = "woodward-keeper";
 const PRELOAD: &str = "LD_PRELOAD";
 
 /// Whether the constructor has run. If it has, it also runs when this program is executed again.
-static RUNS: AtomicBool = AtomicBool::new(false);
+static CONSTRUCTOR_RAN: AtomicBool = AtomicBool::new(false);
 
 #[used]
 #[unsafe(link_section = ".init_array")]
-static FIRST: extern "C" fn() = first;
+static CONSTRUCTOR: extern "C" fn() = constructor;
 
 /// What happens to the services and the state directory when the host program exits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ways {
+pub(crate) struct KeeperOptions {
     /// The services outlive the program.
-    pub(crate) keeps: bool,
+    pub(crate) keep_services: bool,
     /// The state directory is removed when the keeper exits.
-    pub(crate) removes: bool,
+    pub(crate) remove_state: bool,
 }
 
 /// The reason why a keeper could not be started.
 #[derive(Debug)]
-pub(crate) enum NoKeeper {
+pub(crate) enum KeeperError {
     /// Another program is using the state directory.
-    Taken,
+    StateInUse,
     /// This program cannot be executed a second time.
-    Impossible(io::Error),
+    CannotExecute(io::Error),
 }
 
 /// Starts a keeper for this state directory, or connects to the one that an earlier program left running.
 /// Returns the channel for [`super::Os::connect`].
-pub(crate) fn start(state: &Path, ways: Ways) -> Result<OwnedFd, NoKeeper> {
-    if ways.keeps
+pub(crate) fn start(state: &Path, options: KeeperOptions) -> Result<OwnedFd, KeeperError> {
+    if options.keep_services
         && let Ok(channel) = woodward_keeper::knock(state)
     {
         return Ok(channel);
     }
-    if !RUNS.load(Ordering::Relaxed) {
-        return Err(NoKeeper::Impossible(io::Error::other("the library's constructor has not run in this program")));
+    if !CONSTRUCTOR_RAN.load(Ordering::Relaxed) {
+        return Err(KeeperError::CannotExecute(io::Error::other(
+            "the library's constructor has not run in this program",
+        )));
     }
-    let (ours, theirs) = woodward_keeper::channel().map_err(NoKeeper::Impossible)?;
+    let (ours, theirs) = woodward_keeper::channel().map_err(KeeperError::CannotExecute)?;
     let number = theirs.as_raw_fd();
     #[expect(clippy::disallowed_methods, reason = "the keeper spawns everything but itself")]
     let mut command = Command::new("/proc/self/exe");
     command.arg0(NAME).arg(state).arg(number.to_string());
-    command.arg(if ways.keeps { "keeps" } else { "ends" }).arg(if ways.removes {
+    command.arg(if options.keep_services { "keeps" } else { "ends" }).arg(if options.remove_state {
         "removes"
     } else {
         "leaves"
     });
-    if let Some(library) = library().map_err(NoKeeper::Impossible)? {
+    if let Some(library) = shared_library_path().map_err(KeeperError::CannotExecute)? {
         command.env(PRELOAD, library);
     }
     // SAFETY: the closure makes one system call, which is safe between fork and exec.
@@ -87,16 +89,16 @@ pub(crate) fn start(state: &Path, ways: Ways) -> Result<OwnedFd, NoKeeper> {
     }
     match command.status() {
         Ok(status) if status.success() => Ok(ours),
-        Ok(status) if status.code() == Some(TRY_AGAIN.into()) => Err(NoKeeper::Taken),
-        Ok(status) => Err(NoKeeper::Impossible(io::Error::other(status.to_string()))),
+        Ok(status) if status.code() == Some(TRY_AGAIN.into()) => Err(KeeperError::StateInUse),
+        Ok(status) => Err(KeeperError::CannotExecute(io::Error::other(status.to_string()))),
         // The kernel or other code in this program has already reaped the child.
         Err(error) if error.raw_os_error() == Some(libc::ECHILD) => Ok(ours),
-        Err(error) => Err(NoKeeper::Impossible(error)),
+        Err(error) => Err(KeeperError::CannotExecute(error)),
     }
 }
 
 /// Waits up to `within` for a keeper to exit. By then it has cleaned up its cgroups and its state directory.
-pub(crate) fn gone(keeper: i32, within: Duration) {
+pub(crate) fn wait_for_exit(keeper: i32, within: Duration) {
     // SAFETY: the call takes no pointers, and the descriptor is new.
     let keeper = unsafe {
         match libc::syscall(libc::SYS_pidfd_open, keeper, 0) as i32 {
@@ -119,13 +121,13 @@ pub(crate) fn gone(keeper: i32, within: Duration) {
 
 /// Returns whether executing this program can run the stage. That fails for a shared library, which may not
 /// be loaded in the new process.
-pub(super) fn can_be_staged() -> bool {
-    RUNS.load(Ordering::Relaxed) && library().is_ok_and(|library| library.is_none())
+pub(super) fn can_run_stage() -> bool {
+    CONSTRUCTOR_RAN.load(Ordering::Relaxed) && shared_library_path().is_ok_and(|library| library.is_none())
 }
 
 /// Returns the path of this library if it is a shared object, or `None` if it is linked into the program.
-fn library() -> io::Result<Option<PathBuf>> {
-    let of = |address: *const libc::c_void| {
+fn shared_library_path() -> io::Result<Option<PathBuf>> {
+    let object_at = |address: *const libc::c_void| {
         // SAFETY: a zeroed `Dl_info` is valid, and the name is a C string that the loader keeps alive.
         unsafe {
             let mut info: libc::Dl_info = std::mem::zeroed();
@@ -136,7 +138,8 @@ fn library() -> io::Result<Option<PathBuf>> {
     };
     // SAFETY: the calls take no pointers.
     let (headers, secure) = unsafe { (libc::getauxval(libc::AT_PHDR), libc::getauxval(libc::AT_SECURE)) };
-    let (Some((own, file)), Some((program, _))) = (of(first as *const libc::c_void), of(headers as *const _))
+    let (Some((own, file)), Some((program, _))) =
+        (object_at(constructor as *const libc::c_void), object_at(headers as *const _))
     else {
         // The program is statically linked.
         return Ok(None);
@@ -151,8 +154,8 @@ fn library() -> io::Result<Option<PathBuf>> {
 }
 
 /// Runs before `main` in every program that links this library.
-extern "C" fn first() {
-    RUNS.store(true, Ordering::Relaxed);
+extern "C" fn constructor() {
+    CONSTRUCTOR_RAN.store(true, Ordering::Relaxed);
     let mut start = [0; NAME.len() + 1];
     // Read into a stack buffer, so that an ordinary run of the program allocates nothing here.
     let read = std::fs::File::open("/proc/self/cmdline").and_then(|mut file| file.read(&mut start));
@@ -163,28 +166,28 @@ extern "C" fn first() {
     }
     let line = std::fs::read("/proc/self/cmdline").unwrap_or_default();
     let line = line.strip_suffix(b"\0").unwrap_or(&line);
-    let words: Vec<OsString> =
+    let args: Vec<OsString> =
         line.split(|byte| *byte == 0).map(|word| OsStr::from_bytes(word).to_owned()).collect();
     if is_keeper {
-        keep(&words[1..]);
+        run_keeper(&args[1..]);
     } else {
         // This returns only on failure, which it has already reported.
-        stage::enter(words.into_iter().skip(2));
+        stage::enter(args.into_iter().skip(2));
     }
     // SAFETY: none of the program's own code has run, so there is nothing to clean up.
     unsafe { libc::_exit(126) };
 }
 
 /// Runs the keeper with the given command-line arguments, and exits.
-fn keep(words: &[OsString]) -> ! {
+fn run_keeper(args: &[OsString]) -> ! {
     let leave = |code: u8| -> ! {
         // SAFETY: none of the program's own code has run, so there is nothing to clean up.
         unsafe { libc::_exit(code.into()) }
     };
-    let [state, channel, keeps, removes] = words else { leave(1) };
+    let [state, channel, keeps, removes] = args else { leave(1) };
     let Some(channel) = channel.to_str().and_then(|text| text.parse().ok()) else { leave(1) };
-    close_others(channel);
-    let Ok((mut told, mut tell)) = io::pipe() else { leave(1) };
+    close_inherited(channel);
+    let Ok((mut status_reader, mut status_writer)) = io::pipe() else { leave(1) };
     // SAFETY: the process has only one thread, and the name is a valid C string.
     unsafe {
         libc::setsid();
@@ -192,25 +195,25 @@ fn keep(words: &[OsString]) -> ! {
             0 => {}
             child if child < 0 => leave(1),
             _ => {
-                drop(tell);
+                drop(status_writer);
                 let mut code = [1];
                 // If nothing is read, the keeper has died and the code stays 1.
-                let _ = told.read(&mut code);
+                let _ = status_reader.read(&mut code);
                 leave(code[0])
             }
         }
         libc::prctl(libc::PR_SET_NAME, c"woodward-keeper".as_ptr());
     }
-    drop(told);
+    drop(status_reader);
     // SAFETY: the host program passed this descriptor, and nothing else owns it.
     let channel = unsafe { OwnedFd::from_raw_fd(channel) };
     let state = PathBuf::from(state);
     let host = Host { state: &state, channel, keeps: keeps == "keeps" };
-    let ready = || drop(tell.write_all(&[0]));
+    let ready = || drop(status_writer.write_all(&[0]));
     let served = woodward_keeper::host(host, ready, || sweep(&state));
     if let Err(code) = served {
         // Do not remove the state directory, because another program may be using it.
-        drop(tell.write_all(&[code]));
+        drop(status_writer.write_all(&[code]));
         leave(code);
     }
     if removes == "removes" {
@@ -221,7 +224,7 @@ fn keep(words: &[OsString]) -> ! {
 }
 
 /// Closes the descriptors that were inherited from the host program, except stdio and the channel.
-fn close_others(channel: RawFd) {
+fn close_inherited(channel: RawFd) {
     let open = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let numbers: Vec<RawFd> = open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for fd in numbers.into_iter().filter(|fd| *fd > 2 && *fd != channel) {
@@ -238,7 +241,7 @@ mod tests {
     extern "C" fn handle(_: i32) {}
 
     #[test]
-    fn a_signal_that_the_program_handles_ends_no_wait_for_its_keeper() {
+    fn a_handled_signal_does_not_interrupt_the_wait_for_the_keeper() {
         let mut keeper = Command::new("sleep").arg("1000").spawn().expect("a process");
         let (pid, over) = (keeper.id() as i32, AtomicBool::new(false));
         let handler: extern "C" fn(i32) = handle;
@@ -250,7 +253,7 @@ mod tests {
             let waiting = scope.spawn(move || {
                 // SAFETY: the call takes no arguments.
                 tell.send(unsafe { libc::pthread_self() }).expect("the test waits for it");
-                gone(pid, Duration::from_secs(3600));
+                wait_for_exit(pid, Duration::from_secs(3600));
                 over.load(Ordering::SeqCst)
             });
             let thread = told.recv().expect("its name");

@@ -30,18 +30,18 @@ use woodward_keeper::wire::{MESSAGE, NAME, Order};
 
 use super::cgroup::Cgroups;
 use super::client::Client;
-use super::group::TreeGroup;
 use super::socket::Descriptor;
+use super::tree_group::TreeGroup;
 use super::{Os, process_tree};
 
 /// If a timer fires this much too late, this process was stalled. It then waits once more before it blames
 /// the keeper.
-const LATE: Duration = Duration::from_millis(50);
+const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 /// How long to wait for the bound groups to become empty after the keeper has died.
-const EMPTY: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of a group's netlink messages. It leaves space for the record header and the name in a
 /// message to the keeper.
-const ROOM: usize = MESSAGE / 2;
+const MAX_RENEWALS_SIZE: usize = MESSAGE / 2;
 
 /// The names that these types had in version 0.1.
 #[doc(hidden)]
@@ -226,19 +226,19 @@ impl LeaseError {
 // ---- the daemon's copy of the lease state ----
 
 /// Tracks the keeper's lease reports, and kills the bound groups if the keeper fails.
-pub(super) struct Watch {
+pub(super) struct LeaseTracker {
     /// A pidfd of the keeper, or `None` if the keeper is a thread of this program or is not its parent.
     keeper: Option<OwnedFd>,
-    held: Option<Held>,
-    known: Mutex<Known>,
+    initial: Option<Held>,
+    state: Mutex<TrackerState>,
 }
 
-struct Known {
-    standing: Standing,
+struct TrackerState {
+    status: Standing,
     hold: Duration,
-    groups: BTreeMap<Arc<str>, Bound>,
+    groups: BTreeMap<Arc<str>, BoundGroup>,
     /// The keeper has died, or the daemon has given up on it.
-    unguarded: bool,
+    keeper_lost: bool,
     events: UnboundedSender<LeaseEvent>,
     receiver: Option<UnboundedReceiver<LeaseEvent>>,
     on_fired: Option<Arc<dyn Fn(Term) + Send + Sync>>,
@@ -250,46 +250,46 @@ struct Watchdog {
     path: PathBuf,
     timeout: Duration,
     /// The device has been passed to the keeper, or the failure to open it has been reported.
-    asked: bool,
+    attempted: bool,
 }
 
-struct Bound {
+struct BoundGroup {
     /// The group's cgroup, or `None` without cgroups.
     group: Option<TreeGroup>,
     kill: Option<File>,
 }
 
-impl Watch {
+impl LeaseTracker {
     /// Creates the tracker from the keeper's PID and the lease state in its snapshot.
     pub fn new(
         keeper: i32,
         standing: Option<Standing>,
         bound: Vec<(Arc<str>, u64)>,
         cgroups: Option<&Cgroups>,
-    ) -> Watch {
+    ) -> LeaseTracker {
         let of_tree = |name: &Arc<str>| {
-            let group = cgroups.map(|cgroups| TreeGroup::of(cgroups, name));
+            let group = cgroups.map(|cgroups| TreeGroup::new(cgroups, name));
             let kill = group.as_ref().and_then(|group| group.kill_file().ok()).map(File::from);
-            Bound { group, kill }
+            BoundGroup { group, kill }
         };
         let (events, receiver) = unbounded_channel();
         let time = |at: u64| (at > 0).then_some(Time(at));
-        let held = standing.map(|standing| Held {
+        let initial = standing.map(|standing| Held {
             term: Term(standing.term),
             fired: time(standing.fired),
             deadline: time(standing.deadline),
             armed: standing.armed,
             groups: bound.iter().map(|(group, term)| (group.clone(), Term(*term))).collect(),
-            means: means(standing.means),
+            means: decode_means(standing.means),
         });
-        Watch {
-            keeper: parent(keeper),
-            held,
-            known: Mutex::new(Known {
-                standing: standing.unwrap_or_default(),
+        LeaseTracker {
+            keeper: parent_pidfd(keeper),
+            initial,
+            state: Mutex::new(TrackerState {
+                status: standing.unwrap_or_default(),
                 hold: Duration::MAX,
                 groups: bound.iter().map(|(name, _)| (name.clone(), of_tree(name))).collect(),
-                unguarded: false,
+                keeper_lost: false,
                 events,
                 receiver: Some(receiver),
                 on_fired: None,
@@ -298,40 +298,40 @@ impl Watch {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, TrackerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Handles a lease status report from the keeper, and emits an event for each change.
-    pub fn heard(&self, standing: Standing) {
+    pub fn handle_status(&self, standing: Standing) {
         let mut known = self.lock();
-        let before = std::mem::replace(&mut known.standing, standing);
-        if known.unguarded {
+        let before = std::mem::replace(&mut known.status, standing);
+        if known.keeper_lost {
             return;
         }
         if before.means & !standing.means & renewals::WATCHDOG != 0
             && let Some(watchdog) = &mut known.watchdog
         {
             // The keeper closed the device cleanly because no group was bound, so it must be passed again.
-            watchdog.asked = false;
+            watchdog.attempted = false;
         }
         let term = Term(standing.term);
-        let tell = |event| {
+        let emit = |event| {
             // Without a cluster there is no receiver.
             let _ = known.events.send(event);
         };
         if standing.term != before.term {
-            tell(LeaseEvent::Began { term, means: means(standing.means) });
+            emit(LeaseEvent::Began { term, means: decode_means(standing.means) });
         }
         if standing.armed > 0 && (standing.term, standing.armed) != (before.term, before.armed) {
             let (messages, errno) = (standing.refused, standing.errno);
             let refused = (messages > 0).then_some(Refusal { messages, errno });
-            tell(LeaseEvent::Armed { term, number: standing.armed, refused });
+            emit(LeaseEvent::Armed { term, number: standing.armed, refused });
         }
         if standing.fired > 0 && (standing.term, standing.fired) != (before.term, before.fired) {
             let on_fired = known.on_fired.clone();
             let ahead = Duration::from_millis(standing.ahead.into());
-            tell(LeaseEvent::Fired { term, at: Time(standing.fired), ahead });
+            emit(LeaseEvent::Fired { term, at: Time(standing.fired), ahead });
             drop(known);
             if let Some(on_fired) = on_fired {
                 on_fired(term);
@@ -341,24 +341,26 @@ impl Watch {
 
     /// Returns whether the tree of this path is bound to the lease. If it is, the keeper may use its
     /// `cgroup.kill` at any time.
-    pub fn binds(&self, path: &str) -> bool {
+    pub fn is_bound(&self, path: &str) -> bool {
         self.lock().groups.contains_key(path.split('/').next().unwrap_or(path))
     }
 
     /// Kills all bound groups without the keeper. `leaders` are the known main processes.
-    fn kill(&self, leaders: &Leaders) {
+    fn kill_bound_groups(&self, leaders: &SessionLeaders) {
         for (name, bound) in &mut self.lock().groups {
             if bound.kill.as_mut().is_some_and(|kill| kill.write_all(b"1").is_ok()) {
                 continue;
             }
             match &bound.group {
                 Some(group) => group.kill(),
-                None => process_tree::of_tree(name, &leaders.of(name)).into_iter().for_each(kill_process),
+                None => process_tree::tree_processes(name, &leaders.in_tree(name))
+                    .into_iter()
+                    .for_each(kill_process),
             }
         }
     }
 
-    fn signal(&self, signal: i32) {
+    fn signal_keeper(&self, signal: i32) {
         if let Some(keeper) = &self.keeper {
             // SAFETY: a null `siginfo_t` pointer is allowed.
             unsafe { libc::syscall(libc::SYS_pidfd_send_signal, keeper.as_raw_fd(), signal, 0usize, 0) };
@@ -367,23 +369,23 @@ impl Watch {
 
     /// Kills all bound groups because the keeper is dead or unresponsive. Emits [`LeaseEvent::Unguarded`] the
     /// first time.
-    fn unguarded(&self, leaders: &Leaders) {
-        self.kill(leaders);
+    fn mark_keeper_lost(&self, leaders: &SessionLeaders) {
+        self.kill_bound_groups(leaders);
         let mut known = self.lock();
-        if !std::mem::replace(&mut known.unguarded, true) && !known.groups.is_empty() {
+        if !std::mem::replace(&mut known.keeper_lost, true) && !known.groups.is_empty() {
             let _ = known.events.send(LeaseEvent::Unguarded);
         }
     }
 
     fn is_answered(&self, term: u64, number: u64) -> bool {
         let known = self.lock();
-        let Standing { term: standing, armed, fired, .. } = known.standing;
-        known.unguarded || standing != term || armed >= number || fired > 0
+        let Standing { term: standing, armed, fired, .. } = known.status;
+        known.keeper_lost || standing != term || armed >= number || fired > 0
     }
 }
 
 /// Returns a pidfd for this PID if it is the parent of this process.
-fn parent(pid: i32) -> Option<OwnedFd> {
+fn parent_pidfd(pid: i32) -> Option<OwnedFd> {
     // SAFETY: the calls take no pointers, and the descriptor is new.
     unsafe {
         let fd = libc::syscall(libc::SYS_pidfd_open, pid, 0) as i32;
@@ -398,7 +400,7 @@ fn kill_process(pid: i32) {
     unsafe { libc::kill(pid, libc::SIGKILL) };
 }
 
-fn means(bits: u8) -> Means {
+fn decode_means(bits: u8) -> Means {
     Means {
         memory: bits & renewals::MEMORY != 0,
         real_time: bits & renewals::REAL_TIME != 0,
@@ -427,16 +429,16 @@ impl Os {
     /// Use this for processes that an earlier keeper left behind, and after a lease has expired.
     pub async fn sweep_group(&self, group: &str, within: Duration) -> Result<(), Vec<i32>> {
         let tree = self.tree_group(group);
-        let leaders = self.client.leaders().of(group);
+        let leaders = self.client.session_leaders().in_tree(group);
         let cleared = async {
             match &tree {
                 Some(tree) => tree.cleared().await,
-                None => process_tree::tree_cleared(group, &leaders).await,
+                None => process_tree::kill_tree(group, &leaders).await,
             }
         };
         match tokio::time::timeout(within, cleared).await {
             Ok(()) => Ok(()),
-            Err(_) => Err(left(tree.as_ref(), group, &leaders))
+            Err(_) => Err(remaining_processes(tree.as_ref(), group, &leaders))
                 .or_else(|left| if left.is_empty() { Ok(()) } else { Err(left) }),
         }
     }
@@ -444,64 +446,64 @@ impl Os {
 
 /// The PIDs of main processes, with their service paths. Each PID identifies a session, even after the
 /// process has exited.
-struct Leaders(Vec<(Arc<str>, i32)>);
+struct SessionLeaders(Vec<(Arc<str>, i32)>);
 
-impl Leaders {
+impl SessionLeaders {
     /// Returns the session leaders of one tree.
-    fn of(&self, tree: &str) -> Vec<i32> {
+    fn in_tree(&self, tree: &str) -> Vec<i32> {
         let of_it = self.0.iter().filter(|(path, _)| path.split('/').next() == Some(tree));
         of_it.map(|(_, pid)| *pid).collect()
     }
 }
 
 /// Returns the remaining processes of a failover group.
-fn left(tree: Option<&TreeGroup>, group: &str, leaders: &[i32]) -> Vec<i32> {
-    tree.map_or_else(|| process_tree::of_tree(group, leaders), TreeGroup::processes)
+fn remaining_processes(tree: Option<&TreeGroup>, group: &str, leaders: &[i32]) -> Vec<i32> {
+    tree.map_or_else(|| process_tree::tree_processes(group, leaders), TreeGroup::processes)
 }
 
 impl Lease {
     /// Returns the lease state from when this daemon started, or `None` if the keeper had never begun a term.
     pub fn found(&self) -> Option<Held> {
-        self.watch().held.clone()
+        self.tracker().initial.clone()
     }
 
     /// Returns the stream of lease events. Only the first call gets the live receiver.
     pub fn events(&self) -> UnboundedReceiver<LeaseEvent> {
-        self.watch().lock().receiver.take().unwrap_or_else(|| unbounded_channel().1)
+        self.tracker().lock().receiver.take().unwrap_or_else(|| unbounded_channel().1)
     }
 
     /// Sets a callback for the end of a term. It runs before the exits of the killed processes are delivered.
     /// It is called on the daemon's main thread and must not block.
     pub fn on_fired(&self, called: impl Fn(Term) + Send + Sync + 'static) {
-        self.watch().lock().on_fired = Some(Arc::new(called));
+        self.tracker().lock().on_fired = Some(Arc::new(called));
     }
 
     /// Begins a term whose number must be higher than all earlier ones, ending any active term. A deadline
     /// may be at most `hold` in the future. The keeper confirms with [`LeaseEvent::Began`].
     pub fn begin(&self, term: Term, hold: Duration) -> Result<(), LeaseError> {
-        if self.watch().keeper.is_none() {
+        if self.tracker().keeper.is_none() {
             return Err(LeaseError::Library);
         }
-        let mut known = self.watch().lock();
-        if known.unguarded {
+        let mut known = self.tracker().lock();
+        if known.keeper_lost {
             return Err(LeaseError::Unguarded);
         }
         known.hold = hold;
         drop(known);
-        self.order(&Order::Begin { term: term.0, hold: hold.as_millis() as u64 }, Vec::new());
+        self.send_request(&Order::Begin { term: term.0, hold: hold.as_millis() as u64 }, Vec::new());
         Ok(())
     }
 
     /// Changes how far in the future a deadline of the active term may be. The keeper must support this
     /// ([`Means::lengthens`]). The timeout for the keeper's answers stays the same.
     pub fn lengthen(&self, term: Term, hold: Duration) {
-        self.order(&Order::Begin { term: term.0, hold: hold.as_millis() as u64 }, Vec::new());
+        self.send_request(&Order::Begin { term: term.0, hold: hold.as_millis() as u64 }, Vec::new());
     }
 
     /// Sets the lease time when a daemon resumes an existing term. The timeout for the keeper's answers is
     /// derived from it.
     pub fn resume(&self, hold: Duration) {
-        self.watch().lock().hold = hold;
+        self.tracker().lock().hold = hold;
     }
 
     /// Binds a failover group to a term, so that it is killed when the term ends. For a group that is already
@@ -510,13 +512,14 @@ impl Lease {
     /// The keeper ignores the request if the term is not active. [`LeaseEvent::Fired`] has then been
     /// delivered, or will be.
     pub fn bind(&self, group: &str, term: Term, renewals: &[Renewal]) -> Result<(), LeaseError> {
-        let messages = messages(renewals).filter(|m| m.len() < ROOM && group.len() <= NAME);
+        let messages =
+            encode_renewals(renewals).filter(|m| m.len() < MAX_RENEWALS_SIZE && group.len() <= NAME);
         let messages = messages.ok_or_else(|| LeaseError::TooLong(group.to_owned()))?;
         let wrong = |why| LeaseError::Group { group: group.to_owned(), why };
         // Check the limit here. The keeper would not report it, and later starts would fail as if the lease
         // had expired.
         let full = |known: &BTreeMap<_, _>| known.len() >= GROUPS && !known.contains_key(group);
-        if full(&self.watch().lock().groups) {
+        if full(&self.tracker().lock().groups) {
             return Err(LeaseError::Full(group.to_owned()));
         }
         let (tree, mut descriptors) = (self.tree(group), Vec::new());
@@ -526,38 +529,42 @@ impl Lease {
             kill = Some(file.try_clone().map(File::from).map_err(wrong)?);
             descriptors = vec![Descriptor::Own(file), Descriptor::Own(tree.events_file().map_err(wrong)?)];
         }
-        self.watch().lock().groups.insert(group.into(), Bound { group: tree, kill });
+        self.tracker().lock().groups.insert(group.into(), BoundGroup { group: tree, kill });
         let cgroup = !descriptors.is_empty();
         let order = Order::Bind { group: group.as_bytes(), term: term.0, cgroup, messages: &messages };
-        self.order(&order, descriptors);
+        self.send_request(&order, descriptors);
         Ok(())
     }
 
     /// Extends the lease until `deadline`. The keeper confirms with [`LeaseEvent::Armed`], unless the request
     /// comes too late or the deadline is more than `hold` away.
     pub fn arm(&self, term: Term, number: u64, deadline: Time) {
-        self.order(&Order::Arm { term: term.0, number, deadline: deadline.0 }, Vec::new());
-        self.give_watchdog();
-        let hold = self.watch().lock().hold;
+        self.send_request(&Order::Arm { term: term.0, number, deadline: deadline.0 }, Vec::new());
+        self.pass_watchdog();
+        let hold = self.tracker().lock().hold;
         if hold < Duration::MAX {
-            tokio::spawn(watch(Arc::downgrade(&self.client), term.0, number, hold));
+            tokio::spawn(await_confirmation(Arc::downgrade(&self.client), term.0, number, hold));
         }
     }
 
     /// Unbinds a failover group. Fails if it still has processes.
     pub fn unbind(&self, group: &str) -> Result<(), LeaseError> {
-        let left = left(self.tree(group).as_ref(), group, &self.client.leaders().of(group));
+        let left = remaining_processes(
+            self.tree(group).as_ref(),
+            group,
+            &self.client.session_leaders().in_tree(group),
+        );
         if !left.is_empty() {
             return Err(LeaseError::Busy { group: group.to_owned(), left });
         }
-        self.watch().lock().groups.remove(group);
-        self.order(&Order::Unbind { group: group.as_bytes() }, Vec::new());
+        self.tracker().lock().groups.remove(group);
+        self.send_request(&Order::Unbind { group: group.as_bytes() }, Vec::new());
         Ok(())
     }
 
     /// Ends a term now. If it was active, the keeper confirms with [`LeaseEvent::Fired`].
     pub fn end(&self, term: Term) {
-        self.order(&Order::EndTerm { term: term.0 }, Vec::new());
+        self.send_request(&Order::EndTerm { term: term.0 }, Vec::new());
     }
 
     /// Makes the keeper feed this watchdog device while any group is bound. The device resets the machine
@@ -567,45 +574,45 @@ impl Lease {
     /// does not exist.
     pub fn use_watchdog(&self, path: &Path, timeout: Duration) -> Result<(), LeaseError> {
         path.metadata().map_err(|why| LeaseError::Watchdog { path: path.display().to_string(), why })?;
-        self.watch().lock().watchdog = Some(Watchdog { path: path.to_owned(), timeout, asked: false });
+        self.tracker().lock().watchdog = Some(Watchdog { path: path.to_owned(), timeout, attempted: false });
         Ok(())
     }
 
     /// Sets the watchdog's timeout for the next time the device is opened.
     #[cfg(feature = "full")]
     pub(crate) fn set_watchdog_timeout(&self, timeout: Duration) {
-        self.watch().lock().watchdog.iter_mut().for_each(|watchdog| watchdog.timeout = timeout);
+        self.tracker().lock().watchdog.iter_mut().for_each(|watchdog| watchdog.timeout = timeout);
     }
 
     /// Returns whether the keeper has the watchdog device open. Its timeout cannot be changed then.
     #[cfg(feature = "full")]
     pub(crate) fn feeds_watchdog(&self) -> bool {
-        self.watch().lock().standing.means & renewals::WATCHDOG != 0
+        self.tracker().lock().status.means & renewals::WATCHDOG != 0
     }
 
     /// Passes the watchdog device to the keeper, if one is configured, a group is bound, and the keeper does
     /// not have it yet.
-    fn give_watchdog(&self) {
-        let mut known = self.watch().lock();
-        let wanted = !known.groups.is_empty() && known.standing.means & renewals::WATCHDOG == 0;
-        let Some(watchdog) = known.watchdog.as_mut().filter(|watchdog| wanted && !watchdog.asked) else {
+    fn pass_watchdog(&self) {
+        let mut known = self.tracker().lock();
+        let wanted = !known.groups.is_empty() && known.status.means & renewals::WATCHDOG == 0;
+        let Some(watchdog) = known.watchdog.as_mut().filter(|watchdog| wanted && !watchdog.attempted) else {
             return;
         };
-        watchdog.asked = true;
+        watchdog.attempted = true;
         let timeout = u32::try_from(watchdog.timeout.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
         match File::options().write(true).open(&watchdog.path) {
             Ok(device) => {
                 let (path, wanted) = (watchdog.path.display().to_string(), watchdog.timeout);
-                if let Some(bites) = bites_after(&device, timeout).filter(|bites| *bites > wanted) {
+                if let Some(actual) = set_device_timeout(&device, timeout).filter(|bites| *bites > wanted) {
                     let text = format!(
                         "the watchdog {path} resets this host {} s after the lease expires, but other nodes take over after {} ms: `wait` must exceed `hold` by at least the watchdog's time",
-                        bites.as_secs(),
+                        actual.as_secs(),
                         wanted.as_millis()
                     );
                     let _ = known.events.send(LeaseEvent::NoWatchdog(text));
                 }
                 drop(known);
-                self.order(&Order::Watchdog { timeout }, vec![Descriptor::Own(device.into())]);
+                self.send_request(&Order::Watchdog { timeout }, vec![Descriptor::Own(device.into())]);
             }
             Err(why) => {
                 let error = LeaseError::Watchdog { path: watchdog.path.display().to_string(), why };
@@ -614,7 +621,7 @@ impl Lease {
         }
     }
 
-    fn watch(&self) -> &Watch {
+    fn tracker(&self) -> &LeaseTracker {
         &self.client.lease
     }
 
@@ -622,14 +629,14 @@ impl Lease {
         Os { client: self.client.clone() }.tree_group(group)
     }
 
-    fn order(&self, order: &Order, descriptors: Vec<Descriptor>) {
-        self.client.order(&mut self.client.lock(), order, descriptors);
+    fn send_request(&self, order: &Order, descriptors: Vec<Descriptor>) {
+        self.client.send_request(&mut self.client.lock(), order, descriptors);
     }
 }
 
 /// Sets a watchdog's timeout in seconds, and returns the timeout that the device actually uses. Returns
 /// `None` if the file is not a watchdog or does not support this.
-fn bites_after(device: &File, timeout: u32) -> Option<Duration> {
+fn set_device_timeout(device: &File, timeout: u32) -> Option<Duration> {
     /// `WDIOC_SETTIMEOUT`: `_IOWR('W', 6, int)`.
     const SET_TIMEOUT: u32 = 3 << 30 | 4 << 16 | (b'W' as u32) << 8 | 6;
     let mut seconds = i32::try_from(timeout).ok()?;
@@ -640,7 +647,7 @@ fn bites_after(device: &File, timeout: u32) -> Option<Duration> {
 
 /// Encodes renewals for the keeper. Returns `None` if they do not fit the format, for example because an
 /// offset is out of range.
-fn messages(renewals: &[Renewal]) -> Option<Vec<u8>> {
+fn encode_renewals(renewals: &[Renewal]) -> Option<Vec<u8>> {
     let mut list = Vec::new();
     for renewal in renewals {
         let patch = |place: &Place| {
@@ -674,30 +681,30 @@ fn messages(renewals: &[Renewal]) -> Option<Vec<u8>> {
 
 /// Waits for the keeper to confirm a deadline. Without an answer, it first sends SIGCONT to the keeper. Later
 /// it kills the bound groups and the keeper.
-async fn watch(client: Weak<Client>, term: u64, number: u64, hold: Duration) {
+async fn await_confirmation(client: Weak<Client>, term: u64, number: u64, hold: Duration) {
     let start = Instant::now();
     for (at, last) in [(hold / 3, false), (hold * 2 / 3, true)] {
         tokio::time::sleep_until(start + at).await;
-        if start.elapsed() > at + LATE {
+        if start.elapsed() > at + STALL_THRESHOLD {
             // This process was stalled, so the keeper's answer may still be unread.
-            tokio::time::sleep(LATE).await;
+            tokio::time::sleep(STALL_THRESHOLD).await;
         }
         let Some(client) = client.upgrade() else { return };
         if client.lease.is_answered(term, number) {
             return;
         }
         if last {
-            client.lease.unguarded(&client.leaders());
-            client.lease.signal(libc::SIGKILL);
+            client.lease.mark_keeper_lost(&client.session_leaders());
+            client.lease.signal_keeper(libc::SIGKILL);
         } else {
-            client.lease.signal(libc::SIGCONT);
+            client.lease.signal_keeper(libc::SIGCONT);
         }
     }
 }
 
 impl Client {
     /// Returns the main processes whose sessions may still have members.
-    fn leaders(&self) -> Leaders {
+    fn session_leaders(&self) -> SessionLeaders {
         let table = self.lock();
         let here = table.children.iter().filter(|(_, child)| !child.empty && child.leader > 1);
         let here = here.map(|(path, child)| (path.clone(), child.leader));
@@ -706,13 +713,13 @@ impl Client {
         let found = self.found.iter().filter(|found| !table.children.contains_key(&found.path));
         let found = found.filter(|found| found.ended.is_none() || process_tree::is_zombie(found.pid));
         let found = found.filter(|found| found.pid > 1).map(|found| (found.path.clone(), found.pid));
-        Leaders(here.chain(found).collect())
+        SessionLeaders(here.chain(found).collect())
     }
 
     /// Kills all bound groups after the keeper has died, and waits for them to become empty.
-    pub async fn unguarded(&self) {
-        let leaders = self.leaders();
-        self.lease.unguarded(&leaders);
+    pub async fn handle_keeper_death(&self) {
+        let leaders = self.session_leaders();
+        self.lease.mark_keeper_lost(&leaders);
         let groups: Vec<(Arc<str>, Option<TreeGroup>)> = {
             let known = self.lease.lock();
             known.groups.iter().map(|(name, bound)| (name.clone(), bound.group.clone())).collect()
@@ -721,11 +728,11 @@ impl Client {
             for (name, group) in groups {
                 match group.or_else(|| self.tree_group(&name)) {
                     Some(group) => group.cleared().await,
-                    None => process_tree::tree_cleared(&name, &leaders.of(&name)).await,
+                    None => process_tree::kill_tree(&name, &leaders.in_tree(&name)).await,
                 }
             }
         };
         // Do not wait forever for a process that cannot be killed. The other nodes do not wait for it either.
-        let _ = tokio::time::timeout(EMPTY, emptied).await;
+        let _ = tokio::time::timeout(KILL_TIMEOUT, emptied).await;
     }
 }

@@ -53,11 +53,11 @@ impl Limits {
         for controller in Controller::ALL {
             let wanted = resources.given().any(|limit| limit.controller == controller);
             let (dir, ready) = match (controller.home(), group) {
-                (Home::V1(own), _) if !wanted && !self.limits_by(own) => continue,
+                (Home::V1(own), _) if !wanted && !self.uses_hierarchy(own) => continue,
                 (Home::V1(own), _) => {
                     let dir = self.dir(own, path);
                     if wanted {
-                        self.limiting(own);
+                        self.mark_hierarchy_used(own);
                         enter.push(dir.join("cgroup.procs"));
                         let made = fs::create_dir_all(&dir);
                         (dir, made.map_err(|e| ("cgroup".to_owned(), e)))
@@ -72,7 +72,8 @@ impl Limits {
                 }
                 (Home::V2, Some(_)) if *is_bare => continue,
                 (Home::V2, Some((cgroups, dir))) => {
-                    let given = if wanted { hand_down(cgroups.root(), dir, controller) } else { Ok(()) };
+                    let given =
+                        if wanted { enable_controller(cgroups.root(), dir, controller) } else { Ok(()) };
                     (dir.to_owned(), given.map_err(|e| (format!("{} controller", controller.name()), e)))
                 }
                 (Home::V2 | Home::Nowhere, _) => {
@@ -80,38 +81,39 @@ impl Limits {
                     continue;
                 }
             };
-            let written = ready.and_then(|()| write(&dir, controller, resources, &mut missing));
+            let written = ready.and_then(|()| write_limits(&dir, controller, resources, &mut missing));
             written.map_err(|(step, source)| SpawnError::Step { step, source })?;
         }
-        self.note(path, missing);
+        self.set_unenforced(path, missing);
         Ok(enter)
     }
 
     /// Returns whether any service has ever had a limit in this v1 hierarchy. Most trees have none, so starts
     /// can skip the lookup.
-    fn limits_by(&self, own: &Path) -> bool {
+    fn uses_hierarchy(&self, own: &Path) -> bool {
         self.used().lock().unwrap_or_else(PoisonError::into_inner).contains(own)
     }
 
-    fn limiting(&self, own: &Path) {
+    fn mark_hierarchy_used(&self, own: &Path) {
         self.used().lock().unwrap_or_else(PoisonError::into_inner).insert(own.to_owned());
     }
 
     fn used(&self) -> &Mutex<HashSet<PathBuf>> {
         // An earlier daemon may have created directories.
-        let of_earlier = || old().filter(|own| own.join(&self.id).exists()).map(Path::to_path_buf).collect();
+        let of_earlier =
+            || v1_hierarchies().filter(|own| own.join(&self.id).exists()).map(Path::to_path_buf).collect();
         self.used.get_or_init(|| Mutex::new(of_earlier()))
     }
 
     /// Returns the keys of the service's limits that this host cannot enforce. Each change is returned only
     /// once.
-    pub fn missing(&self, path: &str) -> Option<Vec<&'static str>> {
+    pub fn take_unenforced(&self, path: &str) -> Option<Vec<&'static str>> {
         let mut noted = self.missing.lock().unwrap_or_else(PoisonError::into_inner);
         let (told, keys) = noted.get_mut(path)?;
         (!std::mem::replace(told, true)).then(|| keys.clone())
     }
 
-    fn note(&self, path: &str, missing: Vec<&'static str>) {
+    fn set_unenforced(&self, path: &str, missing: Vec<&'static str>) {
         let mut noted = self.missing.lock().unwrap_or_else(PoisonError::into_inner);
         if missing.is_empty() {
             noted.remove(path);
@@ -121,25 +123,25 @@ impl Limits {
     }
 
     /// Returns the number of the service's processes that the OOM killer has killed.
-    pub fn killed(&self, (home, before): (Option<PathBuf>, u64), path: &str) -> Option<u64> {
+    pub fn oom_kills(&self, (home, before): (Option<PathBuf>, u64), path: &str) -> Option<u64> {
         match Controller::Memory.home() {
-            Home::V1(own) => killed(&self.dir(own, path).join("memory.oom_control")),
-            Home::V2 => Some(before + killed(&home?.join("memory.events"))?),
+            Home::V1(own) => read_oom_kills(&self.dir(own, path).join("memory.oom_control")),
+            Home::V2 => Some(before + read_oom_kills(&home?.join("memory.events"))?),
             Home::Nowhere => None,
         }
     }
 
     /// Removes the state and the v1 cgroups of a service that no longer exists.
     pub fn forget(&self, path: &str) {
-        self.note(path, Vec::new());
-        for own in old() {
+        self.set_unenforced(path, Vec::new());
+        for own in v1_hierarchies() {
             let _ = fs::remove_dir(self.dir(own, path));
         }
     }
 
     /// Removes all v1 cgroups of this instance.
     pub fn clear(&self) {
-        for own in old() {
+        for own in v1_hierarchies() {
             remove_all(&own.join(&self.id));
         }
     }
@@ -152,16 +154,16 @@ impl Limits {
 }
 
 /// Returns the OOM kill count of a v2 cgroup that is no longer in use.
-pub(super) fn starved_in(home: &Path) -> Option<u64> {
-    matches!(Controller::Memory.home(), Home::V2).then(|| killed(&home.join("memory.events")))?
+pub(super) fn oom_kills_in(home: &Path) -> Option<u64> {
+    matches!(Controller::Memory.home(), Home::V2).then(|| read_oom_kills(&home.join("memory.events")))?
 }
 
-fn killed(file: &Path) -> Option<u64> {
+fn read_oom_kills(file: &Path) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
 }
 
-fn old() -> impl Iterator<Item = &'static Path> {
+fn v1_hierarchies() -> impl Iterator<Item = &'static Path> {
     Controller::ALL.into_iter().filter_map(|controller| match controller.home() {
         Home::V1(own) => Some(own.as_path()),
         _ => None,
@@ -177,23 +179,23 @@ fn remove_all(dir: &Path) {
     let _ = fs::remove_dir(dir);
 }
 
-type Failed = (String, io::Error);
+type StepError = (String, io::Error);
 
 /// Writes all limits of one controller. Configured limits for which this host has no file are added to
 /// `missing`.
-fn write(
+fn write_limits(
     dir: &Path,
     controller: Controller,
     resources: &Resources,
     missing: &mut Vec<&'static str>,
-) -> Result<(), Failed> {
+) -> Result<(), StepError> {
     if !controller.is_in(dir) {
         return Ok(());
     }
     for limit in LIMITS.iter().filter(|limit| limit.controller == controller) {
         match limit.file(dir) {
             Some(file) => {
-                let value = value(file, resources);
+                let value = file_value(file, resources);
                 fs::write(dir.join(file), &value).map_err(|e| (format!("{file} {value}"), e))?;
             }
             None if resources.given().any(|given| given.key == limit.key) => missing.push(limit.key),
@@ -221,7 +223,7 @@ fn quota(percent: u64) -> u64 {
 }
 
 /// Returns the value to write to a cgroup file. Without a limit, that is the kernel's default.
-fn value(file: &str, resources: &Resources) -> String {
+fn file_value(file: &str, resources: &Resources) -> String {
     let or = |limit: Option<u64>, none: &str| limit.map_or_else(|| none.to_owned(), |n| n.to_string());
     let io_weight = resources.io_weight.unwrap_or(100);
     match file {
@@ -247,7 +249,7 @@ fn value(file: &str, resources: &Resources) -> String {
 ///
 /// A unit with `Delegate=` has all controllers in its own cgroup. A login session may lack them. Root can
 /// then enable them further up, so that a tree behaves the same wherever it runs.
-fn hand_down(root: &Path, dir: &Path, controller: Controller) -> io::Result<()> {
+fn enable_controller(root: &Path, dir: &Path, controller: Controller) -> io::Result<()> {
     let own = root.parent().unwrap_or(root);
     let lacking = dir.ancestors().take_while(|dir| !controller.is_in(dir)).count();
     let above: Vec<&Path> = dir.ancestors().skip(1).take(lacking).collect();
@@ -255,7 +257,7 @@ fn hand_down(root: &Path, dir: &Path, controller: Controller) -> io::Result<()> 
         let give = || fs::write(above.join("cgroup.subtree_control"), format!("+{}", controller.name()));
         match give() {
             Err(e) if e.raw_os_error() == Some(libc::EBUSY) && above == own => {
-                step_aside(own)?;
+                move_processes_to_leaf(own)?;
                 give()?;
             }
             other => other?,
@@ -269,7 +271,7 @@ fn hand_down(root: &Path, dir: &Path, controller: Controller) -> io::Result<()> 
 ///
 /// Besides the keeper and the daemon, this moves the process that started them, such as a login shell or a
 /// container's PID 1.
-fn step_aside(own: &Path) -> io::Result<()> {
+fn move_processes_to_leaf(own: &Path) -> io::Result<()> {
     let leaf = own.join(LEAVES[0]);
     match fs::create_dir(&leaf) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
@@ -303,7 +305,7 @@ fn step_aside(own: &Path) -> io::Result<()> {
 ///
 /// So this disables the controllers in all cgroups. The next daemon enables them again and reapplies the
 /// limits of the services that it adopts.
-pub(super) fn make_room(cgroups: &Cgroups) {
+pub(super) fn disable_controllers(cgroups: &Cgroups) {
     let Some(own) = cgroups.root().parent() else { return };
     if own.join(LEAVES[1]).exists() {
         return;
@@ -323,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_without_a_file_is_missing_and_the_others_hold() {
+    fn an_unsupported_limit_is_reported_and_the_others_are_applied() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let dir = dir.path();
         // These are the files of a v1 cgroup on a kernel with BFQ and without CPU quotas.
@@ -338,7 +340,7 @@ mod tests {
         };
         let mut missing = Vec::new();
         for controller in [Controller::Cpu, Controller::Io] {
-            write(dir, controller, &resources, &mut missing).expect("what is there can be written");
+            write_limits(dir, controller, &resources, &mut missing).expect("what is there can be written");
         }
         assert_eq!(missing, ["cpu_quota"]);
         let read = |file: &str| fs::read_to_string(dir.join(file)).expect("read");
@@ -352,9 +354,9 @@ mod tests {
         assert_eq!((read("cpu.shares").as_str(), read("blkio.bfq.weight").as_str()), ("2048", "50"));
 
         let limits = Limits::new("t".to_owned());
-        limits.note("t/s", missing.clone());
-        assert_eq!(limits.missing("t/s"), Some(missing.clone()));
-        limits.note("t/s", missing);
-        assert_eq!(limits.missing("t/s"), None, "once is enough");
+        limits.set_unenforced("t/s", missing.clone());
+        assert_eq!(limits.take_unenforced("t/s"), Some(missing.clone()));
+        limits.set_unenforced("t/s", missing);
+        assert_eq!(limits.take_unenforced("t/s"), None, "once is enough");
     }
 }

@@ -9,27 +9,24 @@
 //! * A *found* process is one that the keeper already had when this daemon started.
 //! * A *spared* process is one that a stop leaves running, because its service has `stop.kill = "process"`.
 
-pub(crate) mod asked;
+mod address_holders;
 mod cgroup;
+mod cgroup_cache;
 mod client;
 pub mod clock;
 #[cfg(feature = "full")]
 pub mod dead_man_timer;
 #[cfg(feature = "full")]
 pub mod detach;
-mod first_release;
-mod group;
 pub mod held_sockets;
-mod holders;
 pub(crate) mod hosted;
-mod kept_open;
 pub mod lease;
+mod legacy_layout;
 mod limits;
 pub mod memory;
 #[cfg(feature = "full")]
 pub mod net;
 pub mod notify;
-mod orders;
 pub mod pipe;
 mod prepare;
 pub mod pressure;
@@ -37,6 +34,7 @@ mod process_list;
 mod process_tree;
 mod program;
 mod remover;
+mod requests;
 pub(crate) mod run_state;
 pub(crate) mod runtime;
 #[cfg(feature = "full")]
@@ -44,8 +42,10 @@ pub mod sidecar;
 mod slots;
 mod socket;
 pub mod stage;
+pub(crate) mod stop_signals;
 #[cfg(test)]
 pub(crate) mod tests;
+mod tree_group;
 #[cfg(feature = "full")]
 pub mod usage;
 
@@ -63,11 +63,11 @@ use std::sync::Arc;
 
 use sd_notify::NotifyState;
 
-pub use group::TreeGroup;
 pub use process_list::Members;
 pub use process_tree::{ends_within, is_suspended};
 pub use program::{group_number, make_directories, user_numbers};
-pub(crate) use socket::all_taken;
+pub(crate) use socket::is_send_queue_empty;
+pub use tree_group::TreeGroup;
 pub use woodward_keeper::wire::Status as ExitStatus;
 
 use crate::plan::resources::{Controller, Home};
@@ -107,7 +107,7 @@ impl Os {
     /// Processes from an earlier run that the keeper does not know are killed first. Must be called inside
     /// the tokio runtime.
     pub async fn connect(channel: OwnedFd, state: &Path) -> std::io::Result<Os> {
-        let limits = limits::Limits::new(cgroup::id_of(state)?);
+        let limits = limits::Limits::new(cgroup::instance_id(state)?);
         Os::connect_with(channel, cgroup::Cgroups::find(state), limits).await
     }
 
@@ -129,8 +129,8 @@ impl Os {
 
     /// Returns whether any process from an earlier run is still known, even if only a spared one. If so, the
     /// saved run state still applies.
-    pub(crate) fn goes_on(&self) -> bool {
-        !self.client.found.is_empty() || self.client.alone
+    pub(crate) fn has_earlier_run(&self) -> bool {
+        !self.client.found.is_empty() || self.client.has_spared
     }
 
     /// Delivers the events of a found main process to `sink`: first `Started`, then its exit if it has
@@ -142,7 +142,7 @@ impl Os {
     /// Declares that a generation is finished and no more events are expected. During a shutdown, its cgroup
     /// is then removed in the background.
     pub fn over(&self, path: &str, generation: u64) {
-        self.client.over(path, generation);
+        self.client.finish_generation(path, generation);
     }
 
     /// Acknowledges that the exit of this main process has been recorded, so the keeper need not keep it for
@@ -158,8 +158,8 @@ impl Os {
 
     /// Sets the callback for leftover processes that are killed after a main process exits unexpectedly. It
     /// receives the generation and a short description of the processes.
-    pub fn on_leftovers(&self, hear: impl Fn(u64, String) + Send + Sync + 'static) {
-        self.client.on_leftovers(Arc::new(hear));
+    pub fn on_leftovers(&self, callback: impl Fn(u64, String) + Send + Sync + 'static) {
+        self.client.on_leftovers(Arc::new(callback));
     }
 
     /// Returns the keeper's PID.
@@ -184,8 +184,8 @@ impl Os {
 
     /// Returns how many more starts should be requested before the keeper has answered some. Further starts
     /// are accepted, but each one holds descriptors while it waits.
-    pub(crate) fn room_for_starts(&self) -> usize {
-        self.client.room_for_starts()
+    pub(crate) fn start_capacity(&self) -> usize {
+        self.client.start_capacity()
     }
 
     /// Sends a signal. Does nothing if the generation is no longer current.
@@ -196,12 +196,12 @@ impl Os {
     /// Declares that a stop command is about to run. Until [`Os::command_over`], leftover processes are not
     /// killed when the main process exits, because the stop command is one of them.
     pub fn command(&self, path: &str, generation: u64) {
-        self.client.command(path, generation);
+        self.client.begin_stop_command(path, generation);
     }
 
     /// Declares that the stop command has finished.
     pub fn command_over(&self, path: &str, generation: u64) {
-        self.client.command_over(path, generation);
+        self.client.end_stop_command(path, generation);
     }
 
     /// Sends SIGKILL to all processes of a generation until none is left. With kill mode `process`, only the
@@ -213,31 +213,31 @@ impl Os {
     /// Kills the remaining processes of a generation whose main process has exited, or was never started
     /// because a hook failed. `done` is called when none is left, and never before this call returns.
     pub fn clear(&self, path: &str, generation: u64, done: Box<dyn FnOnce() + Send>) {
-        self.client.clear(path, generation, done);
+        self.client.kill_leftovers(path, generation, done);
     }
 
     /// Returns the total number of this service's processes that the OOM killer has killed, or `None` if that
     /// is unknown.
     pub fn killed_for_memory(&self, path: &str) -> Option<u64> {
-        self.client.limits.killed(self.client.limited(path), path)
+        self.client.limits.oom_kills(self.client.limits_state(path), path)
     }
 
     /// Returns the OOM kill count from before this generation started, if it can still be determined.
     pub fn killed_for_memory_before(&self, path: &str, generation: u64) -> Option<u64> {
         // With cgroup v1, all generations share one cgroup.
         let counts = *Controller::Memory.home() == Home::V2;
-        (counts && self.client.is_first_in_its_limits(path, generation)).then_some(0)
+        (counts && self.client.has_own_limits_cgroup(path, generation)).then_some(0)
     }
 
     /// Applies resource limits to a service that was found running, as its next start would. Empty
     /// `resources` remove any limits that an older tree file had set.
     pub fn limit(&self, path: &str, resources: &Resources) -> Result<(), SpawnError> {
-        self.client.limit(path, resources).map(drop)
+        self.client.apply_limits(path, resources).map(drop)
     }
 
     /// Changes the resource limits of a running generation. Empty `resources` remove them.
     pub fn limit_anew(&self, path: &str, generation: u64, resources: &Resources) -> Result<(), SpawnError> {
-        let enter = self.client.limit(path, resources)?;
+        let enter = self.client.apply_limits(path, resources)?;
         // With cgroup v1, a service that had no such limit is not in the controller's cgroup yet, so move its
         // processes there.
         for pid in self.client.processes_of(path, generation) {
@@ -256,7 +256,7 @@ impl Os {
     /// Returns the keys of this service's limits that the host cannot enforce. Returns `None` if there are
     /// none, or if they were already returned.
     pub fn missing_limits(&self, path: &str) -> Option<Vec<&'static str>> {
-        self.client.limits.missing(path)
+        self.client.limits.take_unenforced(path)
     }
 
     /// Makes `pid` the main process of this generation. `Started` is delivered again with the new PID, and
@@ -269,14 +269,14 @@ impl Os {
     /// Sets a callback that delivers pending sd_notify messages. It runs before each exit is reported, so
     /// that a process's last messages come first. Without cgroups it also runs after each start. Only the
     /// first callback is kept.
-    fn before_an_end(&self, hear: impl Fn() + Send + Sync + 'static) {
-        let _ = self.client.hear.set(Box::new(hear));
+    fn set_notify_flush(&self, flush: impl Fn() + Send + Sync + 'static) {
+        let _ = self.client.notify_flush.set(Box::new(flush));
     }
 
     /// Releases the slot of a main process that has exited and left nothing behind, so that another main
     /// process can start in the same generation.
     pub fn rest(&self, path: &str, generation: u64) {
-        self.client.rest(path, generation);
+        self.client.release_main_slot(path, generation);
     }
 
     /// Forgets a service that has been removed, and frees its name, its cgroup and its slot in the keeper.
@@ -344,17 +344,17 @@ impl Os {
 
     /// Disconnects a host program from its keeper. If `ended` is set, all services have stopped and the
     /// keeper exits. Otherwise the keeper stops or keeps the services, as it was configured to.
-    pub(crate) fn leave(&self, ended: bool) {
+    pub(crate) fn disconnect(&self, ended: bool) {
         if ended {
             self.client.exit(0);
         }
-        self.client.leave();
+        self.client.close_channel();
     }
 
     /// Moves all running services into the cgroup layout of the first release, before a downgrade to it. Call
     /// this right before [`Os::replace`].
-    pub(crate) fn move_back(&self) {
-        self.client.move_back();
+    pub(crate) fn move_to_legacy_layout(&self) {
+        self.client.move_to_legacy_layout();
     }
 
     /// Makes the keeper execute this binary once the daemon has exited. Services keep running. Call this
@@ -366,7 +366,7 @@ impl Os {
     /// Declares that a shutdown has begun and nothing will be restarted. Unused cgroups are then removed in
     /// the background.
     pub fn ending(&self) {
-        self.client.ending();
+        self.client.begin_shutdown();
     }
 
     /// Makes the keeper exit with this code once the daemon has exited, killing any service that is still
@@ -400,7 +400,7 @@ pub fn members(state: &Path, name: &str, generation: u64) -> Vec<i32> {
     let path = name.split(slots::HELPER).next().unwrap_or(name);
     match cgroup::Cgroups::find(state) {
         Some(cgroups) => {
-            let groups = cgroups.groups_of(std::iter::once((path, generation)));
+            let groups = cgroups.existing_groups(std::iter::once((path, generation)));
             groups.iter().flat_map(cgroup::Group::all_processes).collect()
         }
         None => process_tree::marked(&format!("{path}#{generation}")),
@@ -410,14 +410,14 @@ pub fn members(state: &Path, name: &str, generation: u64) -> Vec<i32> {
 /// If `state` is a copy of a running keeper's state directory, returns the PID of that keeper. Its services
 /// would otherwise be mistaken for those of the copy.
 pub fn original_of(state: &Path) -> Option<i32> {
-    cgroup::Cgroups::former(state)?.served_elsewhere(state)
+    cgroup::Cgroups::previous(state)?.owning_keeper(state)
 }
 
 /// Prepares woodward's cgroup so that systemd can start a new keeper in it after the previous one died. Call
 /// this between the two keepers, while no daemon is running.
 pub fn make_room(state: &Path) {
-    if let Some(cgroups) = cgroup::Cgroups::former(state) {
-        limits::make_room(&cgroups);
+    if let Some(cgroups) = cgroup::Cgroups::previous(state) {
+        limits::disable_controllers(&cgroups);
     }
 }
 
@@ -428,7 +428,7 @@ pub fn sweep(state: &Path) {
     if let (Some(cgroups), Ok(runtime)) = (cgroup::Cgroups::find(state), runtime) {
         runtime.block_on(async {
             for group in cgroups.all().iter().rev() {
-                group.emptied(true).await;
+                group.wait_until_empty(true).await;
                 group.remove();
             }
         });

@@ -55,7 +55,7 @@ pub struct LogPipe {
     /// Everything from [`DATA`] up to this offset has been punched out.
     punched: u64,
     /// Whether the file system has failed to punch a hole.
-    solid: bool,
+    cannot_punch: bool,
     /// The value to add to an offset to get a position.
     base: u64,
     /// The number of the first unconsumed line.
@@ -63,29 +63,29 @@ pub struct LogPipe {
     /// The offset at which the last writer's output starts. A value up to [`DATA`] means that all bytes are
     /// its output.
     writer_start: u64,
-    shared: Option<Shared>,
+    registration: Option<Registration>,
 }
 
 /// A pipe's registration with the keeper, which then also holds both descriptors. Dropping it unregisters the
 /// pipe.
 #[derive(Debug)]
-struct Shared {
+struct Registration {
     client: Arc<Client>,
     /// The index by which the daemon and the keeper refer to this pipe.
     slot: u32,
 }
 
-impl Shared {
-    fn new(os: &Os, fifo: &OwnedFd, segment: &File) -> io::Result<Shared> {
+impl Registration {
+    fn new(os: &Os, fifo: &OwnedFd, segment: &File) -> io::Result<Registration> {
         let client = os.client.clone();
-        let slot = client.share(fifo.try_clone()?, segment.try_clone()?.into());
-        Ok(Shared { client, slot })
+        let slot = client.register_log_pipe(fifo.try_clone()?, segment.try_clone()?.into());
+        Ok(Registration { client, slot })
     }
 }
 
-impl Drop for Shared {
+impl Drop for Registration {
     fn drop(&mut self) {
-        self.client.withdraw(self.slot);
+        self.client.unregister_log_pipe(self.slot);
     }
 }
 
@@ -104,7 +104,7 @@ const WRITER: u64 = 24;
 /// The requested capacity of a FIFO. A smaller one is accepted.
 const CAPACITY: i32 = 256 << 10;
 /// The offset of the checkpoint in the header.
-const MARK: u64 = 40;
+const CHECKPOINT: u64 = 40;
 /// The offset of the header field for the start of the last writer's output. The field is 0 in segments of
 /// earlier releases.
 const WRITER_START: u64 = 56;
@@ -113,7 +113,7 @@ const TAIL: u64 = 4 << 10;
 /// The page size. Holes are punched in whole pages.
 const PAGE: u64 = 4096;
 /// The minimum size of a hole that is worth punching.
-const HOLE: u64 = 1 << 20;
+const MIN_HOLE: u64 = 1 << 20;
 
 /// The amount of output that was discarded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -133,9 +133,9 @@ impl LogPipe {
         // The directory is private, so the FIFO itself can be open to all users. That is needed because a
         // service that opens /dev/stdout reopens the FIFO, possibly as another user.
         fs::set_permissions(dir.join("log"), Permissions::from_mode(0o700))?;
-        let removed = os.filter(|_| !fifo.exists()).and_then(|os| removed(os, &fifo, path));
+        let removed = os.filter(|_| !fifo.exists()).and_then(|os| find_deleted_fifo(os, &fifo, path));
         let fifo = match &removed {
-            Some((file, _)) => by_descriptor(file),
+            Some((file, _)) => proc_fd_path(file),
             None => match mkfifo(&fifo, Mode::S_IRUSR | Mode::S_IWUSR) {
                 Ok(()) | Err(Errno::EEXIST) => fifo,
                 Err(error) => return Err(error.into()),
@@ -155,7 +155,7 @@ impl LogPipe {
             options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&segment)?;
         let (consumed, line) = first_unconsumed(&segment)?;
         let base = 0u64.wrapping_sub(consumed);
-        let shared = os.map(|os| Shared::new(os, &reader, &segment)).transpose()?;
+        let registration = os.map(|os| Registration::new(os, &reader, &segment)).transpose()?;
         let writer_start = u64::from_le(drain::read_word(segment.as_raw_fd(), WRITER_START));
         let writer_start = writer_start.min(segment.metadata()?.len());
         let pipe = LogPipe {
@@ -165,11 +165,11 @@ impl LogPipe {
             next: consumed,
             consumed,
             punched: DATA,
-            solid: false,
+            cannot_punch: false,
             base,
             line,
             writer_start,
-            shared,
+            registration,
         };
         if let Some((_, generation)) = removed
             && pipe.last_writer() == [0, 0]
@@ -209,12 +209,12 @@ impl LogPipe {
         self.store_writer_start(position.wrapping_sub(self.base))
     }
 
-    fn store_writer_start(&mut self, place: u64) -> io::Result<()> {
-        if place.max(DATA) == self.writer_start.max(DATA) {
+    fn store_writer_start(&mut self, offset: u64) -> io::Result<()> {
+        if offset.max(DATA) == self.writer_start.max(DATA) {
             return Ok(());
         }
-        self.writer_start = place;
-        self.segment.write_all_at(&place.to_le_bytes(), WRITER_START)
+        self.writer_start = offset;
+        self.segment.write_all_at(&offset.to_le_bytes(), WRITER_START)
     }
 
     /// Returns the position at which the output of the last writer starts, or `None` if the segment has no older bytes. The position
@@ -268,7 +268,7 @@ impl LogPipe {
     /// Returns whether this daemon may pump. The keeper does it instead while the daemon is starting, or
     /// after the daemon was silent for a second.
     pub fn is_ours(&self) -> bool {
-        self.shared.as_ref().is_none_or(|shared| shared.client.reads_logs())
+        self.registration.as_ref().is_none_or(|shared| shared.client.reads_logs())
     }
 
     /// Returns and resets the number of bytes that the keeper discarded because the segment was full. Returns
@@ -290,20 +290,20 @@ impl LogPipe {
             return Ok(0);
         }
         let mut end = self.end()?;
-        let floor = if self.solid { DATA } else { self.consumed };
+        let floor = if self.cannot_punch { DATA } else { self.consumed };
         let room = SEGMENT.saturating_sub(end - floor).min(PIECE as u64);
         if room == 0 {
             return Ok(0);
         }
         let flags = SpliceFFlags::SPLICE_F_NONBLOCK | SpliceFFlags::SPLICE_F_MOVE;
-        let mut place = end.cast_signed();
+        let mut offset = end.cast_signed();
         loop {
-            match splice(&self.fifo, None, &self.segment, Some(&mut place), room as usize, flags) {
+            match splice(&self.fifo, None, &self.segment, Some(&mut offset), room as usize, flags) {
                 Ok(n) => return Ok(n),
                 Err(Errno::EAGAIN) => return Ok(0),
                 Err(Errno::EINTR) => {
                     end = self.end()?;
-                    place = end.cast_signed();
+                    offset = end.cast_signed();
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -312,7 +312,7 @@ impl LogPipe {
 
     /// Returns whether the segment is full, so that nothing can be pumped until some output is consumed.
     pub fn is_full(&self) -> io::Result<bool> {
-        let floor = if self.solid { DATA } else { self.consumed };
+        let floor = if self.cannot_punch { DATA } else { self.consumed };
         Ok(self.end()? - floor >= SEGMENT)
     }
 
@@ -347,12 +347,12 @@ impl LogPipe {
     /// Marks all bytes before `position` as consumed, so that they are not read again and their space can be
     /// freed. `line` is the number of the line that starts at `position`.
     pub fn consumed(&mut self, position: u64, line: u64) -> io::Result<()> {
-        let place = position.wrapping_sub(self.base);
+        let offset = position.wrapping_sub(self.base);
         // Ignore a position that is already consumed or is from before the last truncation.
-        if position < self.position().saturating_sub(self.next - DATA) || place <= self.consumed {
+        if position < self.position().saturating_sub(self.next - DATA) || offset <= self.consumed {
             return Ok(());
         }
-        self.consumed = place.min(self.next);
+        self.consumed = offset.min(self.next);
         self.line = line;
         let end = self.end()?;
         if self.is_ours() && self.consumed == end && end > DATA + 2 * TAIL {
@@ -367,45 +367,45 @@ impl LogPipe {
             return self.segment.set_len(DATA + TAIL);
         }
         self.write_header()?;
-        self.punch()
+        self.punch_hole()
     }
 
     /// Writes the consumed offset to the header. The checkpoint is written first, because the next reader
     /// trusts it after a crash in between.
     fn write_header(&self) -> io::Result<()> {
         let [place, line] = [self.consumed, self.line].map(u64::to_le_bytes);
-        self.segment.write_all_at(&[place, line].concat(), MARK)?;
+        self.segment.write_all_at(&[place, line].concat(), CHECKPOINT)?;
         self.segment.write_all_at(&[MAGIC, place].concat(), 0)
     }
 
     /// Frees the disk space of consumed output by punching a hole.
-    fn punch(&mut self) -> io::Result<()> {
+    fn punch_hole(&mut self) -> io::Result<()> {
         let from = self.punched.next_multiple_of(PAGE);
         let to = self.consumed.saturating_sub(TAIL) / PAGE * PAGE;
-        if self.solid || to < from + HOLE {
+        if self.cannot_punch || to < from + MIN_HOLE {
             return Ok(());
         }
         let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
         match fallocate(&self.segment, mode, from.cast_signed(), (to - from).cast_signed()) {
             Ok(()) => self.punched = to,
-            Err(_) => self.solid = true,
+            Err(_) => self.cannot_punch = true,
         }
         Ok(())
     }
 
     /// Discards output from the FIFO, so that the service does not block when the segment is full.
     pub fn discard(&mut self) -> io::Result<Thrown> {
-        self.discard_seen(|_| ())
+        self.discard_with(|_| ())
     }
 
     /// Like [`LogPipe::discard`], but first passes the bytes to `inspect`.
-    pub(crate) fn discard_seen(&mut self, see: impl FnOnce(&[u8])) -> io::Result<Thrown> {
+    pub(crate) fn discard_with(&mut self, inspect: impl FnOnce(&[u8])) -> io::Result<Thrown> {
         let mut waste = vec![0; PIECE];
         loop {
             match nix::unistd::read(&self.fifo, &mut waste) {
                 Ok(n) => {
                     let lines = memchr::memchr_iter(b'\n', &waste[..n]).count() as u64;
-                    see(&waste[..n]);
+                    inspect(&waste[..n]);
                     return Ok(Thrown { bytes: n as u64, lines });
                 }
                 Err(Errno::EAGAIN) => return Ok(Thrown::default()),
@@ -429,10 +429,10 @@ fn files(dir: &Path, path: &str) -> (PathBuf, PathBuf) {
 /// the service's generation.
 ///
 /// A deleted file cannot be linked again, so every later daemon finds it through the service's descriptors.
-fn removed(os: &Os, fifo: &Path, path: &str) -> Option<(File, u64)> {
+fn find_deleted_fifo(os: &Os, fifo: &Path, path: &str) -> Option<(File, u64)> {
     // Service names contain no `+`. A suffix after it selects one of two output streams.
     let child = path.split('+').next()?;
-    let found = os.client.found_of(child)?;
+    let found = os.client.found_process(child)?;
     let name = fifo.parent()?.canonicalize().ok()?.join(fifo.file_name()?);
     let name = PathBuf::from(format!("{} (deleted)", name.display()));
     // Open before checking, because the service may exit at any moment.
@@ -443,15 +443,14 @@ fn removed(os: &Os, fifo: &Path, path: &str) -> Option<(File, u64)> {
     let is_it = |file: &File| {
         // A service with its own root directory could have another file with the same path.
         let is_ours = |file: Metadata| file.file_type().is_fifo() && file.uid() == geteuid().as_raw();
-        fs::read_link(by_descriptor(file)).is_ok_and(|link| link == name)
-            && file.metadata().is_ok_and(is_ours)
+        fs::read_link(proc_fd_path(file)).is_ok_and(|link| link == name) && file.metadata().is_ok_and(is_ours)
     };
     let file = [1, 2].into_iter().filter_map(open).find(is_it)?;
     Some((file, found.generation))
 }
 
 /// Returns a path to an open file that is valid while the file stays open.
-fn by_descriptor(file: &File) -> PathBuf {
+fn proc_fd_path(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
@@ -463,7 +462,7 @@ fn first_unconsumed(segment: &File) -> io::Result<(u64, u64)> {
     if end < DATA || word(0) != u64::from_le_bytes(MAGIC) {
         return Ok((DATA, 1));
     }
-    let (consumed, mark, line) = (word(drain::CONSUMED), word(MARK), word(MARK + 8));
+    let (consumed, mark, line) = (word(drain::CONSUMED), word(CHECKPOINT), word(CHECKPOINT + 8));
     let place = if mark == 0 { consumed } else { mark };
     Ok(if (DATA..=end).contains(&place) { (place, line.max(1)) } else { (DATA, line.max(1)) })
 }
@@ -495,7 +494,7 @@ mod tests {
         pipe.set_writer([7, 9]).expect("written");
         write(&pipe, b"three\n");
         drop(pipe);
-        crate::os::tests::closed_everywhere();
+        crate::os::tests::wait_for_pending_execs();
 
         let mut pipe = LogPipe::open(dir.path(), "t/a", None).expect("the pipe again");
         assert_eq!((pipe.first_line(), pipe.tail().expect("read").0), (2, b"one\n".to_vec()));
@@ -507,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_position_consumes_nothing() {
+    fn consuming_an_old_position_has_no_effect() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut pipe = LogPipe::open(dir.path(), "a", None).expect("a pipe");
         write(&pipe, b"one\n");
@@ -523,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_cut_back_to_its_last_lines_and_positions_go_on() {
+    fn truncation_keeps_the_last_lines_and_positions_continue() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut pipe = LogPipe::open(dir.path(), "a", None).expect("a pipe");
         let mut position = 0;

@@ -8,14 +8,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::client::{Client, Local};
+use super::client::{Client, LocalEvent};
 use super::slots::Table;
 use super::{Launch, Program, Role, SpawnError, program};
 use crate::input::hang::{self, Task};
 use crate::values::encoding;
 
 /// A start that waits for a file system.
-pub(super) struct Waiting {
+pub(super) struct PendingStart {
     launch: Launch,
     _task: Task,
 }
@@ -99,15 +99,25 @@ impl Client {
         // The lock keeps the result from being delivered before the start is in the table.
         let mut table = self.lock();
         let task = self.runtime.spawn(async move {
-            let _ = inbox.send(Local::Prepared(its_path, generation, role, unfinished.await));
+            let _ = inbox.send(LocalEvent::Prepared(its_path, generation, role, unfinished.await));
         });
-        table.waiting.entry(path).or_default().push(Waiting { launch, _task: Task(task.abort_handle()) });
+        table
+            .waiting
+            .entry(path)
+            .or_default()
+            .push(PendingStart { launch, _task: Task(task.abort_handle()) });
     }
 
     /// Continues a start that has waited, unless it was cancelled.
-    pub fn prepared(&self, path: &str, generation: u64, role: Role, file: Result<PathBuf, SpawnError>) {
+    pub fn resume_prepared_start(
+        &self,
+        path: &str,
+        generation: u64,
+        role: Role,
+        file: Result<PathBuf, SpawnError>,
+    ) {
         let mut table = self.lock();
-        let taken = take(&mut table, path, generation, Some(role));
+        let taken = take_pending(&mut table, path, generation, Some(role));
         let is_outdated = table.children.get(path).is_some_and(|child| child.generation > generation);
         drop(table);
         if let Some(launch) = taken.into_iter().next() {
@@ -117,21 +127,21 @@ impl Client {
 
     /// Fails the waiting starts of a generation: those of one role, or all of them.
     pub fn cancel_waiting(&self, table: &mut Table, path: &str, generation: u64, role: Option<Role>) {
-        for launch in take(table, path, generation, role) {
-            let _ = self.inbox.send(Local::Refused(launch.sink, cancelled()));
+        for launch in take_pending(table, path, generation, role) {
+            let _ = self.inbox.send(LocalEvent::StartFailed(launch.sink, cancelled()));
         }
     }
 
     /// See [`super::Os::withdraw_start`].
     pub fn withdraw_start(&self, path: &str, generation: u64) -> bool {
-        let taken = take(&mut self.lock(), path, generation, Some(Role::Main));
+        let taken = take_pending(&mut self.lock(), path, generation, Some(Role::Main));
         !taken.is_empty()
     }
 }
 
-fn take(table: &mut Table, path: &str, generation: u64, role: Option<Role>) -> Vec<Launch> {
+fn take_pending(table: &mut Table, path: &str, generation: u64, role: Option<Role>) -> Vec<Launch> {
     let Some(waiting) = table.waiting.get_mut(path) else { return Vec::new() };
-    let is_meant = |Waiting { launch, .. }: &mut Waiting| {
+    let is_meant = |PendingStart { launch, .. }: &mut PendingStart| {
         launch.generation == generation && role.is_none_or(|role| role == launch.role)
     };
     let taken = waiting.extract_if(.., is_meant).map(|waiting| waiting.launch).collect();

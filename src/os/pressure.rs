@@ -12,7 +12,7 @@ use super::client::Client;
 use super::{Os, clock};
 
 /// The window of the kernel's `avg10` averages.
-const AVERAGED: Duration = Duration::from_secs(10);
+const AVERAGE_WINDOW: Duration = Duration::from_secs(10);
 
 /// The source of a PSI reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,13 +57,13 @@ impl Os {
     /// Returns the current pressure on a generation.
     pub fn pressure(&self, path: &str, generation: u64) -> Pressure {
         let group = self.client.group_with_averages(path, generation);
-        group.and_then(|dir| of_group(&dir)).or_else(of_machine).unwrap_or_else(load)
+        group.and_then(|dir| cgroup_pressure(&dir)).or_else(machine_pressure).unwrap_or_else(load)
     }
 
     /// Returns the current memory use of a generation, if it can be determined. `pid` is its main process.
     pub fn memory(&self, path: &str, generation: u64, pid: i32) -> Option<Memory> {
         let current = self.client.group(path, generation).and_then(|group| {
-            fs::read_to_string(group.home().join("memory.current")).ok()?.trim().parse().ok()
+            fs::read_to_string(group.limits_dir().join("memory.current")).ok()?.trim().parse().ok()
         });
         current
             .map(Memory::Group)
@@ -85,8 +85,8 @@ impl Os {
                 found
             }
         };
-        let others = processes.into_iter().filter(|&other| other != pid).filter_map(proportional);
-        Some(proportional(pid)? + others.sum::<u64>())
+        let others = processes.into_iter().filter(|&other| other != pid).filter_map(proportional_set_size);
+        Some(proportional_set_size(pid)? + others.sum::<u64>())
     }
 }
 
@@ -95,26 +95,29 @@ impl Client {
     fn group_with_averages(&self, path: &str, generation: u64) -> Option<PathBuf> {
         let table = self.lock();
         let child = table.children.get(path).filter(|child| child.generation == generation)?;
-        let speaks = child.shares_since.is_none_or(|since| clock::now().since(since) >= AVERAGED);
-        child.group.as_ref().filter(|_| speaks).map(|group| group.directory().to_path_buf())
+        let is_own = child.reused_since.is_none_or(|since| clock::now().since(since) >= AVERAGE_WINDOW);
+        child.group.as_ref().filter(|_| is_own).map(|group| group.directory().to_path_buf())
     }
 }
 
 /// Returns the pressure on this process's own cgroup.
 pub fn around() -> Pressure {
-    super::cgroup::own_directory().and_then(|dir| of_group(&dir)).or_else(of_machine).unwrap_or_else(load)
+    super::cgroup::own_directory()
+        .and_then(|dir| cgroup_pressure(&dir))
+        .or_else(machine_pressure)
+        .unwrap_or_else(load)
 }
 
-fn of_group(dir: &Path) -> Option<Pressure> {
-    let read = |name: &str| average(&fs::read_to_string(dir.join(name)).ok()?, "some");
+fn cgroup_pressure(dir: &Path) -> Option<Pressure> {
+    let read = |name: &str| parse_avg10(&fs::read_to_string(dir.join(name)).ok()?, "some");
     let cpu = read("cpu.pressure")?;
     let (io, memory) = (read("io.pressure").unwrap_or(0.0), read("memory.pressure").unwrap_or(0.0));
     Some(Pressure::Stall { source: Source::Group, cpu, io, memory })
 }
 
-fn of_machine() -> Option<Pressure> {
+fn machine_pressure() -> Option<Pressure> {
     let read = |name: &str, who: &str| {
-        average(&fs::read_to_string(Path::new("/proc/pressure").join(name)).ok()?, who)
+        parse_avg10(&fs::read_to_string(Path::new("/proc/pressure").join(name)).ok()?, who)
     };
     let cpu = read("cpu", "some")?;
     let (io, memory) = (read("io", "full").unwrap_or(0.0), read("memory", "full").unwrap_or(0.0));
@@ -131,13 +134,13 @@ fn load() -> Pressure {
 }
 
 /// Returns the `avg10` percentage from the line `some` or `full`.
-fn average(text: &str, who: &str) -> Option<f64> {
+fn parse_avg10(text: &str, who: &str) -> Option<f64> {
     let line = text.lines().find(|line| line.split(' ').next() == Some(who))?;
     line.split(' ').find_map(|word| word.strip_prefix("avg10="))?.parse().ok()
 }
 
 /// Returns a process's proportional set size in bytes, or its resident set size as a fallback.
-fn proportional(pid: i32) -> Option<u64> {
+fn proportional_set_size(pid: i32) -> Option<u64> {
     let kilobytes = |text: &str, name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name))?;
         line.trim().trim_end_matches(" kB").parse::<u64>().ok()
@@ -155,17 +158,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pressure_files_are_read_by_line_and_name() {
+    fn avg10_is_read_from_the_requested_line() {
         let text = "some avg10=98.11 avg60=79.06 avg300=55.51 total=348513026\nfull avg10=0.50 avg60=0.00\n";
-        assert_eq!(average(text, "some"), Some(98.11));
-        assert_eq!(average(text, "full"), Some(0.5));
-        assert_eq!(average("", "some"), None);
+        assert_eq!(parse_avg10(text, "some"), Some(98.11));
+        assert_eq!(parse_avg10(text, "full"), Some(0.5));
+        assert_eq!(parse_avg10("", "some"), None);
     }
 
     #[test]
-    fn a_process_takes_memory() {
+    fn the_memory_of_a_running_process_can_be_read() {
         let own = i32::try_from(std::process::id()).unwrap_or(0);
-        assert!(proportional(own).is_some_and(|bytes| bytes > 100_000));
-        assert_eq!(proportional(0), None);
+        assert!(proportional_set_size(own).is_some_and(|bytes| bytes > 100_000));
+        assert_eq!(proportional_set_size(0), None);
     }
 }

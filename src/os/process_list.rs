@@ -23,12 +23,12 @@ pub struct Members {
 impl Cgroups {
     /// Returns each cgroup that contains processes, as its relative path (such as `acs/naming+17`) and its
     /// PIDs.
-    fn inhabited(&self) -> Vec<(String, Vec<i32>)> {
+    fn populated(&self) -> Vec<(String, Vec<i32>)> {
         let mut found = Vec::new();
         for group in self.all() {
             let text = std::fs::read_to_string(group.directory().join("cgroup.procs")).unwrap_or_default();
             let pids: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).collect();
-            if let (false, Some(place)) = (pids.is_empty(), self.place(group.directory())) {
+            if let (false, Some(place)) = (pids.is_empty(), self.relative_path(group.directory())) {
                 found.push((place, pids));
             }
         }
@@ -39,11 +39,12 @@ impl Cgroups {
 impl Client {
     /// See [`super::Os::processes`].
     pub fn processes(&self) -> Option<Vec<Members>> {
-        let inhabited = self.cgroups.as_ref()?.inhabited();
+        let inhabited = self.cgroups.as_ref()?.populated();
         let table = self.lock();
         let mut found: BTreeMap<(String, u64), Vec<i32>> = BTreeMap::new();
         for (place, pids) in inhabited {
-            let known = table.child_at(&place).map(|(path, generation)| (path.to_string(), generation));
+            let known =
+                table.owner_of_cgroup(&place).map(|(path, generation)| (path.to_string(), generation));
             found.entry(known.unwrap_or((place, 0))).or_default().extend(pids);
         }
         let members = |((path, generation), pids)| Members { path, generation, pids };

@@ -34,9 +34,9 @@ impl ProcessTree {
     /// this marker or session, and their relatives. A negative value stands for the process group.
     ///
     /// Fails if the processes cannot be listed, for example without a free descriptor.
-    pub fn left(&self) -> io::Result<Vec<i32>> {
+    pub fn remaining(&self) -> io::Result<Vec<i32>> {
         let own = std::process::id() as i32;
-        let mut orphans = children_of(self.keeper)?;
+        let mut orphans = try_children(self.keeper)?;
         orphans.retain(|&pid| pid != own && pid != self.leader && !is_zombie(pid));
         let mut left: Vec<i32> = orphans
             .iter()
@@ -59,7 +59,7 @@ impl ProcessTree {
             left.extend(below.into_iter().filter(|&pid| !is_zombie(pid)));
             at += 1;
         }
-        if self.leader > 1 && group_lives(self.leader) {
+        if self.leader > 1 && process_group_is_alive(self.leader) {
             left.push(-self.leader);
         }
         Ok(left)
@@ -67,7 +67,7 @@ impl ProcessTree {
 
     /// Like [`ProcessTree::remaining`], but with the process group expanded into PIDs.
     pub fn members(&self) -> Vec<i32> {
-        let mut members = self.left().unwrap_or_default();
+        let mut members = self.remaining().unwrap_or_default();
         if members.iter().any(|pid| *pid < 0) {
             members.retain(|pid| *pid > 0);
             members.extend(woodward_keeper::process_tree(&[self.leader], &[]));
@@ -79,10 +79,10 @@ impl ProcessTree {
 
     /// Waits until no process is left. With `kill`, it keeps killing them meanwhile. Nothing signals their
     /// exit, so this polls at growing intervals.
-    pub async fn emptied(&self, kill: bool) {
+    pub async fn wait_until_empty(&self, kill: bool) {
         let mut pause = Duration::from_millis(1);
         loop {
-            let left = self.left();
+            let left = self.remaining();
             if left.as_ref().is_ok_and(Vec::is_empty) {
                 return;
             }
@@ -108,14 +108,14 @@ pub(super) fn marked(mark: &str) -> Vec<i32> {
 }
 
 /// Returns all processes of a tree. `leaders` are its known main processes.
-pub(super) fn of_tree(tree: &str, leaders: &[i32]) -> Vec<i32> {
+pub(super) fn tree_processes(tree: &str, leaders: &[i32]) -> Vec<i32> {
     woodward_keeper::process_tree(leaders, &[format!("{MARK}={tree}/").into_bytes()])
 }
 
 /// Keeps killing the processes of a tree, and resolves when none is left.
-pub(super) async fn tree_cleared(tree: &str, leaders: &[i32]) {
+pub(super) async fn kill_tree(tree: &str, leaders: &[i32]) {
     loop {
-        let left = of_tree(tree, leaders);
+        let left = tree_processes(tree, leaders);
         // Without a free descriptor the list is empty too, which proves nothing.
         if left.is_empty() && fs::read_dir("/proc").is_ok() {
             return;
@@ -136,7 +136,7 @@ fn is_marked(pid: i32, mark: &str) -> bool {
 
 /// Describes processes briefly, as in `nginx, pid 4711, and 3 more`. Returns `None` if they are already
 /// exiting.
-pub(super) fn told(mut pids: Vec<i32>) -> Option<String> {
+pub(super) fn describe(mut pids: Vec<i32>) -> Option<String> {
     pids.retain(|&pid| !is_zombie(pid));
     pids.sort_unstable();
     let first = *pids.first()?;
@@ -156,7 +156,7 @@ pub(super) fn session(pid: i32) -> i32 {
 }
 
 /// Returns whether this process group contains a process that is not a zombie.
-fn group_lives(group: i32) -> bool {
+fn process_group_is_alive(group: i32) -> bool {
     // SAFETY: the call takes no pointers, and signal 0 only checks for processes.
     if unsafe { libc::kill(-group, 0) } != 0 && io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
     {
@@ -198,17 +198,17 @@ pub fn is_suspended(pid: i32) -> bool {
 
 /// Returns the children of a process's main thread.
 pub(super) fn children(pid: i32) -> Vec<i32> {
-    children_of(pid).unwrap_or_default()
+    try_children(pid).unwrap_or_default()
 }
 
-fn children_of(pid: i32) -> io::Result<Vec<i32>> {
-    let children = of_process(&format!("/proc/{pid}/task/{pid}/children"))?;
+fn try_children(pid: i32) -> io::Result<Vec<i32>> {
+    let children = read_proc_file(&format!("/proc/{pid}/task/{pid}/children"))?;
     Ok(children.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect())
 }
 
 /// Returns whether a process is a zombie or does not exist.
 pub(super) fn is_zombie(pid: i32) -> bool {
-    of_process(&format!("/proc/{pid}/stat")).is_ok_and(|stat| has_ended(behind_name(&stat)))
+    read_proc_file(&format!("/proc/{pid}/stat")).is_ok_and(|stat| has_ended(after_name(&stat)))
 }
 
 /// Returns whether the `stat` fields after the name describe an exited process. If `main` has called
@@ -227,16 +227,16 @@ pub(super) fn parent(pid: i32) -> Option<i32> {
 
 /// Returns the fields of `/proc/PID/stat` after the name: state, parent, process group and so on.
 pub(super) fn stat(pid: i32) -> String {
-    behind_name(&of_process(&format!("/proc/{pid}/stat")).unwrap_or_default()).to_owned()
+    after_name(&read_proc_file(&format!("/proc/{pid}/stat")).unwrap_or_default()).to_owned()
 }
 
-fn behind_name(stat: &str) -> &str {
+fn after_name(stat: &str) -> &str {
     stat.rsplit_once(") ").map_or("", |(_, rest)| rest)
 }
 
 /// Reads a file under `/proc/PID`, and returns an empty string if the process does not exist. Invalid UTF-8
 /// is replaced, because a process name can be Latin-1 or cut off in the middle of a character.
-pub(super) fn of_process(file: &str) -> io::Result<String> {
+pub(super) fn read_proc_file(file: &str) -> io::Result<String> {
     // These files report no size, so `fs::read` would need six reads. That matters because every TCP health
     // check comes here.
     let mut bytes = Vec::with_capacity(1024);
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_known_whatever_its_name_is_written_in() {
+    fn a_process_with_a_non_utf8_name_can_be_read() {
         // A thread has its own entry in `/proc`, with its own name.
         // SAFETY: the name is a valid C string.
         let thread = unsafe {
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_lost_the_first_thread_alone_has_not_ended() {
+    fn a_process_is_alive_if_only_its_main_thread_exited() {
         let of = |state: &str, threads: u8| {
             format!("{state} 1 7 7 0 -1 4227084 9 0 0 0 5 3 0 0 20 0 {threads} 0 29659 0 0")
         };

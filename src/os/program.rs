@@ -32,7 +32,7 @@ pub(super) fn search(program: &Program, stat: Stat) -> Result<Option<PathBuf>, S
     }
     let path = search_path(program);
     let base = program.working_directory.as_deref().unwrap_or(Path::new(""));
-    let ids = if program.identity.user.is_some() { ids(&program.identity)? } else { None };
+    let ids = if program.identity.user.is_some() { resolve_ids(&program.identity)? } else { None };
     let by = ids.map(|ids| Executor { uid: ids.uid, groups: ids.groups });
     let found = programs::search_with(name, path, base, by.as_ref(), stat).ok();
     found.transpose().map_err(|missing| match missing {
@@ -51,7 +51,7 @@ pub(super) type Variables<'a> = Vec<(&'a [u8], &'a [u8])>;
 pub(super) fn image<'a>(program: &'a Program, file: &Path) -> Result<(Image, Variables<'a>), SpawnError> {
     let identity = &program.identity;
     let variable = |(name, value): &(String, String)| encoding::into_bytes([name, "=", value].concat());
-    let login = login(identity, &program.environment)?;
+    let login = login_environment(identity, &program.environment)?;
     let is_plain =
         |(name, value): &&(String, String)| !encoding::has_raw_bytes(name) && !encoding::has_raw_bytes(value);
     let (plain, others): (Vec<_>, Vec<_>) = program.environment.iter().partition(is_plain);
@@ -66,11 +66,11 @@ pub(super) fn image<'a>(program: &'a Program, file: &Path) -> Result<(Image, Var
             Stdin::Open => image::Stdin::Open,
             Stdin::Inherit => image::Stdin::Inherit,
         },
-        ids: ids(identity)?,
+        ids: resolve_ids(identity)?,
         umask: identity.umask,
         nice: identity.nice,
         oom_score_adjust: identity.oom_score_adjust,
-        limits: identity.limits.iter().map(|limit| attainable(&program.path, *limit)).collect(),
+        limits: identity.limits.iter().map(|limit| clamp_limit(&program.path, *limit)).collect(),
         bound: program.bound != Bound::No,
     };
     Ok((image, plain.collect()))
@@ -80,7 +80,10 @@ pub(super) fn image<'a>(program: &'a Program, file: &Path) -> Result<(Image, Var
 /// take precedence.
 ///
 /// A user without a passwd entry gets `HOME=/`. A shell such as `nologin` does not set `SHELL`.
-fn login(identity: &Identity, given: &[(String, String)]) -> Result<Vec<(String, String)>, SpawnError> {
+fn login_environment(
+    identity: &Identity,
+    given: &[(String, String)],
+) -> Result<Vec<(String, String)>, SpawnError> {
     let Some(written) = &identity.user else { return Ok(Vec::new()) };
     let user = find_user(written)?;
     let login = accounts::login(user.uid)
@@ -88,12 +91,12 @@ fn login(identity: &Identity, given: &[(String, String)]) -> Result<Vec<(String,
     let (home, shell) = login.map_or_else(Default::default, |login| (login.home, login.shell));
     let home = if home.is_empty() { "/".to_owned() } else { home };
     let name = if user.name.is_empty() { written.clone() } else { user.name };
-    let lets_in = !shell.is_empty() && !shell.ends_with("/nologin") && !shell.ends_with("/false");
+    let has_login_shell = !shell.is_empty() && !shell.ends_with("/nologin") && !shell.ends_with("/false");
     let all = [
         ("HOME", Some(home)),
         ("LOGNAME", Some(name.clone())),
         ("PATH", Some(DEFAULT_PATH.to_owned())),
-        ("SHELL", Some(shell).filter(|_| lets_in)),
+        ("SHELL", Some(shell).filter(|_| has_login_shell)),
         ("USER", Some(name)),
     ];
     let missing = all.into_iter().filter(|(name, _)| !given.iter().any(|(given, _)| given == name));
@@ -101,7 +104,7 @@ fn login(identity: &Identity, given: &[(String, String)]) -> Result<Vec<(String,
 }
 
 /// Resolves the user and groups to run as. Returns `None` to keep those of the keeper.
-pub(super) fn ids(identity: &Identity) -> Result<Option<Ids>, SpawnError> {
+pub(super) fn resolve_ids(identity: &Identity) -> Result<Option<Ids>, SpawnError> {
     let Identity { user, group, supplementary_groups, .. } = identity;
     if user.is_none() && group.is_none() && supplementary_groups.is_empty() {
         return Ok(None);
@@ -169,9 +172,9 @@ pub fn make_directories(directories: &[PathBuf], identity: &Identity) -> Result<
         let step = |source| SpawnError::Step { step: format!("directory {}", directory.display()), source };
         // Resolve the user first. Existing directories are never changed, so one that was created for an
         // unknown user would stay owned by root.
-        let ids = ids(identity)?;
+        let ids = resolve_ids(identity)?;
         if let (Some(_), Some(above)) = (&ids, directory.parent()) {
-            make_way(above).map_err(step)?;
+            create_public_dirs(above).map_err(step)?;
         }
         fs::DirBuilder::new().recursive(true).mode(0o755).create(directory).map_err(step)?;
         if let Some(ids) = ids {
@@ -183,7 +186,7 @@ pub fn make_directories(directories: &[PathBuf], identity: &Identity) -> Result<
 
 /// Creates a directory and its parents with mode 755 regardless of the umask, so that other users can reach
 /// what is inside. Existing directories are not changed.
-pub(super) fn make_way(directory: &Path) -> io::Result<()> {
+pub(super) fn create_public_dirs(directory: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
     let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
     for dir in missing.into_iter().rev() {
@@ -202,23 +205,23 @@ pub(super) fn make_way(directory: &Path) -> io::Result<()> {
 
 /// Lowers a resource limit to the highest value that can be set here. Only root can exceed the hard limit,
 /// and often not in a container. No process can exceed `fs.nr_open` open files.
-fn attainable(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u64, u64) {
-    let resource = number(what);
+fn clamp_limit(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u64, u64) {
+    let resource = rlimit_number(what);
     let Some(own) = exchange_limit(resource, None) else { return (resource, soft, hard) };
     // If this process can raise the limit, so can the child. Lowering it again is always allowed.
-    let can_be_had = |hard: u64| {
+    let is_allowed = |hard: u64| {
         hard <= own.rlim_max || {
             let raised = exchange_limit(resource, Some(libc::rlimit { rlim_max: hard, ..own })).is_some();
             exchange_limit(resource, Some(own));
             raised
         }
     };
-    if can_be_had(hard) {
+    if is_allowed(hard) {
         return (resource, soft, hard);
     }
     let files = fs::read_to_string("/proc/sys/fs/nr_open").ok().filter(|_| what == Resource::Nofile);
     let files =
-        files.and_then(|text| text.trim().parse().ok()).filter(|most| *most < hard && can_be_had(*most));
+        files.and_then(|text| text.trim().parse().ok()).filter(|most| *most < hard && is_allowed(*most));
     let most = files.unwrap_or(own.rlim_max);
     tracing::warn!(child = path, limit = ?what, wanted = hard, most, "a limit is above the maximum allowed here; using the maximum");
     (resource, soft.min(most), most)
@@ -235,7 +238,7 @@ fn exchange_limit(resource: u32, new: Option<libc::rlimit>) -> Option<libc::rlim
 
 /// Returns the `RLIMIT_*` number of a resource. The cast is needed because musl's constants are signed.
 #[allow(clippy::unnecessary_cast, reason = "not with every C library")]
-fn number(resource: Resource) -> u32 {
+fn rlimit_number(resource: Resource) -> u32 {
     let number = match resource {
         Resource::As => libc::RLIMIT_AS,
         Resource::Core => libc::RLIMIT_CORE,
@@ -261,42 +264,44 @@ fn number(resource: Resource) -> u32 {
 ///
 /// Keeping the whole [`Program`] instead would fragment the heap when thousands of services start at once,
 /// because it is larger than any long-lived allocation.
-pub(super) struct Attempt {
+pub(super) struct StartDetails {
     name: Box<str>,
     file: Box<Path>,
     directory: Option<Box<Path>>,
     /// The configured user, group and nice value, or `None` if none of them is set.
-    identity: Option<Box<Names>>,
+    identity: Option<Box<IdentityNames>>,
 }
 
-struct Names {
+struct IdentityNames {
     user: Option<String>,
     group: Option<String>,
     nice: Option<i32>,
 }
 
-impl Attempt {
-    pub fn new(program: &Program, file: PathBuf) -> Attempt {
+impl StartDetails {
+    pub fn new(program: &Program, file: PathBuf) -> StartDetails {
         let Identity { user, group, nice, .. } = &program.identity;
-        let is_said = user.is_some() || group.is_some() || nice.is_some();
-        let names = || Box::new(Names { user: user.clone(), group: group.clone(), nice: *nice });
-        Attempt {
+        let is_set = user.is_some() || group.is_some() || nice.is_some();
+        let names = || Box::new(IdentityNames { user: user.clone(), group: group.clone(), nice: *nice });
+        StartDetails {
             name: program.command.first().map_or("", String::as_str).into(),
             file: file.into(),
             directory: program.working_directory.as_deref().map(Into::into),
-            identity: is_said.then(names),
+            identity: is_set.then(names),
         }
     }
 }
 
 /// Builds the error for a start that failed at `step` with `errno`.
-pub(super) fn explain(attempt: &Attempt, step: u8, errno: i32) -> SpawnError {
+pub(super) fn start_error(attempt: &StartDetails, step: u8, errno: i32) -> SpawnError {
     let source = io::Error::from_raw_os_error(errno);
     let name = attempt.name.to_string();
-    let identity = attempt.identity.as_deref().unwrap_or(&Names { user: None, group: None, nice: None });
+    let identity =
+        attempt.identity.as_deref().unwrap_or(&IdentityNames { user: None, group: None, nice: None });
     let directory = attempt.directory.as_deref().unwrap_or(Path::new("."));
-    let at =
-        |what: &str, value: &Option<String>| format!("{what} {}", value.as_deref().unwrap_or("(inherited from woodward)"));
+    let at = |what: &str, value: &Option<String>| {
+        format!("{what} {}", value.as_deref().unwrap_or("(inherited from woodward)"))
+    };
     let step = match Step::from_number(step) {
         Some(Step::Lease) => {
             return SpawnError::NoRight;
@@ -359,18 +364,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_above_what_can_be_had_is_the_most_there_is() {
+    fn an_unattainable_limit_is_lowered_to_the_maximum() {
         // No kernel allows this many open files.
-        let (resource, soft, hard) = attainable("t/a", (Resource::Nofile, 1 << 40, 1 << 40));
+        let (resource, soft, hard) = clamp_limit("t/a", (Resource::Nofile, 1 << 40, 1 << 40));
         let own = exchange_limit(resource, None).expect("its own");
         assert!(soft == hard && hard >= own.rlim_max && hard < 1 << 40, "{soft}:{hard}");
         let lower = (Resource::Nofile, own.rlim_cur / 2, own.rlim_max);
-        assert_eq!(attainable("t/a", lower), (resource, lower.1, lower.2));
+        assert_eq!(clamp_limit("t/a", lower), (resource, lower.1, lower.2));
         assert_eq!(exchange_limit(resource, None).expect("its own").rlim_max, own.rlim_max);
     }
 
     #[test]
-    fn a_directory_is_not_made_for_a_user_who_is_not_known_yet() {
+    fn no_directory_is_created_for_an_unknown_user() {
         let bed = tempfile::tempdir().expect("a directory");
         let data = [bed.path().join("data")];
         let identity = Identity { user: Some("nobody-of-this-name".to_owned()), ..Identity::default() };
@@ -380,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_to_a_directory_is_open_whatever_the_mask_is() {
+    fn parent_directories_are_public_regardless_of_the_umask() {
         let bed = tempfile::tempdir().expect("a directory");
         let way = bed.path().join("srv/app");
         let made = std::thread::scope(|scope| {
@@ -391,7 +396,7 @@ mod tests {
                         libc::umask(0o077);
                     }
                 }
-                make_way(&way)
+                create_public_dirs(&way)
             });
             masked.join().expect("no panic")
         });
@@ -401,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interpreter_is_named_as_the_kernel_looks_for_it() {
+    fn the_interpreter_is_reported_as_the_kernel_reads_it() {
         let bed = tempfile::tempdir().expect("a directory");
         let script = bed.path().join("script");
         for (text, expected) in [

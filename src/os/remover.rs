@@ -18,7 +18,7 @@ impl Remover {
         let remove = move || {
             for group in given {
                 // This fails if the cgroup contains spared processes. The keeper kills those when it exits.
-                let _ = group.remove_all();
+                let _ = group.remove_with_limits();
             }
         };
         let thread =

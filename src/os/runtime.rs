@@ -6,18 +6,18 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 /// The name of the runtime's blocking threads.
-const NAME: &str = "woodward-waits";
+const THREAD_NAME: &str = "woodward-waits";
 
 /// Builds a single-threaded runtime with a pool for blocking calls, such as disk access and name lookups.
 ///
 /// The first blocking thread is started immediately, and none ever exits. Otherwise tokio would panic if it
 /// needed a thread on a host that has run out of them.
-pub fn lasting() -> io::Result<Runtime> {
+pub fn long_lived() -> io::Result<Runtime> {
     // Check that a thread can be created, because tokio would panic below if not.
     let _ = std::thread::Builder::new().spawn(|| ())?.join();
     let runtime = Builder::new_current_thread()
         .enable_all()
-        .thread_name(NAME)
+        .thread_name(THREAD_NAME)
         .thread_keep_alive(Duration::MAX)
         .build()?;
     drop(runtime.spawn_blocking(|| ()));
@@ -31,12 +31,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_may_wait_is_there_before_it_is_needed() {
-        let runtime = lasting().expect("a runtime");
+    fn a_blocking_thread_is_started_before_it_is_needed() {
+        let runtime = long_lived().expect("a runtime");
         let named = || {
             let threads = fs::read_dir("/proc/self/task").expect("the threads of this process").flatten();
             let names = threads.filter_map(|thread| fs::read_to_string(thread.path().join("comm")).ok());
-            names.filter(|name| name.trim() == NAME).count()
+            names.filter(|name| name.trim() == THREAD_NAME).count()
         };
         let there = async {
             // The thread sets its name only after it has started.

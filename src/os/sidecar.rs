@@ -44,7 +44,7 @@ pub const CANNOT_EXECUTE: u8 = 203;
 /// behalf.
 pub const OURS: &[&str] = &["NOTIFY_SOCKET", "JOURNAL_STREAM"];
 /// How long to wait for the answer to `BARRIER=1`.
-const BARRIER: Duration = Duration::from_secs(5);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of bytes that are forwarded at once, which is the capacity of a pipe.
 const BUFFER_SIZE: usize = 64 << 10;
 
@@ -74,7 +74,7 @@ pub fn sidecar(keep: &[RawFd]) -> io::Result<Side> {
             }
             let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::all()), None);
             let _ = setsid();
-            forget_all_but(keep);
+            close_all_except(keep);
             Ok(Side::Aside)
         }
     }
@@ -84,7 +84,7 @@ pub fn sidecar(keep: &[RawFd]) -> io::Result<Side> {
 #[doc(hidden)]
 pub use sidecar as aside;
 
-fn forget_all_but(keep: &[RawFd]) {
+fn close_all_except(keep: &[RawFd]) {
     let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let open: Vec<RawFd> = open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for fd in open.into_iter().filter(|fd| !keep.contains(fd) && !(1..=2).contains(fd)) {
@@ -206,7 +206,7 @@ impl Process {
 /// Runs a command with this process's stdout, stderr and environment, except for [`OURS`]. If it fails, the
 /// error describes its exit status. Dropping the future kills the command's process group.
 pub async fn run(command: &[String]) -> Result<(), String> {
-    Running::start(command, [Stdio::null(), Stdio::inherit(), Stdio::inherit()])?.succeeds().await
+    Running::start(command, [Stdio::null(), Stdio::inherit(), Stdio::inherit()])?.wait_for_success().await
 }
 
 /// The name of [`output`] in version 0.1.
@@ -217,8 +217,8 @@ pub use output as said;
 pub async fn output(command: &[String]) -> Result<String, String> {
     let mut running = Running::start(command, [Stdio::null(), Stdio::piped(), Stdio::inherit()])?;
     let output = running.child.stdout.take();
-    running.succeeds().await?;
-    read(output)
+    running.wait_for_success().await?;
+    read_available(output)
 }
 
 /// Like [`output`], but also captures stderr. If the command fails, the last line of its stderr becomes the
@@ -226,17 +226,17 @@ pub async fn output(command: &[String]) -> Result<String, String> {
 pub async fn asked(command: &[String]) -> Result<String, String> {
     let mut running = Running::start(command, [Stdio::null(), Stdio::piped(), Stdio::piped()])?;
     let (output, errors) = (running.child.stdout.take(), running.child.stderr.take());
-    match running.succeeds().await {
-        Ok(()) => read(output),
+    match running.wait_for_success().await {
+        Ok(()) => read_available(output),
         Err(how) => {
-            let errors = read(errors)?;
+            let errors = read_available(errors)?;
             Err(errors.lines().rev().find(|line| !line.trim().is_empty()).map_or(how, str::to_owned))
         }
     }
 }
 
 /// Reads the output of a command that has exited.
-fn read(from: Option<impl Into<OwnedFd>>) -> Result<String, String> {
+fn read_available(from: Option<impl Into<OwnedFd>>) -> Result<String, String> {
     let mut bytes = Vec::new();
     if let Some(from) = from {
         let from: OwnedFd = from.into();
@@ -291,7 +291,7 @@ impl Running {
         Ok(Running { program: program.clone(), child })
     }
 
-    async fn succeeds(&mut self) -> Result<(), String> {
+    async fn wait_for_success(&mut self) -> Result<(), String> {
         match self.ended().await? {
             status if status.success() => Ok(()),
             status => Err(format!("{}: {status}", self.program)),
@@ -300,10 +300,10 @@ impl Running {
 
     /// Waits for the command to exit.
     pub async fn ended(&mut self) -> Result<ExitStatus, String> {
-        let told = |program: &str, error: io::Error| format!("{program}: {error}");
-        let process = Process::open(self.pid()).map_err(|e| told(&self.program, e))?;
+        let describe = |program: &str, error: io::Error| format!("{program}: {error}");
+        let process = Process::open(self.pid()).map_err(|e| describe(&self.program, e))?;
         process.ended().await;
-        self.child.wait().map_err(|error| told(&self.program, error))
+        self.child.wait().map_err(|error| describe(&self.program, error))
     }
 }
 
@@ -356,7 +356,7 @@ impl Manager {
         let with = [ControlMessage::ScmRights(&descriptors)];
         sendmsg(self.socket.as_raw_fd(), &text, &with, MsgFlags::empty(), Some(&address))?;
         drop(writer);
-        let time = PollTimeout::try_from(BARRIER).unwrap_or(PollTimeout::MAX);
+        let time = PollTimeout::try_from(BARRIER_TIMEOUT).unwrap_or(PollTimeout::MAX);
         poll(&mut [PollFd::new(reader.as_fd(), PollFlags::POLLHUP)], time)?;
         Ok(())
     }
@@ -418,9 +418,9 @@ impl Passing {
     /// This blocks as long as the destination does. A chunk that cannot be written is dropped so that the
     /// service keeps running. The next chunk is tried again, because a full disk may recover.
     pub fn run(mut self, mut look: impl FnMut(&[u8])) {
-        hurry();
+        raise_priority();
         let mut buffer = vec![0; BUFFER_SIZE];
-        let mut way = Way::InItsName(self.main);
+        let mut way = WriteMode::AsProcess(self.main);
         loop {
             let _ = poll(&mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE);
             self.state.busy.store(true, Ordering::SeqCst);
@@ -428,7 +428,7 @@ impl Passing {
                 Ok(0) => break,
                 Ok(n) => {
                     look(&buffer[..n]);
-                    way = pass(self.to, way, &buffer[..n]);
+                    way = forward(self.to, way, &buffer[..n]);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => break,
@@ -444,7 +444,7 @@ impl Passing {
 /// When a service crashes, systemd immediately kills its remaining processes (`KillMode=mixed`), including
 /// this one. The service's last output must be forwarded before that, even on a busy machine. The thread
 /// cannot starve others, because it works only as fast as the service writes.
-fn hurry() {
+fn raise_priority() {
     // Skip this under seccomp, because the unit's filter may kill the caller
     // (`SystemCallFilter=~@resources`).
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -461,20 +461,20 @@ fn hurry() {
 
 /// The way in which output is written to its destination.
 #[derive(Clone, Copy, Debug)]
-enum Way {
+enum WriteMode {
     /// With the credentials of the process with this PID. This needs a socket and CAP_SYS_ADMIN.
-    InItsName(i32),
+    AsProcess(i32),
     /// With an ordinary write, as the sidecar itself.
-    Plainly,
+    Plain,
 }
 
 /// Writes as much of `text` as the destination accepts, and returns the mode to use next time.
-fn pass(to: RawFd, mut way: Way, mut text: &[u8]) -> Way {
+fn forward(to: RawFd, mut way: WriteMode, mut text: &[u8]) -> WriteMode {
     use nix::errno::Errno::{EAGAIN, EINTR};
     while !text.is_empty() {
         let written = match way {
-            Way::InItsName(pid) => write_as(to, pid, text),
-            Way::Plainly => write(borrowed(to), text),
+            WriteMode::AsProcess(pid) => write_as(to, pid, text),
+            WriteMode::Plain => write(borrowed(to), text),
         };
         match (written, way) {
             (Ok(n), _) => text = &text[n..],
@@ -484,8 +484,8 @@ fn pass(to: RawFd, mut way: Way, mut text: &[u8]) -> Way {
             }
             // The destination is not a socket, the privilege is missing, or the process has exited. Write the
             // lines without credentials instead.
-            (Err(_), Way::InItsName(_)) => way = Way::Plainly,
-            (Err(_), Way::Plainly) => break,
+            (Err(_), WriteMode::AsProcess(_)) => way = WriteMode::Plain,
+            (Err(_), WriteMode::Plain) => break,
         }
     }
     way
@@ -499,7 +499,7 @@ fn write_as(to: RawFd, pid: i32, text: &[u8]) -> nix::Result<usize> {
 }
 
 /// Returns the abstract socket address of the sidecar for this invocation of the unit.
-fn meeting() -> Option<SocketAddr> {
+fn sidecar_address() -> Option<SocketAddr> {
     let start = std::env::var("INVOCATION_ID").ok()?;
     SocketAddr::from_abstract_name(format!("woodward-ready/{start}")).ok()
 }
@@ -507,19 +507,20 @@ fn meeting() -> Option<SocketAddr> {
 /// Binds the socket on which the sidecar accepts [`drained`] requests. Call this before forking the sidecar,
 /// so that no request is missed while it starts.
 pub fn meet() -> Option<UnixListener> {
-    let listener = UnixListener::bind_addr(&meeting()?).ok()?;
+    let listener = UnixListener::bind_addr(&sidecar_address()?).ok()?;
     listener.set_nonblocking(true).ok()?;
     Some(listener)
 }
 
 /// Waits until this invocation's sidecar has forwarded all pending output, for at most `timeout`. Returns
 /// immediately if there is no sidecar.
-pub fn drained(patience: Duration) {
-    let Some(mut stream) = meeting().and_then(|at| std::os::unix::net::UnixStream::connect_addr(&at).ok())
+pub fn drained(timeout: Duration) {
+    let Some(mut stream) =
+        sidecar_address().and_then(|at| std::os::unix::net::UnixStream::connect_addr(&at).ok())
     else {
         return;
     };
-    let _ = stream.set_read_timeout(Some(patience));
+    let _ = stream.set_read_timeout(Some(timeout));
     let _ = stream.read(&mut [0]);
 }
 
@@ -536,14 +537,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_passes_on_last_words_goes_before_others_unless_the_question_may_be_deadly() {
+    fn the_forwarder_gets_a_real_time_priority_except_under_seccomp() {
         let status = fs::read_to_string("/proc/self/status").expect("a status");
         let expected = match status.contains("\nSeccomp:\t0\n") {
             true => libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK,
             false => libc::SCHED_OTHER,
         };
         let passing = std::thread::spawn(|| {
-            hurry();
+            raise_priority();
             // SAFETY: the call takes no pointers.
             unsafe { libc::sched_getscheduler(0) }
         });
@@ -551,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn output_that_a_full_disk_refused_is_passed_on_again_when_there_is_room() {
+    fn forwarding_resumes_when_a_full_disk_has_space_again() {
         let (reader, mut writer) = io::pipe().expect("a pipe");
         let full: OwnedFd = File::create("/dev/full").expect("it is everywhere").into();
         let mut disk = tempfile::tempfile().expect("a file");
@@ -578,16 +579,16 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_read_than_a_pipe_holds_however_much_is_written() {
+    fn reading_stops_at_the_capacity_of_a_pipe() {
         let (reader, writer) = io::pipe().expect("a pipe");
         let writing =
             std::thread::spawn(move || while io::Write::write_all(&mut &writer, &[b'y'; 4096]).is_ok() {});
-        assert!(read(Some(reader)).expect("what is there").len() <= BUFFER_SIZE);
+        assert!(read_available(Some(reader)).expect("what is there").len() <= BUFFER_SIZE);
         writing.join().expect("it has no reader any more");
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_whom_a_command_leaves_in_the_background() {
+    async fn a_background_process_does_not_delay_the_output_of_a_command() {
         let command = ["sh", "-c", "sleep 30 & echo $!"].map(str::to_owned);
         let said = output(&command).await.expect("it has succeeded");
         let left = said.trim().parse().expect("a number");

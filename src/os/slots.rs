@@ -7,12 +7,12 @@ use tokio::sync::mpsc;
 use woodward_engine::Time;
 use woodward_keeper::wire::{self, Message, State};
 
-use super::cgroup::{Group, MADE_FOR};
-use super::prepare::Waiting;
-use super::program::Attempt;
+use super::cgroup::{GENERATION_MARK, Group};
+use super::prepare::PendingStart;
+use super::program::StartDetails;
 use super::remover::Remover;
 use super::socket::Descriptor;
-use super::stage::Watch;
+use super::stage::OutcomeReader;
 use super::{ExitStatus, Found, Launch, Role, Sink, SpawnError};
 use crate::plan::KillMode;
 
@@ -27,16 +27,16 @@ pub(super) struct Table {
     pub mains: HashMap<Arc<str>, u32>,
     /// The slots of helpers, by path and number.
     pub helpers: HashMap<(Arc<str>, u32), u32>,
-    pub children: HashMap<Arc<str>, Box<Child>>,
+    pub children: HashMap<Arc<str>, Box<GenerationState>>,
     /// The cgroups of generations that an earlier daemon started, until those generations are tracked in
     /// `children`.
     pub found_groups: HashMap<Arc<str>, Group>,
     /// Starts that wait for a file system, by path.
-    pub waiting: HashMap<Arc<str>, Vec<Waiting>>,
+    pub waiting: HashMap<Arc<str>, Vec<PendingStart>>,
     /// The requests that are being batched while `corked` is set.
     pub message: Message,
     /// A counter of the starts that the keeper has not answered yet. Each one holds a clone.
-    pub under_way: Arc<()>,
+    pub in_flight: Arc<()>,
     pub corked: bool,
     pub queue: VecDeque<(Vec<u8>, Vec<Descriptor>)>,
     /// Whether each log pipe slot is in use.
@@ -46,8 +46,8 @@ pub(super) struct Table {
     /// Removes the cgroups of finished generations during a shutdown. `None` otherwise.
     pub remover: Option<Remover>,
     pub orphans: u64,
-    pub signals: Option<mpsc::UnboundedSender<i32>>,
-    pub receiver: Option<mpsc::UnboundedReceiver<i32>>,
+    pub signal_sender: Option<mpsc::UnboundedSender<i32>>,
+    pub signal_receiver: Option<mpsc::UnboundedReceiver<i32>>,
 }
 
 /// One slot of the keeper's table, with its process if it has one.
@@ -55,15 +55,15 @@ pub(super) struct Slot {
     pub path: Arc<str>,
     pub role: Role,
     pub generation: u64,
-    pub stage: Stage,
+    pub stage: SlotState,
     pub pid: i32,
     pub sink: Option<Sink>,
-    pub defined: Option<Box<Defined>>,
+    pub defined: Option<Box<Definition>>,
     pub staging: Staging,
     /// The process has exited, and the keeper is waiting for the acknowledgement.
-    pub owed: bool,
+    pub ack_due: bool,
     /// The new main process of a `Follow` request that the keeper has not answered yet.
-    pub followed: Option<i32>,
+    pub pending_main_pid: Option<i32>,
 }
 
 /// The progress of a start that goes through the stage.
@@ -73,59 +73,59 @@ pub(super) enum Staging {
     #[default]
     None,
     /// The start has been requested from the keeper.
-    Waiting(Watch),
+    Waiting(OutcomeReader),
     /// The stage is running, and a task is waiting for its outcome.
     Watched,
     /// The process has exited, and the stage's outcome has not arrived yet.
-    Over(State),
+    Exited(State),
     /// The stage has failed, and the exit of its process has not been reported yet.
-    Refused(Box<SpawnError>),
+    Failed(Box<SpawnError>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 /// The state of a slot, as the client knows it.
-pub(super) enum Stage {
+pub(super) enum SlotState {
     Idle,
-    Asked,
+    Requested,
     Running,
     /// The process had already exited when this daemon started, and the keeper still holds its status.
     Ended,
 }
 
 /// The definition of a start in progress.
-pub(super) struct Defined {
-    pub attempt: Attempt,
+pub(super) struct Definition {
+    pub details: StartDetails,
     /// Whether the keeper holds the image as a file, which must be released after the start. Otherwise the
     /// image was sent in the message.
     pub in_file: bool,
     /// A clone of [`Table::in_flight`], until the keeper has answered.
-    pub under_way: Option<Arc<()>>,
+    pub in_flight: Option<Arc<()>>,
     /// A copy of the start without its sink, if it goes into a reused cgroup. It is used for a retry if the
     /// kernel kills the process on entry.
-    pub again: Option<Launch>,
+    pub retry: Option<Launch>,
 }
 
 /// Whether a stop command is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Commanded {
-    No,
-    Yes,
+pub(super) enum StopCommand {
+    NotRunning,
+    Running,
     /// The stop command is running, and the main process has exited in the meantime.
-    Ended,
+    MainExited,
 }
 
 /// The current generation of a service.
-pub(super) struct Child {
+pub(super) struct GenerationState {
     pub generation: u64,
     pub kill: KillMode,
     pub group: Option<Group>,
     /// The CPU time that earlier generations used in the same cgroup, in microseconds. `None` until it is
     /// first needed.
-    pub used_before: Option<u64>,
+    pub cpu_before: Option<u64>,
     /// When this generation entered its predecessor's cgroup, or `None` if it has its own.
-    pub shares_since: Option<Time>,
+    pub reused_since: Option<Time>,
     /// The number of OOM kills in the service's earlier cgroups.
-    pub starved_before: u64,
+    pub oom_kills_before: u64,
     /// The PID of the main process, which leads the session. It is kept after the process exits.
     pub leader: i32,
     /// Whether the main process was killed by SIGKILL.
@@ -133,45 +133,45 @@ pub(super) struct Child {
     /// Whether the generation is known to have no processes.
     pub empty: bool,
     /// Whether a stop command is running. It must not be killed as a leftover when the main process exits.
-    pub commanded: Commanded,
+    pub stop_command: StopCommand,
     /// Whether all processes were sent a signal. They then get the full stop timeout, even if the main
     /// process exits first.
-    pub asked: bool,
+    pub all_signalled: bool,
 }
 
-impl Child {
+impl GenerationState {
     /// Returns the state of a generation that has no process yet.
-    pub fn new(generation: u64, kill: KillMode) -> Child {
-        Child {
+    pub fn new(generation: u64, kill: KillMode) -> GenerationState {
+        GenerationState {
             generation,
             kill,
             group: None,
-            used_before: Some(0),
-            shares_since: None,
-            starved_before: 0,
+            cpu_before: Some(0),
+            reused_since: None,
+            oom_kills_before: 0,
             leader: 0,
             killed: false,
             empty: true,
-            commanded: Commanded::No,
-            asked: false,
+            stop_command: StopCommand::NotRunning,
+            all_signalled: false,
         }
     }
 }
 
 impl Table {
     /// Returns the number of starts that the keeper has not answered yet.
-    pub fn starts_under_way(&self) -> usize {
-        Arc::strong_count(&self.under_way) - 1
+    pub fn starts_in_flight(&self) -> usize {
+        Arc::strong_count(&self.in_flight) - 1
     }
 
     /// Disables the retry of the start in this slot, because woodward is signalling it on purpose.
-    pub fn start_once(&mut self, slot: u32) {
-        self.slots[slot as usize].defined.iter_mut().for_each(|defined| defined.again = None);
+    pub fn cancel_retry(&mut self, slot: u32) {
+        self.slots[slot as usize].defined.iter_mut().for_each(|defined| defined.retry = None);
     }
 
     /// Adds an entry from the keeper's snapshot. Returns it as a [`Found`] if it is a main process that is
     /// not idle.
-    pub fn enter(
+    pub fn add_snapshot_entry(
         &mut self,
         slot: u32,
         generation: u64,
@@ -186,14 +186,14 @@ impl Table {
         };
         let path: Arc<str> = path.into();
         let stage = match state {
-            State::Idle => Stage::Idle,
-            State::Starting => Stage::Asked,
-            State::Running => Stage::Running,
-            State::Ended(_) | State::Failed { .. } => Stage::Ended,
+            State::Idle => SlotState::Idle,
+            State::Starting => SlotState::Requested,
+            State::Running => SlotState::Running,
+            State::Ended(_) | State::Failed { .. } => SlotState::Ended,
         };
         self.grow(slot);
         self.free.remove(&slot);
-        self.name(&path, role, slot);
+        self.register_name(&path, role, slot);
         self.slots[slot as usize] = Slot {
             path: path.clone(),
             role,
@@ -203,15 +203,21 @@ impl Table {
             sink: None,
             defined: None,
             staging: Staging::None,
-            owed: false,
-            followed: None,
+            ack_due: false,
+            pending_main_pid: None,
         };
         let ended = match state {
             State::Ended(status) => Some(status),
             State::Failed { .. } => Some(ExitStatus::Unknown),
             _ => None,
         };
-        (role == Role::Main && stage != Stage::Idle).then_some(Found { path, generation, role, pid, ended })
+        (role == Role::Main && stage != SlotState::Idle).then_some(Found {
+            path,
+            generation,
+            role,
+            pid,
+            ended,
+        })
     }
 
     pub fn grow(&mut self, slot: u32) {
@@ -221,20 +227,20 @@ impl Table {
                 path: "".into(),
                 role: Role::Main,
                 generation: 0,
-                stage: Stage::Idle,
+                stage: SlotState::Idle,
                 pid: 0,
                 sink: None,
                 defined: None,
                 staging: Staging::None,
-                owed: false,
-                followed: None,
+                ack_due: false,
+                pending_main_pid: None,
             });
         }
     }
 
     /// Returns the slot of a process, allocating one if necessary. Returns `None` if the keeper's table is
     /// full.
-    pub fn slot(&mut self, path: &Arc<str>, role: Role) -> Option<u32> {
+    pub fn find_or_allocate(&mut self, path: &Arc<str>, role: Role) -> Option<u32> {
         if let Some(slot) = self.find(path, role) {
             return Some(slot);
         }
@@ -246,29 +252,29 @@ impl Table {
             self.grow(next);
         }
         let slot = self.free.pop_first()?;
-        self.name(path, role, slot);
+        self.register_name(path, role, slot);
         let place = &mut self.slots[slot as usize];
-        (place.path, place.role, place.generation, place.stage) = (path.clone(), role, 0, Stage::Idle);
+        (place.path, place.role, place.generation, place.stage) = (path.clone(), role, 0, SlotState::Idle);
         Some(slot)
     }
 
     /// Returns the service and the generation that a relative cgroup path belongs to. The path is
     /// `acs/naming+17` or, in the nested layout, `acs/naming/17`. It may continue with cgroups that the
     /// service has created.
-    pub fn child_at(&self, place: &str) -> Option<(Arc<str>, u64)> {
-        let (path, number) = match place.find(MADE_FOR) {
+    pub fn owner_of_cgroup(&self, cgroup: &str) -> Option<(Arc<str>, u64)> {
+        let (path, number) = match cgroup.find(GENERATION_MARK) {
             Some(at) => {
-                let end = place[at..].find('/').map_or(place.len(), |length| at + length);
-                let (path, number) = place[..end].rsplit_once(MADE_FOR)?;
+                let end = cgroup[at..].find('/').map_or(cgroup.len(), |length| at + length);
+                let (path, number) = cgroup[..end].rsplit_once(GENERATION_MARK)?;
                 (self.children.get_key_value(path)?.0, number.parse().ok()?)
             }
-            None => place.match_indices('/').find_map(|(end, _)| {
-                let number = place[end + 1..].split('/').next()?.parse().ok()?;
-                Some((self.children.get_key_value(&place[..end])?.0, number))
+            None => cgroup.match_indices('/').find_map(|(end, _)| {
+                let number = cgroup[end + 1..].split('/').next()?.parse().ok()?;
+                Some((self.children.get_key_value(&cgroup[..end])?.0, number))
             })?,
         };
         let child = self.children.get(path)?;
-        let is_its_group = child.group.as_ref().and_then(Group::number) == Some(number);
+        let is_its_group = child.group.as_ref().and_then(Group::created_for) == Some(number);
         // If this is not the service's current cgroup, the process is a leftover of the generation in its
         // name.
         Some((path.clone(), if is_its_group { child.generation } else { number }))
@@ -281,7 +287,7 @@ impl Table {
         }
     }
 
-    fn name(&mut self, path: &Arc<str>, role: Role, slot: u32) {
+    fn register_name(&mut self, path: &Arc<str>, role: Role, slot: u32) {
         match role {
             Role::Main => self.mains.insert(path.clone(), slot),
             Role::Helper(number) => self.helpers.insert((path.clone(), number), slot),

@@ -32,7 +32,7 @@ pub(super) fn malformed(_: wire::Malformed) -> io::Error {
 }
 
 /// Returns whether everything that was sent through this socket has been read.
-pub(crate) fn all_taken(socket: &UnixDatagram) -> bool {
+pub(crate) fn is_send_queue_empty(socket: &UnixDatagram) -> bool {
     let mut left: libc::c_int = 0;
     // SAFETY: the call writes only to `left`, and the descriptor is open while `socket` is.
     let asked = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &mut left) };
@@ -91,7 +91,7 @@ pub(super) fn send(channel: &OwnedFd, message: &[u8], descriptors: &[Descriptor]
     !matches!(sent, Err(Errno::EAGAIN | Errno::ENOBUFS | Errno::EINTR | Errno::ETOOMANYREFS))
 }
 
-pub(super) fn memory(bytes: &[u8]) -> io::Result<OwnedFd> {
+pub(super) fn sealed_memfd(bytes: &[u8]) -> io::Result<OwnedFd> {
     let fd = memfd_create(c"image", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?;
     let mut file = File::from(fd);
     file.write_all(bytes)?;

@@ -36,7 +36,7 @@ fn program(path: &str, command: &[&str]) -> Program {
 }
 
 #[tokio::test]
-async fn as_a_library_no_deadline_can_be_held() {
+async fn a_keeper_thread_cannot_enforce_a_lease() {
     let bed = bed().await;
     let term = woodward_engine::cluster::Term(1);
     let error = bed.os.lease().begin(term, Duration::from_secs(1)).expect_err("refused");
@@ -115,7 +115,7 @@ impl Bed {
         events.started().await;
         events.emptied().await;
         self.os.forget("t/sh");
-        text(&reader)
+        read_available(&reader)
     }
 }
 
@@ -123,12 +123,12 @@ impl Bed {
 ///
 /// A child that another test has cloned holds copies of all descriptors until its exec. Until then a port
 /// stays bound, and a file stays open for writing.
-pub(crate) fn closed_everywhere() {
+pub(crate) fn wait_for_pending_execs() {
     let own = std::fs::read("/proc/self/cmdline").expect("our own");
     let parent = std::process::id().to_string();
     let processes = std::fs::read_dir("/proc").expect("/proc is there").flatten();
     let mut pids: Vec<i32> = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    pids.retain(|&pid| field(pid, 1).as_deref() == Some(&parent));
+    pids.retain(|&pid| stat_field(pid, 1).as_deref() == Some(&parent));
     for pid in pids {
         let has_executed = || {
             let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -139,25 +139,25 @@ pub(crate) fn closed_everywhere() {
 }
 
 /// Returns field `n` of `/proc/PID/stat`, counted from the field after the name.
-fn field(pid: i32, n: usize) -> Option<String> {
+fn stat_field(pid: i32, n: usize) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit(") ").next()?.split(' ').nth(n).map(str::to_owned)
 }
 
 /// Returns whether a process is gone or is already exiting.
-fn is_over(pid: i32) -> bool {
+fn is_dead(pid: i32) -> bool {
     const PF_EXITING: u64 = 4;
-    let flags = field(pid, 6).and_then(|flags| flags.parse::<u64>().ok());
+    let flags = stat_field(pid, 6).and_then(|flags| flags.parse::<u64>().ok());
     flags.is_none_or(|flags| flags & PF_EXITING != 0)
 }
 
 /// Reads from a pipe until it has produced `lines` lines.
-async fn said(reader: &OwnedFd, lines: usize) -> String {
+async fn read_lines(reader: &OwnedFd, lines: usize) -> String {
     let mut seen = String::new();
     let said = async {
         while seen.lines().count() < lines {
             tokio::time::sleep(Duration::from_millis(5)).await;
-            seen += &text(reader);
+            seen += &read_available(reader);
         }
     };
     tokio::time::timeout(crate::wait::timeout(), said).await.expect("it is said in time");
@@ -165,7 +165,7 @@ async fn said(reader: &OwnedFd, lines: usize) -> String {
 }
 
 /// Returns the current contents of a pipe, without blocking.
-fn text(reader: &OwnedFd) -> String {
+fn read_available(reader: &OwnedFd) -> String {
     use nix::fcntl::{FcntlArg, OFlag, fcntl};
     fcntl(reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).expect("a pipe");
     let mut buffer = vec![0; 1 << 16];
@@ -174,7 +174,7 @@ fn text(reader: &OwnedFd) -> String {
 }
 
 #[tokio::test]
-async fn an_end_is_told_with_its_status() {
+async fn an_exit_is_reported_with_its_status() {
     let bed = bed().await;
     for (generation, (script, status)) in [
         ("exit 0", ExitStatus::Code(0)),
@@ -198,7 +198,7 @@ impl Drop for Bed {
 }
 
 #[tokio::test]
-async fn what_cannot_be_started_is_told_with_its_reason() {
+async fn a_failed_start_is_reported_with_its_reason() {
     let bed = bed().await;
     let dir = tempfile::tempdir().expect("a directory");
     let file = |name: &str, text: &str, mode: u32| {
@@ -212,7 +212,7 @@ async fn what_cannot_be_started_is_told_with_its_reason() {
     let orphaned = file("orphaned", "#!/no/such/interpreter -x\n", 0o755);
     let binary = file("binary", "\x01\x02", 0o755);
     // A file cannot be executed while any process has it open for writing.
-    closed_everywhere();
+    wait_for_pending_execs();
     let mut generation = 0;
     let mut check = async |change: &dyn Fn(&mut Program), message: &str| {
         generation += 1;
@@ -240,7 +240,7 @@ async fn what_cannot_be_started_is_told_with_its_reason() {
 }
 
 #[tokio::test]
-async fn a_child_begins_with_clean_signals_a_session_of_its_own_and_three_descriptors() {
+async fn a_child_starts_with_clean_signals_its_own_session_and_only_stdio() {
     let bed = bed().await;
     let script = "cat /proc/self/status | grep -E '^Sig(Blk|Ign|Cgt)'; ls /proc/self/fd; \
                   set -- $(cat /proc/$$/stat); [ $5 = $$ ] && [ $6 = $$ ] && echo leader";
@@ -252,19 +252,19 @@ async fn a_child_begins_with_clean_signals_a_session_of_its_own_and_three_descri
 }
 
 #[tokio::test]
-async fn descriptors_are_where_they_were_wanted() {
+async fn extra_descriptors_get_the_requested_numbers() {
     let bed = bed().await;
     let pipes: Vec<_> = (0..3).map(|_| nix::unistd::pipe().expect("a pipe")).collect();
     let (readers, writers): (Vec<_>, Vec<_>) = pipes.into_iter().unzip();
     let descriptors = writers.into_iter().zip([5, 3, 4]).map(|(w, n)| (n, Arc::new(w))).collect();
     bed.output("echo five >&5; echo three >&3; echo four >&4", |launch| launch.descriptors = descriptors)
         .await;
-    let texts: Vec<_> = readers.iter().map(text).collect();
+    let texts: Vec<_> = readers.iter().map(read_available).collect();
     assert_eq!(texts, ["five\n", "three\n", "four\n"]);
 }
 
 #[tokio::test]
-async fn environment_and_identity_are_as_asked() {
+async fn the_environment_and_process_settings_are_applied() {
     let bed = bed().await;
     let dir = tempfile::tempdir().expect("a directory");
     let home = dir.path().to_path_buf();
@@ -285,7 +285,7 @@ async fn environment_and_identity_are_as_asked() {
 }
 
 #[tokio::test]
-async fn leftovers_of_a_dead_child_are_killed_before_it_counts_as_empty() {
+async fn leftovers_are_killed_before_a_generation_counts_as_empty() {
     let bed = bed().await;
     let (reader, writer) = nix::unistd::pipe().expect("a pipe");
     // One process has its own session and ignores SIGTERM, and another is orphaned twice over. Neither exits
@@ -296,16 +296,16 @@ async fn leftovers_of_a_dead_child_are_killed_before_it_counts_as_empty() {
         launch.output = Some(Arc::new(writer));
     });
     events.started().await;
-    let left = said(&reader, 2).await;
+    let left = read_lines(&reader, 2).await;
     bed.os.signal("t/a", 1, Role::Main, libc::SIGUSR1, Scope::Main);
     assert_eq!(events.emptied().await, ExitStatus::Code(3));
     for pid in left.lines() {
-        assert!(is_over(pid.parse().expect("a process id")), "{pid} is left");
+        assert!(is_dead(pid.parse().expect("a process id")), "{pid} is left");
     }
 }
 
 #[tokio::test]
-async fn with_kill_mode_process_leftovers_are_left_alone() {
+async fn kill_mode_process_spares_leftovers() {
     let bed = bed().await;
     let (reader, writer) = nix::unistd::pipe().expect("a pipe");
     let script = "setsid sleep 1000 & echo $!; exit 0";
@@ -315,7 +315,7 @@ async fn with_kill_mode_process_leftovers_are_left_alone() {
     });
     events.started().await;
     assert_eq!(events.emptied().await, ExitStatus::Code(0));
-    let pid = text(&reader).trim().parse().expect("a process id");
+    let pid = read_available(&reader).trim().parse().expect("a process id");
     // SAFETY: signal 0 only checks that the process exists.
     assert_eq!(unsafe { libc::kill(pid, 0) }, 0);
     // SAFETY: this kills a process that the test started.
@@ -323,7 +323,7 @@ async fn with_kill_mode_process_leftovers_are_left_alone() {
 }
 
 #[tokio::test]
-async fn who_is_left_alone_lives_on_under_later_daemons_and_the_group_goes_with_the_last_of_them() {
+async fn spared_processes_survive_a_new_daemon_and_their_cgroup_is_removed_later() {
     let bed = bed().await;
     let (reader, writer) = nix::unistd::pipe().expect("a pipe");
     let writer = Arc::new(writer);
@@ -335,14 +335,14 @@ async fn who_is_left_alone_lives_on_under_later_daemons_and_the_group_goes_with_
     let mut alone = launch("t/alone", "setsid sleep 1000 & echo $!", KillMode::Process);
     alone.started().await;
     alone.emptied().await;
-    let job = said(&reader, 1).await.trim().parse().expect("a process id");
+    let job = read_lines(&reader, 1).await.trim().parse().expect("a process id");
     // This service's main process is running, but the next keeper does not know it.
     let mut lost = launch("t/lost", "exec sleep 1000", KillMode::Process);
     let lost = lost.started().await;
     let group = bed.os.client.group("t/alone", 1).expect("a control group");
 
     let next = Os::connect(library().expect("a keeper"), bed.dir.path()).await.expect("connected");
-    assert!(!is_over(job) && is_over(lost));
+    assert!(!is_dead(job) && is_dead(lost));
     // SAFETY: this kills a process that the test started.
     unsafe { libc::kill(job, libc::SIGKILL) };
     let gone = async {
@@ -355,7 +355,7 @@ async fn who_is_left_alone_lives_on_under_later_daemons_and_the_group_goes_with_
 }
 
 #[tokio::test]
-async fn a_generation_goes_into_the_group_of_the_one_before_unless_somebody_was_left_there() {
+async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
     let bed = bed().await;
     let busy = "i=0; while [ $i -lt 200000 ]; do i=$((i + 1)); done; exit 1";
     for (path, script, kill, same) in [
@@ -392,12 +392,12 @@ async fn a_generation_goes_into_the_group_of_the_one_before_unless_somebody_was_
             stat.lines().find_map(|line| line.strip_prefix("usage_usec ")?.parse::<u64>().ok()).unwrap_or(0);
         assert!(!same || own < all / 2, "{path}: what the one before has used is not its: {own} of {all}");
         if path == "t/crash" {
-            bed.os.move_back();
+            bed.os.move_to_legacy_layout();
             let group = cgroup::group_of(&pid.to_string()).expect("version 2");
             assert!(group.ends_with("/t/crash/2"), "where the first release looks: {group}");
             // The downgrade does not happen, so the next daemon is the current version.
             let cgroups = bed.os.client.cgroups.as_ref().expect("version 2");
-            let found = cgroups.groups_of(std::iter::once((path, 2)));
+            let found = cgroups.existing_groups(std::iter::once((path, 2)));
             assert!(found[0].directory().ends_with("t/crash/2") && !found[0].is_empty(), "{found:?}");
             // SAFETY: this kills a process that the test started.
             unsafe { libc::kill(pid, libc::SIGKILL) };
@@ -409,7 +409,7 @@ async fn a_generation_goes_into_the_group_of_the_one_before_unless_somebody_was_
 
 impl Bed {
     /// Runs a first generation that kills itself, and returns its cgroup.
-    async fn killed_in(&self, path: &str, change: impl FnOnce(&mut Program)) -> cgroup::Group {
+    async fn run_until_killed(&self, path: &str, change: impl FnOnce(&mut Program)) -> cgroup::Group {
         let mut program = program(path, &["sh", "-c", "kill -9 $$"]);
         change(&mut program);
         let mut events = self.launch(program, 1);
@@ -420,7 +420,7 @@ impl Bed {
 }
 
 /// Writes to a cgroup file, as another program would.
-fn set(group: &cgroup::Group, file: &str, value: &str) {
+fn write_cgroup_file(group: &cgroup::Group, file: &str, value: &str) {
     std::fs::write(group.directory().join(file), value).expect("the kernel takes it");
 }
 
@@ -434,10 +434,10 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn a_service_starts_again_though_somebody_else_has_killed_or_frozen_its_group() {
+async fn a_service_restarts_after_another_program_kills_or_freezes_its_cgroup() {
     let bed = bed().await;
     for (path, file) in [("t/killed", "cgroup.kill"), ("t/frozen", "cgroup.freeze")] {
-        set(&bed.killed_in(path, |_| ()).await, file, "1");
+        write_cgroup_file(&bed.run_until_killed(path, |_| ()).await, file, "1");
         let mut events = bed.launch(program(path, &["sh", "-c", "exit 7"]), 2);
         events.started().await;
         assert_eq!(events.emptied().await, ExitStatus::Code(7), "{path}");
@@ -447,11 +447,11 @@ async fn a_service_starts_again_though_somebody_else_has_killed_or_frozen_its_gr
 /// Some kernels kill every process that enters a cgroup whose `cgroup.kill` was used. A frozen cgroup
 /// reproduces that on any kernel.
 #[tokio::test]
-async fn who_is_killed_before_its_first_instruction_is_started_once_more_unless_woodward_has_meant_it() {
+async fn a_start_killed_on_entry_is_retried_unless_woodward_killed_it() {
     let bed = bed().await;
     for (path, by_woodward) in [("t/other", false), ("t/own", true)] {
-        let group = bed.killed_in(path, |_| ()).await;
-        set(&group, "cgroup.freeze", "1");
+        let group = bed.run_until_killed(path, |_| ()).await;
+        write_cgroup_file(&group, "cgroup.freeze", "1");
         let hook = program(path, &["sh", "-c", "exit $CODE"]);
         let mut events = bed.launch_as(hook, 1, |launch| {
             (launch.role, launch.additions) = (Role::Helper(1), vec![("CODE", "7".to_owned())]);
@@ -461,9 +461,9 @@ async fn who_is_killed_before_its_first_instruction_is_started_once_more_unless_
             bed.os.kill(path, 1);
             assert!(events.failed().await.to_string().contains("killed before it started"));
         } else {
-            set(&group, "cgroup.kill", "1");
+            write_cgroup_file(&group, "cgroup.kill", "1");
             until(|| group.processes().is_empty()).await;
-            set(&group, "cgroup.freeze", "0");
+            write_cgroup_file(&group, "cgroup.freeze", "0");
             events.started().await;
             assert_eq!(events.exited().await, ExitStatus::Code(7));
         }
@@ -471,10 +471,10 @@ async fn who_is_killed_before_its_first_instruction_is_started_once_more_unless_
 }
 
 #[tokio::test]
-async fn who_may_have_been_killed_for_memory_gets_a_new_group() {
+async fn a_possible_oom_kill_gives_the_next_generation_a_new_cgroup() {
     let bed = bed().await;
     let limit = |program: &mut Program| program.resources.memory_max = Some(1 << 30);
-    let before = bed.killed_in("t/a", limit).await;
+    let before = bed.run_until_killed("t/a", limit).await;
     let mut next = program("t/a", &["true"]);
     limit(&mut next);
     bed.launch(next, 2).started().await;
@@ -482,9 +482,9 @@ async fn who_may_have_been_killed_for_memory_gets_a_new_group() {
 }
 
 #[tokio::test]
-async fn the_group_of_a_child_that_is_gone_is_not_kept_open() {
+async fn the_cgroup_of_a_forgotten_service_is_not_kept_open() {
     let bed = bed().await;
-    let place = bed.killed_in("t/a", |_| ()).await.directory().to_string_lossy().into_owned();
+    let place = bed.run_until_killed("t/a", |_| ()).await.directory().to_string_lossy().into_owned();
     let mut events = bed.launch(program("t/a", &["true"]), 2);
     events.started().await;
     events.emptied().await;
@@ -498,7 +498,7 @@ async fn the_group_of_a_child_that_is_gone_is_not_kept_open() {
 }
 
 #[tokio::test]
-async fn who_crashes_over_and_over_stays_in_one_group_until_it_is_removed_or_has_others_below_it() {
+async fn a_crash_loop_reuses_one_cgroup_until_it_is_removed_or_subdivided() {
     let bed = bed().await;
     let mut numbers = Vec::new();
     for generation in 1..=7 {
@@ -511,13 +511,13 @@ async fn who_crashes_over_and_over_stays_in_one_group_until_it_is_removed_or_has
             6 => std::fs::create_dir(group.directory().join("below")).expect("made"),
             _ => {}
         }
-        numbers.push(group.number().expect("that of a generation"));
+        numbers.push(group.created_for().expect("that of a generation"));
     }
     assert_eq!(numbers, [1, 1, 1, 4, 4, 4, 7]);
 }
 
 #[tokio::test]
-async fn the_group_of_a_generation_that_is_gone_is_removed_at_a_start_through_the_stage_too() {
+async fn a_start_through_the_stage_also_removes_the_previous_cgroup() {
     let bed = bed().await;
     let launch = |generation| {
         let mut program = program("t/a", &["sleep", "1000"]);
@@ -535,15 +535,15 @@ async fn the_group_of_a_generation_that_is_gone_is_removed_at_a_start_through_th
 }
 
 #[tokio::test]
-async fn limits_that_the_tree_does_not_have_any_more_go_when_a_service_is_taken_over() {
+async fn adopting_a_service_removes_limits_that_are_no_longer_configured() {
     let bed = bed().await;
     let mut program = program("t/a", &["sleep", "1000"]);
     program.resources.tasks_max = Some(50);
     let mut events = bed.launch(program, 1);
     events.started().await;
     let home = match Controller::Pids.home() {
-        Home::V1(own) => own.join(cgroup::id_of(bed.dir.path()).expect("a number")).join("t/a"),
-        Home::V2 => bed.os.client.limited("t/a").0.expect("a control group"),
+        Home::V1(own) => own.join(cgroup::instance_id(bed.dir.path()).expect("a number")).join("t/a"),
+        Home::V2 => bed.os.client.limits_state("t/a").0.expect("a control group"),
         Home::Nowhere => return,
     };
     let limit = || std::fs::read_to_string(home.join("pids.max")).expect("it has the controller");
@@ -555,7 +555,7 @@ async fn limits_that_the_tree_does_not_have_any_more_go_when_a_service_is_taken_
 }
 
 #[tokio::test]
-async fn signals_reach_who_they_are_meant_for() {
+async fn signals_reach_only_the_requested_processes() {
     let bed = bed().await;
     let script = "exec 2>/dev/null; trap 'echo main; exit 1' USR1; \
                   sh -c 'trap \"echo child; exit\" USR1; echo up; while :; do sleep 0.01; done' & \
@@ -569,13 +569,13 @@ async fn signals_reach_who_they_are_meant_for() {
             launch.output = Some(Arc::new(writer));
         });
         events.started().await;
-        let mut seen = said(&reader, 1).await;
+        let mut seen = read_lines(&reader, 1).await;
         // A signal for another generation or another service has no effect.
         bed.os.signal("t/a", generation + 1, Role::Main, libc::SIGKILL, scope);
         bed.os.signal("t/b", generation, Role::Main, libc::SIGKILL, scope);
         bed.os.signal("t/a", generation, Role::Main, libc::SIGUSR1, scope);
         assert_eq!(events.emptied().await, ExitStatus::Code(1));
-        seen += &text(&reader);
+        seen += &read_available(&reader);
         let mut lines: Vec<_> = seen.lines().collect();
         lines.sort_unstable();
         assert!(lines.iter().all(|l| expected.contains(l)) && lines.contains(&"main"), "{lines:?}");
@@ -583,7 +583,7 @@ async fn signals_reach_who_they_are_meant_for() {
 }
 
 #[tokio::test]
-async fn kill_ends_everything_of_a_generation() {
+async fn kill_terminates_all_processes_of_a_generation() {
     let bed = bed().await;
     let script = "trap '' TERM; setsid sh -c \"trap '' TERM; sleep 1000\" & sleep 1000";
     let mut events = bed.launch(program("t/a", &["sh", "-c", script]), 1);
@@ -593,7 +593,7 @@ async fn kill_ends_everything_of_a_generation() {
 }
 
 #[tokio::test]
-async fn helpers_share_the_generation_and_what_they_leave_can_be_cleared() {
+async fn the_leftovers_of_a_helper_can_be_cleared() {
     let bed = bed().await;
     let hook = program("t/a", &["sh", "-c", "setsid sleep 1000 & exit 4"]);
     let mut events = bed.launch_as(hook, 1, |launch| launch.role = Role::Helper(1));
@@ -627,7 +627,7 @@ async fn an_older_generation_is_refused() {
 }
 
 #[tokio::test]
-async fn a_notice_counts_only_from_a_process_of_the_service() {
+async fn sd_notify_messages_are_accepted_only_from_the_service() {
     let bed = bed().await;
     let dir = tempfile::tempdir().expect("a directory");
     let (told, mut unauthorized) = mpsc::unbounded_channel();
@@ -666,7 +666,7 @@ async fn a_notice_counts_only_from_a_process_of_the_service() {
 }
 
 #[tokio::test]
-async fn children_of_the_host_program_are_left_to_it() {
+async fn children_of_the_host_program_are_not_reaped() {
     let bed = bed().await;
     // SAFETY: the child does nothing but exit.
     let pid = unsafe { libc::fork() };
@@ -696,7 +696,7 @@ async fn a_hook_can_run_in_a_generation_that_was_killed() {
 }
 
 #[tokio::test]
-async fn in_group_mode_those_who_were_asked_have_time() {
+async fn kill_mode_group_gives_signalled_processes_time_to_exit() {
     let bed = bed().await;
     let (reader, writer) = nix::unistd::pipe().expect("a pipe");
     let member = "trap 'sleep 0.3; echo done; exit' TERM; echo up; while :; do sleep 0.01; done";
@@ -709,13 +709,13 @@ async fn in_group_mode_those_who_were_asked_have_time() {
         launch.output = Some(Arc::new(writer));
     });
     events.started().await;
-    assert_eq!(said(&reader, 1).await, "up\n");
+    assert_eq!(read_lines(&reader, 1).await, "up\n");
     bed.os.signal("t/a", 1, Role::Main, libc::SIGTERM, Scope::All);
     assert_eq!(events.emptied().await, ExitStatus::Code(0));
-    assert_eq!(text(&reader), "done\n");
+    assert_eq!(read_available(&reader), "done\n");
 }
 
-async fn bed_without_control_groups() -> Bed {
+async fn bed_without_cgroups() -> Bed {
     let dir = tempfile::tempdir().expect("a directory");
     let limits = super::limits::Limits::new("woodward-test".to_owned());
     let os = Os::connect_with(library().expect("a keeper"), None, limits).await.expect("connected");
@@ -723,8 +723,8 @@ async fn bed_without_control_groups() -> Bed {
 }
 
 #[tokio::test]
-async fn without_control_groups_a_notice_counts_that_comes_before_the_start_is_known() {
-    let bed = bed_without_control_groups().await;
+async fn without_cgroups_a_notification_sent_before_the_start_report_is_delivered() {
+    let bed = bed_without_cgroups().await;
     let file = bed.dir.path().join("notify");
     let server = notify::NotifyServer::open(&bed.os, &file, |sender| panic!("{sender:?}")).expect("a server");
     let (notify, mut notices) = mpsc::unbounded_channel();
@@ -744,7 +744,7 @@ async fn without_control_groups_a_notice_counts_that_comes_before_the_start_is_k
     let mut word = [0; 4];
     nix::unistd::read(&reader, &mut word).expect("a pipe");
     assert_eq!(&word, b"sent");
-    bed.os.client.hear.get().expect("a server")();
+    bed.os.client.notify_flush.get().expect("a server")();
     assert!(notices.try_recv().is_err(), "nobody knows whose it is");
     events.started().await;
     let notice = tokio::time::timeout(crate::wait::timeout(), notices.recv()).await;
@@ -754,8 +754,8 @@ async fn without_control_groups_a_notice_counts_that_comes_before_the_start_is_k
 }
 
 #[tokio::test]
-async fn without_control_groups_the_process_group_is_killed() {
-    let bed = bed_without_control_groups().await;
+async fn without_cgroups_the_process_group_is_killed() {
+    let bed = bed_without_cgroups().await;
     let (reader, writer) = nix::unistd::pipe().expect("a pipe");
     let script = "sleep 1000 & echo $!; exit 3";
     let mut events = bed.launch_as(program("t/a", &["sh", "-c", script]), 1, |launch| {
@@ -763,8 +763,8 @@ async fn without_control_groups_the_process_group_is_killed() {
     });
     let leader = events.started().await;
     assert_eq!(events.emptied().await, ExitStatus::Code(3));
-    let pid: i32 = text(&reader).trim().parse().expect("a process id");
-    assert!(is_over(pid), "{pid} is left");
+    let pid: i32 = read_available(&reader).trim().parse().expect("a process id");
+    assert!(is_dead(pid), "{pid} is left");
     // A process is attributed by its environment marker and its session.
     let mut events = bed.launch(program("t/a", &["sleep", "1000"]), 2);
     let next = events.started().await;
@@ -774,8 +774,8 @@ async fn without_control_groups_the_process_group_is_killed() {
 }
 
 #[tokio::test]
-async fn a_keeper_thread_that_ends_leaves_the_services_of_another_with_a_tree_of_the_same_name() {
-    let (ending, other) = (bed_without_control_groups().await, bed_without_control_groups().await);
+async fn an_exiting_keeper_thread_spares_services_of_another_keeper() {
+    let (ending, other) = (bed_without_cgroups().await, bed_without_cgroups().await);
     let mut own = ending.launch(program("t/a", &["sleep", "1000"]), 1);
     let mut others = other.launch(program("t/a", &["sleep", "1000"]), 1);
     let keeper = thread_that_started(own.started().await);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Os;
 use super::cgroup::Group;
 use super::client::Client;
-use super::slots::Child;
+use super::slots::GenerationState;
 
 /// The resource usage of one generation. The limits are those of its own cgroup.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,11 +49,13 @@ impl Os {
     /// Returns the current resource usage of a generation. `pid` is its main process.
     pub fn usage(&self, path: &str, generation: u64, pid: i32) -> Usage {
         let group = self.client.group(path, generation);
-        let group = group.map(|group| of_group(group.directory(), group.home())).unwrap_or_default();
-        let time_of = |group: &Group| group.all_processes().into_iter().filter_map(time_with_children).sum();
-        let own = |all: u64| self.client.own_time(path, generation, all, time_of);
+        let group =
+            group.map(|group| read_cgroup_usage(group.directory(), group.limits_dir())).unwrap_or_default();
+        let time_of =
+            |group: &Group| group.all_processes().into_iter().filter_map(cpu_time_with_children).sum();
+        let own = |all: u64| self.client.generation_cpu_time(path, generation, all, time_of);
         Usage {
-            cpu_us: group.cpu_us.map(own).or_else(|| processor_time(pid)),
+            cpu_us: group.cpu_us.map(own).or_else(|| cpu_time(pid)),
             memory: group.memory.or_else(|| self.memory_of_processes(path, generation, pid)),
             tasks: group.tasks.or_else(|| threads(pid)),
             ..group
@@ -66,16 +68,23 @@ impl Client {
     ///
     /// On the first call, `now` sums the time of the generation's processes to establish the baseline. That
     /// is done here so that a restart does not have to wait for it.
-    fn own_time(&self, path: &str, generation: u64, all: u64, now: impl FnOnce(&Group) -> u64) -> u64 {
+    fn generation_cpu_time(
+        &self,
+        path: &str,
+        generation: u64,
+        all: u64,
+        now: impl FnOnce(&Group) -> u64,
+    ) -> u64 {
         let mut table = self.lock();
         let child = table.children.get_mut(path).filter(|child| child.generation == generation);
-        let Some(Child { group: Some(group), used_before, .. }) = child.map(|child| &mut **child) else {
+        let Some(GenerationState { group: Some(group), cpu_before, .. }) = child.map(|child| &mut **child)
+        else {
             return all;
         };
-        let before = used_before.get_or_insert_with(|| {
-            noted_before(group, generation).unwrap_or_else(|| {
+        let before = cpu_before.get_or_insert_with(|| {
+            load_baseline(group, generation).unwrap_or_else(|| {
                 let before = all.saturating_sub(now(group));
-                note_before(group, generation, before);
+                save_baseline(group, generation, before);
                 before
             })
         });
@@ -84,36 +93,37 @@ impl Client {
 }
 
 /// The extended attribute of a cgroup that stores a generation and the CPU time that was used before it.
-const BEFORE: &CStr = c"user.woodward.used-before";
+const BASELINE_XATTR: &CStr = c"user.woodward.used-before";
 
 /// Stores a generation's CPU baseline for later daemons, so that its reported time never decreases.
-fn note_before(group: &Group, generation: u64, used: u64) {
+fn save_baseline(group: &Group, generation: u64, used: u64) {
     let text = format!("{generation} {used}");
     if let Ok(dir) = CString::new(group.directory().as_os_str().as_bytes()) {
         // Before Linux 5.7, cgroups have no user attributes, and the next daemon recomputes the baseline.
         // SAFETY: the call reads two valid C strings and the bytes of `text`.
-        unsafe { libc::setxattr(dir.as_ptr(), BEFORE.as_ptr(), text.as_ptr().cast(), text.len(), 0) };
+        unsafe { libc::setxattr(dir.as_ptr(), BASELINE_XATTR.as_ptr(), text.as_ptr().cast(), text.len(), 0) };
     }
 }
 
 /// Returns the CPU baseline that an earlier daemon stored for this generation.
-fn noted_before(group: &Group, generation: u64) -> Option<u64> {
+fn load_baseline(group: &Group, generation: u64) -> Option<u64> {
     let dir = CString::new(group.directory().as_os_str().as_bytes()).ok()?;
     let mut text = [0u8; 64];
     // SAFETY: the call reads two valid C strings, and writes no more than the size of `text`.
-    let length =
-        unsafe { libc::getxattr(dir.as_ptr(), BEFORE.as_ptr(), text.as_mut_ptr().cast(), text.len()) };
+    let length = unsafe {
+        libc::getxattr(dir.as_ptr(), BASELINE_XATTR.as_ptr(), text.as_mut_ptr().cast(), text.len())
+    };
     let text = std::str::from_utf8(text.get(..usize::try_from(length).ok()?)?).ok()?;
     let (of, used) = text.split_once(' ')?;
     (of.parse() == Ok(generation)).then(|| used.parse().ok())?
 }
 
 /// Reads the usage of the cgroup `dir`. `limits_dir` is the cgroup that holds its limits and their counters.
-fn of_group(dir: &Path, home: &Path) -> Usage {
+fn read_cgroup_usage(dir: &Path, limits_dir: &Path) -> Usage {
     let read = |name: &str| fs::read_to_string(dir.join(name)).ok();
-    let limit = |name: &str| fs::read_to_string(home.join(name)).ok();
+    let limit = |name: &str| fs::read_to_string(limits_dir.join(name)).ok();
     let number = |name: &str| limit(name)?.trim().parse::<u64>().ok();
-    let waited = |name: &str| total(&read(name)?);
+    let waited = |name: &str| stall_total(&read(name)?);
     let pressure = waited("cpu.pressure").map(|cpu_us| Waited {
         cpu_us,
         io_us: waited("io.pressure").unwrap_or(0),
@@ -136,7 +146,7 @@ fn field<'t>(text: &'t str, name: &str) -> Option<&'t str> {
 }
 
 /// Returns the `total=` value from the `some` line of a pressure file.
-fn total(text: &str) -> Option<u64> {
+fn stall_total(text: &str) -> Option<u64> {
     field(text, "some")?.split(' ').find_map(|word| word.strip_prefix("total="))?.parse().ok()
 }
 
@@ -154,18 +164,18 @@ fn stat(pid: i32) -> Option<Vec<u64>> {
     Some(rest.split(' ').map(|word| word.trim().parse().unwrap_or(0)).collect())
 }
 
-fn processor_time(pid: i32) -> Option<u64> {
-    ticks(pid, 2)
+fn cpu_time(pid: i32) -> Option<u64> {
+    sum_cpu_fields(pid, 2)
 }
 
 /// Returns the CPU time of a process and of its reaped children.
-fn time_with_children(pid: i32) -> Option<u64> {
-    ticks(pid, 4)
+fn cpu_time_with_children(pid: i32) -> Option<u64> {
+    sum_cpu_fields(pid, 4)
 }
 
 /// Sums the first `fields` of the user time, the system time, and the children's user and system times.
 /// Returns microseconds.
-fn ticks(pid: i32, fields: usize) -> Option<u64> {
+fn sum_cpu_fields(pid: i32, fields: usize) -> Option<u64> {
     let ticks = stat(pid)?.get(11..11 + fields)?.iter().sum::<u64>();
     let second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK).ok()??;
     Some(ticks * 1_000_000 / u64::try_from(second).ok()?.max(1))
@@ -180,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_control_group_says_use_and_limits_and_max_is_none() {
+    fn usage_and_limits_are_read_from_cgroup_files() {
         let dir = tempfile::tempdir().unwrap();
         for (name, text) in [
             ("cpu.stat", "usage_usec 1234567\nuser_usec 1\n"),
@@ -191,25 +201,25 @@ mod tests {
         ] {
             fs::write(dir.path().join(name), text).unwrap();
         }
-        let usage = of_group(dir.path(), dir.path());
+        let usage = read_cgroup_usage(dir.path(), dir.path());
         assert_eq!((usage.cpu_us, usage.cpu_max), (Some(1_234_567), Some(0.5)));
         assert_eq!((usage.memory, usage.memory_max, usage.tasks), (Some(4096), None, None));
         assert_eq!(usage.pressure, Some(Waited { cpu_us: 77, io_us: 0, memory_us: 0 }));
     }
 
     #[test]
-    fn what_was_used_before_a_generation_is_noted_for_it_alone() {
+    fn a_cpu_baseline_applies_only_to_its_generation() {
         let dir = tempfile::tempdir().unwrap();
         let group = Group::at(dir.path());
-        assert_eq!(noted_before(&group, 18), None);
-        note_before(&group, 18, 1_234_567);
-        assert_eq!((noted_before(&group, 18), noted_before(&group, 19)), (Some(1_234_567), None));
+        assert_eq!(load_baseline(&group, 18), None);
+        save_baseline(&group, 18, 1_234_567);
+        assert_eq!((load_baseline(&group, 18), load_baseline(&group, 19)), (Some(1_234_567), None));
     }
 
     #[test]
-    fn without_a_group_the_main_process_speaks() {
+    fn without_a_cgroup_usage_is_read_from_the_main_process() {
         let own = i32::try_from(std::process::id()).unwrap_or(0);
-        assert!(processor_time(own).is_some());
+        assert!(cpu_time(own).is_some());
         assert!(threads(own).is_some_and(|threads| (1..100_000).contains(&threads)));
         assert_eq!(threads(0), None);
     }

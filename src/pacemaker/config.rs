@@ -22,7 +22,7 @@ use crate::plan::{Plan, outline};
 /// The resource stickiness. It exceeds the sum of all scores, so that no tree fails back automatically.
 const STICKINESS: &str = "1000";
 /// The timeout for a start or stop that has no limit of its own.
-const UNLIMITED: Duration = Duration::from_secs(3600);
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The time that a start or a stop needs in addition to that of the services.
 const MARGIN: Duration = Duration::from_secs(30);
 
@@ -86,7 +86,7 @@ pub enum Constraint {
     /// Bans the group from all nodes except these.
     Only(Vec<String>),
     /// Keeps the group on the same node as another group, or away from it.
-    Beside {
+    Colocation {
         /// The other group.
         other: String,
         /// Whether the two groups must be on different nodes.
@@ -96,11 +96,11 @@ pub enum Constraint {
 
 impl Config {
     /// Builds the configuration for a tree whose file is at `file` on every node.
-    pub fn of(plan: &Plan, file: &Path, vars: &[(String, String)]) -> Config {
-        let group = name(&plan.tree.id);
+    pub fn for_tree(plan: &Plan, file: &Path, vars: &[(String, String)]) -> Config {
+        let group = resource_id(&plan.tree.id);
         let failover = plan.pacemaker.as_ref().or(plan.failover.as_ref());
         let mut notes = Vec::new();
-        let (start, stop) = times(plan, &mut notes);
+        let (start, stop) = timeouts(plan, &mut notes);
         let mut params = vec![("tree".to_owned(), file.display().to_string())];
         if !vars.is_empty() {
             let vars: Vec<String> = vars.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -132,7 +132,7 @@ impl Config {
             group,
         };
         match failover {
-            Some(failover) => config.place(failover),
+            Some(failover) => config.add_failover(failover),
             None => config.notes.push(format!(
                 "{} has no [failover] table: it may run on every node, without an address",
                 plan.tree.id
@@ -141,7 +141,7 @@ impl Config {
         config
     }
 
-    fn place(&mut self, failover: &Failover) {
+    fn add_failover(&mut self, failover: &Failover) {
         for (n, address) in failover.addresses.iter().enumerate() {
             let params = [
                 ("ip", address.ip.to_string()),
@@ -168,12 +168,12 @@ impl Config {
         self.constraints.push(Constraint::Only(nodes.clone()));
         for (others, apart) in [(&rules.with, false), (&rules.apart, true)] {
             for other in others {
-                self.constraints.push(Constraint::Beside { other: name(other), apart });
+                self.constraints.push(Constraint::Colocation { other: resource_id(other), apart });
             }
         }
         for node in &nodes {
             let agent = failover.agents.iter().find(|agent| agent.fences(node));
-            self.fences.extend(agent.map(|agent| fence(node, agent)));
+            self.fences.extend(agent.map(|agent| stonith_resource(node, agent)));
         }
         self.notes.push(REQUIREMENTS.to_owned());
         if !self.fences.is_empty() {
@@ -185,7 +185,7 @@ impl Config {
 }
 
 /// Returns a stonith resource for one node, with placeholders for its options.
-fn fence(node: &str, agent: &Agent) -> Primitive {
+fn stonith_resource(node: &str, agent: &Agent) -> Primitive {
     let program = agent.command.first();
     let program =
         program.and_then(|program| program.rsplit('/').next()).filter(|name| name.starts_with("fence_"));
@@ -199,7 +199,7 @@ fn fence(node: &str, agent: &Agent) -> Primitive {
     params.extend([text("username", "USER".to_owned()), text("password", "PASSWORD".to_owned())]);
     let within = agent.within.as_secs().max(20);
     Primitive {
-        id: format!("fence-{}", name(node)),
+        id: format!("fence-{}", resource_id(node)),
         agent: format!("stonith:{}", program.unwrap_or("fence_ipmilan")),
         params,
         operations: vec![Operation { name: "monitor", interval: 300, timeout: within }],
@@ -216,13 +216,13 @@ fn operations(start: u64, stop: u64, every: u64) -> Vec<Operation> {
 
 /// Returns the start and stop timeouts in whole seconds. They exceed the tree's own limits, because Pacemaker
 /// fences a node on which a stop times out.
-pub fn times(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
+pub fn timeouts(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
     let id = &plan.tree.id;
     let mut whole = |time: Option<Duration>, what: &str| {
         if time.is_none() {
-            notes.push(format!("{id} has no timeout for its {what}: using {}s", UNLIMITED.as_secs()));
+            notes.push(format!("{id} has no timeout for its {what}: using {}s", FALLBACK_TIMEOUT.as_secs()));
         }
-        let time = time.unwrap_or(UNLIMITED) + MARGIN;
+        let time = time.unwrap_or(FALLBACK_TIMEOUT) + MARGIN;
         time.as_secs() + u64::from(time.subsec_nanos() > 0)
     };
     let of_group = plan.pacemaker.as_ref().or(plan.failover.as_ref()).and_then(|own| own.group.start_within);
@@ -231,7 +231,7 @@ pub fn times(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
 }
 
 /// Converts `id` into a valid Pacemaker resource ID, which must be an XML name.
-pub fn name(id: &str) -> String {
+pub fn resource_id(id: &str) -> String {
     let fits = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
     let name: String = id.chars().map(|c| if fits(c) { c } else { '-' }).collect();
     if name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {

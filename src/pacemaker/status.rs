@@ -9,36 +9,36 @@ use std::collections::BTreeMap;
 use roxmltree::{Document, Node as Element};
 
 use super::AGENT;
-use super::tools::{self, tool};
+use super::tools::{self, run_tool};
 use crate::control::cluster::sheet::{Avoided, Candidate, Foretold, Node, Part, Seen, Sheet, Term, Word};
 use crate::os::clock;
 
 /// Returns the status of this host's Pacemaker cluster, or `None` if Pacemaker is missing or does not
 /// respond.
-pub fn look() -> Option<Sheet> {
-    let text = tool("crm_mon", &["--output-as=xml", "--show-node-attributes"]).ok()?;
-    let here = tool("crm_node", &["--name"]).unwrap_or_default();
-    read(&text, here.trim(), clock::wall(), &|tree| tools::token(tree).unwrap_or(0))
+pub fn query() -> Option<Sheet> {
+    let text = run_tool("crm_mon", &["--output-as=xml", "--show-node-attributes"]).ok()?;
+    let here = run_tool("crm_node", &["--name"]).unwrap_or_default();
+    parse_status(&text, here.trim(), clock::wall(), &|tree| tools::token(tree).unwrap_or(0))
 }
 
 /// Parses the output of `crm_mon`. `tokens` returns the fencing token of a tree.
-pub fn read(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u64) -> Option<Sheet> {
+pub fn parse_status(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u64) -> Option<Sheet> {
     let document = Document::parse(text).ok()?;
     let root = document.root_element();
     let find = |name: &str| root.descendants().find(|element| element.has_tag_name(name));
-    let quorum = find("current_dc").is_some_and(|dc| is(dc, "with_quorum"));
+    let quorum = find("current_dc").is_some_and(|dc| is_true(dc, "with_quorum"));
     let someone = || Word { by: "an operator".to_owned(), text: None };
-    let maintenance = find("cluster_options").filter(|options| is(*options, "maintenance-mode"));
+    let maintenance = find("cluster_options").filter(|options| is_true(*options, "maintenance-mode"));
     let trees = trees(root);
     let mut nodes: Vec<Node> =
-        find("nodes")?.children().filter(Element::is_element).map(|node| one_node(node)).collect();
+        find("nodes")?.children().filter(Element::is_element).map(|node| parse_node(node)).collect();
     for node in &mut nodes {
-        let on = |tree: &&Tree| tree.node.as_deref() == Some(&node.name);
+        let on = |tree: &&TreeResource| tree.node.as_deref() == Some(&node.name);
         node.groups = trees.iter().filter(on).map(|tree| tree.group.clone()).collect();
         node.trees = trees.iter().map(|tree| tree.group.clone()).collect();
     }
     let words = attributes(root);
-    let groups = trees.iter().map(|tree| one_group(tree, root, &nodes, &words, now, tokens)).collect();
+    let groups = trees.iter().map(|tree| parse_group(tree, root, &nodes, &words, now, tokens)).collect();
     Some(Sheet {
         engine: Some("pacemaker".to_owned()),
         cluster: "of Pacemaker".to_owned(),
@@ -53,15 +53,15 @@ pub fn read(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u64) -> O
 }
 
 /// Predicts what would happen to the groups of the `dead` nodes, using Pacemaker's own scheduler.
-pub fn foresee(sheet: &Sheet, dead: &[String]) -> Result<Vec<Foretold>, String> {
+pub fn preview(sheet: &Sheet, dead: &[String]) -> Result<Vec<Foretold>, String> {
     let mut words = vec!["--live-check", "--simulate", "--output-as=xml"];
     dead.iter().for_each(|node| words.extend(["--node-fail", node.as_str()]));
-    let text = tool("crm_simulate", &words)?;
-    foretold(&text, sheet, dead).ok_or_else(|| "cannot parse the output of crm_simulate".to_owned())
+    let text = run_tool("crm_simulate", &words)?;
+    parse_preview(&text, sheet, dead).ok_or_else(|| "cannot parse the output of crm_simulate".to_owned())
 }
 
 /// Parses the output of `crm_simulate` into a prediction for each group of the `dead` nodes.
-pub fn foretold(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<Foretold>> {
+pub fn parse_preview(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<Foretold>> {
     let document = Document::parse(text).ok()?;
     let after = document.descendants().find(|element| element.has_tag_name("revised_cluster_status"))?;
     let after = trees(after);
@@ -89,14 +89,14 @@ pub fn foretold(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<Foreto
 }
 
 /// A woodward tree among Pacemaker's resources.
-struct Tree {
+struct TreeResource {
     group: String,
     resource: String,
     node: Option<String>,
     phase: Option<&'static str>,
 }
 
-fn trees(root: Element<'_, '_>) -> Vec<Tree> {
+fn trees(root: Element<'_, '_>) -> Vec<TreeResource> {
     let all = root.descendants().filter(|element| element.has_tag_name("resource"));
     // Pacemaker 2.0, and 2.1 as RHEL 8 and SLES 15 build it, write two colons after the class.
     let is_tree = |agent: &str| agent.replacen("::", ":", 1) == AGENT;
@@ -125,18 +125,18 @@ fn trees(root: Element<'_, '_>) -> Vec<Tree> {
             () => "starting",
         });
         let name = |element: Element<'_, '_>| element.attribute("id").unwrap_or_default().to_owned();
-        Tree { group: name(above.unwrap_or(resource)), resource: name(resource), node, phase }
+        TreeResource { group: name(above.unwrap_or(resource)), resource: name(resource), node, phase }
     })
     .collect()
 }
 
-fn one_node(node: Element<'_, '_>) -> Node {
+fn parse_node(node: Element<'_, '_>) -> Node {
     let state = match () {
-        () if is(node, "unclean") => Seen::Silent,
-        () if is(node, "online") => Seen::Alive,
+        () if is_true(node, "unclean") => Seen::Silent,
+        () if is_true(node, "online") => Seen::Alive,
         () => Seen::Absent,
     };
-    let drained = is(node, "standby").then(|| Word { by: "an operator".to_owned(), text: None });
+    let drained = is_true(node, "standby").then(|| Word { by: "an operator".to_owned(), text: None });
     Node {
         name: node.attribute("name").unwrap_or_default().to_owned(),
         state,
@@ -168,17 +168,17 @@ fn attributes(root: Element<'_, '_>) -> BTreeMap<(String, String), String> {
     nodes.flat_map(of).collect()
 }
 
-fn one_group(
-    tree: &Tree,
+fn parse_group(
+    tree: &TreeResource,
     root: Element<'_, '_>,
     nodes: &[Node],
     words: &BTreeMap<(String, String), String>,
     now: u64,
     tokens: &dyn Fn(&str) -> u64,
 ) -> Part {
-    let key = tools::last_words(&tree.group);
+    let key = tools::gave_up_attribute(&tree.group);
     let gave_up = |node: &str| words.get(&(node.to_owned(), key.clone())).filter(|text| !text.is_empty());
-    let started = tree.node.as_deref().and_then(|node| start(root, node, &tree.resource));
+    let started = tree.node.as_deref().and_then(|node| last_start(root, node, &tree.resource));
     let why = match (&tree.node, nodes.iter().find_map(|node| gave_up(&node.name))) {
         (_, Some(words)) => words.clone(),
         (Some(_), None) => "Pacemaker has placed it there".to_owned(),
@@ -218,21 +218,21 @@ fn one_group(
 
 /// Returns how long ago a resource was last started on a node and how long that start took, both in
 /// milliseconds.
-fn start(root: Element<'_, '_>, node: &str, resource: &str) -> Option<(u64, u64)> {
+fn last_start(root: Element<'_, '_>, node: &str, resource: &str) -> Option<(u64, u64)> {
     let history = root.descendants().find(|element| element.has_tag_name("node_history"))?;
     let node = history.children().find(|element| element.attribute("name") == Some(node))?;
     let resource = node.children().find(|element| element.attribute("id") == Some(resource))?;
     let start = resource.children().rfind(|operation| operation.attribute("task") == Some("start"))?;
     let took = start.attribute("exec-time")?.trim_end_matches("ms").parse().ok()?;
     // Both timestamps come from the same `crm_mon` output, so they have the same clock and format.
-    let seconds = |text: &str| day_seconds(text);
+    let seconds = |text: &str| parse_timestamp(text);
     let now = root.descendants().find(|element| element.has_tag_name("last_update"))?.attribute("time")?;
     let ago = seconds(now)?.checked_sub(seconds(start.attribute("last-rc-change")?)?)?;
     Some((ago * 1000, took))
 }
 
 /// Parses a timestamp like `Tue Dec 22 23:37:32 2026` into seconds since 1970, treating it as UTC.
-fn day_seconds(text: &str) -> Option<u64> {
+fn parse_timestamp(text: &str) -> Option<u64> {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let words: Vec<&str> = text.split_ascii_whitespace().collect();
@@ -242,7 +242,7 @@ fn day_seconds(text: &str) -> Option<u64> {
     crate::record::format::from_rfc3339(&moment).map(|ms| ms / 1000)
 }
 
-fn is(element: Element<'_, '_>, name: &str) -> bool {
+fn is_true(element: Element<'_, '_>, name: &str) -> bool {
     element.attribute(name) == Some("true")
 }
 

@@ -7,7 +7,7 @@
 use std::process::{Command, Stdio};
 
 /// Runs a tool and returns its standard output. The error names the tool and quotes its last line of output.
-pub fn tool(program: &str, words: &[&str]) -> Result<String, String> {
+pub fn run_tool(program: &str, words: &[&str]) -> Result<String, String> {
     let told = Command::new(program).args(words).stdin(Stdio::null()).output();
     let told = told.map_err(|error| format!("{program}: {error}"))?;
     match told.status.success() {
@@ -32,7 +32,7 @@ pub fn tool(program: &str, words: &[&str]) -> Result<String, String> {
 pub fn token(tree: &str) -> Result<u64, String> {
     let name = token_name(tree);
     let asked = ["--type", "crm_config", "--name", &name, "--query", "--quiet", "--default", "0"];
-    let known = tool("crm_attribute", &asked)?;
+    let known = run_tool("crm_attribute", &asked)?;
     known.trim().parse().map_err(|_| format!("{name} is not a number: {:?}", known.trim()))
 }
 
@@ -40,14 +40,14 @@ pub fn token(tree: &str) -> Result<u64, String> {
 pub fn set_token(tree: &str, token: u64) -> Result<(), String> {
     let name = token_name(tree);
     let token = token.to_string();
-    tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &token]).map(drop)
+    run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &token]).map(drop)
 }
 
 fn token_name(tree: &str) -> String {
-    format!("woodward-token-{}", super::config::name(tree))
+    format!("woodward-token-{}", super::config::resource_id(tree))
 }
 
 /// Returns the name of the node attribute that records why a tree gave up on that node.
-pub fn last_words(tree: &str) -> String {
-    format!("woodward-gave-up-{}", super::config::name(tree))
+pub fn gave_up_attribute(tree: &str) -> String {
+    format!("woodward-gave-up-{}", super::config::resource_id(tree))
 }

@@ -9,7 +9,7 @@ use super::config::{Config, Constraint, Operation, Primitive};
 
 /// Returns input for `crm configure load update FILE`.
 pub fn crm(trees: &[Config]) -> String {
-    let mut out = notes(trees, "crm configure load update FILE");
+    let mut out = header_comment(trees, "crm configure load update FILE");
     let pair = |(name, value): &(String, String)| format!(" {name}={}", quoted(value));
     let members = trees.iter().flat_map(|tree| &tree.members);
     for primitive in fences(trees).into_iter().chain(members) {
@@ -33,10 +33,10 @@ pub fn crm(trees: &[Config]) -> String {
                 writeln!(out, "location {group}-on-{node} {group} {score}: {node}")
             }
             Constraint::Only(nodes) => {
-                writeln!(out, "location {group}-only {group} rule -inf: {}", barred(nodes))
+                writeln!(out, "location {group}-only {group} rule -inf: {}", other_nodes_rule(nodes))
             }
-            Constraint::Beside { other, apart } => {
-                let (word, score) = beside(*apart);
+            Constraint::Colocation { other, apart } => {
+                let (word, score) = colocation_name_and_score(*apart);
                 writeln!(out, "colocation {group}-{word}-{other} {score}: {group} {other}")
             }
         };
@@ -46,7 +46,7 @@ pub fn crm(trees: &[Config]) -> String {
 
 /// The start of the `pcs` script. The script edits a copy of the configuration and pushes the changes in one
 /// step, so that no resource starts before its constraints exist.
-const PCS: &str = r#"set -e
+const PCS_PROLOGUE: &str = r#"set -e
 before=$(mktemp) after=$(mktemp)
 trap 'rm -f "$before" "$after"' EXIT
 pcs cluster cib >"$before"
@@ -64,7 +64,7 @@ resource() { # GROUP ID AGENT OPTIONS
 
 /// Returns an idempotent shell script of `pcs` commands.
 pub fn pcs(trees: &[Config]) -> String {
-    let mut out = format!("#!/bin/sh\n{}{PCS}\n", notes(trees, "sh FILE"));
+    let mut out = format!("#!/bin/sh\n{}{PCS_PROLOGUE}\n", header_comment(trees, "sh FILE"));
     let word = |text: &str| shlex::try_quote(text).map(Cow::into_owned).unwrap_or_default();
     let operations = |primitive: &Primitive| -> String {
         let one = |o: &Operation| format!(" {} interval={}s timeout={}s", o.name, o.interval, o.timeout);
@@ -97,14 +97,14 @@ pub fn pcs(trees: &[Config]) -> String {
                 writeln!(out, "new constraint location add {group}-on-{node} {group} {node} {score}")
             }
             Constraint::Only(nodes) => {
-                let barred = barred(nodes).replace("#uname", "'#uname'");
+                let barred = other_nodes_rule(nodes).replace("#uname", "'#uname'");
                 let _ = writeln!(out, "has {group}-only && new constraint delete {group}-only");
                 writeln!(
                     out,
                     "new constraint location {group} rule constraint-id={group}-only score=-INFINITY {barred}"
                 )
             }
-            Constraint::Beside { other, apart } => {
+            Constraint::Colocation { other, apart } => {
                 let (word, score) = if *apart { ("apart", "-INFINITY") } else { ("with", "INFINITY") };
                 let id = format!("{group}-{word}-{other}");
                 writeln!(
@@ -122,11 +122,11 @@ pub fn pcs(trees: &[Config]) -> String {
 pub fn cib(trees: &[Config]) -> String {
     let mut out = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
     // Two hyphens would end the comment.
-    let notes = notes(trees, "cibadmin -M -c -o configuration -x FILE").replace("--", "- -");
+    let notes = header_comment(trees, "cibadmin -M -c -o configuration -x FILE").replace("--", "- -");
     let _ = writeln!(out, "<!--\n{notes}-->");
     out.push_str("<cib crm_feature_set=\"3.0.0\" validate-with=\"pacemaker-3.0\" epoch=\"1\" num_updates=\"0\" admin_epoch=\"0\">\n");
     out.push_str("  <configuration>\n    <crm_config/>\n    <nodes/>\n    <resources>\n");
-    fences(trees).into_iter().for_each(|fence| primitive(&mut out, fence, 6));
+    fences(trees).into_iter().for_each(|fence| write_primitive(&mut out, fence, 6));
     for tree in trees {
         let group = &tree.group;
         let _ = writeln!(out, "      <group id=\"{group}\">");
@@ -139,7 +139,7 @@ pub fn cib(trees: &[Config]) -> String {
             );
         }
         out.push_str("        </meta_attributes>\n");
-        tree.members.iter().for_each(|member| primitive(&mut out, member, 8));
+        tree.members.iter().for_each(|member| write_primitive(&mut out, member, 8));
         out.push_str("      </group>\n");
     }
     out.push_str("    </resources>\n    <constraints>\n");
@@ -164,8 +164,8 @@ pub fn cib(trees: &[Config]) -> String {
                 }
                 writeln!(out, "        </rule>\n      </rsc_location>")
             }
-            Constraint::Beside { other, apart } => {
-                let (word, _) = beside(*apart);
+            Constraint::Colocation { other, apart } => {
+                let (word, _) = colocation_name_and_score(*apart);
                 let score = if *apart { "-INFINITY" } else { "INFINITY" };
                 writeln!(
                     out,
@@ -178,7 +178,7 @@ pub fn cib(trees: &[Config]) -> String {
     out
 }
 
-fn primitive(out: &mut String, primitive: &Primitive, indent: usize) {
+fn write_primitive(out: &mut String, primitive: &Primitive, indent: usize) {
     let Primitive { id, agent, params, operations } = primitive;
     let blanks = " ".repeat(indent);
     let mut parts = agent.split(':');
@@ -207,7 +207,7 @@ fn primitive(out: &mut String, primitive: &Primitive, indent: usize) {
     let _ = writeln!(out, "{blanks}  </operations>\n{blanks}</primitive>");
 }
 
-fn notes(trees: &[Config], use_by: &str) -> String {
+fn header_comment(trees: &[Config], use_by: &str) -> String {
     let names: Vec<&str> = trees.iter().map(|tree| tree.group.as_str()).collect();
     let mut out = format!("# {}: made by `woodward pacemaker generate`; {use_by}\n", names.join(", "));
     let mut told: Vec<&String> = Vec::new();
@@ -218,7 +218,7 @@ fn notes(trees: &[Config], use_by: &str) -> String {
         }
     }
     for (group, constraint) in constraints(trees) {
-        if let Constraint::Beside { other, .. } = constraint
+        if let Constraint::Colocation { other, .. } = constraint
             && !names.contains(&other.as_str())
         {
             let _ = writeln!(
@@ -249,8 +249,8 @@ fn fences(trees: &[Config]) -> Vec<&Primitive> {
 fn constraints(trees: &[Config]) -> impl Iterator<Item = (&String, &Constraint)> {
     let all = trees.iter().enumerate().flat_map(|(n, tree)| tree.constraints.iter().map(move |one| (n, one)));
     let told = move |n: usize, constraint: &Constraint| {
-        let Constraint::Beside { other, apart } = constraint else { return false };
-        let back = Constraint::Beside { other: trees[n].group.clone(), apart: *apart };
+        let Constraint::Colocation { other, apart } = constraint else { return false };
+        let back = Constraint::Colocation { other: trees[n].group.clone(), apart: *apart };
         trees[..n].iter().any(|tree| tree.group == *other && tree.constraints.contains(&back))
     };
     all.filter(move |(n, constraint)| !told(*n, constraint))
@@ -258,12 +258,12 @@ fn constraints(trees: &[Config]) -> impl Iterator<Item = (&String, &Constraint)>
 }
 
 /// Returns a rule expression that is true for every node except `nodes`.
-fn barred(nodes: &[String]) -> String {
+fn other_nodes_rule(nodes: &[String]) -> String {
     let all: Vec<String> = nodes.iter().map(|node| format!("#uname ne {node}")).collect();
     all.join(" and ")
 }
 
-fn beside(apart: bool) -> (&'static str, &'static str) {
+fn colocation_name_and_score(apart: bool) -> (&'static str, &'static str) {
     if apart { ("apart", "-inf") } else { ("with", "inf") }
 }
 

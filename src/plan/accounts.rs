@@ -26,10 +26,10 @@ pub struct Login {
     pub shell: String,
 }
 
+#[cfg(not(feature = "full"))]
+pub use etc_files::{group, groups_of, login, user, user_numbered};
 #[cfg(feature = "full")]
 pub use name_service::{group, groups_of, login, user, user_numbered};
-#[cfg(not(feature = "full"))]
-pub use own::{group, groups_of, login, user, user_numbered};
 
 #[cfg(feature = "full")]
 mod name_service {
@@ -40,36 +40,36 @@ mod name_service {
     /// Returns the home directory and shell of the user with this UID, if there is one.
     pub fn login(uid: u32) -> io::Result<Option<Login>> {
         let text = |path: std::path::PathBuf| path.to_string_lossy().into_owned();
-        let user = found(nix::unistd::User::from_uid(uid.into()))?;
+        let user = ignore_not_found(nix::unistd::User::from_uid(uid.into()))?;
         Ok(user.map(|user| Login { home: text(user.dir), shell: text(user.shell) }))
     }
 
     /// Maps "not found" errors to `None`. getpwnam(3) has several of them, for a missing user and for a
     /// missing user database, as in a minimal container image.
-    fn found<T>(answer: nix::Result<Option<T>>) -> io::Result<Option<T>> {
+    fn ignore_not_found<T>(answer: nix::Result<Option<T>>) -> io::Result<Option<T>> {
         match answer {
             Err(Errno::ENOENT | Errno::ESRCH | Errno::EBADF | Errno::EPERM) => Ok(None),
             answer => Ok(answer?),
         }
     }
 
-    fn known(user: nix::unistd::User) -> User {
+    fn convert_user(user: nix::unistd::User) -> User {
         User { name: user.name, uid: user.uid.as_raw(), gid: user.gid.as_raw() }
     }
 
     /// Returns the user with this name, if there is one.
     pub fn user(name: &str) -> io::Result<Option<User>> {
-        Ok(found(nix::unistd::User::from_name(name))?.map(known))
+        Ok(ignore_not_found(nix::unistd::User::from_name(name))?.map(convert_user))
     }
 
     /// Returns the user with this UID, if there is one.
     pub fn user_numbered(uid: u32) -> io::Result<Option<User>> {
-        Ok(found(nix::unistd::User::from_uid(uid.into()))?.map(known))
+        Ok(ignore_not_found(nix::unistd::User::from_uid(uid.into()))?.map(convert_user))
     }
 
     /// Returns the GID of the group with this name, if there is one.
     pub fn group(name: &str) -> io::Result<Option<u32>> {
-        Ok(found(nix::unistd::Group::from_name(name))?.map(|group| group.gid.as_raw()))
+        Ok(ignore_not_found(nix::unistd::Group::from_name(name))?.map(|group| group.gid.as_raw()))
     }
 
     /// Returns all groups of the named user, including `gid`.
@@ -81,7 +81,7 @@ mod name_service {
 }
 
 #[cfg(any(not(feature = "full"), test))]
-mod own {
+mod etc_files {
     #[cfg(not(feature = "full"))]
     use super::io;
     use super::{Login, User};
@@ -164,11 +164,11 @@ mod own {
 
 #[cfg(test)]
 mod tests {
-    use super::own::{all_groups, groups, logins, users};
+    use super::etc_files::{all_groups, groups, logins, users};
     use super::*;
 
     #[test]
-    fn files_of_users_and_groups_are_read() {
+    fn passwd_and_group_files_are_parsed() {
         let text = "root:x:0:0:root:/root:/bin/sh\n# nobody\nbroken:x:one:1::\nweb:x:33:34::/:\n";
         let found: Vec<User> = users(text).collect();
         assert_eq!(found.len(), 2);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_say_what_the_name_service_says_of_root() {
+    fn the_file_parser_and_the_name_service_agree_about_root() {
         let passwd = std::fs::read_to_string("/etc/passwd").unwrap();
         assert_eq!(users(&passwd).find(|u| u.name == "root"), user("root").unwrap());
         assert_eq!(user_numbered(0).unwrap(), user("root").unwrap());

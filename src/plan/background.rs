@@ -14,16 +14,16 @@ struct Daemon {
     /// The program stays in the foreground if it has any of these arguments. A one-letter flag also matches
     /// within a group of flags, such as `-D` in `-eD`.
     unless: &'static [&'static str],
-    instead: &'static str,
+    foreground_command: &'static str,
 }
 
 const fn daemon(
     program: &'static str,
     with: &'static [&'static str],
     unless: &'static [&'static str],
-    instead: &'static str,
+    foreground_command: &'static str,
 ) -> Daemon {
-    Daemon { program, with, unless, instead }
+    Daemon { program, with, unless, foreground_command }
 }
 
 const APACHE: &[&str] = &["-DFOREGROUND", "FOREGROUND", "-X", "-DNO_DETACH", "NO_DETACH", "-t", "-v", "-V"];
@@ -72,18 +72,19 @@ pub fn instead(command: &[String]) -> Option<&'static str> {
             .then_some("the same command without the final &");
     }
     match name {
-        "nginx" => return nginx(arguments).then_some("nginx -g 'daemon off;'"),
+        "nginx" => return nginx_daemonizes(arguments).then_some("nginx -g 'daemon off;'"),
         "redis-server" | "valkey-server" => {
-            return redis(arguments).then_some("the same command with --daemonize no");
+            return redis_daemonizes(arguments).then_some("the same command with --daemonize no");
         }
         _ => {}
     }
     let known = DAEMONS.iter().find(|daemon| daemon.program == name)?;
-    let has = |words: &[&str]| arguments.iter().any(|given| words.iter().any(|word| is_given(given, word)));
-    ((known.with.is_empty() || has(known.with)) && !has(known.unless)).then_some(known.instead)
+    let has =
+        |words: &[&str]| arguments.iter().any(|given| words.iter().any(|word| matches_argument(given, word)));
+    ((known.with.is_empty() || has(known.with)) && !has(known.unless)).then_some(known.foreground_command)
 }
 
-fn is_given(given: &str, word: &str) -> bool {
+fn matches_argument(given: &str, word: &str) -> bool {
     let letter = word.strip_prefix('-').filter(|letter| letter.len() == 1);
     let letters = given.strip_prefix('-').filter(|rest| rest.chars().all(|c| c.is_ascii_alphabetic()));
     given == word
@@ -92,7 +93,7 @@ fn is_given(given: &str, word: &str) -> bool {
 
 /// Returns whether nginx would daemonize, which is its default. Its configuration may have `daemon off`,
 /// which must not be given twice, so the answer is `false` if the configuration cannot be read.
-fn nginx(arguments: &[String]) -> bool {
+fn nginx_daemonizes(arguments: &[String]) -> bool {
     let after = |flag: &str| arguments.iter().skip_while(|word| *word != flag).nth(1);
     let only_asks = arguments.iter().any(|word| ["-t", "-T", "-v", "-V", "-s"].contains(&word.as_str()));
     let file = after("-c").map_or("/etc/nginx/nginx.conf", String::as_str);
@@ -102,20 +103,20 @@ fn nginx(arguments: &[String]) -> bool {
         directives.any(|directive| directive.split_whitespace().eq(["daemon", "off"]))
     };
     let stated = after("-g").is_some_and(|given| stays(given));
-    !only_asks && !stated && configuration(file).is_some_and(|text| !stays(&text))
+    !only_asks && !stated && read_configuration(file).is_some_and(|text| !stays(&text))
 }
 
-fn configuration(file: &str) -> Option<String> {
+fn read_configuration(file: &str) -> Option<String> {
     String::from_utf8(input::peek(Path::new(file), limits::FILE_SIZE.max)?).ok()
 }
 
 /// Returns whether Redis would daemonize. It does so only if its arguments or its configuration ask for it.
-fn redis(arguments: &[String]) -> bool {
+fn redis_daemonizes(arguments: &[String]) -> bool {
     if let Some(given) = arguments.iter().skip_while(|word| *word != "--daemonize").nth(1) {
         return given == "yes";
     }
     let file = arguments.first().filter(|file| !file.starts_with('-'));
-    let text = file.and_then(|file| configuration(file)).unwrap_or_default();
+    let text = file.and_then(|file| read_configuration(file)).unwrap_or_default();
     let mut stated = text.lines().filter(|line| line.trim_start().starts_with("daemonize "));
     stated.next_back().is_some_and(|line| line.split_whitespace().nth(1) == Some("yes"))
 }
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_goes_into_the_background_is_known_by_its_command_line() {
+    fn daemonizing_commands_are_recognized_by_their_arguments() {
         let check = |line: &str, expected: Option<&str>| {
             let command: Vec<String> = line.split(' ').map(str::to_owned).collect();
             assert_eq!(instead(&command), expected, "{line}");
@@ -144,16 +145,16 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_that_says_so_is_believed() {
+    fn the_configuration_file_decides_whether_nginx_and_redis_daemonize() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("conf");
         let text = |text: &str| std::fs::write(&file, text).unwrap();
-        let nginx = || super::nginx(&["-c".to_owned(), file.display().to_string()]);
+        let nginx = || super::nginx_daemonizes(&["-c".to_owned(), file.display().to_string()]);
         text("user www-data;\n# daemon off;\n");
         assert!(nginx());
         text("user www-data; daemon  off; # for woodward\n");
         assert!(!nginx());
         text("port 6379\ndaemonize yes\n");
-        assert!(redis(&[file.display().to_string()]));
+        assert!(redis_daemonizes(&[file.display().to_string()]));
     }
 }

@@ -12,12 +12,12 @@ pub struct NeedsShell {
     /// The byte range of the syntax in the command.
     pub range: Range<usize>,
     /// A description of the syntax, or `None` for a quote that is never closed.
-    pub what: Option<String>,
+    pub syntax: Option<String>,
 }
 
 /// One argument of a command, before its variables are substituted.
 #[derive(Debug, PartialEq)]
-pub struct Word {
+pub struct Argument {
     /// The argument, with quotes and escapes removed.
     pub text: String,
     /// The byte range of the argument in the command.
@@ -25,7 +25,7 @@ pub struct Word {
 }
 
 /// Splits a command into its arguments.
-pub fn split(command: &str) -> Result<Vec<Word>, NeedsShell> {
+pub fn split(command: &str) -> Result<Vec<Argument>, NeedsShell> {
     let mut splitter = Splitter { command, at: 0, words: Vec::new() };
     splitter.run()?;
     Ok(splitter.words)
@@ -62,7 +62,7 @@ pub fn is_shell(program: &str) -> bool {
 struct Splitter<'c> {
     command: &'c str,
     at: usize,
-    words: Vec<Word>,
+    words: Vec<Argument>,
 }
 
 impl Splitter<'_> {
@@ -77,12 +77,12 @@ impl Splitter<'_> {
             let text = self.word()?;
             let written = &self.command[start..self.at];
             if written.starts_with('~') {
-                return Err(needs(start..start + 1, "`~`"));
+                return Err(needs_shell(start..start + 1, "`~`"));
             }
-            if self.words.is_empty() && assigns(written) {
-                return Err(needs(start..self.at, format!("`{written}` in front of the program")));
+            if self.words.is_empty() && is_assignment(written) {
+                return Err(needs_shell(start..self.at, format!("`{written}` in front of the program")));
             }
-            self.words.push(Word { text, range: start..self.at });
+            self.words.push(Argument { text, range: start..self.at });
         }
     }
 
@@ -99,7 +99,7 @@ impl Splitter<'_> {
                 '$' => self.dollar(&mut text, true)?,
                 '|' | '&' | ';' | '<' | '>' | '*' | '?' | '(' | ')' | '`' => {
                     let what = if c == '`' { "a backquote".to_owned() } else { format!("`{c}`") };
-                    return Err(needs(self.at..self.at + 1, what));
+                    return Err(needs_shell(self.at..self.at + 1, what));
                 }
                 c => self.push(c, &mut text),
             }
@@ -127,7 +127,7 @@ impl Splitter<'_> {
                 c => self.push(c, text),
             }
         }
-        Err(NeedsShell { range: start..start + 1, what: None })
+        Err(NeedsShell { range: start..start + 1, syntax: None })
     }
 
     /// Consumes the character after a backslash. An escaped `$` does not start a variable.
@@ -158,7 +158,7 @@ impl Splitter<'_> {
         let name =
             rest[1..].find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).map_or(rest.len(), |n| n + 1);
         if bare && (name > 1 || rest.starts_with("$(")) {
-            return Err(needs(self.at..self.at + name.max(2), format!("`{}`", &rest[..name.max(2)])));
+            return Err(needs_shell(self.at..self.at + name.max(2), format!("`{}`", &rest[..name.max(2)])));
         }
         self.push('$', text);
         Ok(())
@@ -174,12 +174,12 @@ impl Splitter<'_> {
     }
 }
 
-fn needs(range: Range<usize>, what: impl Into<String>) -> NeedsShell {
-    NeedsShell { range, what: Some(what.into()) }
+fn needs_shell(range: Range<usize>, what: impl Into<String>) -> NeedsShell {
+    NeedsShell { range, syntax: Some(what.into()) }
 }
 
 /// Returns whether a shell would treat `word` as a `NAME=value` assignment before a command.
-fn assigns(word: &str) -> bool {
+fn is_assignment(word: &str) -> bool {
     word.split_once('=').is_some_and(|(name, _)| {
         name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_a_shell_could_do_is_refused() {
+    fn shell_only_syntax_is_rejected() {
         let check =
             |command: &str, at: usize| assert_eq!(split(command).unwrap_err().range.start, at, "{command}");
         check("a | b", 2);

@@ -120,7 +120,7 @@ pub fn is_engines(name: &str) -> bool {
         "TMPDIR",
         "USER",
     ];
-    const BEGINNINGS: &[&str] = &[
+    const PREFIXES: &[&str] = &[
         "CONTAINERS_",
         "CONTAINER_HOST",
         "DBUS_",
@@ -133,7 +133,7 @@ pub fn is_engines(name: &str) -> bool {
         "XDG_",
         "_CONTAINERS_",
     ];
-    NAMES.contains(&name) || BEGINNINGS.iter().any(|beginning| name.starts_with(beginning))
+    NAMES.contains(&name) || PREFIXES.iter().any(|beginning| name.starts_with(beginning))
 }
 
 impl Container {
@@ -142,13 +142,14 @@ impl Container {
     /// Probes, the reload command and the stop command run inside the container. The hooks (`before_start`,
     /// `after_ready` and `after_stop`) run on the host.
     pub fn enclose(&self, plan: &mut WorkerPlan) {
-        let words = self.words(plan);
+        let words = self.run_arguments(plan);
         for command in std::iter::once(&mut plan.command).chain(&mut plan.command_on_restart) {
-            *command = self.call(&[], words.iter().cloned().chain(std::mem::take(command)));
+            *command = self.wrapper_command(&[], words.iter().cloned().chain(std::mem::take(command)));
         }
-        let inside = |command: &mut Vec<String>| *command = self.call(&["--exec"], std::mem::take(command));
+        let inside =
+            |command: &mut Vec<String>| *command = self.wrapper_command(&["--exec"], std::mem::take(command));
         if let Some(Probe::Exec(command)) = &mut plan.ready {
-            *command = self.call(&["--exec", "--early"], std::mem::take(command));
+            *command = self.wrapper_command(&["--exec", "--early"], std::mem::take(command));
         }
         let health = match plan.health.as_mut().map(|health| &mut health.check) {
             Some(Check::Probe(Probe::Exec(command))) => Some(command),
@@ -159,7 +160,7 @@ impl Container {
             _ => None,
         };
         health.into_iter().chain(reload).chain(&mut plan.stop.command).for_each(inside);
-        plan.after_stop.insert(0, self.call(&["--end"], []));
+        plan.after_stop.insert(0, self.wrapper_command(&["--end"], []));
         // The wrapper keeps woodward's own user. The runtime sets the user inside the container.
         plan.identity = Identity {
             nice: plan.identity.nice,
@@ -174,7 +175,7 @@ impl Container {
         plan.container = Some(Arc::new(self.clone()));
     }
 
-    fn call(&self, flags: &[&str], words: impl IntoIterator<Item = String>) -> Vec<String> {
+    fn wrapper_command(&self, flags: &[&str], words: impl IntoIterator<Item = String>) -> Vec<String> {
         let name = self.name.iter().map(|name| format!("--name={name}"));
         let own = [OWN, VERB].iter().chain(flags).map(|word| (*word).to_owned()).chain(name);
         // The wrapper does not parse the arguments after `--` as its own flags.
@@ -183,9 +184,9 @@ impl Container {
 
     /// Returns the arguments that precede the container's command. Those for `contain` itself come first; see
     /// [`own_words`].
-    fn words(&self, plan: &WorkerPlan) -> Vec<String> {
+    fn run_arguments(&self, plan: &WorkerPlan) -> Vec<String> {
         let mut words = Vec::new();
-        limits(&plan.resources, |name, value| words.push(format!("{LIMIT}{name}={value}")));
+        for_each_limit_option(&plan.resources, |name, value| words.push(format!("{LIMIT}{name}={value}")));
         if self.speaks {
             words.push(SPEAKS.to_owned());
         }
@@ -256,11 +257,11 @@ pub fn differ_in_limits(one: &[String], other: &[String]) -> bool {
 
 /// Calls `emit` with the runtime's option name and value for each resource limit. They are used where the
 /// container runs outside the service's cgroup.
-fn limits(resources: &Resources, mut say: impl FnMut(&str, u64)) {
+fn for_each_limit_option(resources: &Resources, mut emit: impl FnMut(&str, u64)) {
     let Resources { memory_max, memory_high, cpu_weight, cpu_quota, tasks_max, io_weight: _ } = resources;
     let mut some = |name: &str, value: Option<u64>| {
         if let Some(value) = value {
-            say(name, value);
+            emit(name, value);
         }
     };
     some("memory", *memory_max);
@@ -294,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_of_a_container_are_no_other_command() {
+    fn commands_that_differ_only_in_container_limits_are_recognized() {
         let call = |words: &str| -> Vec<String> {
             format!("{OWN} {VERB} podman -- {words}").split(' ').map(str::to_owned).collect()
         };
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_called_like_its_child() {
+    fn a_container_is_named_after_its_service_path() {
         let check = |path: &str, name: &str| assert_eq!(name_of(path), name, "{path}");
         check("site/analysis", "site.analysis");
         check("site/a.b", "site.a..b");

@@ -33,15 +33,15 @@ pub fn at(plan: &Plan, path: &str) -> Result<Plan, CutError> {
         return Ok(plan);
     }
     let Some(below) = path.strip_prefix(&*plan.tree.id).and_then(|rest| rest.strip_prefix('/')) else {
-        return Err(unknown(&plan, path));
+        return Err(unknown_path_error(&plan, path));
     };
-    match alone(&plan.tree.root, below) {
+    match pass_through_supervisor(&plan.tree.root, below) {
         Some((root, Kind::Supervisor(_))) => plan.tree.root = root,
         Some((_, Kind::Worker(_))) => {
             let instead = path.rsplit_once('/').map(|(above, _)| above.to_owned());
             return Err(CutError { path: path.to_owned(), why: "it is not a supervisor", instead });
         }
-        None => return Err(unknown(&plan, path)),
+        None => return Err(unknown_path_error(&plan, path)),
     }
     plan.tree.shutdown = None;
     plan.at = Some(path.to_owned());
@@ -60,7 +60,7 @@ pub fn stand_in(plan: &Plan, stand_in: &mut dyn FnMut(&str) -> Option<(spec::Wor
     let mut gone = BTreeSet::new();
     let mut workers = std::mem::take(&mut plan.workers);
     let id = plan.tree.id.to_string();
-    replace(&mut plan.tree.root, &id, &mut workers, &mut gone, stand_in);
+    replace_supervisors(&mut plan.tree.root, &id, &mut workers, &mut gone, stand_in);
     plan.workers = workers;
     let stays = |planned: &str| !gone.iter().any(|gone: &String| is_within(planned, gone));
     plan.supervisors.retain(|supervisor| stays(&supervisor.path));
@@ -76,14 +76,14 @@ pub fn is_within(path: &str, above: &str) -> bool {
 
 /// Returns a supervisor that has only the child on the path to `below` and escalates every failure. Also
 /// returns the kind of the child at the end of that path.
-fn alone(supervisor: &Supervisor, below: &str) -> Option<(Supervisor, Kind)> {
+fn pass_through_supervisor(supervisor: &Supervisor, below: &str) -> Option<(Supervisor, Kind)> {
     let (id, rest) = below.split_once('/').map_or((below, None), |(id, rest)| (id, Some(rest)));
     let Children::List(children) = &supervisor.children else { return None };
     let mut child = children.iter().find(|child| *child.id == *id)?.clone();
     let end = match (rest, &child.kind) {
         (None, kind) => kind.clone(),
         (Some(rest), Kind::Supervisor(inner)) => {
-            let (inner, end) = alone(inner, rest)?;
+            let (inner, end) = pass_through_supervisor(inner, rest)?;
             child.kind = Kind::Supervisor(inner);
             end
         }
@@ -107,7 +107,7 @@ fn alone(supervisor: &Supervisor, below: &str) -> Option<(Supervisor, Kind)> {
     Some((passes_on, end))
 }
 
-fn replace(
+fn replace_supervisors(
     supervisor: &mut Supervisor,
     path: &str,
     workers: &mut Vec<WorkerPlan>,
@@ -125,7 +125,7 @@ fn replace(
                 child.kind = Kind::Worker(worker);
                 gone.insert(path);
             }
-            None => replace(inner, &path, workers, gone, stand_in),
+            None => replace_supervisors(inner, &path, workers, gone, stand_in),
         }
     }
 }
@@ -133,7 +133,7 @@ fn replace(
 /// Drops the service plans that the tree no longer refers to, and renumbers the keys of the others.
 fn rekey(plan: &mut Plan) {
     let mut kept = Vec::new();
-    each(&mut plan.tree.root, &mut |child| {
+    for_each_child(&mut plan.tree.root, &mut |child| {
         if let Kind::Worker(worker) = &mut child.kind {
             kept.push(plan.workers[worker.key.0 as usize].clone());
             worker.key = Key(u32::try_from(kept.len() - 1).unwrap_or(u32::MAX));
@@ -142,7 +142,7 @@ fn rekey(plan: &mut Plan) {
     plan.workers = kept;
 }
 
-fn each(supervisor: &mut Supervisor, visit: &mut dyn FnMut(&mut Child)) {
+fn for_each_child(supervisor: &mut Supervisor, visit: &mut dyn FnMut(&mut Child)) {
     let children = match &mut supervisor.children {
         Children::List(children) => children.as_mut_slice(),
         Children::Template(child) => std::slice::from_mut(&mut **child),
@@ -150,12 +150,12 @@ fn each(supervisor: &mut Supervisor, visit: &mut dyn FnMut(&mut Child)) {
     for child in children {
         visit(child);
         if let Kind::Supervisor(inner) = &mut child.kind {
-            each(inner, visit);
+            for_each_child(inner, visit);
         }
     }
 }
 
-fn unknown(plan: &Plan, path: &str) -> CutError {
+fn unknown_path_error(plan: &Plan, path: &str) -> CutError {
     let paths = plan.supervisors.iter().map(|supervisor| supervisor.path.as_str());
     let instead = nearest(path, paths).map(str::to_owned);
     CutError { path: path.to_owned(), why: "no such path", instead }

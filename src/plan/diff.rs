@@ -83,78 +83,82 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         bound,
     } = old;
     let mut changes = Vec::new();
-    let mut say = |differs: bool, key: &str, effect: Effect| {
+    let mut record = |differs: bool, key: &str, effect: Effect| {
         if differs {
             changes.push(Change { key: key.to_owned(), effect });
         }
     };
     use Effect::{NextStart, Now, Restart};
-    say((*oneshot, *task) != (new.oneshot, new.task), "kind", Restart);
-    say(*unit != new.unit, "unit", Restart);
+    record((*oneshot, *task) != (new.oneshot, new.task), "kind", Restart);
+    record(*unit != new.unit, "unit", Restart);
     let stands = if container.is_some() || new.container.is_some() { "container" } else { "command" };
     let other = |old: &[String], new: &[String]| old != new && !differ_in_limits(old, new);
-    say((other(command, &new.command) || *container != new.container) && unit.is_none(), stands, Restart);
+    record((other(command, &new.command) || *container != new.container) && unit.is_none(), stands, Restart);
     let on_restart = |command: &Option<Vec<String>>| command.clone().unwrap_or_default();
     let differs = other(&on_restart(command_on_restart), &on_restart(&new.command_on_restart));
-    say(differs, "command_on_restart", NextStart);
+    record(differs, "command_on_restart", NextStart);
     let Identity { user, group, supplementary_groups, umask, nice, oom_score_adjust, limits } = identity;
-    say(*user != new.identity.user, "user", Restart);
-    say(*group != new.identity.group, "group", Restart);
+    record(*user != new.identity.user, "user", Restart);
+    record(*group != new.identity.group, "group", Restart);
     let groups = *supplementary_groups != new.identity.supplementary_groups;
-    say(groups, "supplementary_groups", Restart);
-    say(*umask != new.identity.umask, "umask", Restart);
-    say(*nice != new.identity.nice, "nice", Restart);
-    say(*oom_score_adjust != new.identity.oom_score_adjust, "oom_score_adjust", Restart);
-    say(*limits != new.identity.limits, "limits", Restart);
-    say(*working_directory != new.working_directory, "working_directory", Restart);
-    say(*directories != new.directories, "directories", NextStart);
-    say(*stdin != new.stdin, "stdin", Restart);
+    record(groups, "supplementary_groups", Restart);
+    record(*umask != new.identity.umask, "umask", Restart);
+    record(*nice != new.identity.nice, "nice", Restart);
+    record(*oom_score_adjust != new.identity.oom_score_adjust, "oom_score_adjust", Restart);
+    record(*limits != new.identity.limits, "limits", Restart);
+    record(*working_directory != new.working_directory, "working_directory", Restart);
+    record(*directories != new.directories, "directories", NextStart);
+    record(*stdin != new.stdin, "stdin", Restart);
     for name in differing_names(old, new) {
-        say(true, &format!("environment.{name}"), Restart);
+        record(true, &format!("environment.{name}"), Restart);
     }
-    say(*before_start != new.before_start, "before_start", NextStart);
-    say(*after_ready != new.after_ready, "after_ready", NextStart);
-    say(*after_stop != new.after_stop, "after_stop", Now);
-    say(*output != new.output || *log_file != new.log_file, "output", Restart);
-    say(*separate_errors != new.separate_errors, "stderr", Restart);
-    say(*log_rate_limit != new.log_rate_limit, "log_rate_limit", Restart);
-    say(*ready != new.ready, "ready", NextStart);
-    say(*bound != new.bound, "failover.isolate", Restart);
-    say(*listen != new.listen, "listen", Restart);
-    say(*lazy != new.lazy, "lazy", Restart);
-    say(*calm_ends != new.calm_ends && *lazy, "success_exit_status", Restart);
-    say(stop.command != new.stop.command, "stop.command", Now);
-    say(stop.signal != new.stop.signal, "stop.signal", Now);
-    say(stop.kill != new.stop.kill, "stop.kill", Restart);
+    record(*before_start != new.before_start, "before_start", NextStart);
+    record(*after_ready != new.after_ready, "after_ready", NextStart);
+    record(*after_stop != new.after_stop, "after_stop", Now);
+    record(*output != new.output || *log_file != new.log_file, "output", Restart);
+    record(*separate_errors != new.separate_errors, "stderr", Restart);
+    record(*log_rate_limit != new.log_rate_limit, "log_rate_limit", Restart);
+    record(*ready != new.ready, "ready", NextStart);
+    record(*bound != new.bound, "failover.isolate", Restart);
+    record(*listen != new.listen, "listen", Restart);
+    record(*lazy != new.lazy, "lazy", Restart);
+    record(*calm_ends != new.calm_ends && *lazy, "success_exit_status", Restart);
+    record(stop.command != new.stop.command, "stop.command", Now);
+    record(stop.signal != new.stop.signal, "stop.signal", Now);
+    record(stop.kill != new.stop.kill, "stop.kill", Restart);
     // A service learns about its watchdog from its environment, when it starts.
     let watchdog = |health: &Option<Health>| {
         health.as_ref().is_some_and(|health| matches!(health.check, Check::Watchdog(_)))
     };
     let told = watchdog(health) || watchdog(&new.health);
-    say(*health != new.health, "health", if told { Restart } else { Now });
-    say(*reload != new.reload, "reload", Now);
+    record(*health != new.health, "health", if told { Restart } else { Now });
+    record(*reload != new.reload, "reload", Now);
     for limit in LIMITS.iter() {
         let differs = resources.text(limit.key) != new.resources.text(limit.key);
         let by_engine = [container, &new.container].into_iter().flatten().any(|container| {
             container.engine == Engine::Docker || matches!(limit.controller.home(), Home::V1(_))
         });
-        say(differs, limit.key, if by_engine { Restart } else { by_groups(resources, &new.resources) });
+        record(
+            differs,
+            limit.key,
+            if by_engine { Restart } else { limit_change_effect(resources, &new.resources) },
+        );
     }
     let Sandbox { no_new_privileges, capabilities, private_tmp, read_only_paths, strict } = sandbox;
-    say(*strict != new.sandbox.strict, "harden", Restart);
+    record(*strict != new.sandbox.strict, "harden", Restart);
     // `harden` sets the following keys too, so they are not listed when it is turned on or off.
     let alone = strict.is_some() == new.sandbox.strict.is_some();
-    say(alone && *no_new_privileges != new.sandbox.no_new_privileges, "no_new_privileges", Restart);
-    say(alone && *capabilities != new.sandbox.capabilities, "capabilities", Restart);
-    say(alone && *private_tmp != new.sandbox.private_tmp, "private_tmp", Restart);
-    say(*read_only_paths != new.sandbox.read_only_paths, "read_only_paths", Restart);
-    say(*description != new.description, "description", Now);
+    record(alone && *no_new_privileges != new.sandbox.no_new_privileges, "no_new_privileges", Restart);
+    record(alone && *capabilities != new.sandbox.capabilities, "capabilities", Restart);
+    record(alone && *private_tmp != new.sandbox.private_tmp, "private_tmp", Restart);
+    record(*read_only_paths != new.sandbox.read_only_paths, "read_only_paths", Restart);
+    record(*description != new.description, "description", Now);
     changes
 }
 
 /// Returns when a change of resource limits takes effect. The limits of a cgroup can change at any time, but
 /// the `setrlimit` substitutes for a missing controller are set when a process starts.
-fn by_groups(old: &Resources, new: &Resources) -> Effect {
+fn limit_change_effect(old: &Resources, new: &Resources) -> Effect {
     let held =
         |resources: &Resources| resources.given().all(|limit| *limit.controller.home() != Home::Nowhere);
     if held(old) && held(new) { Effect::Now } else { Effect::Restart }
@@ -183,12 +187,12 @@ fn differing_names<'p>(old: &'p WorkerPlan, new: &'p WorkerPlan) -> Vec<&'p str>
 /// its siblings.
 pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
     let spec::Child { id: _, restart, significant, shutdown, after, backoff, kind } = old;
-    let mut keys = Keys::default();
-    keys.say(*restart != new.restart, "restart");
-    keys.say(*significant != new.significant, "significant");
-    keys.say(*shutdown != new.shutdown, "shutdown");
-    keys.say(*after != new.after, "after");
-    keys.say(*backoff != new.backoff, "backoff");
+    let mut keys = ChangeList::default();
+    keys.record(*restart != new.restart, "restart");
+    keys.record(*significant != new.significant, "significant");
+    keys.record(*shutdown != new.shutdown, "shutdown");
+    keys.record(*after != new.after, "after");
+    keys.record(*backoff != new.backoff, "backoff");
     match (kind, &new.kind) {
         (spec::Kind::Worker(old), spec::Kind::Worker(new)) => keys.worker(old, new),
         (spec::Kind::Supervisor(old), spec::Kind::Supervisor(new)) => keys.supervisor(old, new),
@@ -200,31 +204,31 @@ pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
 }
 
 /// Returns the changed keys of the supervisor at `path` that the engine does not know.
-pub(crate) fn head(old: &Plan, new: &Plan, path: &str) -> Vec<Change> {
+pub(crate) fn non_engine_keys(old: &Plan, new: &Plan, path: &str) -> Vec<Change> {
     let description = |plan: &Plan| {
         plan.supervisors
             .iter()
             .find(|supervisor| supervisor.path == path)
             .map(|found| found.description.clone())
     };
-    let mut keys = Keys::default();
-    keys.say(description(old).zip(description(new)).is_some_and(|(old, new)| old != new), "description");
-    keys.say(*new.tree.id == *path && old.before_apply != new.before_apply, "before_apply");
+    let mut keys = ChangeList::default();
+    keys.record(description(old).zip(description(new)).is_some_and(|(old, new)| old != new), "description");
+    keys.record(*new.tree.id == *path && old.before_apply != new.before_apply, "before_apply");
     keys.0
 }
 
 /// Returns the differences between the keys of two supervisors.
 pub fn supervisor(old: &spec::Supervisor, new: &spec::Supervisor) -> Vec<Change> {
-    let mut keys = Keys::default();
+    let mut keys = ChangeList::default();
     keys.supervisor(old, new);
     keys.0
 }
 
 #[derive(Default)]
-struct Keys(Vec<Change>);
+struct ChangeList(Vec<Change>);
 
-impl Keys {
-    fn say(&mut self, differs: bool, key: &str) {
+impl ChangeList {
+    fn record(&mut self, differs: bool, key: &str) {
         if differs {
             self.0.push(Change { key: key.to_owned(), effect: Effect::Now });
         }
@@ -243,13 +247,13 @@ impl Keys {
             oneshot: _,
             pool: _,
         } = old;
-        self.say(*manual != new.manual, "autostart");
-        self.say(*limit != new.limit, "limit");
-        self.say(ends.success != new.ends.success, "success_exit_status");
-        self.say(ends.prevent != new.ends.prevent, "restart_prevent_exit_status");
-        self.say(ends.force != new.ends.force, "restart_force_exit_status");
-        self.say(*essential != new.essential, "essential");
-        self.say(*shutdown_if_sick != new.shutdown_if_sick, "health.shutdown");
+        self.record(*manual != new.manual, "autostart");
+        self.record(*limit != new.limit, "limit");
+        self.record(ends.success != new.ends.success, "success_exit_status");
+        self.record(ends.prevent != new.ends.prevent, "restart_prevent_exit_status");
+        self.record(ends.force != new.ends.force, "restart_force_exit_status");
+        self.record(*essential != new.essential, "essential");
+        self.record(*shutdown_if_sick != new.shutdown_if_sick, "health.shutdown");
         let mut next = |differs: bool, key: &str| {
             if differs {
                 self.0.push(Change { key: key.to_owned(), effect: Effect::NextStart });
@@ -273,14 +277,14 @@ impl Keys {
             manual,
             children: _,
         } = old;
-        self.say(*manual != new.manual, "autostart");
-        self.say(*strategy != new.strategy, "strategy");
-        self.say(*intensity != new.intensity, "intensity");
-        self.say(*period != new.period, "period");
-        self.say(*auto_shutdown != new.auto_shutdown, "auto_shutdown");
-        self.say(*order != new.order, "order");
-        self.say(*initial_start != new.initial_start, "initial_start");
-        self.say(*exhausted != new.exhausted, "exhausted");
-        self.say(*retry_after != new.retry_after, "retry_after");
+        self.record(*manual != new.manual, "autostart");
+        self.record(*strategy != new.strategy, "strategy");
+        self.record(*intensity != new.intensity, "intensity");
+        self.record(*period != new.period, "period");
+        self.record(*auto_shutdown != new.auto_shutdown, "auto_shutdown");
+        self.record(*order != new.order, "order");
+        self.record(*initial_start != new.initial_start, "initial_start");
+        self.record(*exhausted != new.exhausted, "exhausted");
+        self.record(*retry_after != new.retry_after, "retry_after");
     }
 }

@@ -28,7 +28,7 @@ pub struct Outcome {
 pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
     let failing: HashSet<&str> = failing.iter().map(String::as_str).collect();
     let mut workers = BTreeMap::new();
-    collect(&tree.root, &mut workers);
+    collect_workers(&tree.root, &mut workers);
     let mut engine = Engine::new();
     let (mut now, mut outcome) = (Time(0), Outcome::default());
     let add = Verb::AddTree(Box::new(tree.clone()));
@@ -49,7 +49,7 @@ pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
                 Effect::Open { generation, .. } => events.push_back(Event::Started { generation }),
                 Effect::Start { generation, path, key, .. } => {
                     let fails = failing.contains(&*engine.path(path));
-                    events.extend(life(generation, workers.get(&key).copied(), fails));
+                    events.extend(events_after_start(generation, workers.get(&key).copied(), fails));
                 }
                 Effect::Ask { generation, .. } => {
                     events.push_back(Event::Ended { generation, exit: Exit::Code(0) });
@@ -77,7 +77,7 @@ pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
 }
 
 /// Returns the input events that follow the start of a service.
-fn life(generation: Gen, worker: Option<&spec::Worker>, fails: bool) -> Vec<Event> {
+fn events_after_start(generation: Gen, worker: Option<&spec::Worker>, fails: bool) -> Vec<Event> {
     let ends = |exit| Event::Ended { generation, exit };
     let oneshot = worker.is_some_and(|worker| worker.oneshot);
     let mut life = vec![Event::Started { generation }];
@@ -89,11 +89,11 @@ fn life(generation: Gen, worker: Option<&spec::Worker>, fails: bool) -> Vec<Even
     life
 }
 
-fn collect<'t>(supervisor: &'t spec::Supervisor, into: &mut BTreeMap<Key, &'t spec::Worker>) {
+fn collect_workers<'t>(supervisor: &'t spec::Supervisor, into: &mut BTreeMap<Key, &'t spec::Worker>) {
     for child in super::outline::children(supervisor) {
         match &child.kind {
             Kind::Worker(worker) => drop(into.insert(worker.key, worker)),
-            Kind::Supervisor(inner) => collect(inner, into),
+            Kind::Supervisor(inner) => collect_workers(inner, into),
         }
     }
 }

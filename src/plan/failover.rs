@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_strict_group_says_which_failure_would_split_it() {
+    fn a_strict_group_lists_each_failure_that_could_cause_split_brain() {
         let group = cluster::Group {
             prepares: false,
             name: "acs".into(),

@@ -9,7 +9,7 @@ use super::sockets::Address;
 use super::{Check, Output, Probe, Reload, WorkerPlan};
 use crate::values::{encoding, nearest};
 
-const OPEN: &str = "${arg.";
+const ARGUMENT_PREFIX: &str = "${arg.";
 
 /// Returns the plan of one instance of a template. The error names the missing or unknown argument.
 pub fn instantiate(template: &WorkerPlan, args: &[(String, String)]) -> Result<WorkerPlan, String> {
@@ -21,8 +21,8 @@ pub fn instantiate(template: &WorkerPlan, args: &[(String, String)]) -> Result<W
     }
     let mut used = BTreeSet::new();
     let mut missing = BTreeSet::new();
-    let mut fill = |text: &mut String| *text = filled(text, args, &mut used, &mut missing);
-    texts(&mut plan, &mut fill);
+    let mut fill = |text: &mut String| *text = substitute_arguments(text, args, &mut used, &mut missing);
+    for_each_string(&mut plan, &mut fill);
     if let Some(name) = missing.first() {
         return Err(format!("{} needs an argument `{name}`", template.path));
     }
@@ -34,7 +34,7 @@ pub fn instantiate(template: &WorkerPlan, args: &[(String, String)]) -> Result<W
     Ok(plan)
 }
 
-fn filled(
+fn substitute_arguments(
     text: &str,
     args: &[(String, String)],
     used: &mut BTreeSet<String>,
@@ -48,7 +48,9 @@ fn filled(
         if let Some(behind) = rest.strip_prefix("$${") {
             out.push_str("${");
             rest = behind;
-        } else if let Some((name, behind)) = rest.strip_prefix(OPEN).and_then(|inner| inner.split_once('}')) {
+        } else if let Some((name, behind)) =
+            rest.strip_prefix(ARGUMENT_PREFIX).and_then(|inner| inner.split_once('}'))
+        {
             match args.iter().rev().find(|(given, _)| given == name) {
                 Some((_, value)) => out.push_str(value),
                 None => drop(missing.insert(name.to_owned())),
@@ -64,7 +66,7 @@ fn filled(
 }
 
 /// Calls `fill` on every string in a plan that may contain an argument.
-pub(crate) fn texts(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut String)) {
+pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut String)) {
     let path = |path: &mut PathBuf, fill: &mut dyn FnMut(&mut String)| {
         let mut text = encoding::from_path(path);
         fill(&mut text);
@@ -97,7 +99,7 @@ pub(crate) fn texts(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut String)) {
         }
     }
     match plan.health.as_mut().map(|health| &mut health.check) {
-        Some(Check::Probe(asked)) => probe(asked, fill, &path),
+        Some(Check::Probe(asked)) => for_each_probe_string(asked, fill, &path),
         Some(Check::Fresh { path: file, .. }) => path(file, fill),
         Some(Check::Watchdog(_)) | None => {}
     }
@@ -105,11 +107,11 @@ pub(crate) fn texts(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut String)) {
         command.iter_mut().for_each(&mut *fill);
     }
     if let Some(ready) = &mut plan.ready {
-        probe(ready, fill, &path);
+        for_each_probe_string(ready, fill, &path);
     }
 }
 
-fn probe(
+fn for_each_probe_string(
     probe: &mut Probe,
     fill: &mut impl FnMut(&mut String),
     path: &impl Fn(&mut PathBuf, &mut dyn FnMut(&mut String)),
@@ -134,7 +136,7 @@ mod tests {
     use crate::plan::Identity;
 
     #[test]
-    fn an_argument_says_who_an_instance_runs_as() {
+    fn an_argument_can_set_the_user_of_an_instance() {
         let identity = Identity { user: Some("${arg.who}".to_owned()), ..Identity::default() };
         let template = WorkerPlan { identity, ..WorkerPlan::default() };
         let plan = instantiate(&template, &[("who".to_owned(), "web".to_owned())]).expect("it takes that");

@@ -24,9 +24,9 @@ use std::time::Duration;
 use woodward_engine::spec;
 
 pub use failover::Failover;
-pub use instance::instantiate;
 #[cfg(feature = "full")]
-pub(crate) use instance::texts;
+pub(crate) use instance::for_each_string;
+pub use instance::instantiate;
 pub use resources::Resources;
 pub use sandbox::Sandbox;
 pub use sockets::{Address, Listen};
@@ -59,7 +59,7 @@ pub struct Plan {
 
 impl Plan {
     /// Sets [`WorkerPlan::bound`] for every service, according to whether the tree is a failover group.
-    pub(crate) fn bind(&mut self) {
+    pub(crate) fn bind_to_keeper(&mut self) {
         let bound = match &self.failover {
             None => Bound::No,
             Some(failover) if failover.isolate => Bound::Namespace,

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_follows_from_a_chain_of_many_is_found_without_a_list_for_each() {
+    fn a_long_dependency_chain_is_analyzed_without_quadratic_memory() {
         const MANY: usize = 50_000;
         let child = |at: usize| Child {
             id: at.to_string().into(),

@@ -36,12 +36,13 @@ pub fn of(supervisor: &spec::Supervisor, child: &spec::Child) -> Option<Patience
         _ => (supervisor.intensity, supervisor.period),
     };
     let period = Duration::from_secs(period.into());
-    let gives_up_after = child.backoff.as_ref().map_or(Duration::ZERO, |backoff| delays(backoff, intensity));
+    let gives_up_after =
+        child.backoff.as_ref().map_or(Duration::ZERO, |backoff| total_backoff(backoff, intensity));
     Some(Patience { gives_up_after, slowest: period / intensity.max(1), intensity, period })
 }
 
 /// Returns the sum of the backoff delays before the given number of restarts, without jitter.
-fn delays(backoff: &Backoff, restarts: u32) -> Duration {
+fn total_backoff(backoff: &Backoff, restarts: u32) -> Duration {
     let mut left = restarts.saturating_sub(backoff.immediate);
     let mut delay = backoff.first.min(backoff.max);
     let mut sum = Duration::ZERO;

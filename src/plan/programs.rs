@@ -44,11 +44,11 @@ impl Executor {
 
     /// Returns whether the mode bits allow this user to create files in a directory.
     pub(crate) fn may_write(&self, directory: &FileStat) -> bool {
-        self.uid == 0 || self.may(directory, 0o2)
+        self.uid == 0 || self.has_permission(directory, 0o2)
     }
 
     /// Returns whether the mode bits grant `permission` to this user: 1 to execute, 2 to write.
-    fn may(&self, file: &FileStat, permission: u32) -> bool {
+    fn has_permission(&self, file: &FileStat, permission: u32) -> bool {
         let bit = match file {
             _ if self.uid == 0 => 0o111,
             _ if file.st_uid == self.uid => 0o100,
@@ -59,9 +59,9 @@ impl Executor {
     }
 
     /// Returns whether this user may enter every directory above `file` and execute it. ACLs are ignored.
-    fn reaches(&self, file: &Path, stat: Stat) -> bool {
+    fn may_execute(&self, file: &Path, stat: Stat) -> bool {
         let Ok(file) = fs::canonicalize(file) else { return false };
-        file.ancestors().all(|part| stat(part).is_ok_and(|part| self.may(&part, 0o1)))
+        file.ancestors().all(|part| stat(part).is_ok_and(|part| self.has_permission(&part, 0o1)))
     }
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn search_with(
         let file = base.join(encoding::to_path(dir)).join(encoding::to_path(name));
         match stat(&file) {
             Ok(meta) if meta.st_mode & libc::S_IFMT == libc::S_IFREG && meta.st_mode & 0o111 != 0 => {
-                if by.is_none_or(|by| by.reaches(&file, stat)) {
+                if by.is_none_or(|by| by.may_execute(&file, stat)) {
                     return Ok(Ok(file));
                 }
                 of_others.get_or_insert(file);
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_the_first_that_its_user_may_execute() {
+    fn the_search_finds_the_first_program_that_the_user_may_execute() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mode =
             |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("a mode");

@@ -50,7 +50,7 @@ pub struct Limit {
     /// The cgroup v1 files that can set the limit. The first one that exists is used.
     pub v1: &'static [&'static str],
     /// Advice that is appended to the warning on a host that lacks these files.
-    pub(crate) needs: &'static str,
+    pub(crate) missing_file_advice: &'static str,
 }
 
 /// All limits, in the order of the fields of [`Resources`]. A controller may lack some of its files: I/O
@@ -62,11 +62,11 @@ pub static LIMITS: [Limit; 6] = {
         v2: &'static [&'static str],
         v1: &'static [&'static str],
     ) -> Limit {
-        let needs = match controller {
+        let missing_file_advice = match controller {
             Controller::Io => "; the BFQ disk scheduler supports it",
             _ => "",
         };
-        Limit { key, controller, v2, v1, needs }
+        Limit { key, controller, v2, v1, missing_file_advice }
     }
     [
         limit("memory_max", Controller::Memory, &["memory.max"], &["memory.limit_in_bytes"]),
@@ -93,12 +93,12 @@ impl Limit {
     /// Returns whether this host has the limit's controller but no file for the limit.
     pub(crate) fn is_missing(&self) -> bool {
         static MISSING: OnceLock<[bool; 6]> = OnceLock::new();
-        let missing = MISSING.get_or_init(|| LIMITS.each_ref().map(Limit::look));
+        let missing = MISSING.get_or_init(|| LIMITS.each_ref().map(Limit::detect_missing_file));
         LIMITS.iter().zip(missing).any(|(limit, missing)| limit.key == self.key && *missing)
     }
 
-    fn look(&self) -> bool {
-        let (home, dir) = self.controller.place();
+    fn detect_missing_file(&self) -> bool {
+        let (home, dir) = self.controller.location();
         if *home == Home::Nowhere {
             return false;
         }
@@ -145,7 +145,7 @@ impl Controller {
     }
 
     /// Returns the controller's name in cgroup v1.
-    fn old_name(self) -> &'static str {
+    fn v1_name(self) -> &'static str {
         if self == Controller::Io { "blkio" } else { self.name() }
     }
 
@@ -160,13 +160,13 @@ impl Controller {
 
     /// Returns where the controller is available on this host.
     pub fn home(self) -> &'static Home {
-        &self.place().0
+        &self.location().0
     }
 
     /// Like [`Controller::home`], but also returns the directory of this process's cgroup in that hierarchy.
-    fn place(self) -> &'static (Home, PathBuf) {
+    fn location(self) -> &'static (Home, PathBuf) {
         static HOMES: OnceLock<[(Home, PathBuf); 4]> = OnceLock::new();
-        &HOMES.get_or_init(|| Controller::ALL.map(look))[self as usize]
+        &HOMES.get_or_init(|| Controller::ALL.map(locate_controller))[self as usize]
     }
 }
 
@@ -182,7 +182,7 @@ pub fn without_leaf(group: &str) -> &str {
     above.map_or(group, |above| if above.is_empty() { "/" } else { above })
 }
 
-fn look(controller: Controller) -> (Home, PathBuf) {
+fn locate_controller(controller: Controller) -> (Home, PathBuf) {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let writable = |file: &Path| nix::unistd::access(file, nix::unistd::AccessFlags::W_OK).is_ok();
@@ -208,10 +208,10 @@ fn look(controller: Controller) -> (Home, PathBuf) {
             if above.any(|dir| controller.is_in(dir)) {
                 return (Home::V2, dir);
             }
-        } else if names.split(',').any(|name| name == controller.old_name()) {
+        } else if names.split(',').any(|name| name == controller.v1_name()) {
             let is = |after: &str| {
                 let options = after.rsplit(' ').next().unwrap_or_default();
-                after.starts_with("cgroup ") && options.split(',').any(|o| o == controller.old_name())
+                after.starts_with("cgroup ") && options.split(',').any(|o| o == controller.v1_name())
             };
             if let Some(dir) = place(&is).filter(|dir| writable(dir)) {
                 return (Home::V1(dir.clone()), dir);
@@ -268,7 +268,7 @@ pub fn substitutes(plan: &WorkerPlan) -> Vec<(Resource, u64, u64)> {
     }
     if let Some(max) = resources.tasks_max.filter(|_| *Controller::Pids.home() == Home::Nowhere)
         && free(Resource::Nproc)
-        && has_a_user(plan)
+        && has_non_root_user(plan)
     {
         limits.push((Resource::Nproc, max, max));
     }
@@ -276,6 +276,6 @@ pub fn substitutes(plan: &WorkerPlan) -> Vec<(Resource, u64, u64)> {
 }
 
 /// Returns whether the service has a `user` other than root. Per-user limits do not apply to root.
-pub(crate) fn has_a_user(plan: &WorkerPlan) -> bool {
+pub(crate) fn has_non_root_user(plan: &WorkerPlan) -> bool {
     plan.identity.user.as_deref().is_some_and(|user| user != "root" && user != "0")
 }

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_an_address_and_nothing_that_has_to_be_looked_up() {
+    fn a_listen_host_must_not_need_a_dns_lookup() {
         let shown = |text| Address::parse(text).map(|address| address.to_string());
         assert_eq!(shown("127.0.0.1:80").as_deref(), Ok("127.0.0.1:80"));
         assert_eq!(shown("localhost:80").as_deref(), Ok("127.0.0.1:80"));

@@ -17,8 +17,8 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
             if first.timing != second.timing {
                 wrong.push(format!(
                     "{a} has the timing {} and {b} has {}: all groups on a node must use the same timing",
-                    timing(first),
-                    timing(second)
+                    format_timing(first),
+                    format_timing(second)
                 ));
             }
             let twice = |address: &&super::failover::Address| {
@@ -30,7 +30,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
         }
     }
     for (n, first) in groups.iter().enumerate() {
-        let linked = linked(&groups, n);
+        let linked = colocated_groups(&groups, n);
         let together: Vec<&&Failover> = linked.iter().map(|at| &groups[*at]).collect();
         // Check each set of linked groups only once.
         if linked.first() != Some(&n) || linked.len() < 2 {
@@ -60,7 +60,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
 
 /// Returns the indexes of the groups that must share a node with group `n`, directly or indirectly, including
 /// `n`.
-fn linked(groups: &[&Failover], n: usize) -> BTreeSet<usize> {
+fn colocated_groups(groups: &[&Failover], n: usize) -> BTreeSet<usize> {
     let mut linked = BTreeSet::from([n]);
     loop {
         let wanted = |at: usize, other: usize| groups[at].group.with.contains(&groups[other].group.name);
@@ -75,7 +75,7 @@ fn linked(groups: &[&Failover], n: usize) -> BTreeSet<usize> {
     }
 }
 
-fn timing(failover: &Failover) -> String {
+fn format_timing(failover: &Failover) -> String {
     let timing = failover.timing;
     [timing.beat, timing.hold, timing.wait].map(durations::show).join("/")
 }

@@ -10,9 +10,9 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::Line;
-use super::device::Work;
 use super::fact::FactLine;
 use super::format::rfc3339;
+use super::sink_thread::JobHandler;
 use super::stream::Batch;
 use crate::settings::Format;
 
@@ -20,16 +20,16 @@ use crate::settings::Format;
 #[derive(Debug)]
 pub(super) enum Job {
     /// Writes output lines of a child.
-    Lines(Out, Arc<Batch>),
+    Lines(StdStream, Arc<Batch>),
     /// Writes events.
     Facts(Arc<Vec<FactLine>>),
     /// Writes one of woodward's own diagnostics, which includes its newline.
-    Own(String),
+    Diagnostic(String),
 }
 
 /// Selects standard output or standard error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Out {
+pub(super) enum StdStream {
     Output,
     Error,
 }
@@ -50,11 +50,11 @@ pub const LOG: &str = "woodward.log";
 const MAX_LOG: u64 = 4 << 20;
 
 /// The kinds of events that the console omits, because an adjacent event reports the same thing better.
-const QUIET: [&str; 5] =
+const HIDDEN_KINDS: [&str; 5] =
     ["starting", "dragged_along", "report_child_terminated", "report_start_error", "report_shutdown_error"];
 
-fn shows(line: &FactLine) -> bool {
-    !QUIET.contains(&line.kind.as_str())
+fn is_shown(line: &FactLine) -> bool {
+    !HIDDEN_KINDS.contains(&line.kind.as_str())
 }
 
 impl Console {
@@ -87,11 +87,11 @@ impl Console {
         if self.log.is_some() && self.format == Format::Text { rfc3339(at) + " " } else { String::new() }
     }
 
-    fn lines(&self, batch: &Batch) -> Vec<u8> {
+    fn format_lines(&self, batch: &Batch) -> Vec<u8> {
         let path = &*batch.source.path;
         let mut text = Vec::with_capacity(batch.bytes.len() + batch.lines as usize * (path.len() + 16));
         let time = self.timestamp(batch.at);
-        batch.each(|seq, line| match self.format {
+        batch.for_each_line(|seq, line| match self.format {
             Format::Text => {
                 let (on, off) = if self.colour { ("\x1b[36m", "\x1b[0m") } else { ("", "") };
                 text.extend_from_slice(format!("{time}{on}{path}{off}: ").as_bytes());
@@ -100,15 +100,15 @@ impl Console {
             }
             Format::Json => {
                 let line = String::from_utf8_lossy(line).into_owned();
-                let generation = batch.turn.generation;
+                let generation = batch.origin.generation;
                 let (path, stream) = (path.to_owned(), batch.source.stream());
-                json(&mut text, &Line { seq, at: batch.at, path, generation, text: line, stream });
+                push_json_line(&mut text, &Line { seq, at: batch.at, path, generation, text: line, stream });
             }
         });
         text
     }
 
-    fn fact(&self, line: &FactLine) -> Vec<u8> {
+    fn format_event(&self, line: &FactLine) -> Vec<u8> {
         let mut text = Vec::new();
         match self.format {
             Format::Text => {
@@ -119,31 +119,33 @@ impl Console {
                     format!("{time}{on}woodward:{off} {}{space}{}\n", line.path, line.text).as_bytes(),
                 );
             }
-            Format::Json => json(&mut text, line),
+            Format::Json => push_json_line(&mut text, line),
         }
         text
     }
 }
 
-impl Work for Console {
+impl JobHandler for Console {
     type Job = Job;
 
     fn may_pause_after(job: &Job) -> bool {
         matches!(job, Job::Facts(_))
     }
 
-    fn work(&mut self, job: Job) {
+    fn handle(&mut self, job: Job) {
         let (out, text) = match job {
-            Job::Lines(out, batch) => (out, self.lines(&batch)),
+            Job::Lines(out, batch) => (out, self.format_lines(&batch)),
             Job::Facts(lines) => {
-                let shown = lines.iter().filter(|line| shows(line));
-                (Out::Error, shown.flat_map(|line| self.fact(line)).collect())
+                let shown = lines.iter().filter(|line| is_shown(line));
+                (StdStream::Error, shown.flat_map(|line| self.format_event(line)).collect())
             }
-            Job::Own(text) => (Out::Error, (self.timestamp(crate::os::clock::wall()) + &text).into_bytes()),
+            Job::Diagnostic(text) => {
+                (StdStream::Error, (self.timestamp(crate::os::clock::wall()) + &text).into_bytes())
+            }
         };
         match out {
-            Out::Output => write_all(&std::io::stdout(), &text),
-            Out::Error => {
+            StdStream::Output => write_all(&std::io::stdout(), &text),
+            StdStream::Error => {
                 write_all(&std::io::stderr(), &text);
                 self.rotate();
             }
@@ -151,7 +153,7 @@ impl Work for Console {
     }
 }
 
-fn json(text: &mut Vec<u8>, value: &impl serde::Serialize) {
+fn push_json_line(text: &mut Vec<u8>, value: &impl serde::Serialize) {
     if let Ok(json) = serde_json::to_vec(value) {
         text.extend_from_slice(&json);
         text.push(b'\n');

@@ -18,27 +18,27 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use super::console;
-use super::device::Device;
 use super::journal::{self, put};
+use super::sink_thread::SinkThread;
 use crate::settings;
 
 /// The subscriber, with the destinations of the diagnostics.
 #[derive(Debug)]
 pub(super) struct Diagnostics {
     /// The journal's queue, or `None` if there is no journal.
-    journal: Option<ToJournal>,
+    journal: Option<JournalQueue>,
     /// The console's queue, or `None` if diagnostics are not printed.
-    console: Option<Arc<Device<console::Job>>>,
+    console: Option<Arc<SinkThread<console::Job>>>,
     level: LevelFilter,
 }
 
 /// The journal's queue, and the counter of the records that it refused.
-pub(super) type ToJournal = (Arc<Device<journal::Job>>, Arc<AtomicU64>);
+pub(super) type JournalQueue = (Arc<SinkThread<journal::Job>>, Arc<AtomicU64>);
 
 impl Diagnostics {
     pub(super) fn new(
-        journal: Option<ToJournal>,
-        console: Option<Arc<Device<console::Job>>>,
+        journal: Option<JournalQueue>,
+        console: Option<Arc<SinkThread<console::Job>>>,
         level: settings::Level,
     ) -> Diagnostics {
         let level = match level {
@@ -73,9 +73,9 @@ impl Subscriber for Diagnostics {
     fn event(&self, event: &Event<'_>) {
         let metadata = event.metadata();
         let mut fields =
-            Fields { record: Vec::with_capacity(512), message: String::new(), others: String::new() };
+            FieldCollector { record: Vec::with_capacity(512), message: String::new(), others: String::new() };
         event.record(&mut fields);
-        let Fields { mut record, message, others } = fields;
+        let FieldCollector { mut record, message, others } = fields;
         put(&mut record, "MESSAGE", message.as_bytes());
         put(&mut record, "SYSLOG_IDENTIFIER", b"woodward");
         let (priority, word) = match *metadata.level() {
@@ -92,7 +92,7 @@ impl Subscriber for Diagnostics {
             let text = format!("woodward: {word}: {message}{others}\n");
             let bytes = text.len();
             // Lines that the console drops are not counted, because only the journal is meant to be complete.
-            console.send(console::Job::Own(text), bytes);
+            console.send(console::Job::Diagnostic(text), bytes);
         }
     }
 
@@ -111,14 +111,14 @@ impl Subscriber for Diagnostics {
 }
 
 /// Collects the fields of a `tracing` event for the journal and the console.
-struct Fields {
+struct FieldCollector {
     record: Vec<u8>,
     message: String,
     /// All fields except the message, as ` name=value` pairs for the console.
     others: String,
 }
 
-impl Fields {
+impl FieldCollector {
     fn put(&mut self, field: &Field, value: &str) {
         match field.name() {
             "message" => self.message.push_str(value),
@@ -130,7 +130,7 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for FieldCollector {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.put(field, value);
     }

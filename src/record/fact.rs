@@ -89,7 +89,7 @@ impl FactLine {
     pub fn of(fact: &Fact, scene: &FactContext<'_>, extras: &Extras<'_>) -> FactLine {
         let path = (scene.path)(fact.path);
         let mut writer = FactWriter { fact, scene, extras, path: &path, fields: Map::new() };
-        let (kind, text) = writer.tell();
+        let (kind, text) = writer.describe();
         let fields = writer.fields;
         let kind = kind.name().to_owned();
         FactLine {
@@ -211,7 +211,7 @@ pub fn strategy(strategy: Strategy) -> &'static str {
 }
 
 /// Returns the value of the `exhausted` key as it is written in a tree file.
-fn exhausted(then: Exhausted) -> &'static str {
+fn exhausted_name(then: Exhausted) -> &'static str {
     match then {
         Exhausted::Escalate => "escalate",
         Exhausted::Park => "park",
@@ -278,7 +278,7 @@ impl FactWriter<'_> {
 
     /// Stores the requester, if there is one, and returns a suffix such as
     /// ` by ana: "mirror is being moved"`.
-    fn by(&mut self) -> String {
+    fn put_requester(&mut self) -> String {
         let Some(who) = self.extras.who.filter(|who| !who.by.is_empty()) else { return String::new() };
         self.put("by", who.by.clone());
         if let Some(text) = &who.text {
@@ -291,7 +291,7 @@ impl FactWriter<'_> {
         format::parent(self.path).unwrap_or(self.path)
     }
 
-    fn tell(&mut self) -> (FactKind, String) {
+    fn describe(&mut self) -> (FactKind, String) {
         match self.fact.what {
             What::Starting => {
                 if self.extras.worker.is_none() {
@@ -320,7 +320,7 @@ impl FactWriter<'_> {
                 self.put("n", n);
                 (FactKind::Backoff, format!("backing off, restart in {left}"))
             }
-            What::Asked { within } => (FactKind::Asked, self.asked(within)),
+            What::Asked { within } => (FactKind::Asked, self.stop_requested(within)),
             What::Killed => (FactKind::Killed, "killed: SIGKILL to all its processes".to_owned()),
             What::Stuck => (FactKind::Stuck, "killed, but has not exited".to_owned()),
             What::ReportChildTerminated { reason } => {
@@ -346,11 +346,11 @@ impl FactWriter<'_> {
             }
             What::Held { until } => {
                 let left = self.put_until(until).map(|left| format!(" for {left}")).unwrap_or_default();
-                (FactKind::Held, format!("held{left}{}", self.by()))
+                (FactKind::Held, format!("held{left}{}", self.put_requester()))
             }
-            What::Released => (FactKind::Released, format!("released{}", self.by())),
-            What::StoppedByHand => (FactKind::StoppedByHand, format!("stopped{}", self.by())),
-            What::StartedByHand => (FactKind::StartedByHand, format!("started{}", self.by())),
+            What::Released => (FactKind::Released, format!("released{}", self.put_requester())),
+            What::StoppedByHand => (FactKind::StoppedByHand, format!("stopped{}", self.put_requester())),
+            What::StartedByHand => (FactKind::StartedByHand, format!("started{}", self.put_requester())),
             What::Stopping { reason } => {
                 self.put("reason", reason.to_string());
                 (FactKind::Stopping, format!("stopping: {reason}"))
@@ -463,7 +463,7 @@ impl FactWriter<'_> {
         self.put("period", period);
         self.put("own_limit", own_limit);
         if count == 0 {
-            self.by();
+            self.put_requester();
         }
         let along = match others {
             0 => String::new(),
@@ -478,7 +478,7 @@ impl FactWriter<'_> {
         text
     }
 
-    fn asked(&mut self, within: Option<Duration>) -> String {
+    fn stop_requested(&mut self, within: Option<Duration>) -> String {
         let time = match within {
             Some(time) => span(time),
             None => "none".to_owned(),
@@ -512,7 +512,7 @@ impl FactWriter<'_> {
     }
 
     fn limit_exceeded(&mut self, then: Exhausted, own_limit: bool) -> String {
-        self.put("then", exhausted(then));
+        self.put("then", exhausted_name(then));
         self.put("own_limit", own_limit);
         let limit = if own_limit { "its own limit is exceeded" } else { "limit exceeded" };
         if own_limit && then == Exhausted::Park {
@@ -577,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_says_who_sent_the_signal() {
+    fn an_exit_names_the_sender_of_the_signal() {
         let ended = |exit, reason, asked| What::Ended { exit, reason, asked };
         let none = Extras::default();
         check(2, ended(Exit::Signal(9), Reason::Crash, false), &none, "ended: SIGKILL, not sent by woodward");
@@ -605,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_names_process_probe_and_back_off() {
+    fn a_start_names_the_pid_probe_and_backoff() {
         let worker = plan(Probe::Tcp("127.0.0.1:3205".to_owned()));
         let extras = Extras {
             worker: Some(&worker),
@@ -623,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_start_says_why() {
+    fn a_failed_start_gives_the_reason() {
         let failed = |why| What::StartFailed { why };
         let extras = Extras { error: Some("omniNames: not found in /usr/bin:/bin"), ..Extras::default() };
         let text = "start failed: omniNames: not found in /usr/bin:/bin";
@@ -635,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_says_strategy_company_and_account() {
+    fn a_restart_names_the_strategy_siblings_and_restart_budget() {
         let restart = |others, count, own_limit| What::Restart {
             strategy: Strategy::RestForOne,
             others,
@@ -657,7 +657,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_says_how_and_how_long() {
+    fn a_stop_request_names_the_signal_and_timeout() {
         let mut worker = plan(Probe::Notify);
         let asked = What::Asked { within: Some(Duration::from_secs(10)) };
         fn extras(worker: &WorkerPlan) -> Extras<'_> {
@@ -672,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn giving_up_says_who_decides_now() {
+    fn an_exceeded_limit_names_the_consequence() {
         let exceeded = |then, own_limit| What::LimitExceeded { then, own_limit };
         let none = Extras::default();
         let check = |path, then, own, text: &str| check(path, exceeded(then, own), &none, text);
@@ -683,7 +683,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_says_who_why_and_until_when() {
+    fn a_hold_names_the_operator_comment_and_duration() {
         let who = Who { by: "ana".to_owned(), text: Some("mirror is being moved".to_owned()) };
         let extras = Extras { who: Some(&who), ..Extras::default() };
         let held = line(1, What::Held { until: Some(Time(7_205_000)) }, &extras);

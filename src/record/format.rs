@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_moment_that_is_printed_is_read_back() {
+    fn every_printed_timestamp_can_be_parsed() {
         use crate::values::moments::moment;
         let (at, now, zone) = (1_795_224_000_123, 1_795_230_800_000, -3600 * 4);
         let whole = format!("{} {}", day(at, zone), clock_ms(at, zone));
@@ -122,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn a_time_of_day_follows_the_zone() {
+    fn the_time_of_day_uses_the_utc_offset() {
         assert_eq!(clock(11_560_118, 0), "03:12:40");
         assert_eq!(clock_ms(11_560_118, -3600 * 4), "23:12:40.118");
         assert_eq!(from_rfc3339(&rfc3339(1_795_224_000_123)), Some(1_795_224_000_123));
     }
 
     #[test]
-    fn text_of_a_service_keeps_its_letters_and_cannot_steer_a_terminal() {
+    fn printable_keeps_letters_and_removes_control_characters() {
         let check = |text: &str, shown: &str| assert_eq!(printable(text), shown);
         check("Größe:\t5 € …", "Größe:\t5 € …");
         check("\x1b[1;32mINFO\x1b[0m up", "INFO up");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_within_itself_and_what_is_above_it() {
+    fn a_path_is_within_itself_and_its_ancestors() {
         assert!(is_within("acs/a", "acs/a") && is_within("acs/a", "acs") && is_within("acs/a", ""));
         assert!(!is_within("acs/ab", "acs/a") && !is_within("acs", "acs/a"));
     }

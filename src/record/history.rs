@@ -15,21 +15,21 @@ use std::path::{Path, PathBuf};
 use crc32fast::hash as crc32;
 
 use super::fact::FactLine;
-use super::older;
 use super::recent;
-use super::rotate::Rotating;
+use super::rotate::RotatingFile;
+use super::rotated_files;
 use crate::settings::Settings;
 
 /// The text before and after the checksum at the start of each line.
-const HEAD: (&str, &str) = ("{\"crc\":\"", "\",\"fact\":");
+const FRAMING: (&str, &str) = ("{\"crc\":\"", "\",\"fact\":");
 /// The number of hexadecimal digits in the checksum.
-const SUM: usize = 8;
+const CHECKSUM_DIGITS: usize = 8;
 
 /// Returns all readable events in a history directory, oldest first. No daemon is needed. Each run of the
 /// daemon begins with a `daemon_started` event.
 pub fn read(directory: &Path) -> io::Result<Vec<FactLine>> {
     let mut facts = Vec::new();
-    each(&file(directory), |line, _| facts.push(line))?;
+    for_each_event(&history_file(directory), |line, _| facts.push(line))?;
     Ok(facts)
 }
 
@@ -39,14 +39,14 @@ pub fn read_with(directory: Option<&Path>, run: Option<&Path>) -> io::Result<Vec
     let mut facts = directory.map_or(Ok(Vec::new()), read)?;
     let recent = run.map(recent::read).unwrap_or_default();
     let marks: Vec<(u64, u64)> = recent.iter().map(|fact| (fact.seq, fact.at)).collect();
-    let known = known(facts.last(), &marks);
+    let known = count_already_written(facts.last(), &marks);
     facts.extend(recent.into_iter().skip(known));
     Ok(facts)
 }
 
 /// Returns how many of the run state's events, given as sequence number and time, are already in a history
 /// that ends with `last`.
-pub(super) fn known(last: Option<&FactLine>, recent: &[(u64, u64)]) -> usize {
+pub(super) fn count_already_written(last: Option<&FactLine>, recent: &[(u64, u64)]) -> usize {
     let Some(last) = last else { return 0 };
     let same = recent.iter().rposition(|mark| *mark == (last.seq, last.at));
     // If `last` is from another boot, or too old for the run state, only later events are certainly missing.
@@ -54,9 +54,9 @@ pub(super) fn known(last: Option<&FactLine>, recent: &[(u64, u64)]) -> usize {
 }
 
 /// Returns the last event of a history. Normally only the end of the file is read.
-pub(super) fn last(directory: &Path) -> Option<FactLine> {
+pub(super) fn last_event(directory: &Path) -> Option<FactLine> {
     const TAIL: u64 = 256 << 10;
-    let mut file = File::open(file(directory)).ok()?;
+    let mut file = File::open(history_file(directory)).ok()?;
     let len = file.metadata().ok()?.len();
     file.seek(SeekFrom::Start(len.saturating_sub(TAIL))).ok()?;
     let mut bytes = Vec::new();
@@ -66,12 +66,12 @@ pub(super) fn last(directory: &Path) -> Option<FactLine> {
     found.or_else(|| read(directory).ok()?.pop())
 }
 
-pub(super) use older::files;
+pub(super) use rotated_files::files;
 
 /// Calls `each` with every readable event in a file and its rotated files, oldest first, and with the event's
 /// JSON.
-pub(super) fn each(path: &Path, mut each: impl FnMut(FactLine, &[u8])) -> io::Result<()> {
-    for mut file in opened(path)? {
+pub(super) fn for_each_event(path: &Path, mut each: impl FnMut(FactLine, &[u8])) -> io::Result<()> {
+    for mut file in open_all(path)? {
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         let facts = bytes.split(|byte| *byte == b'\n').filter_map(decode);
@@ -84,7 +84,7 @@ pub(super) fn each(path: &Path, mut each: impl FnMut(FactLine, &[u8])) -> io::Re
 ///
 /// All are opened before any is read, because reading may last until the next rotation. If a rotation happens
 /// while they are being opened, one may have been missed, so they are opened again.
-fn opened(path: &Path) -> io::Result<Vec<File>> {
+fn open_all(path: &Path) -> io::Result<Vec<File>> {
     let places = || (files(path), std::fs::metadata(path).map(|file| (file.dev(), file.ino())).ok());
     loop {
         let (before, mut found) = (places(), Vec::new());
@@ -103,13 +103,13 @@ fn opened(path: &Path) -> io::Result<Vec<File>> {
 }
 
 /// Returns the history file for appending. If it cannot be created, the first append reports that.
-pub(super) fn open(directory: &Path, settings: &Settings) -> Rotating {
-    let _ = make(directory);
-    Rotating::new(file(directory), Some(settings.history_max_size.0), settings.history_keep.0)
+pub(super) fn open(directory: &Path, settings: &Settings) -> RotatingFile {
+    let _ = create_directory(directory);
+    RotatingFile::new(history_file(directory), Some(settings.history_max_size.0), settings.history_keep.0)
 }
 
 /// Creates the history directory, accessible only to its owner.
-pub(super) fn make(directory: &Path) -> io::Result<()> {
+pub(super) fn create_directory(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
@@ -120,28 +120,28 @@ pub(super) fn encode(fact: &FactLine, into: &mut Vec<u8>) {
 }
 
 /// Like [`encode`], but for an event that is already JSON.
-pub(super) fn encode_text(fact: &[u8], into: &mut Vec<u8>) {
+pub(super) fn encode_json(fact: &[u8], into: &mut Vec<u8>) {
     frame(into, |into| into.extend_from_slice(fact));
 }
 
 /// Appends one line around the event that `write` produces. The checksum is filled in afterwards.
 fn frame(into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    let sum = into.len() + HEAD.0.len();
-    into.extend_from_slice(HEAD.0.as_bytes());
-    into.extend_from_slice(&[0; SUM]);
-    into.extend_from_slice(HEAD.1.as_bytes());
+    let sum = into.len() + FRAMING.0.len();
+    into.extend_from_slice(FRAMING.0.as_bytes());
+    into.extend_from_slice(&[0; CHECKSUM_DIGITS]);
+    into.extend_from_slice(FRAMING.1.as_bytes());
     let fact = into.len();
     write(into);
     let digits = crc32(&into[fact..]);
     // Writing into memory cannot fail.
-    let _ = write!(&mut into[sum..sum + SUM], "{digits:08x}");
+    let _ = write!(&mut into[sum..sum + CHECKSUM_DIGITS], "{digits:08x}");
     into.extend_from_slice(b"}\n");
 }
 
 fn decode(line: &[u8]) -> Option<(FactLine, &[u8])> {
-    let rest = line.strip_prefix(HEAD.0.as_bytes())?;
-    let (sum, rest) = rest.split_at_checked(SUM)?;
-    let fact = rest.strip_prefix(HEAD.1.as_bytes())?.strip_suffix(b"}")?;
+    let rest = line.strip_prefix(FRAMING.0.as_bytes())?;
+    let (sum, rest) = rest.split_at_checked(CHECKSUM_DIGITS)?;
+    let fact = rest.strip_prefix(FRAMING.1.as_bytes())?.strip_suffix(b"}")?;
     let sum = u32::from_str_radix(std::str::from_utf8(sum).ok()?, 16).ok()?;
     if sum != crc32(fact) {
         return None;
@@ -149,7 +149,7 @@ fn decode(line: &[u8]) -> Option<(FactLine, &[u8])> {
     Some((serde_json::from_slice(fact).ok()?, fact))
 }
 
-fn file(directory: &Path) -> PathBuf {
+fn history_file(directory: &Path) -> PathBuf {
     directory.join("history.jsonl")
 }
 
@@ -169,13 +169,13 @@ mod tests {
 
     fn check(bytes: &[u8], found: &[u64]) {
         let dir = tempfile::tempdir().expect("a directory");
-        std::fs::write(file(dir.path()), bytes).expect("written");
+        std::fs::write(history_file(dir.path()), bytes).expect("written");
         let facts = read(dir.path()).expect("readable");
         assert_eq!(facts, found.iter().map(|n| fact(*n)).collect::<Vec<_>>());
     }
 
     #[test]
-    fn facts_are_read_back_as_they_were() {
+    fn events_survive_a_round_trip() {
         check(&[bytes(1), bytes(2)].concat(), &[1, 2]);
         let line = bytes(1);
         let object: serde_json::Value = serde_json::from_slice(&line).expect("each line is JSON");
@@ -183,14 +183,14 @@ mod tests {
     }
 
     #[test]
-    fn a_fact_that_is_text_already_has_the_same_line() {
+    fn encoding_from_json_gives_the_same_line() {
         let mut line = Vec::new();
-        encode_text(&serde_json::to_vec(&fact(1)).expect("plain values"), &mut line);
+        encode_json(&serde_json::to_vec(&fact(1)).expect("plain values"), &mut line);
         assert_eq!(line, bytes(1));
     }
 
     #[test]
-    fn a_torn_tail_is_skipped_and_what_follows_it_is_read() {
+    fn an_incomplete_line_is_skipped_and_later_lines_are_read() {
         let whole = bytes(2);
         for cut in 1..whole.len() - 1 {
             check(&[&bytes(1), &whole[..cut]].concat(), &[1]);
@@ -200,17 +200,17 @@ mod tests {
 
     /// After a power cut, the file may end anywhere, and may have blocks of zeros in place of data.
     #[test]
-    fn a_power_cut_costs_the_last_moment_and_the_next_daemon_goes_on() {
+    fn a_power_cut_loses_only_the_last_events() {
         let whole: Vec<u8> = (0..20).flat_map(bytes).collect();
         for cut in (0..whole.len()).step_by(7) {
             for zeros in [0, 1, 4096] {
                 let dir = tempfile::tempdir().expect("a directory");
                 let left = [&whole[..cut], &vec![0; zeros]].concat();
-                std::fs::write(file(dir.path()), left).expect("written");
+                std::fs::write(history_file(dir.path()), left).expect("written");
                 // An event that lacks only its newline is complete.
                 let end = if zeros == 0 { cut + 1 } else { cut };
                 let before = memchr::memchr_iter(b'\n', &whole[..end]).count() as u64;
-                let mut history = Rotating::new(file(dir.path()), Some(1 << 20), 1);
+                let mut history = RotatingFile::new(history_file(dir.path()), Some(1 << 20), 1);
                 history.append(&bytes(100)).expect("written");
                 let found: Vec<u64> =
                     read(dir.path()).expect("readable").iter().map(|fact| fact.generation).collect();
@@ -219,7 +219,7 @@ mod tests {
                     (0..before).chain([100]).collect::<Vec<_>>(),
                     "cut at {cut}, {zeros} zeros"
                 );
-                assert_eq!(last(dir.path()), Some(fact(100)));
+                assert_eq!(last_event(dir.path()), Some(fact(100)));
             }
         }
     }
@@ -237,7 +237,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
-                let mut history = Rotating::new(file(dir.path()), Some(2000), 1000);
+                let mut history = RotatingFile::new(history_file(dir.path()), Some(2000), 1000);
                 (0..3000).for_each(|n| history.append(&bytes(n)).expect("written"));
             });
             while !writer.is_finished() {
@@ -248,10 +248,10 @@ mod tests {
     }
 
     #[test]
-    fn a_history_is_bounded_and_read_back_over_its_files() {
+    fn the_history_is_bounded_and_read_across_rotated_files() {
         let dir = tempfile::tempdir().expect("a directory");
         const KEEP: u32 = 7;
-        let mut history = Rotating::new(file(dir.path()), Some(10_000), KEEP);
+        let mut history = RotatingFile::new(history_file(dir.path()), Some(10_000), KEEP);
         let last = 1000;
         for n in 0..last {
             history.append(&bytes(n)).expect("written");

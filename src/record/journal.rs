@@ -34,13 +34,13 @@ use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
 
-use super::Back;
-use super::device::Work;
+use super::EventCallback;
 use super::fact::FactLine;
 use super::format::leaf;
 use super::kinds::{self, FactKind, Weight};
+use super::sink_thread::JobHandler;
 use super::stream::Batch;
-use crate::os::all_taken;
+use crate::os::is_send_queue_empty;
 
 /// A job for the journal thread.
 #[derive(Debug)]
@@ -52,11 +52,11 @@ pub(super) enum Job {
     /// Sends a record that is already encoded.
     Diagnostic(Vec<u8>),
     /// Waits until journald has processed all earlier records.
-    Last,
+    Drain,
 }
 
 /// The state of the journal thread.
-pub(super) struct Journal {
+pub(super) struct JournalWriter {
     socket: UnixDatagram,
     address: PathBuf,
     /// The number of records refused since the last accepted one. If it is not zero, the failure has been
@@ -64,20 +64,24 @@ pub(super) struct Journal {
     lost: u64,
     /// The number of events and diagnostics that did not fit into the queue.
     unsent: Arc<AtomicU64>,
-    back: Back,
+    callback: EventCallback,
 }
 
 /// The initial delay between checks whether journald has read the last record.
-const LAST_DELAY: Duration = Duration::from_millis(1);
+const DRAIN_POLL_DELAY: Duration = Duration::from_millis(1);
 
 /// The syslog priority "informational".
 const INFO: u8 = 6;
 
-impl Journal {
+impl JournalWriter {
     /// Creates the socket. Senders increment `unsent` for each event or diagnostic that the queue refuses.
-    pub(super) fn open(address: &Path, unsent: Arc<AtomicU64>, back: Back) -> io::Result<Journal> {
+    pub(super) fn open(
+        address: &Path,
+        unsent: Arc<AtomicU64>,
+        callback: EventCallback,
+    ) -> io::Result<JournalWriter> {
         let socket = UnixDatagram::unbound()?;
-        Ok(Journal { socket, address: address.to_owned(), lost: 0, unsent, back })
+        Ok(JournalWriter { socket, address: address.to_owned(), lost: 0, unsent, callback })
     }
 
     fn send(&mut self, datagram: &[u8]) -> bool {
@@ -92,7 +96,7 @@ impl Journal {
                 if lost > 0 {
                     let s = if lost == 1 { "" } else { "s" };
                     let text = format!("writing to the journal again; {lost} record{s} did not reach it");
-                    self.back.note("", "journal_back", text);
+                    self.callback.note("", "journal_back", text);
                 }
                 true
             }
@@ -103,7 +107,7 @@ impl Journal {
                     let text = format!(
                         "cannot write to the journal at {address}: {error}; lines are dropped and counted"
                     );
-                    self.back.note("", "journal_lost", text);
+                    self.callback.note("", "journal_lost", text);
                 }
                 false
             }
@@ -122,11 +126,11 @@ impl Journal {
         if self.socket.send_to(&[], &self.address).is_err() {
             return;
         }
-        let mut delay = LAST_DELAY;
-        while !all_taken(&self.socket) {
+        let mut delay = DRAIN_POLL_DELAY;
+        while !is_send_queue_empty(&self.socket) {
             std::thread::sleep(delay);
             // Back off, so that a hung journald is not polled a thousand times a second.
-            delay = (delay * 2).min(100 * LAST_DELAY);
+            delay = (delay * 2).min(100 * DRAIN_POLL_DELAY);
         }
     }
 
@@ -149,37 +153,39 @@ impl Journal {
     }
 }
 
-impl Work for Journal {
+impl JobHandler for JournalWriter {
     type Job = Job;
 
     fn may_pause_after(job: &Job) -> bool {
         matches!(job, Job::Facts(_))
     }
 
-    fn work(&mut self, job: Job) {
+    fn handle(&mut self, job: Job) {
         match job {
             Job::Lines(batch) => {
                 let mut lost = 0;
-                batch.each(|seq, line| lost += u64::from(!self.send(&of_line(&batch, seq, line))));
+                batch.for_each_line(|seq, line| {
+                    lost += u64::from(!self.send(&encode_line(&batch, seq, line)))
+                });
                 batch.source.count_dropped(lost);
             }
             Job::Facts(facts) => facts.iter().for_each(|fact| {
-                self.send(&of_fact(fact));
+                self.send(&encode_event(fact));
             }),
             Job::Diagnostic(record) => {
                 self.send(&record);
             }
-            Job::Last => self.wait_until_read(),
+            Job::Drain => self.wait_until_read(),
         }
     }
 }
 
-fn of_fact(line: &FactLine) -> Vec<u8> {
+fn encode_event(line: &FactLine) -> Vec<u8> {
     let mut record = Vec::with_capacity(512);
     let space = if line.path.is_empty() { "" } else { ": " };
     put(&mut record, "MESSAGE", format!("{}{space}{}", line.path, line.text).as_bytes());
     put(&mut record, "MESSAGE_ID", kinds::message_id(&line.kind).as_bytes());
-    put_number(&mut record, "PRIORITY", weight(line) as u64);
+    put_number(&mut record, "PRIORITY", severity(line) as u64);
     put(&mut record, "SYSLOG_IDENTIFIER", b"woodward");
     put(&mut record, "WOODWARD_PATH", line.path.as_bytes());
     put(&mut record, "WOODWARD_CHILD", leaf(&line.path).as_bytes());
@@ -195,7 +201,7 @@ fn of_fact(line: &FactLine) -> Vec<u8> {
 }
 
 /// Returns the priority of an event. An exit is a warning only if it was neither requested nor normal.
-fn weight(line: &FactLine) -> Weight {
+fn severity(line: &FactLine) -> Weight {
     let crash = line.is(FactKind::Ended) && !line.flag("asked") && line.word("reason") != Some("normal");
     match kinds::find(&line.kind) {
         _ if crash => Weight::Warning,
@@ -204,7 +210,7 @@ fn weight(line: &FactLine) -> Weight {
     }
 }
 
-fn of_line(batch: &Batch, seq: u64, line: &[u8]) -> Vec<u8> {
+fn encode_line(batch: &Batch, seq: u64, line: &[u8]) -> Vec<u8> {
     let mut record = Vec::with_capacity(line.len() + 256);
     let (priority, line) = match line {
         [b'<', digit @ b'0'..=b'7', b'>', rest @ ..] => (digit - b'0', rest),
@@ -216,11 +222,11 @@ fn of_line(batch: &Batch, seq: u64, line: &[u8]) -> Vec<u8> {
     put(&mut record, "SYSLOG_IDENTIFIER", path.as_bytes());
     put(&mut record, "WOODWARD_PATH", path.as_bytes());
     put(&mut record, "WOODWARD_CHILD", leaf(path).as_bytes());
-    put_number(&mut record, "WOODWARD_GENERATION", batch.turn.generation);
-    put_number(&mut record, "WOODWARD_INCIDENT", batch.turn.incident);
+    put_number(&mut record, "WOODWARD_GENERATION", batch.origin.generation);
+    put_number(&mut record, "WOODWARD_INCIDENT", batch.origin.incident);
     put_number(&mut record, "WOODWARD_SEQ", seq);
     if let Some(stream) = batch.source.name {
-        put(&mut record, "WOODWARD_STREAM", stream.word().as_bytes());
+        put(&mut record, "WOODWARD_STREAM", stream.as_str().as_bytes());
     }
     record
 }

@@ -374,7 +374,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_catalog_is_made_of_the_table() {
+    fn the_catalog_file_matches_the_table() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("units/woodward.catalog");
         if std::env::var_os("WOODWARD_UPDATE").is_some() {
             std::fs::write(&path, catalog()).expect("written");
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_has_a_name_of_its_own_that_never_changes() {
+    fn every_kind_has_a_unique_and_stable_message_id() {
         let mut ids: Vec<String> = KINDS.iter().map(|kind| message_id(kind.name)).collect();
         assert_eq!(message_id("ended"), "a00ee72ac0de8314b98d566db8101924");
         assert!(ids.iter().all(|id| id.len() == 32 && id[12..].starts_with('8')));
@@ -395,7 +395,7 @@ mod tests {
 
     /// Events from outside the engine give their kind as a string literal, so this test searches the sources.
     #[test]
-    fn every_kind_of_the_sources_is_in_the_table() {
+    fn every_kind_used_in_the_sources_is_in_the_table() {
         fn collect(dir: &Path, into: &mut Vec<String>) {
             for entry in std::fs::read_dir(dir).expect("src can be listed").flatten() {
                 let path = entry.path();

@@ -19,9 +19,9 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use woodward_engine::Time;
 
-use super::rate::Bucket;
+use super::rate::TokenBucket;
 use super::sinks::Sinks;
-use super::stream::{Batch, GOES_ON, MAX_LINE, Source, Turn, each_line};
+use super::stream::{Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, Source, split_lines};
 use super::{Line, lock, log_file};
 use crate::os::clock;
 use crate::os::pipe::LogPipe;
@@ -29,7 +29,7 @@ use crate::plan::RateLimit;
 
 /// How long lines wait for a full sink before they are dropped. The child itself blocks only if its segment
 /// fills up too.
-const TIMEOUT: Duration = Duration::from_millis(100);
+const FULL_SINK_TIMEOUT: Duration = Duration::from_millis(100);
 /// How many bytes of an unfinished line stay in the segment, so that the next daemon can continue it.
 const MAX_UNFINISHED: u64 = 1 << 20;
 /// How long losses are accumulated before they are reported.
@@ -40,27 +40,27 @@ pub(super) struct LineSplitter {
     pub(super) source: Arc<Source>,
     sinks: Arc<Sinks>,
     followers: broadcast::Sender<Arc<Line>>,
-    bucket: Option<Box<Bucket>>,
-    turn: Turn,
+    bucket: Option<Box<TokenBucket>>,
+    origin: OutputOrigin,
     /// The number of the next line.
     seq: u64,
     /// The line that has no newline yet.
     unfinished: Vec<u8>,
     /// What happened to the earlier pieces of an overlong line, if one is in progress.
-    long: Option<Long>,
+    long_line: Option<LongLine>,
     /// Whether a long line has just ended. Other services may be waiting to write to the same file.
     line_ended: bool,
     /// The segment position after the last byte processed.
     position: u64,
-    missed: Missed,
+    losses: Losses,
     /// When the losses must be reported.
-    say_at: Option<Time>,
+    report_at: Option<Time>,
     flow: Flow,
 }
 
 /// The state of a line that is longer than [`MAX_LINE`] and is passed on in pieces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Long {
+enum LongLine {
     /// This many bytes have been passed on.
     Passed(u64),
     /// The rate limit has dropped the line, so the rest of it is discarded.
@@ -80,23 +80,23 @@ enum Flow {
 
 /// The lines that were lost and not yet reported, by cause.
 #[derive(Clone, Copy, Debug, Default)]
-struct Missed {
-    rate: u64,
-    slow: u64,
-    room: u64,
+struct Losses {
+    rate_limited: u64,
+    slow_sink: u64,
+    no_space: u64,
     /// The number of bytes that the keeper discarded while no daemon was running.
-    away: u64,
+    keeper_bytes: u64,
 }
 
 /// The result of [`LineSplitter::poll`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Look {
+pub(super) enum PollResult {
     /// There was no new output.
-    Nothing,
+    Idle,
     /// Some output was processed, and there may be more.
-    Something,
+    Progress,
     /// Output is waiting for a sink; see [`LineSplitter::next_deadline`].
-    Later,
+    Blocked,
 }
 
 impl LineSplitter {
@@ -107,44 +107,44 @@ impl LineSplitter {
         rate: Option<RateLimit>,
     ) -> LineSplitter {
         // Line numbers continue across daemon restarts.
-        let seq = lock(&source.intake).pipe.first_line();
-        let bucket = rate.map(|limit| Box::new(Bucket::new(limit, clock::now())));
+        let seq = lock(&source.reader).pipe.first_line();
+        let bucket = rate.map(|limit| Box::new(TokenBucket::new(limit, clock::now())));
         LineSplitter {
             source,
             sinks,
             followers,
             bucket,
-            turn: Turn::default(),
+            origin: OutputOrigin::default(),
             seq,
             unfinished: Vec::new(),
-            long: None,
+            long_line: None,
             line_ended: false,
             position: 0,
-            missed: Missed::default(),
-            say_at: None,
+            losses: Losses::default(),
+            report_at: None,
             flow: Flow::Free,
         }
     }
 
     /// Moves one chunk of output along: from the pipe into the segment, and from there as lines to the sinks.
-    pub(super) fn look(&mut self) -> Look {
+    pub(super) fn poll(&mut self) -> PollResult {
         let source = self.source.clone();
-        let mut intake = lock(&source.intake);
+        let mut intake = lock(&source.reader);
         let moved = match intake.pipe.pump() {
             Ok(moved) if moved > 0 || !intake.pipe.is_full().unwrap_or(false) => moved,
             _ => {
-                let generation = intake.last_turn().generation;
-                self.make_room(&mut intake.pipe, generation)
+                let generation = intake.write_origin().generation;
+                self.free_space(&mut intake.pipe, generation)
             }
         };
-        if intake.turn() != self.turn {
-            let turn = intake.turn();
+        if intake.read_origin() != self.origin {
+            let turn = intake.read_origin();
             drop(intake);
-            self.hand_over_to(turn);
-            return Look::Something;
+            self.switch_origin(turn);
+            return PollResult::Progress;
         }
         if self.has_to_wait() {
-            return if moved > 0 { Look::Something } else { Look::Later };
+            return if moved > 0 { PollResult::Progress } else { PollResult::Blocked };
         }
         let mut bytes = std::mem::take(&mut self.unfinished);
         let mut before = bytes.len();
@@ -152,42 +152,42 @@ impl LineSplitter {
         drop(intake);
         let Some(piece) = piece.ok().filter(|piece| piece.len > 0 || !piece.marks.is_empty()) else {
             self.unfinished = bytes;
-            return if moved > 0 { Look::Something } else { Look::Nothing };
+            return if moved > 0 { PollResult::Progress } else { PollResult::Idle };
         };
         let start = piece.position - piece.len as u64;
         let mut done = 0;
         for (place, turn) in &piece.marks {
             let rest = bytes.split_off(before + place - done);
-            self.take(bytes, start + *place as u64);
-            self.hand_over_to(*turn);
+            self.process_bytes(bytes, start + *place as u64);
+            self.switch_origin(*turn);
             (bytes, done, before) = (rest, *place, 0);
         }
-        self.take(bytes, piece.position);
-        lock(&source.intake).pending = !self.unfinished.is_empty() || self.say_at.is_some();
-        Look::Something
+        self.process_bytes(bytes, piece.position);
+        lock(&source.reader).pending = !self.unfinished.is_empty() || self.report_at.is_some();
+        PollResult::Progress
     }
 
     /// Accounts for the output that the keeper had to discard.
-    pub(super) fn look_for_missed(&mut self) {
-        let bytes = lock(&self.source.intake).pipe.take_missed();
+    pub(super) fn collect_keeper_losses(&mut self) {
+        let bytes = lock(&self.source.reader).pipe.take_missed();
         if bytes > 0 {
             // The number of lines is unknown, so count one.
-            self.missed.away += bytes;
+            self.losses.keeper_bytes += bytes;
             self.source.count_dropped(1);
-            self.say_soon();
+            self.schedule_report();
         }
     }
 
     /// Returns the time by which this splitter must be polled again.
-    pub(super) fn due(&self) -> Option<Time> {
+    pub(super) fn next_deadline(&self) -> Option<Time> {
         match self.flow {
-            Flow::Waiting(until) => Some(self.say_at.map_or(until, |say| say.min(until))),
-            Flow::Free | Flow::Dropping => self.say_at,
+            Flow::Waiting(until) => Some(self.report_at.map_or(until, |say| say.min(until))),
+            Flow::Free | Flow::Dropping => self.report_at,
         }
     }
 
     /// Returns whether lines are waiting for a full sink, as opposed to another service's long line.
-    pub(super) fn needs_room(&self) -> bool {
+    pub(super) fn waits_for_sink(&self) -> bool {
         matches!(self.flow, Flow::Waiting(_)) && self.source.may_write()
     }
 
@@ -197,17 +197,17 @@ impl LineSplitter {
     }
 
     /// Reports the losses if the report is due.
-    pub(super) fn say_if_due(&mut self, now: Time) {
-        if self.say_at.is_some_and(|at| at <= now) {
-            self.say_at = Some(now + REPORT_INTERVAL);
-            self.say();
+    pub(super) fn report_losses_if_due(&mut self, now: Time) {
+        if self.report_at.is_some_and(|at| at <= now) {
+            self.report_at = Some(now + REPORT_INTERVAL);
+            self.report_losses();
         }
     }
 
     fn has_to_wait(&mut self) -> bool {
-        let patience = match self.sinks.have_room(&self.source.sinks) {
-            false => Some(TIMEOUT),
-            true if !self.source.may_write() => Some(log_file::WAIT),
+        let patience = match self.sinks.have_space(&self.source.sinks) {
+            false => Some(FULL_SINK_TIMEOUT),
+            true if !self.source.may_write() => Some(log_file::LONG_LINE_TIMEOUT),
             true => None,
         };
         self.flow = match (self.flow, patience) {
@@ -220,28 +220,29 @@ impl LineSplitter {
     }
 
     /// Writes a notice about lost lines into the stream. It is postponed if the notice would be lost too.
-    pub(super) fn say(&mut self) {
+    pub(super) fn report_losses(&mut self) {
         // Do not interrupt a long line.
-        if self.say_at.is_none() || self.long.is_some() || !self.sinks.have_room(&self.source.sinks) {
+        if self.report_at.is_none() || self.long_line.is_some() || !self.sinks.have_space(&self.source.sinks)
+        {
             return;
         }
-        self.say_at = None;
-        let missed = std::mem::take(&mut self.missed);
-        if missed.away > 0 {
+        self.report_at = None;
+        let missed = std::mem::take(&mut self.losses);
+        if missed.keeper_bytes > 0 {
             let text = format!(
                 "woodward: {} bytes dropped: the log buffer was full while the daemon was down\n",
-                missed.away
+                missed.keeper_bytes
             );
-            self.pass(text.into_bytes(), 1, 0);
+            self.emit(text.into_bytes(), 1, 0);
         }
         for (lines, why) in [
-            (missed.rate, " by log_rate_limit"),
-            (missed.slow, ": the log destination is too slow"),
-            (missed.room, ": no space left in the run directory"),
+            (missed.rate_limited, " by log_rate_limit"),
+            (missed.slow_sink, ": the log destination is too slow"),
+            (missed.no_space, ": no space left in the run directory"),
         ] {
             if lines > 0 {
                 let some = if lines == 1 { "line" } else { "lines" };
-                self.pass(format!("woodward: {lines} {some} dropped{why}\n").into_bytes(), 1, 0);
+                self.emit(format!("woodward: {lines} {some} dropped{why}\n").into_bytes(), 1, 0);
             }
         }
     }
@@ -251,7 +252,7 @@ impl LineSplitter {
     ///
     /// First, everything that was read is marked as consumed. If that is not enough, the contents of the
     /// FIFO, which `generation` wrote, are discarded.
-    fn make_room(&mut self, pipe: &mut LogPipe, generation: u64) -> usize {
+    fn free_space(&mut self, pipe: &mut LogPipe, generation: u64) -> usize {
         let read = pipe.position().saturating_sub(self.unfinished.len() as u64);
         let _ = pipe.consumed(read, self.seq);
         if let Ok(moved) = pipe.pump()
@@ -265,65 +266,65 @@ impl LineSplitter {
         }
         // A `ready.log` probe must still see its line, even though the line is discarded.
         let thrown =
-            pipe.discard_seen(|bytes| self.source.tell_waiters(generation, bytes)).unwrap_or_default();
+            pipe.discard_with(|bytes| self.source.notify_waiters(generation, bytes)).unwrap_or_default();
         if thrown.bytes > 0 {
-            self.miss(|missed| &mut missed.room, thrown.lines.max(1));
+            self.count_loss(|missed| &mut missed.no_space, thrown.lines.max(1));
         }
         usize::try_from(thrown.bytes).unwrap_or(usize::MAX)
     }
 
     /// Finishes the current generation's output and attributes further output to `turn`.
-    fn hand_over_to(&mut self, turn: Turn) {
-        self.close();
-        self.say();
-        self.turn = turn;
+    fn switch_origin(&mut self, turn: OutputOrigin) {
+        self.finish_line();
+        self.report_losses();
+        self.origin = turn;
     }
 
     /// Processes bytes of one generation. `position` is the segment position after them.
-    fn take(&mut self, mut bytes: Vec<u8>, position: u64) {
+    fn process_bytes(&mut self, mut bytes: Vec<u8>, position: u64) {
         self.position = position;
         match memchr::memrchr(b'\n', &bytes) {
             Some(last) => {
                 self.unfinished = bytes.split_off(last + 1);
-                self.pass_limited(bytes, position - self.unfinished.len() as u64);
+                self.emit_rate_limited(bytes, position - self.unfinished.len() as u64);
             }
             None => self.unfinished = bytes,
         }
-        if self.unfinished.len() > MAX_LINE + GOES_ON.len() {
+        if self.unfinished.len() > MAX_LINE + CONTINUATION_MARK.len() {
             // Hold back at least one byte, so that the last piece of the line is not empty.
             let pieces = (self.unfinished.len() - 1) / MAX_LINE * MAX_LINE;
             let rest = self.unfinished.split_off(pieces);
             let bytes = std::mem::replace(&mut self.unfinished, rest);
-            let held = matches!(self.long, Some(Long::Passed(passed)) if passed > MAX_UNFINISHED);
-            self.pass_limited(bytes, if held { position - self.unfinished.len() as u64 } else { 0 });
+            let held = matches!(self.long_line, Some(LongLine::Passed(passed)) if passed > MAX_UNFINISHED);
+            self.emit_rate_limited(bytes, if held { position - self.unfinished.len() as u64 } else { 0 });
         }
-        self.source.tell_waiters(self.turn.generation, &self.unfinished);
+        self.source.notify_waiters(self.origin.generation, &self.unfinished);
         let mut ring = lock(&self.source.ring);
-        ring.read_at(clock::lasting());
-        ring.set_open(self.seq, clock::wall(), self.turn.generation, &self.unfinished);
+        ring.set_read_time(clock::lasting());
+        ring.set_unfinished(self.seq, clock::wall(), self.origin.generation, &self.unfinished);
     }
 
     /// Terminates the unfinished line and passes it on.
-    fn close(&mut self) {
+    fn finish_line(&mut self) {
         if self.unfinished.is_empty() {
             return;
         }
         let mut bytes = std::mem::take(&mut self.unfinished);
         bytes.push(b'\n');
-        self.pass_limited(bytes, self.position);
-        lock(&self.source.ring).set_open(0, 0, 0, &[]);
+        self.emit_rate_limited(bytes, self.position);
+        lock(&self.source.ring).set_unfinished(0, 0, 0, &[]);
     }
 
     /// Applies the rate limit to whole lines, or to a piece of a long line, and passes on what remains.
-    fn pass_limited(&mut self, mut bytes: Vec<u8>, position: u64) {
-        self.source.tell_waiters(self.turn.generation, &bytes);
+    fn emit_rate_limited(&mut self, mut bytes: Vec<u8>, position: u64) {
+        self.source.notify_waiters(self.origin.generation, &bytes);
         let piece = !bytes.ends_with(b"\n");
-        let long = self.long.take();
-        if long == Some(Long::Dropped) {
+        let long = self.long_line.take();
+        if long == Some(LongLine::Dropped) {
             let end = memchr::memchr(b'\n', &bytes).map_or(bytes.len(), |newline| newline + 1);
             bytes.drain(..end);
             if piece {
-                self.long = long;
+                self.long_line = long;
                 return;
             }
         }
@@ -331,13 +332,13 @@ impl LineSplitter {
         let mut dropped = 0;
         if let Some(bucket) = &mut self.bucket {
             // A line counts against the limit when it begins.
-            let begun = usize::from(matches!(long, Some(Long::Passed(_))));
+            let begun = usize::from(matches!(long, Some(LongLine::Passed(_))));
             let wanted = lines + usize::from(piece) - begun;
             let given = bucket.take(wanted, clock::now());
             if piece && given < wanted {
-                self.long = Some(Long::Dropped);
-                self.miss(|missed| &mut missed.rate, 1);
-                return self.pass_before(Vec::new(), 0, 0, 1, 0);
+                self.long_line = Some(LongLine::Dropped);
+                self.count_loss(|missed| &mut missed.rate_limited, 1);
+                return self.emit_batch(Vec::new(), 0, 0, 1, 0);
             }
             let given = given + begun;
             if given < lines {
@@ -347,65 +348,67 @@ impl LineSplitter {
                 };
                 bytes.truncate(end);
                 dropped = (lines - given) as u64;
-                self.miss(|missed| &mut missed.rate, dropped);
+                self.count_loss(|missed| &mut missed.rate_limited, dropped);
                 lines = given;
             }
         }
-        let offset = if let Some(Long::Passed(offset)) = long { offset } else { 0 };
+        let offset = if let Some(LongLine::Passed(offset)) = long { offset } else { 0 };
         if piece {
-            self.long = Some(Long::Passed(offset + bytes.len() as u64));
+            self.long_line = Some(LongLine::Passed(offset + bytes.len() as u64));
         }
         if piece || long.is_some() {
-            self.source.set_line(piece);
+            self.source.set_line_open(piece);
             self.line_ended = !piece;
         }
-        self.pass_before(bytes, offset, lines as u64, dropped, position);
+        self.emit_batch(bytes, offset, lines as u64, dropped, position);
     }
 
     /// Passes whole lines to the ring, the followers and the sinks.
-    fn pass(&mut self, bytes: Vec<u8>, lines: u64, position: u64) {
-        self.pass_before(bytes, 0, lines, 0, position);
+    fn emit(&mut self, bytes: Vec<u8>, lines: u64, position: u64) {
+        self.emit_batch(bytes, 0, lines, 0, position);
     }
 
     /// Like [`LineSplitter::emit`], but `dropped` lines follow the batch, which leaves a gap in the line
     /// numbers.
-    fn pass_before(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) {
-        let (at, seq, turn) = (clock::wall(), self.seq, self.turn);
-        let next = seq + lines + dropped;
-        self.seq = next;
+    fn emit_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) {
+        let (at, seq, origin) = (clock::wall(), self.seq, self.origin);
+        let next_seq = seq + lines + dropped;
+        self.seq = next_seq;
         let source = self.source.clone();
         let _ = source.first_line.compare_exchange(0, at, Ordering::Relaxed, Ordering::Relaxed);
-        let batch = Batch { source, bytes, offset, lines, seq, next, at, turn, position };
+        let batch = Batch { source, bytes, offset, lines, seq, next_seq, at, origin, position };
         {
             let mut ring = lock(&self.source.ring);
-            ring.read_at(clock::lasting());
-            let worth = ring.worth(&batch.bytes);
+            ring.set_read_time(clock::lasting());
+            let worth = ring.fitting_tail(&batch.bytes);
             let skipped = lines - memchr::memchr_iter(b'\n', worth).count() as u64;
-            each_line(worth, seq + skipped, true, &mut |seq, text| ring.push(seq, at, turn.generation, text));
+            split_lines(worth, seq + skipped, true, &mut |seq, text| {
+                ring.push(seq, at, origin.generation, text)
+            });
         }
         if self.followers.receiver_count() > 0 {
-            batch.each(|seq, text| {
+            batch.for_each_line(|seq, text| {
                 let text = String::from_utf8_lossy(text).into_owned();
                 let path = self.source.path.to_string();
                 let stream = self.source.stream();
-                let line = Line { seq, at, path, generation: turn.generation, text, stream };
+                let line = Line { seq, at, path, generation: origin.generation, text, stream };
                 // A send error only means that the last follower has left.
                 let _ = self.followers.send(Arc::new(line));
             });
         }
-        let lost = self.sinks.pass(batch);
+        let lost = self.sinks.send_lines(batch);
         if lost > 0 {
-            self.miss(|missed| &mut missed.slow, lost);
+            self.count_loss(|missed| &mut missed.slow_sink, lost);
         }
     }
 
-    fn miss(&mut self, which: impl FnOnce(&mut Missed) -> &mut u64, lines: u64) {
-        *which(&mut self.missed) += lines;
+    fn count_loss(&mut self, which: impl FnOnce(&mut Losses) -> &mut u64, lines: u64) {
+        *which(&mut self.losses) += lines;
         self.source.count_dropped(lines);
-        self.say_soon();
+        self.schedule_report();
     }
 
-    fn say_soon(&mut self) {
-        self.say_at.get_or_insert_with(|| clock::now() + REPORT_INTERVAL);
+    fn schedule_report(&mut self) {
+        self.report_at.get_or_insert_with(|| clock::now() + REPORT_INTERVAL);
     }
 }

@@ -12,9 +12,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use super::access::Access;
-use super::files::{Guarded, Outcome};
-use super::rotate::{Rotating, Unfinished};
+use super::file_writer::{AppendOutcome, LossTrackingFile};
+use super::permissions::LogPermissions;
+use super::rotate::{RotatingFile, UnfinishedLine};
 use super::spans::Spans;
 use super::stream::Batch;
 use super::{format, lock};
@@ -23,7 +23,7 @@ use crate::plan::{Stamp, WorkerPlan};
 
 /// How long an unfinished line may keep other services from writing to the file. A program that writes a line
 /// in one go needs far less.
-pub(super) const WAIT: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 1 });
+pub(super) const LONG_LINE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 1 });
 
 /// A log file, shared by all services that write to it.
 #[derive(Debug)]
@@ -32,61 +32,65 @@ pub(super) struct LogFile {
     writer: Mutex<Writer>,
     /// This has a lock of its own, because the writer's lock is held while a disk hangs.
     spans: Arc<Mutex<Spans>>,
-    shares: Mutex<Vec<Weak<Share>>>,
+    handles: Mutex<Vec<Weak<LogFileHandle>>>,
     /// The logger token of the service whose long line is in progress.
-    line_of: Mutex<Option<u64>>,
+    open_line_owner: Mutex<Option<u64>>,
 }
 
 #[derive(Debug)]
 struct Writer {
-    file: Guarded,
+    file: LossTrackingFile,
     /// Whether this daemon has written to the file.
-    begun: bool,
-    long: Option<Long>,
+    has_written: bool,
+    partial_line: Option<PartialLine>,
 }
 
 /// The unfinished line at the end of the file.
 #[derive(Clone, Copy, Debug)]
-struct Long {
+struct PartialLine {
     token: u64,
     /// How many of its bytes are in the file.
     written: u64,
     /// Whether an earlier daemon wrote those bytes, so that they will be read from the segment again.
-    again: bool,
+    is_replayed: bool,
 }
 
 /// One service's handle to a log file, with that service's settings from the tree file.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(super) struct LogFileHandle {
     pub(super) log: Arc<LogFile>,
     max_size: Option<u64>,
     keep: u32,
-    access: Arc<Access>,
+    access: Arc<LogPermissions>,
     pub(super) stamp: Stamp,
 }
 
 impl LogFile {
     pub(super) fn new(path: PathBuf) -> LogFile {
-        let writer = Writer { file: Guarded::new(Rotating::log(path.clone())), begun: false, long: None };
+        let writer = Writer {
+            file: LossTrackingFile::new(RotatingFile::for_service_log(path.clone())),
+            has_written: false,
+            partial_line: None,
+        };
         LogFile {
             path,
             writer: Mutex::new(writer),
             spans: Arc::default(),
-            shares: Mutex::default(),
-            line_of: Mutex::default(),
+            handles: Mutex::default(),
+            open_line_owner: Mutex::default(),
         }
     }
 
     /// Registers another service as a writer of this file.
-    pub(super) fn share(
+    pub(super) fn add_writer(
         self: Arc<LogFile>,
         worker: &WorkerPlan,
         max_size: Option<u64>,
         keep: u32,
-    ) -> Arc<Share> {
-        let (access, stamp) = (Arc::new(Access::of(worker)), worker.log_file.stamp);
-        let share = Arc::new(Share { log: self.clone(), max_size, keep, access, stamp });
-        let mut shares = lock(&self.shares);
+    ) -> Arc<LogFileHandle> {
+        let (access, stamp) = (Arc::new(LogPermissions::from_plan(worker)), worker.log_file.stamp);
+        let share = Arc::new(LogFileHandle { log: self.clone(), max_size, keep, access, stamp });
+        let mut shares = lock(&self.handles);
         shares.retain(|share| share.strong_count() > 0);
         shares.push(Arc::downgrade(&share));
         share
@@ -94,12 +98,12 @@ impl LogFile {
 
     /// Returns whether the service with this token may write now.
     pub(super) fn is_free_for(&self, token: u64) -> bool {
-        lock(&self.line_of).is_none_or(|other| other == token)
+        lock(&self.open_line_owner).is_none_or(|other| other == token)
     }
 
     /// Notes that the service with this token has begun (`open`) or finished a long line.
-    pub(super) fn set_line(&self, token: u64, open: bool) {
-        let mut line_of = lock(&self.line_of);
+    pub(super) fn set_line_open(&self, token: u64, open: bool) {
+        let mut line_of = lock(&self.open_line_owner);
         match open {
             true => *line_of = Some(token),
             false if *line_of == Some(token) => *line_of = None,
@@ -108,11 +112,11 @@ impl LogFile {
     }
 
     /// Reopens the file if it has been moved, and recreates it if it has been deleted.
-    pub(super) fn look(&self) {
+    pub(super) fn reopen_if_moved(&self) {
         let mut writer = lock(&self.writer);
-        if writer.begun {
+        if writer.has_written {
             // If the file cannot be opened, the next write reports that.
-            let _ = writer.file.file.look();
+            let _ = writer.file.file.reopen_if_moved();
         }
     }
 
@@ -132,38 +136,38 @@ impl LogFile {
     }
 }
 
-impl Share {
+impl LogFileHandle {
     /// Appends a batch of the service's output.
-    pub(super) fn write(&self, batch: &Batch) -> Outcome {
+    pub(super) fn write(&self, batch: &Batch) -> AppendOutcome {
         let mut writer = lock(&self.log.writer);
-        let (max_size, keep, access) = self.rules();
-        writer.file.file.set(max_size, keep, access);
+        let (max_size, keep, access) = self.combined_settings();
+        writer.file.file.configure(max_size, keep, access);
         let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
         writer.file.file.index = (!has_time).then(|| (self.log.spans.clone(), batch.at));
         let token = batch.source.token;
-        if !std::mem::replace(&mut writer.begun, true) {
-            let unfinished = writer.file.file.unfinished();
-            let written = unfinished.and_then(|unfinished| self.begins(&unfinished, batch));
-            writer.long = written.map(|written| Long { token, written, again: true });
+        if !std::mem::replace(&mut writer.has_written, true) {
+            let unfinished = writer.file.file.unfinished_line();
+            let written = unfinished.and_then(|unfinished| self.already_written(&unfinished, batch));
+            writer.partial_line = written.map(|written| PartialLine { token, written, is_replayed: true });
         }
-        let long = writer.long.take().filter(|long| {
+        let long = writer.partial_line.take().filter(|long| {
             long.token == token
-                && if long.again { batch.offset <= long.written } else { batch.offset == long.written }
+                && if long.is_replayed { batch.offset <= long.written } else { batch.offset == long.written }
         });
         let end = memchr::memchr(b'\n', &batch.bytes).unwrap_or(batch.bytes.len());
         let there = long.map_or(0, |long| long.written - batch.offset);
         let skip = usize::try_from(there).unwrap_or(end).min(end);
-        let bytes = self.stamped(batch, skip, long.is_some());
+        let bytes = self.with_prefixes(batch, skip, long.is_some());
         let word = |missed: u64, error: &str| {
             let text = format!("woodward: {missed} lines dropped: {error}\n");
-            [self.stamp_of(batch).as_bytes(), text.as_bytes()].concat()
+            [self.line_prefix(batch).as_bytes(), text.as_bytes()].concat()
         };
         let outcome = writer.file.append(&bytes, batch.lines, long.is_some(), word);
-        let fails = matches!(outcome, Outcome::Fails { .. });
+        let fails = matches!(outcome, AppendOutcome::Failed { .. });
         if !fails && !batch.bytes.is_empty() && !batch.bytes.ends_with(b"\n") {
             let length = batch.offset + batch.bytes.len() as u64;
             let written = long.map_or(length, |long| long.written.max(length));
-            writer.long = Some(Long { token, written, again: written > length });
+            writer.partial_line = Some(PartialLine { token, written, is_replayed: written > length });
         }
         outcome
     }
@@ -171,7 +175,7 @@ impl Share {
     /// Describes the file for a client that wants to read it.
     #[cfg(feature = "full")]
     pub(super) fn describe(&self) -> super::stores::StoredFile {
-        let (max_size, keep, _) = self.rules();
+        let (max_size, keep, _) = self.combined_settings();
         super::stores::StoredFile {
             name: self.log.path.clone(),
             stamp: self.stamp.name().to_owned(),
@@ -183,18 +187,18 @@ impl Share {
 
     /// Combines the settings of all writers: the smallest size limit, the most rotated files, and the first
     /// configured permissions.
-    fn rules(&self) -> (Option<u64>, u32, Arc<Access>) {
-        let shares = lock(&self.log.shares);
-        let all: Vec<Arc<Share>> = shares.iter().filter_map(Weak::upgrade).collect();
+    fn combined_settings(&self) -> (Option<u64>, u32, Arc<LogPermissions>) {
+        let shares = lock(&self.log.handles);
+        let all: Vec<Arc<LogFileHandle>> = shares.iter().filter_map(Weak::upgrade).collect();
         let max_size = all.iter().filter_map(|share| share.max_size).chain(self.max_size).min();
         let keep = all.iter().map(|share| share.keep).max().unwrap_or(self.keep);
-        let access = all.iter().find(|share| share.access.is_given()).map(|share| share.access.clone());
+        let access = all.iter().find(|share| share.access.is_configured()).map(|share| share.access.clone());
         (max_size, keep, access.unwrap_or_else(|| self.access.clone()))
     }
 
     /// If the file ends with the beginning of this batch, returns how many bytes of it are already written.
-    fn begins(&self, unfinished: &Unfinished, batch: &Batch) -> Option<u64> {
-        let stamp = self.stamp_of(batch).len();
+    fn already_written(&self, unfinished: &UnfinishedLine, batch: &Batch) -> Option<u64> {
+        let stamp = self.line_prefix(batch).len();
         let text = unfinished.start.get(stamp..).filter(|text| !text.is_empty())?;
         let line = &batch.bytes[..memchr::memchr(b'\n', &batch.bytes).unwrap_or(batch.bytes.len())];
         let written = unfinished.len - stamp as u64;
@@ -205,20 +209,20 @@ impl Share {
     }
 
     /// Returns the prefix of each line: the timestamp, the stream name, both or neither.
-    fn stamp_of(&self, batch: &Batch) -> String {
+    fn line_prefix(&self, batch: &Batch) -> String {
         let mut stamp = String::new();
         if matches!(self.stamp, Stamp::Time | Stamp::Both) {
             stamp = format::stamp(batch.at, clock::zone(batch.at)) + " ";
         }
         if let Some(stream) = batch.source.name.filter(|_| self.stamp.has_stream()) {
-            stamp = stamp + stream.word() + " ";
+            stamp = stamp + stream.as_str() + " ";
         }
         stamp
     }
 
-    fn stamped<'b>(&self, batch: &'b Batch, skip: usize, goes_on: bool) -> Cow<'b, [u8]> {
+    fn with_prefixes<'b>(&self, batch: &'b Batch, skip: usize, goes_on: bool) -> Cow<'b, [u8]> {
         let bytes = &batch.bytes[skip..];
-        let stamp = self.stamp_of(batch);
+        let stamp = self.line_prefix(batch);
         if stamp.is_empty() || bytes.is_empty() {
             return Cow::Borrowed(bytes);
         }

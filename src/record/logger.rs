@@ -13,36 +13,36 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use tokio::sync::oneshot;
 
-use super::line_splitter::{LineSplitter, Look};
+use super::line_splitter::{LineSplitter, PollResult};
 use super::lock;
 use crate::os::clock;
 
 /// The epoll token of the eventfd that wakes the thread.
-const BELL: u64 = 0;
+const WAKER_TOKEN: u64 = 0;
 /// The number of chunks that are processed for one child before the next child gets its turn.
 const PIECES_PER_TURN: usize = 16;
 
 /// A handle to the logger thread. The thread exits when this is dropped.
 pub(super) struct Logger {
     commands: Mutex<Sender<Command>>,
-    bell: Arc<Bell>,
+    waker: Arc<Waker>,
 }
 
 /// Wakes the logger thread when there are commands.
-struct Bell {
+struct Waker {
     event: EventFd,
-    rung: AtomicBool,
+    is_pending: AtomicBool,
 }
 
 enum Command {
     Add(Box<LineSplitter>),
     Remove(u64),
-    LookAt(u64),
-    LookAtAll,
-    LookAtBlocked,
-    ReadOut(HashSet<u64>, oneshot::Sender<()>),
+    Poll(u64),
+    PollAll,
+    PollBlocked,
+    Drain(HashSet<u64>, oneshot::Sender<()>),
     Settle(oneshot::Sender<()>),
-    End,
+    Exit,
 }
 
 impl std::fmt::Debug for Logger {
@@ -56,95 +56,95 @@ impl Logger {
     pub(super) fn start() -> io::Result<Logger> {
         let (sender, commands) = channel();
         let event = EventFd::from_value_and_flags(0, EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-        let bell = Arc::new(Bell { event, rung: AtomicBool::new(false) });
+        let waker = Arc::new(Waker { event, is_pending: AtomicBool::new(false) });
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
-        epoll.add(&bell.event, EpollEvent::new(EpollFlags::EPOLLIN, BELL))?;
-        let mut thread = Thread {
+        epoll.add(&waker.event, EpollEvent::new(EpollFlags::EPOLLIN, WAKER_TOKEN))?;
+        let mut thread = LoggerThread {
             epoll,
-            bell: bell.clone(),
+            waker: waker.clone(),
             commands,
             splitters: HashMap::new(),
-            again: HashSet::new(),
-            timed: HashSet::new(),
-            reading_out: Vec::new(),
+            backlogged: HashSet::new(),
+            with_deadline: HashSet::new(),
+            draining: Vec::new(),
             settling: Vec::new(),
         };
         let name = "woodward-logger".to_owned();
         std::thread::Builder::new().name(name).stack_size(256 << 10).spawn(move || thread.run())?;
-        Ok(Logger { commands: Mutex::new(sender), bell })
+        Ok(Logger { commands: Mutex::new(sender), waker })
     }
 
     /// Starts reading another pipe.
     pub(super) fn add(&self, splitter: LineSplitter) {
-        self.tell(Command::Add(Box::new(splitter)));
+        self.send(Command::Add(Box::new(splitter)));
     }
 
     /// Reads the remaining output of a pipe, and then stops reading it.
     pub(super) fn remove(&self, token: u64) {
-        self.tell(Command::Remove(token));
+        self.send(Command::Remove(token));
     }
 
     /// Polls one pipe, because a generation has started or exited.
-    pub(super) fn look_at(&self, token: u64) {
-        self.tell(Command::LookAt(token));
+    pub(super) fn poll(&self, token: u64) {
+        self.send(Command::Poll(token));
     }
 
     /// Polls all pipes, because the keeper has handed them back after draining them.
-    pub(super) fn look_at_all(&self) {
-        self.tell(Command::LookAtAll);
+    pub(super) fn poll_all(&self) {
+        self.send(Command::PollAll);
     }
 
     /// Polls the pipes that wait for a sink, because a full sink has space again.
-    pub(super) fn look_at_blocked(&self) {
-        self.tell(Command::LookAtBlocked);
+    pub(super) fn poll_blocked(&self) {
+        self.send(Command::PollBlocked);
     }
 
     /// Resolves when the output so far of these pipes has been split into lines, even if other children keep
     /// writing.
-    pub(super) fn read_out(&self, tokens: HashSet<u64>) -> oneshot::Receiver<()> {
+    pub(super) fn drain(&self, tokens: HashSet<u64>) -> oneshot::Receiver<()> {
         let (done, read) = oneshot::channel();
-        self.tell(Command::ReadOut(tokens, done));
+        self.send(Command::Drain(tokens, done));
         read
     }
 
     /// Resolves when all output so far has been split into lines and passed to the sinks.
     pub(super) fn settled(&self) -> oneshot::Receiver<()> {
         let (done, settled) = oneshot::channel();
-        self.tell(Command::Settle(done));
+        self.send(Command::Settle(done));
         settled
     }
 
-    fn tell(&self, command: Command) {
+    fn send(&self, command: Command) {
         // Sending fails only if the thread has exited, and then there is nothing to do.
         let _ = lock(&self.commands).send(command);
-        if !self.bell.rung.swap(true, Ordering::AcqRel) {
-            let _ = self.bell.event.write(1);
+        if !self.waker.is_pending.swap(true, Ordering::AcqRel) {
+            let _ = self.waker.event.write(1);
         }
     }
 }
 
 impl Drop for Logger {
     fn drop(&mut self) {
-        self.tell(Command::End);
+        self.send(Command::Exit);
     }
 }
 
-struct Thread {
+struct LoggerThread {
     epoll: Epoll,
-    bell: Arc<Bell>,
+    waker: Arc<Waker>,
     commands: Receiver<Command>,
     /// The splitters are boxed, because a hash table allocates up to twice as many slots as it uses.
     splitters: HashMap<u64, Box<LineSplitter>>,
     /// The pipes that had more output when their turn ended.
-    again: HashSet<u64>,
+    backlogged: HashSet<u64>,
     /// The pipes that have a deadline: they have losses to report, or wait for a full sink.
-    timed: HashSet<u64>,
+    with_deadline: HashSet<u64>,
     /// The pending drain requests, each with the pipes that it still waits for.
-    reading_out: Vec<(HashSet<u64>, oneshot::Sender<()>)>,
+    draining: Vec<(HashSet<u64>, oneshot::Sender<()>)>,
     settling: Vec<oneshot::Sender<()>>,
 }
 
-impl Thread {
+impl LoggerThread {
     fn run(&mut self) {
         let mut events = [EpollEvent::empty(); 64];
         loop {
@@ -153,37 +153,37 @@ impl Thread {
                 Err(Errno::EINTR) => 0,
                 Err(_) => return,
             };
-            let mut ready: HashSet<u64> = std::mem::take(&mut self.again);
-            ready.extend(events[..found].iter().map(EpollEvent::data).filter(|token| *token != BELL));
-            let rung = events[..found].iter().any(|event| event.data() == BELL);
-            if rung && !self.obey(&mut ready) {
+            let mut ready: HashSet<u64> = std::mem::take(&mut self.backlogged);
+            ready.extend(events[..found].iter().map(EpollEvent::data).filter(|token| *token != WAKER_TOKEN));
+            let rung = events[..found].iter().any(|event| event.data() == WAKER_TOKEN);
+            if rung && !self.handle_commands(&mut ready) {
                 return;
             }
-            if ready.is_empty() && !rung && !self.settling.is_empty() && !self.is_held_back() {
+            if ready.is_empty() && !rung && !self.settling.is_empty() && !self.is_waiting_for_sink() {
                 self.settle();
             }
             for token in ready {
-                self.look_at(token);
-                if !self.again.contains(&token) {
-                    for (tokens, _) in &mut self.reading_out {
+                self.poll_pipe(token);
+                if !self.backlogged.contains(&token) {
+                    for (tokens, _) in &mut self.draining {
                         tokens.remove(&token);
                     }
                 }
             }
-            for (_, done) in self.reading_out.extract_if(.., |(tokens, _)| tokens.is_empty()) {
+            for (_, done) in self.draining.extract_if(.., |(tokens, _)| tokens.is_empty()) {
                 // The requester may have given up.
                 let _ = done.send(());
             }
-            self.see_to_timed();
+            self.handle_deadlines();
         }
     }
 
     /// Returns the epoll timeout, which is infinite unless work or a deadline is pending.
     fn timeout(&self) -> EpollTimeout {
-        if !self.again.is_empty() || (!self.settling.is_empty() && !self.is_held_back()) {
+        if !self.backlogged.is_empty() || (!self.settling.is_empty() && !self.is_waiting_for_sink()) {
             return EpollTimeout::ZERO;
         }
-        let times = self.timed.iter().filter_map(|token| self.splitters.get(token)?.due());
+        let times = self.with_deadline.iter().filter_map(|token| self.splitters.get(token)?.next_deadline());
         let Some(next) = times.min() else { return EpollTimeout::NONE };
         // Add a millisecond so as not to wake up just before the deadline.
         let ms = next.since(clock::now()).as_millis() + 1;
@@ -192,16 +192,18 @@ impl Thread {
 
     /// Returns whether any lines wait for a full sink. They will be passed on when it has space, or dropped
     /// after a timeout.
-    fn is_held_back(&self) -> bool {
-        self.timed.iter().any(|token| self.splitters.get(token).is_some_and(|splitter| splitter.needs_room()))
+    fn is_waiting_for_sink(&self) -> bool {
+        self.with_deadline
+            .iter()
+            .any(|token| self.splitters.get(token).is_some_and(|splitter| splitter.waits_for_sink()))
     }
 
     /// Answers the settle requests now that no output is left. Losses are reported first, because the
     /// requester may exit the program.
     fn settle(&mut self) {
-        for token in &self.timed {
+        for token in &self.with_deadline {
             if let Some(splitter) = self.splitters.get_mut(token) {
-                splitter.say();
+                splitter.report_losses();
             }
         }
         for done in self.settling.drain(..) {
@@ -210,9 +212,9 @@ impl Thread {
     }
 
     /// Executes the queued commands. Returns `false` if the thread must exit.
-    fn obey(&mut self, ready: &mut HashSet<u64>) -> bool {
-        let _ = self.bell.event.read();
-        self.bell.rung.store(false, Ordering::Release);
+    fn handle_commands(&mut self, ready: &mut HashSet<u64>) -> bool {
+        let _ = self.waker.event.read();
+        self.waker.is_pending.store(false, Ordering::Release);
         while let Ok(command) = self.commands.try_recv() {
             match command {
                 Command::Add(splitter) => {
@@ -222,66 +224,66 @@ impl Thread {
                     let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLET, token);
                     // This fails only if the kernel is out of memory. The pipe is then read only when a
                     // generation starts or exits.
-                    let _ = self.epoll.add(lock(&splitter.source.intake).pipe.reader(), event);
+                    let _ = self.epoll.add(lock(&splitter.source.reader).pipe.reader(), event);
                     self.splitters.insert(token, splitter);
                     // An earlier daemon may have left unread output.
                     ready.insert(token);
                 }
                 Command::Remove(token) => {
                     let Some(mut splitter) = self.splitters.remove(&token) else { continue };
-                    while splitter.look() == Look::Something {}
+                    while splitter.poll() == PollResult::Progress {}
                     // Other services must not keep waiting for the end of its last line.
-                    splitter.source.set_line(false);
-                    let _ = self.epoll.delete(lock(&splitter.source.intake).pipe.reader());
+                    splitter.source.set_line_open(false);
+                    let _ = self.epoll.delete(lock(&splitter.source.reader).pipe.reader());
                 }
-                Command::LookAt(token) => {
+                Command::Poll(token) => {
                     ready.insert(token);
                 }
-                Command::LookAtAll => {
+                Command::PollAll => {
                     for (token, splitter) in &mut self.splitters {
-                        splitter.look_for_missed();
+                        splitter.collect_keeper_losses();
                         ready.insert(*token);
                     }
                 }
-                Command::LookAtBlocked => ready.extend(&self.timed),
-                Command::ReadOut(tokens, done) => {
+                Command::PollBlocked => ready.extend(&self.with_deadline),
+                Command::Drain(tokens, done) => {
                     ready.extend(&tokens);
-                    self.reading_out.push((tokens, done));
+                    self.draining.push((tokens, done));
                 }
                 Command::Settle(done) => self.settling.push(done),
-                Command::End => return false,
+                Command::Exit => return false,
             }
         }
         true
     }
 
-    fn look_at(&mut self, token: u64) {
+    fn poll_pipe(&mut self, token: u64) {
         let Some(splitter) = self.splitters.get_mut(&token) else { return };
-        let looks = (0..PIECES_PER_TURN).take_while(|_| splitter.look() == Look::Something).count();
-        if splitter.due().is_some() {
-            self.timed.insert(token);
+        let looks = (0..PIECES_PER_TURN).take_while(|_| splitter.poll() == PollResult::Progress).count();
+        if splitter.next_deadline().is_some() {
+            self.with_deadline.insert(token);
         }
         if looks == PIECES_PER_TURN {
-            self.again.insert(token);
+            self.backlogged.insert(token);
         }
         if splitter.take_line_ended() {
-            self.again.extend(self.timed.iter().filter(|other| **other != token));
+            self.backlogged.extend(self.with_deadline.iter().filter(|other| **other != token));
         }
     }
 
     /// Reports the losses that are due, and polls the pipes whose wait has timed out.
-    fn see_to_timed(&mut self) {
-        if self.timed.is_empty() {
+    fn handle_deadlines(&mut self) {
+        if self.with_deadline.is_empty() {
             return;
         }
         let now = clock::now();
-        let timed = std::mem::take(&mut self.timed);
+        let timed = std::mem::take(&mut self.with_deadline);
         for token in timed {
             let Some(splitter) = self.splitters.get_mut(&token) else { continue };
-            splitter.say_if_due(now);
-            match splitter.due() {
-                Some(due) if due <= now => self.look_at(token),
-                Some(_) => drop(self.timed.insert(token)),
+            splitter.report_losses_if_due(now);
+            match splitter.next_deadline() {
+                Some(due) if due <= now => self.poll_pipe(token),
+                Some(_) => drop(self.with_deadline.insert(token)),
                 None => {}
             }
         }

@@ -14,33 +14,33 @@
 //! has its own thread behind a bounded queue. Data that does not fit is dropped and counted, and the loss is
 //! reported in the stream that lacks it.
 
-mod access;
 pub mod availability;
 pub(crate) mod condition;
 pub mod console;
-mod device;
 pub mod fact;
-mod files;
+mod file_writer;
 pub mod format;
 mod line_splitter;
+mod permissions;
+mod sink_thread;
 /// The name of the `format` module in version 0.1.
 #[doc(hidden)]
 pub use format as words;
 mod diagnostics;
+mod event_store;
 pub mod history;
 mod journal;
 pub mod kinds;
 mod last_lines;
-mod ledger;
 mod log_file;
 mod logger;
 mod mounts;
-mod older;
 mod packed;
 mod rate;
 pub mod recent;
 mod ring;
 mod rotate;
+mod rotated_files;
 mod sinks;
 pub(crate) mod spans;
 pub mod steady;
@@ -68,17 +68,17 @@ use crate::os::pipe::LogPipe;
 use crate::os::{Os, clock};
 use crate::plan::{Output, Probe, WorkerPlan};
 use crate::settings::Settings;
+use event_store::EventStore;
 use fact::FactLine;
 use kinds::FactKind;
 use last_lines::LineTimes;
-use ledger::Ledger;
 use line_splitter::LineSplitter;
 use logger::Logger;
-use recent::Recent;
+use recent::RecentEvents;
 use ring::Ring;
 use sinks::Sinks;
 pub use stream::Stream;
-use stream::{Intake, Name, Source};
+use stream::{PipeReader, Source, StreamName};
 #[cfg(feature = "full")]
 use tally::{Counts, Tally};
 use view::View;
@@ -87,7 +87,7 @@ use why::{Known, Why};
 /// The number of events or lines by which a follower may lag before it misses some.
 const FOLLOWER_QUEUE: usize = 1024;
 /// The most events, and the most bytes of encoded events, for which a batch preallocates memory.
-const MANY: (usize, usize) = (64, 16 << 10);
+const MAX_PREALLOCATION: (usize, usize) = (64, 16 << 10);
 /// The longest time that a request waits for the logger or the sinks.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -163,12 +163,12 @@ pub struct Record(Arc<Inner>);
 struct Inner {
     places: Places,
     os: Option<Os>,
-    ledger: Mutex<Ledger>,
+    store: Mutex<EventStore>,
     #[cfg(feature = "full")]
     tally: Mutex<Tally>,
-    recent: Mutex<Recent>,
+    recent: Mutex<RecentEvents>,
     /// Events that are in memory but have not been passed to the sinks yet.
-    fresh: Mutex<Fresh>,
+    pending: Mutex<PendingEvents>,
     facts: broadcast::Sender<Arc<FactLine>>,
     streams: Mutex<Streams>,
     lines: broadcast::Sender<Arc<Line>>,
@@ -178,18 +178,19 @@ struct Inner {
 
 /// A batch of events, together with their encoding as history lines.
 #[derive(Debug, Default)]
-struct Fresh {
+struct PendingEvents {
     facts: Vec<FactLine>,
     lines: Vec<u8>,
     /// The event count and encoded size of the previous batch. They are used to preallocate, because batches
     /// are similar during a burst of restarts.
-    usual: (usize, usize),
+    previous_size: (usize, usize),
 }
 
-impl Fresh {
+impl PendingEvents {
     fn take(&mut self) -> (Vec<FactLine>, Vec<u8>) {
         if !self.facts.is_empty() {
-            self.usual = (self.facts.len().min(MANY.0), self.lines.len().min(MANY.1));
+            self.previous_size =
+                (self.facts.len().min(MAX_PREALLOCATION.0), self.lines.len().min(MAX_PREALLOCATION.1));
         }
         (std::mem::take(&mut self.facts), std::mem::take(&mut self.lines))
     }
@@ -200,14 +201,14 @@ struct Streams {
     /// The sources by pipe name. The pipe of standard output is named after the service's path.
     by_path: BTreeMap<Arc<str>, Arc<Source>>,
     /// The logger token that was assigned last.
-    last: u64,
+    last_token: u64,
     /// The times that the previous daemon saved, for pipes that are not open yet.
     saved: LineTimes,
 }
 
 impl Streams {
     /// Returns the sources at or below any of `paths`, or all sources if `paths` is empty.
-    fn of(&self, paths: &[String]) -> impl Iterator<Item = &Arc<Source>> {
+    fn within(&self, paths: &[String]) -> impl Iterator<Item = &Arc<Source>> {
         self.by_path.values().filter(move |source| {
             paths.is_empty() || paths.iter().any(|path| format::is_within(&source.path, path))
         })
@@ -220,19 +221,19 @@ impl Record {
     ///
     /// If `os` is given, the keeper shares the log pipes and drains them while no daemon is running.
     pub fn open(places: Places, os: Option<Os>) -> io::Result<Record> {
-        let back = Back::default();
+        let back = EventCallback::default();
         let logger = Arc::new(Logger::start()?);
         let settings = &places.settings;
-        let mut ledger = Ledger::new(settings);
-        let (recent, earlier) = Recent::open(&places.run, settings.memory_facts.0, &mut ledger);
+        let mut ledger = EventStore::new(settings);
+        let (recent, earlier) = RecentEvents::open(&places.run, settings.memory_facts.0, &mut ledger);
         let inner = Arc::new(Inner {
             sinks: Arc::new(Sinks::start(&places, &logger, &back)?),
             logger,
-            ledger: Mutex::new(ledger),
+            store: Mutex::new(ledger),
             #[cfg(feature = "full")]
             tally: Mutex::default(),
             recent: Mutex::new(recent),
-            fresh: Mutex::default(),
+            pending: Mutex::default(),
             streams: Mutex::new(Streams { saved: LineTimes::take(&places.run), ..Streams::default() }),
             places,
             os,
@@ -241,9 +242,9 @@ impl Record {
         });
         let _ = back.0.set(Arc::downgrade(&inner));
         let follows = !earlier.is_empty();
-        inner.sinks.earlier(earlier);
+        inner.sinks.catch_up_history(earlier);
         if let Some(os) = &inner.os {
-            tokio::spawn(take_over(os.clone(), Arc::downgrade(&inner.logger)));
+            tokio::spawn(resume_after_keeper(os.clone(), Arc::downgrade(&inner.logger)));
         }
         let text =
             format!("daemon started, woodward {}, pid {}", env!("CARGO_PKG_VERSION"), std::process::id());
@@ -253,32 +254,32 @@ impl Record {
             None => started,
         };
         // `follows` means that event and incident numbers continue from an earlier daemon.
-        inner.fact(if follows { started.with("follows", true) } else { started });
-        inner.keep();
+        inner.record_event(if follows { started.with("follows", true) } else { started });
+        inner.flush_events();
         Ok(Record(inner))
     }
 
     /// Records an event and assigns its `seq`. The event is in memory at once, and reaches the sinks with the
     /// next [`Record::keep`].
     pub fn fact(&self, line: FactLine) {
-        self.0.fact(line);
+        self.0.record_event(line);
     }
 
     /// Passes the events recorded since the last call to the run state, the history and the journal. The
     /// dispatcher calls this once per turn, before it answers any request, so that a batch of events costs
     /// one system call per destination.
     pub fn keep(&self) {
-        self.0.keep();
+        self.0.flush_events();
     }
 
     /// Returns the events in memory at or below `path`, oldest first. An empty path selects all.
     pub fn facts(&self, path: &str) -> Vec<Arc<FactLine>> {
-        lock(&self.0.ledger).within(path).into_iter().map(Arc::new).collect()
+        lock(&self.0.store).within(path).into_iter().map(Arc::new).collect()
     }
 
     /// Like [`Record::facts`], but corrects the timestamps for later changes of the wall clock.
     pub fn steady_facts(&self, path: &str) -> Vec<Arc<FactLine>> {
-        lock(&self.0.ledger).steady_within(path).into_iter().map(Arc::new).collect()
+        lock(&self.0.store).within_clock_corrected(path).into_iter().map(Arc::new).collect()
     }
 
     /// Returns the events of all daemons from the history, or the events in memory if there is no history.
@@ -296,37 +297,37 @@ impl Record {
         };
         match read {
             Some(Ok(facts)) if !facts.is_empty() => facts,
-            _ => lock(&self.0.ledger).within(""),
+            _ => lock(&self.0.store).within(""),
         }
     }
 
     /// Returns the `tracing` dispatcher for woodward's own diagnostics, which the daemon installs globally.
     pub fn diagnostics(&self) -> tracing::Dispatch {
-        self.0.sinks.own()
+        self.0.sinks.diagnostics()
     }
 
     /// Returns the highest known incident number of this or an earlier daemon of this boot. New incidents
     /// must have higher numbers.
     pub fn last_incident(&self) -> u64 {
-        lock(&self.0.ledger).last_incident()
+        lock(&self.0.store).last_incident()
     }
 
     /// Returns the sequence number up to which this or an earlier daemon of this boot has sent alerts.
     #[cfg(feature = "full")]
-    pub(crate) fn told(&self) -> Option<u64> {
-        recent::told(&self.0.places.run)
+    pub(crate) fn last_alerted_seq(&self) -> Option<u64> {
+        recent::last_alerted_seq(&self.0.places.run)
     }
 
     /// Stores that alerts have been sent for all events up to `seq`.
     #[cfg(feature = "full")]
-    pub(crate) fn set_told(&self, seq: u64) {
-        recent::set_told(&self.0.places.run, seq);
+    pub(crate) fn set_last_alerted_seq(&self, seq: u64) {
+        recent::set_last_alerted_seq(&self.0.places.run, seq);
     }
 
     /// Returns the counters of one child since this daemon started.
     #[cfg(feature = "full")]
     pub fn counts(&self, path: &str) -> Counts {
-        lock(&self.0.tally).of(path)
+        lock(&self.0.tally).counts(path)
     }
 
     /// Subscribes to future events.
@@ -338,11 +339,11 @@ impl Record {
     /// seconds.
     pub fn why(&self, path: &str, view: &View, zone: i32) -> Why {
         let facts = {
-            let ledger = lock(&self.0.ledger);
+            let ledger = lock(&self.0.store);
             let mut incidents: Vec<u64> = ledger.within(path).iter().map(|fact| fact.incident).collect();
             // Incident 0 holds the events that belong to no incident, such as injected faults.
             incidents.push(0);
-            steady::steady(ledger.of_incidents(&incidents))
+            steady::steady(ledger.in_incidents(&incidents))
         };
         let rows: Vec<_> = view.rows().collect();
         let known = Known { path, facts: &facts, rows: &rows, lines: &[], now: clock::wall(), zone };
@@ -352,9 +353,10 @@ impl Record {
     /// Returns the output stream of a child. It is created at the first start and shared by all generations.
     pub fn stream(&self, worker: &WorkerPlan, path: &str) -> io::Result<Stream> {
         let inner = &self.0;
-        let source = inner.source(worker, path, worker.separate_errors.then_some(Name::Output))?;
+        let source =
+            inner.get_or_open_source(worker, path, worker.separate_errors.then_some(StreamName::Stdout))?;
         let errors = match worker.separate_errors {
-            true => inner.source(worker, path, Some(Name::Errors))?,
+            true => inner.get_or_open_source(worker, path, Some(StreamName::Stderr))?,
             false => None,
         };
         Ok(Stream { source, errors, logger: inner.logger.clone() })
@@ -362,7 +364,7 @@ impl Record {
 
     /// Returns whether an earlier daemon left output of this child.
     pub fn has_lines(&self, path: &str) -> bool {
-        [path.to_owned(), Name::Errors.pipe(path)]
+        [path.to_owned(), StreamName::Stderr.pipe_name(path)]
             .iter()
             .any(|pipe| LogPipe::has_lines(&self.0.places.run, pipe))
     }
@@ -378,7 +380,7 @@ impl Record {
     pub fn forget(&self, path: &str) {
         #[cfg(feature = "full")]
         lock(&self.0.tally).forget(path);
-        for pipe in [path.to_owned(), Name::Errors.pipe(path)] {
+        for pipe in [path.to_owned(), StreamName::Stderr.pipe_name(path)] {
             if let Some(source) = lock(&self.0.streams).by_path.remove(pipe.as_str()) {
                 self.0.logger.remove(source.token);
                 LogPipe::remove(&self.0.places.run, &pipe);
@@ -389,20 +391,20 @@ impl Record {
     /// Resolves when [`Record::lines`] has everything that these children have written so far, even if they
     /// have just exited.
     pub async fn read_out(&self, paths: &[String]) {
-        let tokens = lock(&self.0.streams).of(paths).map(|source| source.token).collect();
-        let _ = tokio::time::timeout(TIMEOUT, self.0.logger.read_out(tokens)).await;
+        let tokens = lock(&self.0.streams).within(paths).map(|source| source.token).collect();
+        let _ = tokio::time::timeout(TIMEOUT, self.0.logger.drain(tokens)).await;
     }
 
     /// Returns the last `n` lines of the children at or below `paths`, oldest first.
     pub fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>> {
         let streams = lock(&self.0.streams);
         let (mut lines, mut since) = (Vec::new(), 0);
-        let keep_last = |lines: &mut Vec<(ring::Read, Line)>| {
+        let keep_last = |lines: &mut Vec<(ring::ReadTime, Line)>| {
             // Sort by monotonic time first, because the wall clock may have been set back.
             lines.sort_by_key(|(read, line)| (*read, line.at));
             lines.drain(..lines.len().saturating_sub(n));
         };
-        for source in streams.of(paths) {
+        for source in streams.within(paths) {
             lines.extend(source.last(n, since));
             // With thousands of services, few contribute to the last `n` lines. Raising `since` avoids
             // copying the lines of the others.
@@ -418,7 +420,7 @@ impl Record {
     /// Returns the number of lines of one child that have been dropped.
     pub fn dropped(&self, path: &str) -> u64 {
         let streams = lock(&self.0.streams);
-        let errors = Name::Errors.pipe(path);
+        let errors = StreamName::Stderr.pipe_name(path);
         let both = [path, &errors].into_iter().filter_map(|pipe| streams.by_path.get(pipe));
         both.map(|source| source.dropped.load(Ordering::Relaxed)).sum()
     }
@@ -435,7 +437,7 @@ impl Record {
 
     /// Reopens the log files that were moved or deleted, including those of services that write nothing.
     pub fn look_at_files(&self) {
-        self.0.sinks.look_at_files();
+        self.0.sinks.reopen_moved_files();
     }
 
     /// Flushes all lines and events at daemon shutdown. Waits at most `flush_within` for the sinks, so that a
@@ -443,8 +445,8 @@ impl Record {
     pub async fn close(&self) {
         self.keep();
         self.settled().await;
-        self.0.sinks.last();
-        self.written().await;
+        self.0.sinks.drain_journal();
+        self.wait_for_sinks().await;
     }
 
     /// Saves the times of the last lines for the daemon that replaces this one.
@@ -458,32 +460,32 @@ impl Record {
     pub(crate) async fn flush(&self) {
         self.keep();
         self.settled().await;
-        self.written().await;
+        self.wait_for_sinks().await;
     }
 
-    async fn written(&self) {
+    async fn wait_for_sinks(&self) {
         let _ = tokio::time::timeout(self.0.places.settings.flush_within.0, self.0.sinks.flushed()).await;
     }
 }
 
 /// Makes the logger read all segments each time the keeper hands the log pipes back.
-async fn take_over(os: Os, logger: Weak<Logger>) {
+async fn resume_after_keeper(os: Os, logger: Weak<Logger>) {
     loop {
         os.log_turn().await;
         let Some(logger) = logger.upgrade() else { return };
-        logger.look_at_all();
+        logger.poll_all();
     }
 }
 
 /// A weak reference through which a sink thread records events of its own, such as a write failure.
 #[derive(Clone, Debug, Default)]
-struct Back(Arc<OnceLock<Weak<Inner>>>);
+struct EventCallback(Arc<OnceLock<Weak<Inner>>>);
 
-impl Back {
+impl EventCallback {
     fn note(&self, path: &str, kind: &str, text: String) {
         if let Some(record) = self.0.get().and_then(Weak::upgrade) {
-            record.fact(FactLine::note(clock::wall(), 0, path, 0, kind, text));
-            record.keep();
+            record.record_event(FactLine::note(clock::wall(), 0, path, 0, kind, text));
+            record.flush_events();
         }
     }
 }
@@ -491,41 +493,45 @@ impl Back {
 impl Inner {
     /// Returns the source for one pipe of a child, and creates it on first use. Returns `None` if the output
     /// is not captured.
-    fn source(
+    fn get_or_open_source(
         self: &Arc<Inner>,
         worker: &WorkerPlan,
         path: &str,
-        name: Option<Name>,
+        name: Option<StreamName>,
     ) -> io::Result<Option<Arc<Source>>> {
         // A `ready.log` probe needs the output even if it is otherwise discarded.
         if worker.output == Output::Null && !matches!(worker.ready, Some(Probe::Log(_))) {
             return Ok(None);
         }
-        let pipe = if name == Some(Name::Errors) { Name::Errors.pipe(path) } else { path.to_owned() };
+        let pipe = if name == Some(StreamName::Stderr) {
+            StreamName::Stderr.pipe_name(path)
+        } else {
+            path.to_owned()
+        };
         let mut streams = lock(&self.streams);
         if let Some(source) = streams.by_path.get(pipe.as_str()) {
-            source.set_ready(worker.ready.as_ref());
+            source.set_ready_probe(worker.ready.as_ref());
             return Ok(Some(source.clone()));
         }
-        let intake = Intake::new(LogPipe::open(&self.places.run, &pipe, self.os.as_ref())?);
+        let intake = PipeReader::new(LogPipe::open(&self.places.run, &pipe, self.os.as_ref())?);
         let mut ring = Ring::new(self.places.settings.memory_lines.bytes());
         // If the old lines cannot be read, they are simply not shown.
         let _ = intake.restore(&mut ring, &streams.saved.remove(&pipe));
-        streams.last += 1;
+        streams.last_token += 1;
         let source = Arc::new(Source {
             path: Arc::from(path),
             name,
-            token: streams.last,
-            intake: Mutex::new(intake),
+            token: streams.last_token,
+            reader: Mutex::new(intake),
             ring: Mutex::new(ring),
             waiters: Mutex::default(),
             dropped: AtomicU64::new(0),
             #[cfg(feature = "full")]
             opened: clock::wall(),
             first_line: AtomicU64::new(0),
-            sinks: self.sinks.of(worker),
+            sinks: self.sinks.for_worker(worker),
         });
-        source.set_ready(worker.ready.as_ref());
+        source.set_ready_probe(worker.ready.as_ref());
         streams.by_path.insert(Arc::from(pipe), source.clone());
         let splitter =
             LineSplitter::new(source.clone(), self.sinks.clone(), self.lines.clone(), worker.log_rate_limit);
@@ -533,21 +539,21 @@ impl Inner {
         Ok(Some(source))
     }
 
-    fn fact(&self, mut line: FactLine) {
+    fn record_event(&self, mut line: FactLine) {
         line.text = crate::secrets::hide(&[], &line.text);
         line.fields.values_mut().for_each(crate::secrets::hide_json);
         #[cfg(feature = "full")]
         lock(&self.tally).count(&line, clock::now());
-        let mut ledger = lock(&self.ledger);
-        line.seq = ledger.next();
+        let mut ledger = lock(&self.store);
+        line.seq = ledger.next_seq();
         // Send under the lock, so that followers and sinks see events in order. A send error only means that
         // there are no followers.
         if self.facts.receiver_count() > 0 {
             let _ = self.facts.send(Arc::new(line.clone()));
         }
-        let mut fresh = lock(&self.fresh);
+        let mut fresh = lock(&self.pending);
         if fresh.facts.is_empty() {
-            let usual = fresh.usual;
+            let usual = fresh.previous_size;
             fresh.facts.reserve(usual.0);
             fresh.lines.reserve(usual.1);
         }
@@ -556,15 +562,15 @@ impl Inner {
         fresh.facts.push(line);
     }
 
-    fn keep(&self) {
+    fn flush_events(&self) {
         // Hold this lock to the end, so that batches from different threads stay in order.
         let mut recent = lock(&self.recent);
-        let (facts, lines) = lock(&self.fresh).take();
+        let (facts, lines) = lock(&self.pending).take();
         if facts.is_empty() {
             return;
         }
         recent.append(&lines);
-        self.sinks.facts(facts, lines);
+        self.sinks.send_events(facts, lines);
     }
 }
 

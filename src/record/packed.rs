@@ -16,67 +16,67 @@ use super::kinds::KINDS;
 
 /// The encoded events of one child, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Packed {
+pub(super) struct PackedEvents {
     bytes: Vec<u8>,
     /// The offset of the oldest event. The bytes before it belong to removed events.
-    from: usize,
+    start: usize,
     count: u32,
     /// The highest sequence number that was ever added.
-    last: u64,
+    max_seq: u64,
 }
 
 /// An encoded event of which only the header has been decoded.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Entry<'p> {
+pub(super) struct PackedEvent<'p> {
     pub(super) path: &'p str,
     pub(super) seq: u64,
     pub(super) incident: u64,
     rest: &'p [u8],
 }
 
-impl Packed {
+impl PackedEvents {
     /// Appends an event.
     pub(super) fn push(&mut self, fact: &FactLine) {
         let mut entry = Vec::with_capacity(128);
         let kind = KINDS.iter().position(|kind| kind.name == fact.kind).map_or(0, |at| at as u64 + 1);
         for number in [fact.seq, fact.incident, fact.at, fact.generation, kind] {
-            put(&mut entry, number);
+            write_varint(&mut entry, number);
         }
         if kind == 0 {
-            put(&mut entry, fact.kind.len() as u64);
+            write_varint(&mut entry, fact.kind.len() as u64);
             entry.extend_from_slice(fact.kind.as_bytes());
         }
         if fact.text == fact.kind {
-            put(&mut entry, 0);
+            write_varint(&mut entry, 0);
         } else {
-            put(&mut entry, fact.text.len() as u64 + 1);
+            write_varint(&mut entry, fact.text.len() as u64 + 1);
             entry.extend_from_slice(fact.text.as_bytes());
         }
         if !fact.fields.is_empty() {
             // Serializing strings, numbers and booleans into memory cannot fail.
             let _ = serde_json::to_writer(&mut entry, &fact.fields);
         }
-        if self.count < FEW {
-            self.bytes.reserve_exact(width(entry.len()) + entry.len());
+        if self.count < EXACT_FIT_COUNT {
+            self.bytes.reserve_exact(varint_len(entry.len()) + entry.len());
         }
-        put(&mut self.bytes, entry.len() as u64);
+        write_varint(&mut self.bytes, entry.len() as u64);
         self.bytes.extend_from_slice(&entry);
         self.count += 1;
-        self.last = self.last.max(fact.seq);
+        self.max_seq = self.max_seq.max(fact.seq);
     }
 
     /// Removes the oldest event.
     pub(super) fn pop_front(&mut self) {
-        let mut rest = &self.bytes[self.from..];
-        if take(&mut rest).is_none() {
+        let mut rest = &self.bytes[self.start..];
+        if read_bytes(&mut rest).is_none() {
             return;
         }
-        self.from = self.bytes.len() - rest.len();
+        self.start = self.bytes.len() - rest.len();
         self.count -= 1;
         // Compact only when half of the buffer is unused, so that the copying is amortized.
-        if self.from > self.bytes.len() / 2 {
-            self.bytes.drain(..self.from);
-            self.from = 0;
+        if self.start > self.bytes.len() / 2 {
+            self.bytes.drain(..self.start);
+            self.start = 0;
         }
     }
 
@@ -87,40 +87,40 @@ impl Packed {
 
     /// Returns the size of the events in bytes.
     pub(super) fn size(&self) -> usize {
-        self.bytes.len() - self.from
+        self.bytes.len() - self.start
     }
 
     /// Returns whether an event with this sequence number is stored.
-    pub(super) fn has(&self, seq: u64) -> bool {
+    pub(super) fn contains(&self, seq: u64) -> bool {
         // Most lookups come in ascending order, so the comparison usually avoids the scan.
-        seq <= self.last && self.iter("").any(|entry| entry.seq == seq)
+        seq <= self.max_seq && self.iter("").any(|entry| entry.seq == seq)
     }
 
     /// Iterates over the events. `path` is the child that they belong to.
-    pub(super) fn iter<'p>(&'p self, path: &'p str) -> impl Iterator<Item = Entry<'p>> {
-        let mut rest = &self.bytes[self.from..];
+    pub(super) fn iter<'p>(&'p self, path: &'p str) -> impl Iterator<Item = PackedEvent<'p>> {
+        let mut rest = &self.bytes[self.start..];
         std::iter::from_fn(move || {
-            let mut rest = take(&mut rest)?;
-            Some(Entry { path, seq: number(&mut rest)?, incident: number(&mut rest)?, rest })
+            let mut rest = read_bytes(&mut rest)?;
+            Some(PackedEvent { path, seq: read_varint(&mut rest)?, incident: read_varint(&mut rest)?, rest })
         })
     }
 }
 
-impl Entry<'_> {
+impl PackedEvent<'_> {
     /// Decodes the whole event.
-    pub(super) fn read(self) -> Option<FactLine> {
+    pub(super) fn decode(self) -> Option<FactLine> {
         let mut rest = self.rest;
-        let (at, generation) = (number(&mut rest)?, number(&mut rest)?);
-        let kind = match number(&mut rest)?.checked_sub(1) {
-            None => text(take(&mut rest)?)?,
+        let (at, generation) = (read_varint(&mut rest)?, read_varint(&mut rest)?);
+        let kind = match read_varint(&mut rest)?.checked_sub(1) {
+            None => utf8_string(read_bytes(&mut rest)?)?,
             Some(at) => KINDS.get(usize::try_from(at).ok()?)?.name.to_owned(),
         };
-        let text = match number(&mut rest)?.checked_sub(1) {
+        let text = match read_varint(&mut rest)?.checked_sub(1) {
             None => kind.clone(),
             Some(length) => {
                 let (found, fields) = rest.split_at_checked(usize::try_from(length).ok()?)?;
                 rest = fields;
-                text(found)?
+                utf8_string(found)?
             }
         };
         let fields = if rest.is_empty() { Default::default() } else { serde_json::from_slice(rest).ok()? };
@@ -131,14 +131,14 @@ impl Entry<'_> {
 
 /// Up to this many events, the buffer has no spare capacity, because most children start once and then keep
 /// running.
-const FEW: u32 = 4;
+const EXACT_FIT_COUNT: u32 = 4;
 
 /// Returns the number of bytes in the varint encoding of `number`.
-fn width(number: usize) -> usize {
+fn varint_len(number: usize) -> usize {
     number.checked_ilog2().unwrap_or(0) as usize / 7 + 1
 }
 
-fn put(bytes: &mut Vec<u8>, mut number: u64) {
+fn write_varint(bytes: &mut Vec<u8>, mut number: u64) {
     while number > 0x7f {
         bytes.push(number as u8 | 0x80);
         number >>= 7;
@@ -146,7 +146,7 @@ fn put(bytes: &mut Vec<u8>, mut number: u64) {
     bytes.push(number as u8);
 }
 
-fn number(bytes: &mut &[u8]) -> Option<u64> {
+fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut found = 0;
     for shift in (0..64).step_by(7) {
         let (&byte, rest) = bytes.split_first()?;
@@ -160,14 +160,14 @@ fn number(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Reads a byte string that is preceded by its length.
-fn take<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
-    let length = usize::try_from(number(bytes)?).ok()?;
+fn read_bytes<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
+    let length = usize::try_from(read_varint(bytes)?).ok()?;
     let (found, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
     Some(found)
 }
 
-fn text(bytes: &[u8]) -> Option<String> {
+fn utf8_string(bytes: &[u8]) -> Option<String> {
     std::str::from_utf8(bytes).ok().map(str::to_owned)
 }
 
@@ -189,30 +189,30 @@ mod tests {
             .collect()
     }
 
-    fn read(packed: &Packed) -> Vec<FactLine> {
-        packed.iter("a/b").map(|entry| entry.read().expect("as it was written")).collect()
+    fn read(packed: &PackedEvents) -> Vec<FactLine> {
+        packed.iter("a/b").map(|entry| entry.decode().expect("as it was written")).collect()
     }
 
     #[test]
-    fn of_few_facts_there_is_room_for_no_more_than_there_are() {
-        let mut packed = Packed::default();
-        for fact in facts().iter().take(FEW as usize) {
+    fn a_buffer_with_few_events_has_no_spare_capacity() {
+        let mut packed = PackedEvents::default();
+        for fact in facts().iter().take(EXACT_FIT_COUNT as usize) {
             packed.push(fact);
             assert_eq!(packed.bytes.capacity(), packed.size());
         }
     }
 
     #[test]
-    fn facts_come_back_as_they_were() {
-        let mut packed = Packed::default();
+    fn events_survive_a_round_trip() {
+        let mut packed = PackedEvents::default();
         facts().iter().for_each(|fact| packed.push(fact));
         assert_eq!(read(&packed), facts());
-        assert!(packed.has(3) && !packed.has(1000));
+        assert!(packed.contains(3) && !packed.contains(1000));
     }
 
     #[test]
-    fn the_oldest_go_first_and_leave_no_room_behind() {
-        let mut packed = Packed::default();
+    fn the_oldest_events_are_removed_first_and_their_space_reclaimed() {
+        let mut packed = PackedEvents::default();
         for round in 0..100 {
             facts().iter().for_each(|fact| packed.push(fact));
             (0..facts().len()).filter(|_| round > 0).for_each(|_| packed.pop_front());

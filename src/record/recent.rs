@@ -10,47 +10,54 @@
 
 use std::path::{Path, PathBuf};
 
+use super::event_store::EventStore;
 use super::fact::FactLine;
 use super::history;
-use super::ledger::Ledger;
-use super::rotate::Rotating;
+use super::rotate::RotatingFile;
 use crate::os::clock;
 
 /// The file of recent events in the run state.
 #[derive(Debug)]
-pub(super) struct Recent {
-    file: Rotating,
+pub(super) struct RecentEvents {
+    file: RotatingFile,
     /// Whether the last append failed. The failure has then been logged.
     failing: bool,
 }
 
 /// An event of an earlier daemon: its JSON, and the fields that identify it in the history.
 #[derive(Clone, Debug)]
-pub(super) struct Earlier {
+pub(super) struct InheritedEvent {
     pub(super) seq: u64,
     pub(super) at: u64,
     pub(super) json: Box<[u8]>,
 }
 
-impl Recent {
+impl RecentEvents {
     /// Opens the file. The events of earlier daemons of this boot are added to the in-memory store, and also
     /// returned, oldest first.
-    pub(super) fn open(run: &Path, bytes: u64, ledger: &mut Ledger) -> (Recent, Vec<Earlier>) {
+    pub(super) fn open(
+        run: &Path,
+        bytes: u64,
+        ledger: &mut EventStore,
+    ) -> (RecentEvents, Vec<InheritedEvent>) {
         let boot = (run.join("facts.boot"), clock::boot().unwrap_or_default());
         if std::fs::read_to_string(&boot.0).ok().as_deref() != Some(&boot.1) {
             // Errors are ignored here, because the first append will then fail too and report it.
-            let old = history::files(&file(run)).into_iter().chain([told_file(run)]);
+            let old = history::files(&events_file(run)).into_iter().chain([alerted_file(run)]);
             old.for_each(|file| drop(std::fs::remove_file(file)));
             let _ = std::fs::create_dir_all(run).and_then(|()| std::fs::write(&boot.0, &boot.1));
         }
         let mut facts = Vec::new();
         let each = |line: FactLine, json: &[u8]| {
-            ledger.take_over(&line);
-            facts.push(Earlier { seq: line.seq, at: line.at, json: json.into() });
+            ledger.restore(&line);
+            facts.push(InheritedEvent { seq: line.seq, at: line.at, json: json.into() });
         };
         // Events that cannot be read are skipped.
-        let _ = history::each(&file(run), each);
-        (Recent { file: Rotating::new(file(run), Some(bytes / 2), 1), failing: false }, facts)
+        let _ = history::for_each_event(&events_file(run), each);
+        (
+            RecentEvents { file: RotatingFile::new(events_file(run), Some(bytes / 2), 1), failing: false },
+            facts,
+        )
     }
 
     /// Appends events in the history's encoding. If that fails, they are still in memory and on their way to
@@ -68,29 +75,29 @@ impl Recent {
 /// Returns the events in a run state, oldest first. No daemon is needed.
 pub fn read(run: &Path) -> Vec<FactLine> {
     let mut facts = Vec::new();
-    let _ = history::each(&file(run), |line, _| facts.push(line));
+    let _ = history::for_each_event(&events_file(run), |line, _| facts.push(line));
     facts
 }
 
 /// Returns the sequence number up to which alerts have been sent, or `None` if none is stored.
 #[cfg(feature = "full")]
-pub(super) fn told(run: &Path) -> Option<u64> {
-    std::fs::read_to_string(told_file(run)).ok()?.parse().ok()
+pub(super) fn last_alerted_seq(run: &Path) -> Option<u64> {
+    std::fs::read_to_string(alerted_file(run)).ok()?.parse().ok()
 }
 
 /// Stores the sequence number up to which alerts have been sent. If that fails, the next daemon repeats them.
 #[cfg(feature = "full")]
-pub(super) fn set_told(run: &Path, seq: u64) {
-    let (file, new) = (told_file(run), run.join("facts.told.new"));
+pub(super) fn set_last_alerted_seq(run: &Path, seq: u64) {
+    let (file, new) = (alerted_file(run), run.join("facts.told.new"));
     // Replace the file atomically, so that the previous value survives if the daemon dies here.
     let _ = std::fs::write(&new, seq.to_string()).and_then(|()| std::fs::rename(&new, file));
 }
 
-fn told_file(run: &Path) -> PathBuf {
+fn alerted_file(run: &Path) -> PathBuf {
     run.join("facts.told")
 }
 
-fn file(run: &Path) -> PathBuf {
+fn events_file(run: &Path) -> PathBuf {
     run.join("facts")
 }
 
@@ -99,11 +106,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_were_told_is_known_though_it_cannot_be_written_anew() {
+    fn the_alert_position_survives_a_failed_update() {
         let dir = tempfile::tempdir().expect("a directory");
-        set_told(dir.path(), 7);
+        set_last_alerted_seq(dir.path(), 7);
         std::os::unix::fs::symlink("/dev/full", dir.path().join("facts.told.new")).expect("a full disk");
-        set_told(dir.path(), 8);
-        assert_eq!(told(dir.path()), Some(7));
+        set_last_alerted_seq(dir.path(), 8);
+        assert_eq!(last_alerted_seq(dir.path()), Some(7));
     }
 }

@@ -8,68 +8,70 @@ use super::Line;
 
 /// The ring holds at most one line per this many bytes of capacity, which limits the overhead of many short
 /// lines.
-const PER_LINE: usize = 64;
+const BYTES_PER_LINE: usize = 64;
 
 /// The last lines of a child, oldest first. When the ring is full, the oldest lines are dropped. They are not
 /// lost, because the sinks have them.
 #[derive(Debug)]
 pub(super) struct Ring {
     /// The maximum number of bytes of text.
-    bound: usize,
+    capacity: usize,
     /// The read time for the lines that are pushed next.
-    read: Read,
+    read_time: ReadTime,
     /// The stored lines, or `None` before the first line.
-    kept: Option<Box<Kept>>,
+    contents: Option<Box<Contents>>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Contents {
     bytes: VecDeque<u8>,
-    lines: VecDeque<Meta>,
+    lines: VecDeque<LineInfo>,
     /// The line that has no newline yet.
-    open: Option<(Meta, Vec<u8>)>,
+    unfinished: Option<(LineInfo, Vec<u8>)>,
 }
 
 /// When a line was read, on the monotonic clock. It counts steps of 64 ms so that it fits into 32 bits. 0
 /// means that an earlier daemon read the line.
-pub(super) type Read = u32;
+pub(super) type ReadTime = u32;
 
 #[derive(Clone, Copy, Debug)]
-struct Meta {
+struct LineInfo {
     seq: u64,
     at: u64,
     generation: u64,
     len: u32,
-    read: Read,
+    read_time: ReadTime,
 }
 
 impl Ring {
     /// Creates an empty ring for `bound` bytes of text.
-    pub(super) fn new(bound: usize) -> Ring {
-        Ring { bound, read: 0, kept: None }
+    pub(super) fn new(capacity: usize) -> Ring {
+        Ring { capacity, read_time: 0, contents: None }
     }
 
     /// Sets the monotonic read time for the lines that are pushed from now on.
-    pub(super) fn read_at(&mut self, now: Time) {
-        self.read = Read::try_from(now.0 >> 6).unwrap_or(Read::MAX).max(1);
+    pub(super) fn set_read_time(&mut self, now: Time) {
+        self.read_time = ReadTime::try_from(now.0 >> 6).unwrap_or(ReadTime::MAX).max(1);
     }
 
     /// Adds a line.
     pub(super) fn push(&mut self, seq: u64, at: u64, generation: u64, text: &[u8]) {
-        let text = &text[..text.len().min(self.bound)];
-        let kept = self.kept.get_or_insert_default();
-        while kept.lines.len() >= self.bound / PER_LINE || kept.bytes.len() + text.len() > self.bound {
+        let text = &text[..text.len().min(self.capacity)];
+        let kept = self.contents.get_or_insert_default();
+        while kept.lines.len() >= self.capacity / BYTES_PER_LINE
+            || kept.bytes.len() + text.len() > self.capacity
+        {
             let Some(oldest) = kept.lines.pop_front() else { break };
             kept.bytes.drain(..oldest.len as usize);
         }
         kept.bytes.extend(text);
         let len = u32::try_from(text.len()).unwrap_or(0);
-        kept.lines.push_back(Meta { seq, at, generation, len, read: self.read });
+        kept.lines.push_back(LineInfo { seq, at, generation, len, read_time: self.read_time });
     }
 
     /// Returns the last lines of a batch that fit into the ring. Earlier lines would be dropped immediately.
-    pub(super) fn worth<'b>(&self, batch: &'b [u8]) -> &'b [u8] {
-        let mut from = batch.len().saturating_sub(self.bound);
+    pub(super) fn fitting_tail<'b>(&self, batch: &'b [u8]) -> &'b [u8] {
+        let mut from = batch.len().saturating_sub(self.capacity);
         if from > 0 {
             // If a single line is larger than the ring, keep its end.
             let first =
@@ -78,24 +80,24 @@ impl Ring {
         }
         let mut newlines = memchr::memrchr_iter(b'\n', &batch[from..]);
         // Find the newline before the last lines that fit.
-        match newlines.nth(self.bound / PER_LINE) {
+        match newlines.nth(self.capacity / BYTES_PER_LINE) {
             Some(before) => &batch[from + before + 1..],
             None => &batch[from..],
         }
     }
 
     /// Sets the unfinished line. Empty text means that there is none.
-    pub(super) fn set_open(&mut self, seq: u64, at: u64, generation: u64, text: &[u8]) {
-        let meta = Meta { seq, at, generation, len: 0, read: self.read };
+    pub(super) fn set_unfinished(&mut self, seq: u64, at: u64, generation: u64, text: &[u8]) {
+        let meta = LineInfo { seq, at, generation, len: 0, read_time: self.read_time };
         let open = (!text.is_empty()).then(|| (meta, text.to_vec()));
-        if open.is_some() || self.kept.is_some() {
-            self.kept.get_or_insert_default().open = open;
+        if open.is_some() || self.contents.is_some() {
+            self.contents.get_or_insert_default().unfinished = open;
         }
     }
 
     /// Returns the last `n` lines read at or after `since`, oldest first. The unfinished line is included.
-    pub(super) fn last(&self, n: usize, since: Read, path: &str) -> Vec<(Read, Line)> {
-        let line = |meta: &Meta, text: &[u8]| {
+    pub(super) fn last(&self, n: usize, since: ReadTime, path: &str) -> Vec<(ReadTime, Line)> {
+        let line = |meta: &LineInfo, text: &[u8]| {
             let line = Line {
                 seq: meta.seq,
                 at: meta.at,
@@ -104,12 +106,13 @@ impl Ring {
                 text: String::from_utf8_lossy(text).into_owned(),
                 stream: None,
             };
-            (meta.read, line)
+            (meta.read_time, line)
         };
-        let Some(kept) = &self.kept else { return Vec::new() };
-        let mut found: Vec<(Read, Line)> = kept.open.iter().map(|(meta, text)| line(meta, text)).collect();
+        let Some(kept) = &self.contents else { return Vec::new() };
+        let mut found: Vec<(ReadTime, Line)> =
+            kept.unfinished.iter().map(|(meta, text)| line(meta, text)).collect();
         let mut end = kept.bytes.len();
-        let later = kept.lines.iter().rev().take_while(|meta| meta.read >= since);
+        let later = kept.lines.iter().rev().take_while(|meta| meta.read_time >= since);
         for meta in later.take(n.saturating_sub(found.len())) {
             let start = end - meta.len as usize;
             let text: Vec<u8> = kept.bytes.range(start..end).copied().collect();
@@ -133,11 +136,11 @@ mod tests {
     use super::*;
 
     const BYTES: usize = 64 << 10;
-    const LINES: usize = BYTES / PER_LINE;
+    const LINES: usize = BYTES / BYTES_PER_LINE;
 
     /// Returns the number of bytes and the number of lines.
     fn size(ring: &Ring) -> (usize, usize) {
-        ring.kept.as_ref().map_or((0, 0), |kept| (kept.bytes.len(), kept.lines.len()))
+        ring.contents.as_ref().map_or((0, 0), |kept| (kept.bytes.len(), kept.lines.len()))
     }
 
     fn texts(ring: &Ring, n: usize) -> Vec<String> {
@@ -152,10 +155,10 @@ mod tests {
         }
         assert_eq!(texts(&ring, 10), ["one", "two"]);
         assert_eq!(texts(&ring, 1), ["two"]);
-        ring.set_open(2, 0, 1, b"thr");
+        ring.set_unfinished(2, 0, 1, b"thr");
         assert_eq!(texts(&ring, 2), ["two", "thr"]);
         assert!(ring.contains(1, "hr") && !ring.contains(2, "hr"));
-        ring.set_open(2, 0, 1, b"");
+        ring.set_unfinished(2, 0, 1, b"");
         assert_eq!(texts(&ring, 0), [""; 0]);
     }
 
@@ -176,14 +179,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_tail_of_a_batch_is_worth_pushing() {
+    fn only_the_tail_of_a_large_batch_is_kept() {
         let batch = b"0123456789\n".repeat(BYTES / 5);
-        let tail = Ring::new(BYTES).worth(&batch);
+        let tail = Ring::new(BYTES).fitting_tail(&batch);
         assert_eq!(tail.iter().filter(|byte| **byte == b'\n').count(), LINES);
         assert_eq!(&tail[..3], b"012");
-        assert_eq!(Ring::new(BYTES).worth(b"a\nb\n"), b"a\nb\n");
+        assert_eq!(Ring::new(BYTES).fitting_tail(b"a\nb\n"), b"a\nb\n");
         let long = [vec![b'x'; 2 * BYTES], b"\nend\n".to_vec()].concat();
-        assert_eq!(Ring::new(BYTES).worth(&long), b"end\n");
-        assert_eq!(Ring::new(BYTES).worth(&long[..long.len() - 4]).len(), BYTES);
+        assert_eq!(Ring::new(BYTES).fitting_tail(&long), b"end\n");
+        assert_eq!(Ring::new(BYTES).fitting_tail(&long[..long.len() - 4]).len(), BYTES);
     }
 }

@@ -8,53 +8,53 @@ use std::sync::{Arc, Mutex, Weak};
 
 use tracing::Dispatch;
 
-use super::console::{self, Console, Out};
-use super::device::Device;
+use super::console::{self, Console, StdStream};
 use super::diagnostics::Diagnostics;
 use super::fact::FactLine;
-use super::files::{self, Files};
-use super::journal::{self, Journal};
+use super::file_writer::{self, FileWriter};
+use super::journal::{self, JournalWriter};
 use super::log_file::LogFile;
 use super::logger::Logger;
-use super::recent::Earlier;
+use super::recent::InheritedEvent;
+use super::sink_thread::SinkThread;
 use super::stream::{Batch, Sink};
-use super::{Back, Places, history, lock, mounts};
+use super::{EventCallback, Places, history, lock, mounts};
 use crate::plan::{Output, WorkerPlan};
 use crate::settings;
 
-type ToDisk = Arc<Device<files::Job>>;
+type FileThread = Arc<SinkThread<file_writer::Job>>;
 
 /// The sink threads of this daemon.
 #[derive(Debug)]
 pub(super) struct Sinks {
-    journal: Option<Arc<Device<journal::Job>>>,
-    console: Arc<Device<console::Job>>,
+    journal: Option<Arc<SinkThread<journal::Job>>>,
+    console: Arc<SinkThread<console::Job>>,
     /// Whether woodward may write to the console when the tree file does not ask for it. It is false when
     /// woodward is embedded.
-    ours: bool,
+    owns_console: bool,
     /// Whether the console is a terminal. It then gets the same lines and events as the journal.
     terminal: bool,
     /// The thread that writes the history.
-    history: Option<Device<files::Job>>,
+    history: Option<SinkThread<file_writer::Job>>,
     /// The threads that write log files, by mount point.
-    files: Mutex<BTreeMap<PathBuf, ToDisk>>,
+    files: Mutex<BTreeMap<PathBuf, FileThread>>,
     /// The log files that are in use, by path.
-    logs: Mutex<BTreeMap<PathBuf, (Weak<LogFile>, ToDisk)>>,
-    bound: usize,
+    logs: Mutex<BTreeMap<PathBuf, (Weak<LogFile>, FileThread)>>,
+    queue_capacity: usize,
     logger: Weak<Logger>,
-    back: Back,
+    callback: EventCallback,
     /// The number of events and diagnostics that the journal's queue refused.
     unsent: Arc<AtomicU64>,
     /// The subscriber for woodward's own diagnostics.
-    own: Dispatch,
+    diagnostics: Dispatch,
 }
 
 impl Sinks {
     /// Starts the threads for the console and, if they are in use, the journal and the history.
-    pub(super) fn start(places: &Places, logger: &Arc<Logger>, back: &Back) -> io::Result<Sinks> {
-        let room = || room(Arc::downgrade(logger));
+    pub(super) fn start(places: &Places, logger: &Arc<Logger>, back: &EventCallback) -> io::Result<Sinks> {
+        let room = || space_callback(Arc::downgrade(logger));
         let settings = &places.settings;
-        let bound = settings.memory_queue.bytes();
+        let queue_capacity = settings.memory_queue.bytes();
         let unsent = Arc::new(AtomicU64::new(0));
         let wanted = match settings.journal {
             settings::Journal::Auto => places.journal.exists(),
@@ -62,59 +62,62 @@ impl Sinks {
             settings::Journal::Off => false,
         };
         let journal = match wanted {
-            true => Some(Journal::open(&places.journal, unsent.clone(), back.clone())?),
+            true => Some(JournalWriter::open(&places.journal, unsent.clone(), back.clone())?),
             false => None,
         };
-        let journal = journal.map(|journal| Device::start("journal", bound, journal, room())).transpose()?;
+        let journal = journal
+            .map(|journal| SinkThread::start("journal", queue_capacity, journal, room()))
+            .transpose()?;
         let journal = journal.map(Arc::new);
         let history = places.history.as_deref().map(|history| history::open(history, settings));
-        let history = history.map(|history| Files::of_history(history, bound, back.clone()));
-        let history = history.map(|files| Device::start("history", bound, files, room())).transpose()?;
+        let history = history.map(|history| FileWriter::for_history(history, queue_capacity, back.clone()));
+        let history =
+            history.map(|files| SinkThread::start("history", queue_capacity, files, room())).transpose()?;
         let console = Console::new(settings.format);
-        let ours = places.console;
-        let terminal = ours && console.is_terminal();
-        let console = Arc::new(Device::start("console", bound, console, room())?);
-        let looked_at = Some(console.clone()).filter(|_| terminal || (ours && journal.is_none()));
+        let owns_console = places.console;
+        let terminal = owns_console && console.is_terminal();
+        let console = Arc::new(SinkThread::start("console", queue_capacity, console, room())?);
+        let looked_at = Some(console.clone()).filter(|_| terminal || (owns_console && journal.is_none()));
         let to = journal.as_ref().map(|journal| (journal.clone(), unsent.clone()));
         let own = Diagnostics::new(to, looked_at, settings.log_level);
         Ok(Sinks {
             unsent,
-            own: Dispatch::new(own),
+            diagnostics: Dispatch::new(own),
             journal,
-            ours,
+            owns_console,
             terminal,
             console,
             history,
             files: Mutex::default(),
             logs: Mutex::default(),
-            bound,
+            queue_capacity,
             logger: Arc::downgrade(logger),
-            back: back.clone(),
+            callback: back.clone(),
         })
     }
 
     /// Returns the sinks for a worker's `output` key, given the destinations that are available.
-    pub(super) fn of(&self, worker: &WorkerPlan) -> Vec<Sink> {
+    pub(super) fn for_worker(&self, worker: &WorkerPlan) -> Vec<Sink> {
         match &worker.output {
             Output::Null => Vec::new(),
-            Output::Inherit => vec![Sink::Console(Out::Output)],
-            Output::Auto | Output::Journal if self.journal.is_none() && !self.ours => Vec::new(),
-            Output::Auto | Output::Journal if self.journal.is_none() => vec![Sink::Console(Out::Error)],
-            Output::Auto if self.terminal => vec![Sink::Journal, Sink::Console(Out::Error)],
+            Output::Inherit => vec![Sink::Console(StdStream::Output)],
+            Output::Auto | Output::Journal if self.journal.is_none() && !self.owns_console => Vec::new(),
+            Output::Auto | Output::Journal if self.journal.is_none() => vec![Sink::Console(StdStream::Error)],
+            Output::Auto if self.terminal => vec![Sink::Journal, Sink::Console(StdStream::Error)],
             Output::Auto | Output::Journal => vec![Sink::Journal],
-            Output::File { file, max_size, keep } => match self.log(file) {
-                Ok((log, device)) => vec![Sink::File(log.share(worker, *max_size, *keep), device)],
+            Output::File { file, max_size, keep } => match self.get_or_open_log(file) {
+                Ok((log, device)) => vec![Sink::File(log.add_writer(worker, *max_size, *keep), device)],
                 Err(error) => {
                     let text = format!("cannot start a thread for {}: {error}", file.display());
-                    self.back.note("", "output_lost", text);
-                    vec![Sink::Console(Out::Error)]
+                    self.callback.note("", "output_lost", text);
+                    vec![Sink::Console(StdStream::Error)]
                 }
             },
         }
     }
 
     /// Returns the log file at this path and its thread. Other services may already write to it.
-    fn log(&self, file: &Path) -> io::Result<(Arc<LogFile>, ToDisk)> {
+    fn get_or_open_log(&self, file: &Path) -> io::Result<(Arc<LogFile>, FileThread)> {
         let mut logs = lock(&self.logs);
         // Prune only occasionally. With thousands of services, pruning every time takes as long as starting
         // them.
@@ -126,46 +129,51 @@ impl Sinks {
         {
             return Ok((log, device.clone()));
         }
-        let device = self.device_of(file)?;
+        let device = self.thread_for(file)?;
         let log = Arc::new(LogFile::new(file.to_owned()));
         logs.insert(file.to_owned(), (Arc::downgrade(&log), device.clone()));
         Ok((log, device))
     }
 
     /// Asks every log file to reopen itself if it has been moved or deleted.
-    pub(super) fn look_at_files(&self) {
+    pub(super) fn reopen_moved_files(&self) {
         for (log, device) in lock(&self.logs).values() {
             if let Some(log) = log.upgrade() {
-                device.send(files::Job::Look(log), 0);
+                device.send(file_writer::Job::Reopen(log), 0);
             }
         }
     }
 
     /// Returns the thread for the file system that contains `file`, and starts it if necessary. The file
     /// system is not accessed, because it may hang.
-    fn device_of(&self, file: &Path) -> io::Result<ToDisk> {
-        let mount = mounts::of(file);
+    fn thread_for(&self, file: &Path) -> io::Result<FileThread> {
+        let mount = mounts::mount_point(file);
         let mut devices = lock(&self.files);
         if let Some(device) = devices.get(&mount) {
             return Ok(device.clone());
         }
-        let work = Files::new(self.back.clone());
-        let device = Arc::new(Device::start("files", self.bound, work, room(self.logger.clone()))?);
+        let work = FileWriter::new(self.callback.clone());
+        let device = Arc::new(SinkThread::start(
+            "files",
+            self.queue_capacity,
+            work,
+            space_callback(self.logger.clone()),
+        )?);
         devices.insert(mount, device.clone());
         Ok(device)
     }
 
     /// Returns whether all of these sinks would accept lines now.
-    pub(super) fn have_room(&self, sinks: &[Sink]) -> bool {
+    pub(super) fn have_space(&self, sinks: &[Sink]) -> bool {
         sinks.iter().all(|sink| match sink {
-            Sink::Journal => self.journal.as_ref().is_none_or(|journal| journal.has_room()),
-            Sink::Console(_) => self.console.has_room(),
-            Sink::File(_, device) => device.has_room(),
+            Sink::Journal => self.journal.as_ref().is_none_or(|journal| journal.has_space()),
+            Sink::Console(_) => self.console.has_space(),
+            Sink::File(_, device) => device.has_space(),
         })
     }
 
     /// Queues a batch for all sinks of its child. Returns the number of lines that were refused.
-    pub(super) fn pass(&self, batch: Batch) -> u64 {
+    pub(super) fn send_lines(&self, batch: Batch) -> u64 {
         let bytes = batch.bytes.len();
         // Losing a piece of a long line counts as one lost line.
         let lines = batch.lines.max(u64::from(bytes > 0));
@@ -179,7 +187,7 @@ impl Sinks {
                 },
                 Sink::Console(out) => self.console.send(console::Job::Lines(*out, batch.clone()), bytes),
                 Sink::File(share, device) => {
-                    device.send(files::Job::Lines(share.clone(), batch.clone()), bytes)
+                    device.send(file_writer::Job::Lines(share.clone(), batch.clone()), bytes)
                 }
             };
             lost += if taken { 0 } else { lines };
@@ -189,18 +197,18 @@ impl Sinks {
 
     /// Adds to the history those events of earlier daemons of this boot that it lacks. They are given oldest
     /// first.
-    pub(super) fn earlier(&self, facts: Vec<Earlier>) {
+    pub(super) fn catch_up_history(&self, facts: Vec<InheritedEvent>) {
         if let Some(history) = &self.history {
-            history.send(files::Job::Earlier(facts), 0);
+            history.send(file_writer::Job::CatchUp(facts), 0);
         }
     }
 
     /// Queues events for the history, the journal and the console. `lines` is their encoding for the history.
     /// Events that a queue refuses are still in memory. Losses on the console are not counted.
-    pub(super) fn facts(&self, facts: Vec<FactLine>, lines: Vec<u8>) {
+    pub(super) fn send_events(&self, facts: Vec<FactLine>, lines: Vec<u8>) {
         let (count, bytes) = (facts.len() as u64, lines.len());
         if let Some(history) = &self.history {
-            history.send(files::Job::Facts(lines), bytes);
+            history.send(file_writer::Job::Facts(lines), bytes);
         }
         let facts = Arc::new(facts);
         if let Some(journal) = &self.journal
@@ -208,20 +216,20 @@ impl Sinks {
         {
             self.unsent.fetch_add(count, Ordering::Relaxed);
         }
-        if self.terminal || (self.ours && self.journal.is_none()) {
+        if self.terminal || (self.owns_console && self.journal.is_none()) {
             self.console.send(console::Job::Facts(facts), bytes);
         }
     }
 
     /// Returns the subscriber for woodward's own diagnostics.
-    pub(super) fn own(&self) -> Dispatch {
-        self.own.clone()
+    pub(super) fn diagnostics(&self) -> Dispatch {
+        self.diagnostics.clone()
     }
 
     /// Makes the next flush wait until journald has processed all records. Call this after the last record.
-    pub(super) fn last(&self) {
+    pub(super) fn drain_journal(&self) {
         if let Some(journal) = &self.journal {
-            journal.send(journal::Job::Last, 0);
+            journal.send(journal::Job::Drain, 0);
         }
     }
 
@@ -253,10 +261,10 @@ impl Sinks {
 }
 
 /// Returns the callback with which a sink thread tells the logger that it has space again.
-fn room(logger: Weak<Logger>) -> impl Fn() + Send + 'static {
+fn space_callback(logger: Weak<Logger>) -> impl Fn() + Send + 'static {
     move || {
         if let Some(logger) = logger.upgrade() {
-            logger.look_at_blocked();
+            logger.poll_blocked();
         }
     }
 }

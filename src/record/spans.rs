@@ -31,7 +31,7 @@ pub(super) struct Spans(pub(super) Vec<Span>);
 
 impl Spans {
     /// Records that lines with the time `at` were written at `offset`.
-    pub(super) fn note(&mut self, inode: u64, offset: u64, at: u64) {
+    pub(super) fn record(&mut self, inode: u64, offset: u64, at: u64) {
         match self.0.last() {
             Some(last) if last.inode == inode && last.offset < offset && last.latest == at => return,
             Some(last) if last.inode == inode && last.offset < offset => {}
@@ -65,7 +65,7 @@ mod tests {
     #[test]
     fn a_week_of_output_fits_and_keeps_its_precision() {
         let (mut spans, seconds) = (Spans::default(), 7 * 86_400);
-        (0..seconds).for_each(|second| spans.note(1, second * 10, second * 1000));
+        (0..seconds).for_each(|second| spans.record(1, second * 10, second * 1000));
         assert!(spans.0.len() < CAPACITY.0 && spans.0[0].offset == 0);
         for span in &spans.0 {
             assert_eq!(span.earliest, span.offset * 100);
@@ -77,7 +77,7 @@ mod tests {
     fn a_truncated_file_loses_its_spans() {
         let mut spans = Spans::default();
         for (inode, offset, at) in [(1, 0, 1), (2, 0, 2), (2, 50, 3), (2, 0, 4)] {
-            spans.note(inode, offset, at);
+            spans.record(inode, offset, at);
         }
         assert_eq!(
             spans.0.iter().map(|span| (span.inode, span.earliest)).collect::<Vec<_>>(),

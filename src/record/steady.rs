@@ -7,20 +7,20 @@ use super::fact::FactLine;
 use super::kinds::FactKind;
 
 /// The event field with the size of the jump in milliseconds. It is negative if the clock was set back.
-const BY: &str = "by_ms";
+const JUMP_FIELD: &str = "by_ms";
 
 /// Returns the event that reports a clock jump of `by` milliseconds.
 pub fn clock_set(at: u64, by: i64) -> FactLine {
     let time = super::format::about(std::time::Duration::from_millis(by.unsigned_abs()));
     let way = if by < 0 { "back" } else { "forward" };
     let text = format!("the clock of this host was set {way} by {time}");
-    FactLine::note(at, 0, "", 0, "clock_set", text).with(BY, by)
+    FactLine::note(at, 0, "", 0, "clock_set", text).with(JUMP_FIELD, by)
 }
 
 /// Converts all timestamps to the clock as it was at the last event of the same boot. Boots are handled
 /// separately, because each begins with its own, often wrong, time.
 pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
-    let mut boots = boots(&facts);
+    let mut boots = boot_starts(&facts);
     let mut by = 0i64;
     for (n, fact) in facts.iter_mut().enumerate().rev() {
         fact.at = fact.at.saturating_add_signed(by);
@@ -28,7 +28,7 @@ pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
             fact.fields.insert("until".to_owned(), until.saturating_add_signed(by).into());
         }
         if fact.is(FactKind::ClockSet) {
-            by += fact.fields.get(BY).and_then(serde_json::Value::as_i64).unwrap_or(0);
+            by += fact.fields.get(JUMP_FIELD).and_then(serde_json::Value::as_i64).unwrap_or(0);
         }
         if boots.pop_if(|begin| *begin == n).is_some() {
             by = 0;
@@ -38,7 +38,7 @@ pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
 }
 
 /// Returns the index of the first event of each boot, except for the first boot.
-fn boots(facts: &[FactLine]) -> Vec<usize> {
+fn boot_starts(facts: &[FactLine]) -> Vec<usize> {
     let started = facts.iter().enumerate().filter(|(_, fact)| fact.is(FactKind::DaemonStarted));
     let known: Vec<(usize, &str)> = started.filter_map(|(n, fact)| Some((n, fact.word("boot")?))).collect();
     known.windows(2).filter(|two| two[0].1 != two[1].1).map(|two| two[1].0).collect()
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lies_between_two_facts_is_what_has_gone_by() {
+    fn corrected_timestamps_differ_by_the_elapsed_time() {
         let note = |at, kind: &str| FactLine::note(at, 1, "t/a", 1, kind, String::new());
         let hour = 3_600_000u64;
         let facts = vec![
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_put_right_after_each_boot_moves_nothing_of_the_boots_before() {
+    fn a_clock_change_does_not_affect_earlier_boots() {
         let note = |at, kind: &str| FactLine::note(at, 1, "t/a", 1, kind, String::new());
         let hour = 3_600_000u64;
         let started = |at, boot: &str| note(at, "daemon_started").with("boot", boot);

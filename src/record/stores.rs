@@ -77,7 +77,7 @@ impl Record {
                 *writers.entry(&share.log.path).or_default() += 1;
             }
         }
-        for source in streams.of(paths) {
+        for source in streams.within(paths) {
             let first_line = Some(source.first_line.load(Ordering::Relaxed)).filter(|at| *at > 0);
             let (path, stream) = (source.path.to_string(), source.stream());
             let mut store = Store { path, stream, opened: source.opened, first_line, ..Store::default() };

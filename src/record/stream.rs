@@ -18,12 +18,12 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 
-use super::console::Out;
-use super::device::Device;
-use super::files;
-use super::log_file::Share;
+use super::console::StdStream;
+use super::file_writer;
+use super::log_file::LogFileHandle;
 use super::logger::Logger;
-use super::ring::{Read, Ring};
+use super::ring::{ReadTime, Ring};
+use super::sink_thread::SinkThread;
 use super::{Line, lock};
 use crate::os::pipe::LogPipe;
 use crate::plan::{Probe, Stamp};
@@ -40,22 +40,22 @@ pub struct Stream {
 
 /// Identifies standard output or standard error when the two are kept separate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Name {
-    Output,
-    Errors,
+pub(super) enum StreamName {
+    Stdout,
+    Stderr,
 }
 
-impl Name {
-    pub(super) fn word(self) -> &'static str {
+impl StreamName {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
-            Name::Output => "stdout",
-            Name::Errors => "stderr",
+            StreamName::Stdout => "stdout",
+            StreamName::Stderr => "stderr",
         }
     }
 
     /// Returns the name of this stream's pipe, which cannot collide with the path of a child.
-    pub(super) fn pipe(self, path: &str) -> String {
-        format!("{path}+{}", self.word())
+    pub(super) fn pipe_name(self, path: &str) -> String {
+        format!("{path}+{}", self.as_str())
     }
 }
 
@@ -72,7 +72,7 @@ impl Stream {
 
     /// Attributes all further output to this generation. Output so far belongs to the previous one.
     pub fn begin(&self, generation: u64, incident: u64) {
-        self.mark(|_| Turn { generation, incident, ended: false });
+        self.mark(|_| OutputOrigin { generation, incident, ended: false });
     }
 
     /// Marks the generation as exited, once none of its processes is left. Its remaining output is read, and
@@ -81,7 +81,7 @@ impl Stream {
     /// Call this after the cgroup is empty and before the engine learns of the exit, so that `why` has the
     /// last lines.
     pub fn end(&self) {
-        self.mark(|turn| Turn { ended: true, ..turn });
+        self.mark(|turn| OutputOrigin { ended: true, ..turn });
     }
 
     /// Resolves when a line of this generation contains `text`.
@@ -101,10 +101,10 @@ impl Stream {
         self.sources().map(|source| source.dropped.load(Ordering::Relaxed)).sum()
     }
 
-    fn mark(&self, next: impl Fn(Turn) -> Turn) {
+    fn mark(&self, next: impl Fn(OutputOrigin) -> OutputOrigin) {
         for source in self.sources() {
-            if lock(&source.intake).mark(&next) {
-                self.logger.look_at(source.token);
+            if lock(&source.reader).mark(&next) {
+                self.logger.poll(source.token);
             }
         }
     }
@@ -127,10 +127,10 @@ impl Stream {
 pub(super) struct Source {
     pub(super) path: Arc<str>,
     /// The stream that this pipe carries, or `None` if it carries both.
-    pub(super) name: Option<Name>,
+    pub(super) name: Option<StreamName>,
     /// The token that identifies this pipe to the logger.
     pub(super) token: u64,
-    pub(super) intake: Mutex<Intake>,
+    pub(super) reader: Mutex<PipeReader>,
     pub(super) ring: Mutex<Ring>,
     pub(super) waiters: Mutex<Waiters>,
     /// The number of lines dropped.
@@ -148,13 +148,13 @@ pub(super) struct Source {
 #[derive(Debug)]
 pub(super) enum Sink {
     Journal,
-    Console(Out),
-    File(Arc<Share>, Arc<Device<files::Job>>),
+    Console(StdStream),
+    File(Arc<LogFileHandle>, Arc<SinkThread<file_writer::Job>>),
 }
 
 /// The generation and incident that a piece of output belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Turn {
+pub(super) struct OutputOrigin {
     pub(super) generation: u64,
     pub(super) incident: u64,
     /// Whether the generation has exited. Further output then comes from a process that it left behind.
@@ -163,12 +163,12 @@ pub(super) struct Turn {
 
 /// Reads a child's pipe, and tracks which generation wrote each byte.
 #[derive(Debug)]
-pub(super) struct Intake {
+pub(super) struct PipeReader {
     pub(super) pipe: LogPipe,
     /// The origin of the next byte to be read.
-    turn: Turn,
+    origin: OutputOrigin,
     /// The positions at which the origin changes, in ascending order.
-    marks: VecDeque<(u64, Turn)>,
+    marks: VecDeque<(u64, OutputOrigin)>,
     /// Whether the logger holds an unfinished line, or has losses to report.
     pub(super) pending: bool,
     /// The position at which the output of the current generation begins, or `i64::MIN` if there is no older
@@ -183,47 +183,47 @@ const FINAL_BYTES: i64 = 4 << 10;
 
 /// The result of [`PipeReader::read`].
 #[derive(Debug)]
-pub(super) struct Piece {
+pub(super) struct Chunk {
     /// The number of bytes added to the buffer.
     pub(super) len: usize,
     /// The offsets within the chunk at which the origin changes, each with the new origin.
-    pub(super) marks: Vec<(usize, Turn)>,
+    pub(super) marks: Vec<(usize, OutputOrigin)>,
     /// The segment position after the chunk.
     pub(super) position: u64,
 }
 
-impl Intake {
-    pub(super) fn new(pipe: LogPipe) -> Intake {
+impl PipeReader {
+    pub(super) fn new(pipe: LogPipe) -> PipeReader {
         // A child that an earlier daemon started keeps its generation.
         let [generation, incident] = pipe.last_writer();
-        let turn = Turn { generation, incident, ended: false };
+        let turn = OutputOrigin { generation, incident, ended: false };
         let began = pipe.writer_start().unwrap_or(i64::MIN);
         // Unread bytes in front of its output are from an earlier generation, whose number is not stored.
-        let (turn, marks) = match began {
-            1.. => (Turn::default(), VecDeque::from([(began.cast_unsigned(), turn)])),
+        let (origin, marks) = match began {
+            1.. => (OutputOrigin::default(), VecDeque::from([(began.cast_unsigned(), turn)])),
             _ => (turn, VecDeque::new()),
         };
-        Intake { pipe, turn, marks, pending: false, began, finished: (0, 0, 0) }
+        PipeReader { pipe, origin, marks, pending: false, began, finished: (0, 0, 0) }
     }
 
     /// Changes the origin of all further output. Returns whether the logger must poll the pipe now.
-    fn mark(&mut self, next: impl FnOnce(Turn) -> Turn) -> bool {
+    fn mark(&mut self, next: impl FnOnce(OutputOrigin) -> OutputOrigin) -> bool {
         // If the segment is full, the rest is attributed to the wrong generation. The logger frees space
         // right away.
         while self.pipe.pump().is_ok_and(|moved| moved > 0) {}
         let unread = self.pipe.unread().unwrap_or(0);
-        let next = next(self.last_turn());
+        let next = next(self.write_origin());
         let end = (self.pipe.position() + unread).cast_signed();
         if next.ended {
             self.finished = (next.generation, self.began, end);
-        } else if next.generation != self.last_turn().generation || self.last_turn().ended {
+        } else if next.generation != self.write_origin().generation || self.write_origin().ended {
             self.began = end;
             let _ = self.pipe.set_writer_start(end.cast_unsigned());
         }
         // If this fails, the next daemon still has the lines, but does not know their generation.
         let _ = self.pipe.set_writer([next.generation, next.incident]);
         if unread == 0 && self.marks.is_empty() {
-            self.turn = next;
+            self.origin = next;
         } else {
             self.marks.push_back((self.pipe.position() + unread, next));
         }
@@ -254,9 +254,9 @@ impl Intake {
         let first = self.pipe.first_line().saturating_sub(lines);
         let older = (bytes.len() as i64).saturating_add(self.began).clamp(0, bytes.len() as i64) as usize;
         let first_own = first + memchr::memchr_iter(b'\n', &bytes[..older]).count() as u64;
-        each_line(&bytes, first, false, &mut |seq, text| {
+        split_lines(&bytes, first, false, &mut |seq, text| {
             let saved = times.binary_search_by_key(&seq, |saved| saved.0).map(|at| times[at]);
-            let writer = if seq < first_own { 0 } else { self.turn.generation };
+            let writer = if seq < first_own { 0 } else { self.origin.generation };
             let (_, at, generation) = saved.unwrap_or((seq, 0, writer));
             ring.push(seq, at, generation, text);
         });
@@ -264,27 +264,27 @@ impl Intake {
     }
 
     /// Returns the origin of the next byte to be read.
-    pub(super) fn turn(&self) -> Turn {
-        self.turn
+    pub(super) fn read_origin(&self) -> OutputOrigin {
+        self.origin
     }
 
     /// Returns the origin of the bytes that are written now.
-    pub(super) fn last_turn(&self) -> Turn {
-        self.marks.back().map_or(self.turn, |(_, turn)| *turn)
+    pub(super) fn write_origin(&self) -> OutputOrigin {
+        self.marks.back().map_or(self.origin, |(_, turn)| *turn)
     }
 
     /// Appends the next bytes to `buffer`.
-    pub(super) fn read(&mut self, buffer: &mut Vec<u8>) -> io::Result<Piece> {
+    pub(super) fn read(&mut self, buffer: &mut Vec<u8>) -> io::Result<Chunk> {
         let start = self.pipe.position();
         let len = self.pipe.read(buffer)?;
         let position = self.pipe.position();
         let mut marks = Vec::new();
         while let Some((place, turn)) = self.marks.front().copied().filter(|(place, _)| *place <= position) {
             marks.push(((place - start) as usize, turn));
-            self.turn = turn;
+            self.origin = turn;
             self.marks.pop_front();
         }
-        Ok(Piece { len, marks, position })
+        Ok(Chunk { len, marks, position })
     }
 }
 
@@ -294,9 +294,9 @@ impl Intake {
 pub(super) struct Waiters {
     all: Vec<Waiter>,
     /// The text of the `ready.log` probe.
-    ready: Option<String>,
+    ready_text: Option<String>,
     /// The last generation that wrote the `ready.log` text.
-    seen: Option<u64>,
+    ready_generation: Option<u64>,
 }
 
 /// A task that waits for a text in the output of one generation.
@@ -309,27 +309,27 @@ struct Waiter {
 
 impl Source {
     pub(super) fn writer(&self) -> Arc<OwnedFd> {
-        lock(&self.intake).pipe.writer()
+        lock(&self.reader).pipe.writer()
     }
 
     /// Returns `stdout` or `stderr`, if the streams are kept separate.
     pub(super) fn stream(&self) -> Option<String> {
-        self.name.map(|name| name.word().to_owned())
+        self.name.map(|name| name.as_str().to_owned())
     }
 
     /// Returns the last `n` lines read at or after `since`.
-    pub(super) fn last(&self, n: usize, since: Read) -> Vec<(Read, Line)> {
+    pub(super) fn last(&self, n: usize, since: ReadTime) -> Vec<(ReadTime, Line)> {
         let mut lines = lock(&self.ring).last(n, since, &self.path);
         lines.iter_mut().for_each(|(_, line)| line.stream = self.stream());
         lines
     }
 
     /// Sets the readiness probe, so that the text of a `ready.log` probe is searched for.
-    pub(super) fn set_ready(&self, ready: Option<&Probe>) {
+    pub(super) fn set_ready_probe(&self, ready: Option<&Probe>) {
         let text = if let Some(Probe::Log(text)) = ready { Some(text) } else { None };
         let mut waiters = lock(&self.waiters);
-        if waiters.ready.as_ref() != text {
-            (waiters.ready, waiters.seen) = (text.cloned(), None);
+        if waiters.ready_text.as_ref() != text {
+            (waiters.ready_text, waiters.ready_generation) = (text.cloned(), None);
         }
     }
 
@@ -337,7 +337,7 @@ impl Source {
         let (done, found) = oneshot::channel();
         {
             let mut waiters = lock(&self.waiters);
-            if waiters.seen == Some(generation) && waiters.ready.as_deref() == Some(text) {
+            if waiters.ready_generation == Some(generation) && waiters.ready_text.as_deref() == Some(text) {
                 return;
             }
             waiters.all.push(Waiter { generation, text: text.to_owned(), done });
@@ -352,11 +352,11 @@ impl Source {
     }
 
     /// Wakes the waiters whose text occurs in `bytes`, and removes those that have been cancelled.
-    pub(super) fn tell_waiters(&self, generation: u64, bytes: &[u8]) {
+    pub(super) fn notify_waiters(&self, generation: u64, bytes: &[u8]) {
         let has = |text: &str| memchr::memmem::find(bytes, text.as_bytes()).is_some();
-        let Waiters { all, ready, seen } = &mut *lock(&self.waiters);
-        if *seen != Some(generation) && ready.as_deref().is_some_and(has) {
-            *seen = Some(generation);
+        let Waiters { all, ready_text, ready_generation } = &mut *lock(&self.waiters);
+        if *ready_generation != Some(generation) && ready_text.as_deref().is_some_and(has) {
+            *ready_generation = Some(generation);
         }
         let mut at = 0;
         while at < all.len() {
@@ -379,10 +379,10 @@ impl Source {
     }
 
     /// Notes that a long line has begun (`open`) or ended, so that other writers of the file wait for it.
-    pub(super) fn set_line(&self, open: bool) {
+    pub(super) fn set_line_open(&self, open: bool) {
         for sink in &self.sinks {
             if let Sink::File(share, _) = sink {
-                share.log.set_line(self.token, open);
+                share.log.set_line_open(self.token, open);
             }
         }
     }
@@ -409,10 +409,10 @@ pub(super) struct Batch {
     /// The number of the first line.
     pub(super) seq: u64,
     /// The number of the next line after this batch and any dropped lines that follow it.
-    pub(super) next: u64,
+    pub(super) next_seq: u64,
     /// When the lines were read.
     pub(super) at: u64,
-    pub(super) turn: Turn,
+    pub(super) origin: OutputOrigin,
     /// The segment position after the batch. It is 0 if the batch is not from the pipe, or is only a piece. A
     /// long line is consumed when it ends, so the next daemon reads all of it again if this one dies earlier.
     pub(super) position: u64,
@@ -420,8 +420,8 @@ pub(super) struct Batch {
 
 impl Batch {
     /// Calls `each` with the number and text of every line, without the newline. Overlong lines are split.
-    pub(super) fn each(&self, mut each: impl FnMut(u64, &[u8])) {
-        each_line(&self.bytes, self.seq, true, &mut each);
+    pub(super) fn for_each_line(&self, mut each: impl FnMut(u64, &[u8])) {
+        split_lines(&self.bytes, self.seq, true, &mut each);
     }
 }
 
@@ -430,7 +430,7 @@ impl Drop for Batch {
         if self.position > 0 {
             // If the position cannot be stored, the only effect is that lines are repeated after a daemon
             // crash.
-            let _ = lock(&self.source.intake).pipe.consumed(self.position, self.next);
+            let _ = lock(&self.source.reader).pipe.consumed(self.position, self.next_seq);
         }
     }
 }
@@ -438,22 +438,22 @@ impl Drop for Batch {
 /// The maximum length of a line in bytes. A longer line is split, and the pieces are marked.
 pub(super) const MAX_LINE: usize = 16 << 10;
 /// The suffix of a piece of a long line that continues in the next piece.
-pub(super) const GOES_ON: &str = " [woodward: line continues]";
+pub(super) const CONTINUATION_MARK: &str = " [woodward: line continues]";
 
 /// Calls `each` with every line of `bytes`, without its newline. The pieces of a long line share one number.
 /// If `pieces` is set, a last line without a newline is marked as continuing.
-pub(super) fn each_line(bytes: &[u8], first: u64, pieces: bool, each: &mut impl FnMut(u64, &[u8])) {
+pub(super) fn split_lines(bytes: &[u8], first: u64, pieces: bool, each: &mut impl FnMut(u64, &[u8])) {
     let mut rest = bytes;
     let mut seq = first;
     while !rest.is_empty() {
         let end = memchr::memchr(b'\n', rest).unwrap_or(rest.len());
         let mut line = &rest[..end];
-        while line.len() > MAX_LINE + GOES_ON.len() {
-            each(seq, &[&line[..MAX_LINE], GOES_ON.as_bytes()].concat());
+        while line.len() > MAX_LINE + CONTINUATION_MARK.len() {
+            each(seq, &[&line[..MAX_LINE], CONTINUATION_MARK.as_bytes()].concat());
             line = &line[MAX_LINE..];
         }
         match pieces && end == rest.len() {
-            true => each(seq, &[line, GOES_ON.as_bytes()].concat()),
+            true => each(seq, &[line, CONTINUATION_MARK.as_bytes()].concat()),
             false => each(seq, line),
         }
         seq += 1;

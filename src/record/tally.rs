@@ -61,13 +61,13 @@ pub struct Counts {
 /// The counters of all children. The values are boxed, because a hash table allocates up to twice as many
 /// slots as it uses.
 #[derive(Debug, Default)]
-pub(super) struct Tally(HashMap<Box<str>, Box<Entry>>);
+pub(super) struct Tally(HashMap<Box<str>, Box<ChildTally>>);
 
 #[derive(Debug, Default)]
-struct Entry {
+struct ChildTally {
     counts: Counts,
     /// How the last generation exited, which becomes the reason for the next restart.
-    end: Option<Restarted>,
+    last_exit: Option<Restarted>,
     /// The generation that was started last, and its start time on the monotonic clock.
     started: Option<(u64, Time)>,
 }
@@ -101,24 +101,24 @@ impl Tally {
                 return;
             }
             FactKind::Ended | FactKind::StartFailed => {
-                entry.end = Some(end(fact));
+                entry.last_exit = Some(restart_reason(fact));
                 return;
             }
             // The restart is decided before the process has exited.
             FactKind::Sick => {
-                entry.end = Some(Restarted::Unhealthy);
+                entry.last_exit = Some(Restarted::Unhealthy);
                 return;
             }
             FactKind::DraggedAlong => Restarted::Sibling,
             FactKind::RestartedByApply => Restarted::Apply,
             _ if fact.number("count") == Some(0) => Restarted::Manual,
-            _ => entry.end.unwrap_or(Restarted::Exit),
+            _ => entry.last_exit.unwrap_or(Restarted::Exit),
         };
         *entry.counts.restarts.entry(why).or_default() += 1;
     }
 
     /// Returns the counters of `path`.
-    pub(super) fn of(&self, path: &str) -> Counts {
+    pub(super) fn counts(&self, path: &str) -> Counts {
         self.0.get(path).map(|entry| entry.counts.clone()).unwrap_or_default()
     }
 
@@ -128,7 +128,7 @@ impl Tally {
     }
 }
 
-fn end(fact: &FactLine) -> Restarted {
+fn restart_reason(fact: &FactLine) -> Restarted {
     let out_of_memory = fact.word("error").is_some_and(|error| error.contains("out of memory"));
     match fact.word("reason") {
         _ if out_of_memory => Restarted::OutOfMemory,
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn restarts_are_counted_by_what_led_to_them() {
+    fn restarts_are_counted_by_reason() {
         let mut tally = Tally::default();
         for fact in [
             fact(0, 1, "ended").with("exit_signal", 9),
@@ -170,20 +170,20 @@ mod tests {
         }
         use Restarted::{Apply, Exit, Manual, OutOfMemory, Sibling, Signal, Unhealthy};
         let all = [Exit, Signal, OutOfMemory, Unhealthy, Sibling, Apply, Manual];
-        assert_eq!(tally.of("t/a").restarts, all.into_iter().map(|why| (why, 1)).collect());
+        assert_eq!(tally.counts("t/a").restarts, all.into_iter().map(|why| (why, 1)).collect());
         tally.forget("t/a");
-        assert_eq!(tally.of("t/a"), Counts::default());
+        assert_eq!(tally.counts("t/a"), Counts::default());
     }
 
     #[test]
-    fn the_time_to_readiness_is_that_of_the_same_generation_whatever_the_clock_is_set_to() {
+    fn time_to_readiness_ignores_clock_changes_and_other_generations() {
         let mut tally = Tally::default();
         // The wall clock jumps, as it does when a host gets the time from the network after booting.
         tally.count(&fact(1000, 3, "starting"), Time(1000));
         tally.count(&fact(1_795_224_000_000, 3, "ready"), Time(3500));
-        assert_eq!(tally.of("t/a").ready_ms, Some(2500));
+        assert_eq!(tally.counts("t/a").ready_ms, Some(2500));
         tally.count(&fact(0, 4, "starting"), Time(4000));
         tally.count(&fact(0, 3, "ready"), Time(4100));
-        assert_eq!(tally.of("t/a").ready_ms, None);
+        assert_eq!(tally.counts("t/a").ready_ms, None);
     }
 }

@@ -38,7 +38,7 @@ pub struct Source {
 
 /// The configuration that an undo restores.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Before {
+struct UndoState {
     sources: Vec<Source>,
     seen: Seen,
     set: BTreeMap<PathBuf, String>,
@@ -68,7 +68,7 @@ pub struct Applied {
     beneath: BTreeMap<PathBuf, String>,
     /// The configuration before the last apply.
     #[serde(default)]
-    before: Option<Box<Before>>,
+    before: Option<Box<UndoState>>,
     /// The path and number of each generation that still runs an earlier plan.
     outdated: BTreeSet<(String, u64)>,
     #[serde(skip)]
@@ -83,7 +83,7 @@ impl Applied {
     /// `None` to save nothing.
     pub fn new(run: Option<PathBuf>, options: &Options, sources: Vec<Source>) -> Applied {
         Applied {
-            keeper: keeper(),
+            keeper: keeper_identity(),
             environment: options.environment.clone(),
             host: options.host.clone(),
             init: options.init,
@@ -101,7 +101,7 @@ impl Applied {
 
     /// Creates a value for a tree that was not read from files. `former` holds the services that are running
     /// with a different definition.
-    pub(crate) fn of_former(former: BTreeMap<String, WorkerPlan>) -> Applied {
+    pub(crate) fn with_former_plans(former: BTreeMap<String, WorkerPlan>) -> Applied {
         Applied { former, ..Applied::default() }
     }
 
@@ -118,7 +118,7 @@ impl Applied {
         self.outdated.clone_from(&earlier.outdated);
         // If services are still running, the files were read with the earlier overrides, which stay in
         // effect.
-        let set = earlier.set.iter().filter(|(file, layer)| self.layer(file) == **layer);
+        let set = earlier.set.iter().filter(|(file, layer)| self.override_layer(file) == **layer);
         self.set = set.map(|(file, layer)| (file.clone(), layer.clone())).collect();
         self.beneath.clone_from(&earlier.beneath);
         self.beneath.retain(|file, _| self.set.contains_key(file));
@@ -127,11 +127,11 @@ impl Applied {
 
     /// Assigns this configuration to the current keeper. It is used when the files on disk cannot be loaded.
     pub fn taken_over(self) -> Applied {
-        Applied { keeper: keeper(), ..self }
+        Applied { keeper: keeper_identity(), ..self }
     }
 
     /// Returns the plan that an adopted generation is running, or `None` if the generation is up to date.
-    pub(super) fn former(
+    pub(super) fn former_plan(
         &self,
         path: &str,
         generation: u64,
@@ -150,7 +150,7 @@ impl Applied {
     /// Returns whether a daemon of the current keeper wrote this configuration, in which case it is still in
     /// effect.
     pub fn is_ours(&self) -> bool {
-        self.keeper == keeper()
+        self.keeper == keeper_identity()
     }
 
     /// Returns the source of each tree.
@@ -167,7 +167,7 @@ impl Applied {
     }
 
     /// Returns the options for reading the saved files, with `layer` as the runtime overrides of `file`.
-    pub(super) fn options_with(&self, file: &Path, layer: &str) -> Options {
+    pub(super) fn options_with_overrides(&self, file: &Path, layer: &str) -> Options {
         let mut set = self.set.clone();
         set.insert(file.to_path_buf(), layer.to_owned());
         Options { files: Files::as_seen(self.seen.clone()).with(layers(&set)), ..self.options() }
@@ -175,7 +175,7 @@ impl Applied {
 
     /// Returns the override layer in effect for a tree file, whether it is in memory or on disk. It is empty
     /// if there is none.
-    pub(super) fn layer(&self, file: &Path) -> String {
+    pub(super) fn override_layer(&self, file: &Path) -> String {
         let (seen, layer) = (Files::as_seen(self.seen.clone()), set::layer_of(file));
         let is_it = |path: PathBuf| std::path::absolute(path).is_ok_and(|path| path == layer);
         let text = seen.layers(file).into_iter().any(is_it).then(|| seen.read(&layer).ok()).flatten();
@@ -183,16 +183,16 @@ impl Applied {
     }
 
     /// Returns the unsaved override layer of a tree file, and the text on disk that it replaces.
-    pub(super) fn set(&self, file: &Path) -> Option<(&str, &str)> {
+    pub(super) fn unsaved_overrides(&self, file: &Path) -> Option<(&str, &str)> {
         Some((self.set.get(file)?, self.beneath.get(file).map_or("", String::as_str)))
     }
 
     /// Replaces the override layer of a tree file. `None` reverts to the file on disk. Call this before
     /// [`Applied::store_tree`].
-    pub(super) fn put_set(&mut self, file: &Path, layer: Option<String>) {
+    pub(super) fn set_overrides(&mut self, file: &Path, layer: Option<String>) {
         let beneath = match self.set.remove(file) {
             Some(_) => self.beneath.remove(file).unwrap_or_default(),
-            None => self.layer(file),
+            None => self.override_layer(file),
         };
         if let Some(layer) = layer.filter(|layer| layer.trim() != beneath.trim()) {
             self.set.insert(file.to_path_buf(), layer);
@@ -202,21 +202,21 @@ impl Applied {
 
     /// Returns the sources and read options from before the last apply, or `None` if there is nothing to
     /// undo.
-    pub(super) fn before(&self) -> Option<(&[Source], Options)> {
+    pub(super) fn undo_state(&self) -> Option<(&[Source], Options)> {
         let before = self.before.as_ref()?;
         let files = Files::as_seen(before.seen.clone()).with(layers(&before.set));
         Some((&before.sources, Options { files, ..self.options() }))
     }
 
     /// Returns the override layer that a tree file had before the last apply.
-    pub(super) fn set_before(&self, file: &Path) -> Option<&str> {
+    pub(super) fn overrides_before_apply(&self, file: &Path) -> Option<&str> {
         self.before.as_ref()?.set.get(file).map(String::as_str)
     }
 
     /// Makes the current state the one that an undo restores, because `tree` is about to change.
-    pub(super) fn remember(&mut self, tree: &str) {
+    pub(super) fn save_for_undo(&mut self, tree: &str) {
         let (sources, seen, set) = (self.sources.clone(), self.seen.clone(), self.set.clone());
-        self.before = Some(Box::new(Before { sources, seen, set, changed: vec![tree.to_owned()] }));
+        self.before = Some(Box::new(UndoState { sources, seen, set, changed: vec![tree.to_owned()] }));
     }
 
     /// Records that the same apply changes one more tree.
@@ -263,7 +263,7 @@ impl Applied {
     }
 
     /// Stores a new tree, or a new plan of a known one, as it was read with `options`.
-    pub(super) fn put(&mut self, source: Source, options: &Options) {
+    pub(super) fn store_tree(&mut self, source: Source, options: &Options) {
         match self.sources.iter_mut().find(|old| old.id == source.id) {
             Some(old) => *old = source,
             None => self.sources.push(source),
@@ -272,7 +272,7 @@ impl Applied {
     }
 
     /// Records that a generation runs an earlier plan.
-    pub(super) fn outdate(&mut self, path: &str, generation: u64) {
+    pub(super) fn mark_outdated(&mut self, path: &str, generation: u64) {
         self.outdated.insert((path.to_owned(), generation));
     }
 
@@ -282,7 +282,7 @@ impl Applied {
     }
 
     /// Forgets the outdated generations for which `lives` returns `false`.
-    pub(super) fn retain(&mut self, lives: impl Fn(u64) -> bool) {
+    pub(super) fn retain_outdated(&mut self, lives: impl Fn(u64) -> bool) {
         self.outdated.retain(|(_, generation)| lives(*generation));
     }
 
@@ -303,7 +303,7 @@ fn layers(set: &BTreeMap<PathBuf, String>) -> BTreeMap<PathBuf, (PathBuf, String
 }
 
 /// Returns the PID and start time of the parent process, which is the keeper.
-fn keeper() -> (i32, u64) {
+fn keeper_identity() -> (i32, u64) {
     let pid = nix::unistd::getppid().as_raw();
     (pid, clock::started(pid))
 }

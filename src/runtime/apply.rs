@@ -53,7 +53,7 @@ pub(super) struct Proposal {
     /// The keys that its files set for each path.
     written: Arc<Vec<WrittenKey>>,
     /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
-    pub(super) set: Option<Option<String>>,
+    pub(super) overrides: Option<Option<String>>,
     pub(super) purpose: Purpose,
     pub(super) novelty: Novelty,
     /// One-shots with `apply_first` that the engine is not to run.
@@ -90,7 +90,7 @@ impl Proposal {
             source,
             options,
             written,
-            set: None,
+            overrides: None,
             purpose,
             novelty: Novelty::None,
             already_run: Vec::new(),
@@ -99,16 +99,16 @@ impl Proposal {
 
     /// Returns whether the proposal changes anything. Rereading an unchanged tree, as on a SIGHUP for log
     /// rotation, must not overwrite the undo state.
-    fn is_news(&self, applied: &Applied, running: &[Arc<Plan>]) -> bool {
+    fn changes_anything(&self, applied: &Applied, running: &[Arc<Plan>]) -> bool {
         let Some(old) = running.iter().find(|old| old.tree.id == self.plan.tree.id) else { return true };
         let (before, after) = (&old.workers, &self.plan.workers);
-        !self.is_read_like(applied, old)
+        !self.has_same_input(applied, old)
             || before.len() != after.len()
             || before.iter().zip(after).any(|(old, new)| !diff::worker(old, new).is_empty())
     }
 
     /// Returns whether the files and variables are identical to those of the running plan.
-    fn is_read_like(&self, applied: &Applied, running: &Plan) -> bool {
+    fn has_same_input(&self, applied: &Applied, running: &Plan) -> bool {
         let source = applied.sources().iter().find(|source| source.id == self.source.id);
         running.version == self.plan.version && source.is_some_and(|source| source.vars == self.source.vars)
     }
@@ -256,7 +256,7 @@ pub struct Changed {
 
 /// The dispatcher's response to a proposal: the preview and, unless it is a dry run, a receiver for its
 /// completion.
-pub(super) type Verdict = Result<(Forecast, Option<oneshot::Receiver<Reply>>), Refused>;
+pub(super) type ApplyResponse = Result<(Forecast, Option<oneshot::Receiver<Reply>>), Refused>;
 
 /// An apply that is in progress for one tree.
 pub struct Reload {
@@ -285,21 +285,21 @@ impl Handle {
             self.record().look_at_files();
         }
         // Applies must not overlap, because each one is compared with the running plans.
-        let _turn = self.reloading.lock().await;
-        self.change_in_turn(wanted, dry, who).await
+        let _turn = self.apply_lock.lock().await;
+        self.change_locked(wanted, dry, who).await
     }
 
     /// Undoes the last apply, provided that it changed one of these trees.
     #[cfg(feature = "full")]
     pub(crate) async fn roll_back(&self, trees: &[String], who: Who) -> Result<Vec<Reload>, Refused> {
-        let _turn = self.reloading.lock().await;
+        let _turn = self.apply_lock.lock().await;
         if !trees.iter().any(|tree| self.applied.load().can_undo(tree)) {
             return Err(Refused::Broken(format!(
                 "cannot undo: the last change was not to {}",
                 trees.join(", ")
             )));
         }
-        self.change_in_turn(Wanted::Before, false, who).await
+        self.change_locked(Wanted::Before, false, who).await
     }
 
     /// Returns the paths of a tree that an apply has started and that have not come up.
@@ -313,17 +313,17 @@ impl Handle {
     /// Stops a tree and removes it from the daemon.
     #[cfg(feature = "full")]
     pub(crate) async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Reload, Refused> {
-        let _turn = self.reloading.lock().await;
+        let _turn = self.apply_lock.lock().await;
         let applied = self.applied.load_full();
         if source_of(&applied, &tree).is_none() || applied.sources().len() == 1 {
             let why = "it is already being removed, or it is the last tree";
             return Err(Refused::Broken(format!("cannot remove {tree}: {why}")));
         }
-        self.remove_in_turn(tree, dry, who).await
+        self.remove_tree_locked(tree, dry, who).await
     }
 
     /// Removes a tree. The caller holds the apply lock.
-    async fn remove_in_turn(&self, tree: String, dry: bool, who: Who) -> Result<Reload, Refused> {
+    async fn remove_tree_locked(&self, tree: String, dry: bool, who: Who) -> Result<Reload, Refused> {
         let (answer, answered) = oneshot::channel();
         let step = ApplyStep::Remove { tree: tree.clone(), dry, who: who.clone(), answer };
         self.inbox.post(Input::ApplyStep(Box::new(step)));
@@ -350,8 +350,8 @@ impl Handle {
     }
 
     /// Reads, validates and applies a change. The caller holds the apply lock.
-    async fn change_in_turn(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
-        self.reloads.notify_one();
+    async fn change_locked(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
+        self.apply_started.notify_one();
         let is_undo = wanted == Wanted::Before;
         let applied = self.applied.load_full();
         let earlier = applied.clone();
@@ -361,20 +361,22 @@ impl Handle {
             _ => None,
         };
         let read = move || match &wanted {
-            Wanted::File(file, vars) => proposals(&applied, file.as_deref(), vars, &plans),
-            Wanted::Before => before(&applied),
-            Wanted::Set(set) => with_set(&applied, set, &plans).map(|proposal| vec![proposal]),
+            Wanted::File(file, vars) => read_proposals(&applied, file.as_deref(), vars, &plans),
+            Wanted::Before => undo_proposals(&applied),
+            Wanted::Set(set) => override_proposal(&applied, set, &plans).map(|proposal| vec![proposal]),
         };
         let mut proposals = tokio::task::spawn_blocking(read).await.map_err(|_| Refused::Closed)??;
         for id in proposals.iter().map(|proposal| &proposal.source.id) {
-            if source_of(&earlier, id).is_none() && self.heads().iter().any(|plan| *plan.tree.id == **id) {
+            if source_of(&earlier, id).is_none()
+                && self.plan_headers().iter().any(|plan| *plan.tree.id == **id)
+            {
                 let why = "it is being removed; try again when it has stopped";
                 return Err(Refused::Broken(format!("cannot apply {id}: {why}")));
             }
         }
         if is_undo && proposals.len() == earlier.sources().len() {
             let running = self.plans();
-            if !proposals.iter().any(|proposal| proposal.is_news(&earlier, &running)) {
+            if !proposals.iter().any(|proposal| proposal.changes_anything(&earlier, &running)) {
                 return Err(Refused::NothingBefore);
             }
         }
@@ -382,12 +384,12 @@ impl Handle {
         if !dry && proposals.len() > 1 {
             // Preview every tree first, so that a refusal comes before any tree has changed.
             for proposal in &proposals {
-                self.foresee(proposal, &who).await?;
+                self.preview(proposal, &who).await?;
             }
         }
         if !dry && save.is_none() {
             for proposal in &proposals {
-                self.before_apply(proposal, &who).await?;
+                self.run_before_apply_hooks(proposal, &who).await?;
             }
             for proposal in &mut proposals {
                 proposal.already_run = self.apply_first(proposal, &who).await?;
@@ -399,14 +401,14 @@ impl Handle {
         // Undoing the addition of a tree removes it.
         for source in earlier.sources().iter().filter(|_| is_undo) {
             if !proposals.iter().any(|proposal| proposal.source.id == source.id) {
-                reloads.push(self.remove_in_turn(source.id.clone(), dry, who.clone()).await?);
+                reloads.push(self.remove_tree_locked(source.id.clone(), dry, who.clone()).await?);
                 changed = true;
             }
         }
         for proposal in proposals {
             // The first tree of an undo restores the saved files of all trees, so the undo state must be
             // saved at that point.
-            let is_news = is_undo || proposal.is_news(&earlier, &running);
+            let is_news = is_undo || proposal.changes_anything(&earlier, &running);
             let novelty = match (is_news, changed) {
                 (false, _) => Novelty::None,
                 (true, false) => Novelty::First,
@@ -416,38 +418,39 @@ impl Handle {
             changed |= is_news;
             let written = proposal.written.clone();
             let old = running.iter().find(|old| old.tree.id == proposal.plan.tree.id);
-            let is_as_before = old.is_some_and(|old| proposal.is_read_like(&earlier, old));
+            let is_as_before = old.is_some_and(|old| proposal.has_same_input(&earlier, old));
             let (answer, answered) = oneshot::channel();
             self.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
             let (forecast, done) = answered.await.map_err(|_| Refused::Closed)??;
             // Reading large files is slow, so it is done in a thread, and only if they have changed.
             let applied = (!is_as_before).then(|| earlier.clone());
-            let explained =
-                tokio::task::spawn_blocking(move || explained(forecast, applied.as_deref(), &written));
+            let explained = tokio::task::spawn_blocking(move || {
+                with_changed_values(forecast, applied.as_deref(), &written)
+            });
             reloads.push(Reload { forecast: explained.await.map_err(|_| Refused::Closed)?, done });
         }
         self.finish_failover(&running).await;
         if let Some(path) = save {
-            self.save_set(&path).await?;
+            self.save_overrides(&path).await?;
         }
         Ok(reloads)
     }
 
     /// Runs the `before_apply` commands of the running tree, if the proposal starts, stops or restarts
     /// anything.
-    async fn before_apply(&self, proposal: &Proposal, who: &Who) -> Result<(), Refused> {
-        let plans = self.heads();
+    async fn run_before_apply_hooks(&self, proposal: &Proposal, who: &Who) -> Result<(), Refused> {
+        let plans = self.plan_headers();
         let Some(running) = plans.iter().find(|plan| plan.tree.id == proposal.plan.tree.id) else {
             return Ok(());
         };
         if running.before_apply.is_empty() {
             return Ok(());
         }
-        let forecast = self.foresee(proposal, who).await?;
+        let forecast = self.preview(proposal, who).await?;
         if forecast.paths.iter().all(|path| path.what == What::Stay) {
             return Ok(());
         }
-        let done = command::succeed(&self.os, "+before_apply", &running.before_apply, HOOK_TIMEOUT).await;
+        let done = command::run_all(&self.os, "+before_apply", &running.before_apply, HOOK_TIMEOUT).await;
         let hide = |text: String| crate::secrets::hide(&running.secrets, &text);
         done.map_err(|(command, why)| Refused::Hook {
             tree: forecast.tree,
@@ -463,7 +466,7 @@ impl Handle {
         if marked.is_empty() || proposal.purpose == Purpose::Set {
             return Ok(Vec::new());
         }
-        let due = apply_first::due(&marked, &proposal.plan, &self.foresee(proposal, who).await?);
+        let due = apply_first::due(&marked, &proposal.plan, &self.preview(proposal, who).await?);
         for path in due.iter().filter(|_| proposal.purpose == Purpose::Files) {
             self.run_first(&proposal.plan, path, who).await?;
         }
@@ -471,7 +474,7 @@ impl Handle {
     }
 
     /// Returns what a proposal would do, or why it would be refused.
-    async fn foresee(&self, proposal: &Proposal, who: &Who) -> Result<Forecast, Refused> {
+    async fn preview(&self, proposal: &Proposal, who: &Who) -> Result<Forecast, Refused> {
         let (answer, answered) = oneshot::channel();
         let asked = Box::new(proposal.clone());
         self.inbox.post(Input::Apply { proposal: asked, dry: true, who: who.clone(), answer });
@@ -481,13 +484,13 @@ impl Handle {
 
     /// Writes the runtime overrides of the tree that contains `path` to its layer file, so that they survive
     /// a restart of woodward.
-    async fn save_set(&self, path: &str) -> Result<(), Refused> {
+    async fn save_overrides(&self, path: &str) -> Result<(), Refused> {
         let mut applied = (*self.applied.load_full()).clone();
         let Some(source) = source_of(&applied, path).cloned() else { return Ok(()) };
         let layer = set::layer_of(&source.file);
         // Write atomically, because a partial file on a full disk would make the tree unreadable.
         let new = layer.with_extension("new");
-        let (file, text) = (layer.clone(), applied.layer(&source.file));
+        let (file, text) = (layer.clone(), applied.override_layer(&source.file));
         let write = move || {
             std::fs::create_dir_all(file.parent().unwrap_or(Path::new("/")))
                 .and_then(|()| std::fs::write(&new, &text))
@@ -503,7 +506,7 @@ impl Handle {
                 layer.display()
             ),
         })?;
-        applied.put_set(&source.file, None);
+        applied.set_overrides(&source.file, None);
         applied.keep()?;
         self.applied.store(Arc::new(applied));
         Ok(())
@@ -514,12 +517,13 @@ impl Handle {
     pub fn set_values(&self, path: &str) -> Vec<(String, Option<String>)> {
         let applied = self.applied.load();
         let Some(source) = source_of(&applied, path) else { return Vec::new() };
-        let Some((layer, beneath)) = applied.set(&source.file) else { return Vec::new() };
+        let Some((layer, beneath)) = applied.unsaved_overrides(&source.file) else { return Vec::new() };
         let keys = set::differing(layer, beneath, path);
         if keys.is_empty() {
             return Vec::new();
         }
-        let options = Options { vars: source.vars.clone(), ..applied.options_with(&source.file, beneath) };
+        let options =
+            Options { vars: source.vars.clone(), ..applied.options_with_overrides(&source.file, beneath) };
         let plan = tree::load(&source.file, &options).ok().map(|(plan, _)| plan);
         let worker = plan.as_ref().and_then(|plan| plan.workers.iter().find(|worker| worker.path == path));
         let of_files = |key: &String| worker.and_then(|worker| worker.resources.text(key));
@@ -529,7 +533,7 @@ impl Handle {
 
 /// Adds the old and new value of each changed key to a preview. `applied` is the earlier configuration, or
 /// `None` if the files are unchanged.
-fn explained(mut forecast: Forecast, applied: Option<&Applied>, new: &[WrittenKey]) -> Forecast {
+fn with_changed_values(mut forecast: Forecast, applied: Option<&Applied>, new: &[WrittenKey]) -> Forecast {
     let Some(applied) = applied else {
         values::explain(&mut forecast, new, new);
         return forecast;
@@ -549,34 +553,35 @@ fn source_of<'a>(applied: &'a Applied, path: &str) -> Option<&'a Source> {
 }
 
 /// Returns the proposals that restore every tree to its state before the last apply.
-fn before(applied: &Applied) -> Result<Vec<Proposal>, Refused> {
-    let (sources, options) = applied.before().ok_or(Refused::NothingBefore)?;
+fn undo_proposals(applied: &Applied) -> Result<Vec<Proposal>, Refused> {
+    let (sources, options) = applied.undo_state().ok_or(Refused::NothingBefore)?;
     let read = |source: &Source| {
         let options = Options { vars: source.vars.clone(), ..options.clone() };
         let reading = tree::read(&source.file, &options);
         let errors = || reading.diagnostics.iter().map(|said| format!("{said}\n")).collect::<String>();
         let plan = reading.plan.ok_or_else(|| Refused::Broken(errors() + "cannot undo"))?;
-        let set = Some(applied.set_before(&source.file).map(str::to_owned));
+        let overrides = Some(applied.overrides_before_apply(&source.file).map(str::to_owned));
         Ok(Proposal {
-            set,
-            ..Proposal::new(plan, source.clone(), options, unplaced(reading.said), Purpose::Undo)
+            overrides,
+            ..Proposal::new(plan, source.clone(), options, without_locations(reading.said), Purpose::Undo)
         })
     };
     sources.iter().map(read).collect()
 }
 
 /// Removes the locations from keys that were read from a saved copy, since the files on disk may differ.
-fn unplaced(mut written: Vec<WrittenKey>) -> Vec<WrittenKey> {
+fn without_locations(mut written: Vec<WrittenKey>) -> Vec<WrittenKey> {
     written.iter_mut().for_each(|written| written.place = None);
     written
 }
 
 /// Returns a proposal that changes the limits of one service and nothing else.
-fn with_set(applied: &Applied, set: &Set, running: &[Arc<Plan>]) -> Result<Proposal, Refused> {
+fn override_proposal(applied: &Applied, set: &Set, running: &[Arc<Plan>]) -> Result<Proposal, Refused> {
     let wrong = |why: String| Refused::NotSet { path: set.path.clone(), why };
     let source = source_of(applied, &set.path).ok_or_else(|| wrong("no such tree runs here".to_owned()))?;
-    let layer = set::put(&applied.layer(&source.file), set).map_err(wrong)?;
-    let options = Options { vars: source.vars.clone(), ..applied.options_with(&source.file, &layer) };
+    let layer = set::put(&applied.override_layer(&source.file), set).map_err(wrong)?;
+    let options =
+        Options { vars: source.vars.clone(), ..applied.options_with_overrides(&source.file, &layer) };
     let reading = tree::read(&source.file, &options);
     let error = || {
         let error = reading.diagnostics.iter().find(|said| said.severity == Severity::Error);
@@ -597,12 +602,13 @@ fn with_set(applied: &Applied, set: &Set, running: &[Arc<Plan>]) -> Result<Propo
             "its limits are not enforced by a cgroup here, so a change needs a restart: set them in the tree file".to_owned(),
         ));
     }
-    let proposal = Proposal::new(plan, source.clone(), options, unplaced(reading.said), Purpose::Set);
-    Ok(Proposal { set: Some(Some(layer)), ..proposal })
+    let proposal =
+        Proposal::new(plan, source.clone(), options, without_locations(reading.said), Purpose::Set);
+    Ok(Proposal { overrides: Some(Some(layer)), ..proposal })
 }
 
 /// Reads the trees to apply, and validates each one on its own and against the other trees.
-fn proposals(
+fn read_proposals(
     applied: &Applied,
     file: Option<&Path>,
     vars: &[(String, String)],
@@ -615,7 +621,7 @@ fn proposals(
     let mut proposals = Vec::new();
     let mut broken = Vec::new();
     for file in files {
-        match read(applied, &file, vars, running) {
+        match read_proposal(applied, &file, vars, running) {
             Ok(proposal) => proposals.push(proposal),
             Err(Refused::Broken(text)) => broken.push(text),
             Err(other) => return Err(other),
@@ -641,7 +647,7 @@ fn proposals(
 }
 
 /// Reads one tree file, with the tree's earlier variables and the new `vars`.
-fn read(
+fn read_proposal(
     applied: &Applied,
     file: &Path,
     vars: &[(String, String)],
@@ -720,7 +726,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_again_as_it_runs_is_no_news() {
+    fn rereading_an_unchanged_tree_is_not_a_change() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("t.toml");
         let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("a file");
@@ -728,8 +734,8 @@ mod tests {
         write("t.toml", &(tree("t", 1000, "") + "environment_file = \"env\"\n"));
         let (applied, plans) = running(&[file]);
         let is_news = |vars: &[(String, String)]| {
-            let proposals = proposals(&applied, None, vars, &plans).expect("it is a tree");
-            proposals[0].is_news(&applied, &plans)
+            let proposals = read_proposals(&applied, None, vars, &plans).expect("it is a tree");
+            proposals[0].changes_anything(&applied, &plans)
         };
         assert!(!is_news(&[]), "a SIGHUP for the log files");
         write("env", "COLOUR=blue\n");
@@ -740,7 +746,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_holds_when_something_else_is_set() {
+    fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("t.toml");
         let wish = |path: &str, key: &str, value: &str| Set {
@@ -758,23 +764,25 @@ mod tests {
             [("t/b", "300", ["200", "300"]), ("t/a", "400", ["400", "300"]), ("t/a", "200", ["200", "300"])]
         {
             let set = wish(path, "cpu_weight", value);
-            let proposal = with_set(&applied, &set, &plans).unwrap_or_else(|why| panic!("{path}: {why}"));
-            applied.put_set(&file, proposal.set.expect("a layer"));
-            applied.put(proposal.source, &proposal.options);
+            let proposal =
+                override_proposal(&applied, &set, &plans).unwrap_or_else(|why| panic!("{path}: {why}"));
+            applied.set_overrides(&file, proposal.overrides.expect("a layer"));
+            applied.store_tree(proposal.source, &proposal.options);
             plans = vec![proposal.plan];
             assert_eq!([0, 1].map(|n| weight(&plans, n)), weights.map(|weight| Some(weight.to_owned())));
         }
-        let (layer, beneath) = applied.set(&file).expect("what was set and not saved");
+        let (layer, beneath) = applied.unsaved_overrides(&file).expect("what was set and not saved");
         assert_eq!(beneath, saved);
         assert_eq!(set::differing(layer, beneath, "t/a"), [""; 0]);
         assert_eq!(set::differing(layer, beneath, "t/b"), ["cpu_weight"]);
-        let proposal = with_set(&applied, &wish("t/b", "cpu_weight", ""), &plans).expect("it can be set");
-        applied.put_set(&file, proposal.set.expect("a layer"));
-        assert_eq!(applied.set(&file), None, "all as on the disk");
+        let proposal =
+            override_proposal(&applied, &wish("t/b", "cpu_weight", ""), &plans).expect("it can be set");
+        applied.set_overrides(&file, proposal.overrides.expect("a layer"));
+        assert_eq!(applied.unsaved_overrides(&file), None, "all as on the disk");
     }
 
     #[tokio::test]
-    async fn a_tree_that_is_refused_keeps_the_others_as_they_are() {
+    async fn no_tree_changes_if_one_tree_is_refused() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = |id: &str| dir.path().join(id).with_extension("toml");
         let write = |id, seconds, more| std::fs::write(file(id), tree(id, seconds, more)).expect("a file");
@@ -807,7 +815,7 @@ mod tests {
         );
         assert_eq!(handle.plans()[0].workers[0].command, ["sleep", "1000"]);
         // A refused apply also triggers memory trimming, because it has read the files.
-        handle.reloaded().await;
+        handle.wait_for_next_apply().await;
         handle.shut_down(Who::default());
         ended.await.expect("its end");
     }

@@ -2,7 +2,7 @@
 
 use woodward_engine::{Key, spec};
 
-use super::task::{Ask, Body, Tasks};
+use super::task::{Body, CheckFn, Tasks};
 use crate::plan::WorkerPlan;
 
 /// A child to be added at run time, with all its descendants.
@@ -13,7 +13,7 @@ pub(crate) struct Branch {
     /// The functions of its tasks, by path.
     pub(crate) bodies: Vec<(String, Body)>,
     /// Its check closures. Each name starts with the path of the child that it belongs to.
-    pub(crate) checks: Vec<(String, Ask)>,
+    pub(crate) checks: Vec<(String, CheckFn)>,
     /// The specification for the engine. It is `None` if the value only collects tasks and checks, or once it
     /// has been taken.
     pub(crate) child: Option<spec::Child>,
@@ -21,7 +21,7 @@ pub(crate) struct Branch {
 
 impl Branch {
     /// Moves the task functions and checks into the program's registry.
-    pub(crate) fn give(&mut self, tasks: &mut Tasks) {
+    pub(crate) fn register_tasks(&mut self, tasks: &mut Tasks) {
         self.bodies.drain(..).for_each(|(path, body)| tasks.add(&path, body));
         self.checks.drain(..).for_each(|(name, ask)| tasks.add_check(&name, ask));
     }

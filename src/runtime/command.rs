@@ -26,12 +26,12 @@ const MAX_OUTPUT: usize = 4 << 10;
 /// Longer input is truncated, so that it fits into a pipe in one write.
 const MAX_INPUT: usize = 60 << 10;
 /// The capacity of a pipe, in bytes.
-const PIPE: u64 = 64 << 10;
+const PIPE_CAPACITY: u64 = 64 << 10;
 /// How long to wait for a command's processes to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Converts an exit status to the engine's type.
-pub(crate) fn exit(status: ExitStatus) -> Exit {
+pub(crate) fn to_engine_exit(status: ExitStatus) -> Exit {
     match status {
         ExitStatus::Code(code) => Exit::Code(code),
         ExitStatus::Signal(number) => Exit::Signal(number),
@@ -41,16 +41,16 @@ pub(crate) fn exit(status: ExitStatus) -> Exit {
 
 /// The result of a command that has exited.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct Completed {
     pub status: ExitStatus,
     /// The end of its standard output and standard error, interleaved.
     pub output: String,
 }
 
-impl Ended {
+impl Completed {
     /// Returns the exit status and the last line of output, such as `exit 1: no such file`.
     pub(crate) fn describe(&self) -> String {
-        let how = format::exit(exit(self.status));
+        let how = format::exit(to_engine_exit(self.status));
         match self.output.lines().rev().map(str::trim).find(|line| !line.is_empty()) {
             Some(line) => {
                 let line: String = line.chars().filter(|c| !c.is_control()).take(200).collect();
@@ -63,7 +63,7 @@ impl Ended {
 
 /// Runs commands in sequence, each with the timeout `within`. Stops at the first failure, and returns that
 /// command and the reason.
-pub(crate) async fn succeed(
+pub(crate) async fn run_all(
     os: &Os,
     name: &str,
     commands: &[Vec<String>],
@@ -91,7 +91,7 @@ pub(crate) async fn run(
     command: &[String],
     input: &[u8],
     within: Duration,
-) -> Result<Ended, String> {
+) -> Result<Completed, String> {
     let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
     let (read, write) = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(|error| cannot(&error))?;
     fcntl(&write, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| cannot(&error))?;
@@ -122,14 +122,14 @@ pub(crate) async fn run_program(
     additions: Vec<(&'static str, String)>,
     descriptors: Vec<(RawFd, Arc<OwnedFd>)>,
     within: Duration,
-) -> Result<Ended, String> {
+) -> Result<Completed, String> {
     let until = Instant::now() + within;
     let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
     let (reader, writer) = std::io::pipe().map_err(|error| cannot(&error))?;
     let mut output = pipe::Receiver::from_owned_fd(reader.into()).map_err(|error| cannot(&error))?;
 
     let (sender, mut events) = unbounded_channel();
-    let generation = generation();
+    let generation = next_generation();
     let name = &*program.path.clone();
     os.launch(Launch {
         program: Arc::new(program),
@@ -144,7 +144,7 @@ pub(crate) async fn run_program(
             let _ = sender.send(event);
         }),
     });
-    let mut kept = Kept::default();
+    let mut kept = OutputTail::default();
     let mut piece = [0; 4096];
     let mut open = true;
     let mut status = None;
@@ -159,7 +159,7 @@ pub(crate) async fn run_program(
             },
             // Keep reading, so that a full pipe never blocks the command.
             length = output.read(&mut piece), if open => {
-                open = kept.take(&piece, length);
+                open = kept.append(&piece, length);
                 continue;
             }
         };
@@ -187,17 +187,17 @@ pub(crate) async fn run_program(
     // Read the pipe directly, because tokio may not have noticed the last output yet. Read at most one pipe's
     // capacity, because an escaped process could write forever.
     let rest = output.into_nonblocking_fd().map_err(|error| cannot(&error))?;
-    let mut rest = File::from(rest).take(PIPE);
+    let mut rest = File::from(rest).take(PIPE_CAPACITY);
     while let Ok(length @ 1..) = rest.read(&mut piece) {
-        kept.take(&piece, Ok(length));
+        kept.append(&piece, Ok(length));
     }
     end?;
-    Ok(Ended { status: status.unwrap_or(ExitStatus::Unknown), output: kept.text() })
+    Ok(Completed { status: status.unwrap_or(ExitStatus::Unknown), output: kept.text() })
 }
 
 /// Returns a generation number that increases with each call and across the daemons of this host, as the
 /// keeper requires.
-fn generation() -> u64 {
+fn next_generation() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     let now = clock::wall();
     LAST.fetch_max(now, Ordering::Relaxed);
@@ -206,11 +206,11 @@ fn generation() -> u64 {
 
 /// The last [`MAX_OUTPUT`] bytes of a command's output.
 #[derive(Default)]
-struct Kept(Vec<u8>);
+struct OutputTail(Vec<u8>);
 
-impl Kept {
+impl OutputTail {
     /// Appends the result of a read. Returns `false` at the end of the output or on an error.
-    fn take(&mut self, piece: &[u8], length: std::io::Result<usize>) -> bool {
+    fn append(&mut self, piece: &[u8], length: std::io::Result<usize>) -> bool {
         let length = length.unwrap_or(0);
         self.0.extend_from_slice(&piece[..length]);
         let excess = self.0.len().saturating_sub(MAX_OUTPUT);

@@ -41,9 +41,9 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 /// The number of writes in one burst of a flood. The total is about 30,000 lines a second.
 const WRITES_PER_INTERVAL: usize = 4;
 /// The number of lines in one write. They take less than 4096 bytes, so the write to the pipe is atomic.
-const LINES: usize = 40;
+const LINES_PER_WRITE: usize = 40;
 /// The delay before the daemon kills itself, which lets it send its reply first.
-const ANSWER_TIME: Duration = Duration::from_millis(50);
+const REPLY_DELAY: Duration = Duration::from_millis(50);
 
 /// The kinds of faults. The module documentation describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -145,14 +145,14 @@ struct Inner {
     file: Option<PathBuf>,
     /// The length of [`ActiveFaults::at_start`], which can be read without the lock.
     waiting: AtomicUsize,
-    table: Mutex<Table>,
+    table: Mutex<ActiveFaults>,
 }
 
 #[derive(Default)]
-struct Table {
+struct ActiveFaults {
     /// The faults that wait for the next start of a path, each with its expiry time.
     at_start: HashMap<String, (AtStart, Time)>,
-    stopped: BTreeMap<String, u64>,
+    paused: BTreeMap<String, u64>,
     flooded: Vec<String>,
 }
 
@@ -160,7 +160,7 @@ struct Table {
 #[derive(Clone, Copy)]
 enum AtStart {
     Fail,
-    Stop(Duration),
+    Pause(Duration),
 }
 
 impl Faults {
@@ -179,7 +179,7 @@ impl Faults {
 
     /// Resumes the processes that an earlier daemon had paused. Call this after the running services have
     /// been adopted.
-    pub(super) fn release_left(&self) {
+    pub(super) fn resume_leftover_paused(&self) {
         let Some(file) = &self.0.file else { return };
         let Ok(text) = fs::read_to_string(file) else { return };
         for (path, generation) in text.lines().filter_map(|line| line.rsplit_once(' ')) {
@@ -199,7 +199,7 @@ impl Faults {
     /// Returns the processes of every generation, so that a chaos test can look for strays. Returns `None`
     /// without cgroups, and fails if chaos testing is disabled.
     pub fn processes(&self) -> Result<Option<Vec<Members>>, FaultError> {
-        self.allowed()?;
+        self.check_allowed()?;
         Ok(self.0.os.processes())
     }
 
@@ -211,15 +211,19 @@ impl Faults {
 
     /// Injects a fault. `row` is the target's current status. It must be called inside a tokio runtime.
     pub fn inject(&self, fault: &Fault, row: Option<&Row>) -> Result<Done, FaultError> {
-        self.allowed()?;
+        self.check_allowed()?;
         let (name, path) = (fault.kind.name(), &fault.path);
         if fault.kind == Kind::Daemon {
             tokio::spawn(async {
-                tokio::time::sleep(ANSWER_TIME).await;
+                tokio::time::sleep(REPLY_DELAY).await;
                 // If this succeeds, it does not return.
                 let _ = nix::sys::signal::raise(nix::sys::signal::Signal::SIGKILL);
             });
-            return Ok(self.done(fault, 0, format!("SIGKILL to the daemon, pid {}", std::process::id())));
+            return Ok(self.record_injection(
+                fault,
+                0,
+                format!("SIGKILL to the daemon, pid {}", std::process::id()),
+            ));
         }
         let up = row.filter(|row| row.state == State::Up).and_then(|row| Some((row.generation, row.pid?)));
         let (generation, pid) = up.ok_or_else(|| FaultError::NotUp(name, path.clone()))?;
@@ -234,7 +238,7 @@ impl Faults {
                 kill();
                 format!("SIGKILL to its main process, pid {pid}")
             }
-            Kind::KillOne => match self.other(path, generation, pid, fault.pick) {
+            Kind::KillOne => match self.pick_other_process(path, generation, pid, fault.pick) {
                 Some(other) => {
                     self.0.os.signal_member(path, generation, other, libc::SIGKILL).map_err(failed)?;
                     format!("SIGKILL to one of its processes, pid {other}")
@@ -249,11 +253,11 @@ impl Faults {
                 "SIGKILL to all its processes".to_owned()
             }
             Kind::Hang => {
-                self.stop(path, generation, time).map_err(failed)?;
+                self.pause(path, generation, time).map_err(failed)?;
                 format!("SIGSTOP to its main process, pid {pid}, for {}", span(time))
             }
             Kind::SlowStart => {
-                self.wait_for_start(path, AtStart::Stop(time));
+                self.wait_for_start(path, AtStart::Pause(time));
                 kill();
                 format!(
                     "SIGKILL to its main process, pid {pid}, and its next start is delayed by {}",
@@ -273,11 +277,11 @@ impl Faults {
             }
             Kind::Daemon => return Err(FaultError::NotUp(name, path.clone())),
         };
-        Ok(self.done(fault, generation, text))
+        Ok(self.record_injection(fault, generation, text))
     }
 
     /// Returns the error with which this start must fail, if an `exec-failure` fault is waiting for it.
-    pub(super) fn at_launch(&self, path: &str) -> Option<SpawnError> {
+    pub(super) fn injected_start_error(&self, path: &str) -> Option<SpawnError> {
         if self.0.waiting.load(Ordering::Relaxed) == 0 {
             return None;
         }
@@ -290,14 +294,14 @@ impl Faults {
     }
 
     /// Pauses a process that has just started, if a `slow-start` fault is waiting for it.
-    pub(super) fn started(&self, path: &str, generation: u64) {
+    pub(super) fn on_started(&self, path: &str, generation: u64) {
         if self.0.waiting.load(Ordering::Relaxed) == 0 {
             return;
         }
         let stop = {
             let mut table = self.lock();
             let stop = match table.at_start.get(path) {
-                Some((AtStart::Stop(time), _)) => Some(*time),
+                Some((AtStart::Pause(time), _)) => Some(*time),
                 _ => None,
             };
             if stop.is_some() {
@@ -307,25 +311,25 @@ impl Faults {
             stop
         };
         if let Some(time) = stop
-            && let Err(error) = self.stop(path, generation, time)
+            && let Err(error) = self.pause(path, generation, time)
         {
             self.note(path, generation, format!("chaos: cannot delay its start: {error}"));
         }
     }
 
-    fn allowed(&self) -> Result<(), FaultError> {
+    fn check_allowed(&self) -> Result<(), FaultError> {
         if self.0.allowed { Ok(()) } else { Err(FaultError::NotAllowed) }
     }
 
     fn is_busy(&self, path: &str) -> bool {
         let table = self.lock();
         table.at_start.contains_key(path)
-            || table.stopped.contains_key(path)
+            || table.paused.contains_key(path)
             || table.flooded.iter().any(|flooded| flooded == path)
     }
 
     /// Picks one process of a generation other than its main process.
-    fn other(&self, path: &str, generation: u64, main: i32, pick: u64) -> Option<i32> {
+    fn pick_other_process(&self, path: &str, generation: u64, main: i32, pick: u64) -> Option<i32> {
         let members = self.0.os.processes()?;
         let own = members.into_iter().find(|one| one.path == path && one.generation == generation)?;
         let others: Vec<i32> = own.pids.into_iter().filter(|pid| *pid != main).collect();
@@ -334,10 +338,10 @@ impl Faults {
     }
 
     /// Pauses the main process, and resumes it after `time`.
-    fn stop(&self, path: &str, generation: u64, time: Duration) -> io::Result<()> {
-        self.lock().stopped.insert(path.to_owned(), generation);
-        if let Err(error) = self.keep() {
-            self.lock().stopped.remove(path);
+    fn pause(&self, path: &str, generation: u64, time: Duration) -> io::Result<()> {
+        self.lock().paused.insert(path.to_owned(), generation);
+        if let Err(error) = self.save_paused() {
+            self.lock().paused.remove(path);
             return Err(error);
         }
         self.0.os.signal(path, generation, Role::Main, libc::SIGSTOP, Scope::Main);
@@ -345,20 +349,20 @@ impl Faults {
         tokio::spawn(async move {
             tokio::time::sleep(time).await;
             faults.0.os.signal(&path, generation, Role::Main, libc::SIGCONT, Scope::Main);
-            faults.lock().stopped.remove(&path);
+            faults.lock().paused.remove(&path);
             // A stale entry only makes the next daemon send a harmless SIGCONT.
-            let _ = faults.keep();
+            let _ = faults.save_paused();
             faults.note(&path, generation, "chaos: resumed".to_owned());
         });
         Ok(())
     }
 
     /// Saves the list of paused processes for the next daemon.
-    fn keep(&self) -> io::Result<()> {
+    fn save_paused(&self) -> io::Result<()> {
         let Some(file) = &self.0.file else { return Ok(()) };
         let table = self.lock();
         let mut text = String::new();
-        table.stopped.iter().for_each(|(path, generation)| text += &format!("{path} {generation}\n"));
+        table.paused.iter().for_each(|(path, generation)| text += &format!("{path} {generation}\n"));
         let new = file.with_extension("new");
         fs::write(&new, text)?;
         fs::rename(&new, file)
@@ -381,9 +385,9 @@ impl Faults {
 
     /// Writes lines to a service's output pipe for `time`, without ever blocking.
     fn flood(&self, path: &str, output: &OwnedFd, time: Duration) -> io::Result<()> {
-        let mut pipe = not_blocking(output)?;
+        let mut pipe = reopen_non_blocking(output)?;
         let line = "chaos: one of very many lines that nobody needs, and that everybody has to cope with\n";
-        let portion = line.repeat(LINES);
+        let portion = line.repeat(LINES_PER_WRITE);
         self.lock().flooded.push(path.to_owned());
         let (faults, path) = (self.clone(), path.to_owned());
         tokio::spawn(async move {
@@ -400,7 +404,7 @@ impl Faults {
         Ok(())
     }
 
-    fn done(&self, fault: &Fault, generation: u64, text: String) -> Done {
+    fn record_injection(&self, fault: &Fault, generation: u64, text: String) -> Done {
         let (seed, n) = fault.origin;
         let fact =
             FactLine::note(clock::wall(), 0, &fault.path, generation, "chaos", format!("chaos: {text}"));
@@ -415,13 +419,13 @@ impl Faults {
         self.0.record.keep();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, ActiveFaults> {
         self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Reopens a pipe in non-blocking mode, which leaves the service's own descriptor blocking.
-fn not_blocking(output: &OwnedFd) -> io::Result<File> {
+fn reopen_non_blocking(output: &OwnedFd) -> io::Result<File> {
     let path = format!("/proc/self/fd/{}", output.as_raw_fd());
     OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(path)
 }

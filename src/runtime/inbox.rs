@@ -14,7 +14,7 @@ use ractor::ActorRef;
 use tokio::sync::oneshot;
 use woodward_engine::{Exit, Gen, Reply, Verb};
 
-use super::apply::{Forecast, Proposal, Refused, Verdict};
+use super::apply::{ApplyResponse, Forecast, Proposal, Refused};
 use super::branch::Branch;
 use super::worker::WorkerEvent;
 use super::{InstanceError, ServiceAction, ServiceActionError, Who};
@@ -28,11 +28,11 @@ pub(super) enum Input {
     /// A request for the engine.
     Request { path: Box<str>, verb: Verb, who: Who, answer: oneshot::Sender<Reply> },
     /// A request to start an instance of a template.
-    Instance { path: Box<str>, args: Vec<(String, String)>, who: Who, answer: InstanceAnswer },
+    StartInstance { path: Box<str>, args: Vec<(String, String)>, who: Who, answer: InstanceAnswer },
     /// A request to add a child that is in no plan.
-    Child { above: Box<str>, branch: Box<Branch>, who: Who, answer: oneshot::Sender<Reply> },
+    AddChild { above: Box<str>, branch: Box<Branch>, who: Who, answer: oneshot::Sender<Reply> },
     /// A generation without an actor has steps to take.
-    Look { generation: Gen },
+    WakeWorker { generation: Gen },
     /// A request to signal or reload a service.
     ServiceAction {
         path: Box<str>,
@@ -41,14 +41,14 @@ pub(super) enum Input {
         answer: oneshot::Sender<Result<(), ServiceActionError>>,
     },
     /// A signal to forward, which woodward received as an init process.
-    PassOn { path: Box<str>, signal: i32, answer: oneshot::Sender<Result<(), ServiceActionError>> },
+    ForwardSignal { path: Box<str>, signal: i32, answer: oneshot::Sender<Result<(), ServiceActionError>> },
     /// An event from a worker.
     WorkerEvent { generation: Gen, event: WorkerEvent },
     /// A worker's actor has failed. The dispatcher posts this to itself, so that the worker's earlier events
     /// are handled first.
     WorkerFailed { actor: ractor::ActorId, why: String },
     /// A new plan for a tree.
-    Apply { proposal: Box<Proposal>, dry: bool, who: Who, answer: oneshot::Sender<Verdict> },
+    Apply { proposal: Box<Proposal>, dry: bool, who: Who, answer: oneshot::Sender<ApplyResponse> },
     /// A part of an apply that the engine does not carry out.
     ApplyStep(Box<ApplyStep>),
     /// The cluster starts a failover group on this node.
@@ -56,17 +56,17 @@ pub(super) enum Input {
     /// The cluster stops a failover group on this node.
     Deactivate { group: Arc<str>, epoch: u64, kill: bool },
     /// The lease has expired, and the processes of all failover groups have been killed.
-    TermOver,
+    LeaseExpired,
     /// A request to stop all trees in order.
     ShutDown { who: Who },
     /// A request to kill everything at once.
     KillAll,
     /// Makes the dispatcher put this path on hold and then panic.
     #[cfg(test)]
-    Poison { path: Box<str> },
+    PanicDispatcher { path: Box<str> },
     /// Makes the worker of this path panic.
     #[cfg(test)]
-    Fault { path: Box<str> },
+    PanicWorker { path: Box<str> },
 }
 
 /// A part of an apply that the engine does not carry out.
@@ -104,20 +104,20 @@ enum State {
     #[default]
     Closed,
     /// No turn is running or requested.
-    Quiet(ActorRef<Turn>),
+    Idle(ActorRef<Turn>),
     /// A [`Turn`] message has been sent.
-    Called(ActorRef<Turn>),
+    TurnRequested(ActorRef<Turn>),
     /// A turn is running, and it will also handle inputs that arrive meanwhile.
-    Busy(ActorRef<Turn>),
+    InTurn(ActorRef<Turn>),
 }
 
 impl Inbox {
     /// Connects the queue to the dispatcher's actor, so that inputs trigger turns.
-    pub(super) fn open(&self, kernel: ActorRef<Turn>) {
+    pub(super) fn open(&self, dispatcher: ActorRef<Turn>) {
         let mut queue = self.lock();
-        queue.state = State::Quiet(kernel);
+        queue.state = State::Idle(dispatcher);
         if !queue.inputs.is_empty() {
-            queue.call();
+            queue.request_turn();
         }
     }
 
@@ -133,20 +133,22 @@ impl Inbox {
         let mut queue = self.lock();
         if !matches!(queue.state, State::Closed) {
             queue.inputs.push_back(input);
-            queue.call();
+            queue.request_turn();
         }
     }
 
     /// Requests a turn, unless one is already requested or running.
-    pub(super) fn call(&self) {
-        self.lock().call();
+    pub(super) fn request_turn(&self) {
+        self.lock().request_turn();
     }
 
     /// Moves all queued inputs into `inputs`, which must be empty, and marks a turn as running.
-    pub(super) fn take(&self, inputs: &mut VecDeque<Input>) {
+    pub(super) fn take_all(&self, inputs: &mut VecDeque<Input>) {
         let mut queue = self.lock();
         queue.state = match std::mem::take(&mut queue.state) {
-            State::Called(kernel) | State::Quiet(kernel) | State::Busy(kernel) => State::Busy(kernel),
+            State::TurnRequested(dispatcher) | State::Idle(dispatcher) | State::InTurn(dispatcher) => {
+                State::InTurn(dispatcher)
+            }
             State::Closed => State::Closed,
         };
         // Swapping reuses the allocations of both queues.
@@ -154,14 +156,16 @@ impl Inbox {
     }
 
     /// Ends a turn. It requests another one if `again` is set or inputs are waiting.
-    pub(super) fn rest(&self, again: bool) {
+    pub(super) fn end_turn(&self, again: bool) {
         let mut queue = self.lock();
         queue.state = match std::mem::take(&mut queue.state) {
-            State::Busy(kernel) | State::Called(kernel) | State::Quiet(kernel) => State::Quiet(kernel),
+            State::InTurn(dispatcher) | State::TurnRequested(dispatcher) | State::Idle(dispatcher) => {
+                State::Idle(dispatcher)
+            }
             State::Closed => State::Closed,
         };
         if again || !queue.inputs.is_empty() {
-            queue.call();
+            queue.request_turn();
         }
     }
 
@@ -171,10 +175,10 @@ impl Inbox {
 }
 
 impl Queue {
-    fn call(&mut self) {
+    fn request_turn(&mut self) {
         self.state = match std::mem::take(&mut self.state) {
-            State::Quiet(kernel) => match kernel.cast(Turn) {
-                Ok(()) => State::Called(kernel),
+            State::Idle(dispatcher) => match dispatcher.cast(Turn) {
+                Ok(()) => State::TurnRequested(dispatcher),
                 Err(_) => State::Closed,
             },
             other => other,

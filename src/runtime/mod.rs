@@ -21,20 +21,20 @@
 pub mod applied;
 pub mod apply;
 pub(crate) mod apply_first;
-mod block;
 pub(crate) mod branch;
 pub(crate) mod command;
+mod compact_view;
+mod dispatcher;
 pub mod faults;
+mod generations;
 pub mod groups;
 pub(crate) mod health;
 mod inbox;
-mod journal;
-mod kept_view;
-mod kernel;
 #[cfg(feature = "full")]
 pub(crate) mod own_unit;
 mod publish;
 pub(crate) mod readiness;
+mod state_log;
 /// The name of this module in version 0.1.
 #[doc(hidden)]
 pub use apply as reload;
@@ -66,10 +66,10 @@ use crate::record::Record;
 pub use crate::record::{Who, view};
 use applied::Applied;
 use branch::Branch;
+use compact_view::CompactView;
 use faults::Faults;
 use groups::Groups;
 use inbox::{Inbox, Input};
-use kept_view::KeptView;
 use running_plan::RunningPlan;
 use task::Tasks;
 use view::View;
@@ -79,19 +79,19 @@ use view::View;
 pub struct Handle {
     os: Os,
     inbox: Inbox,
-    view: Arc<ArcSwap<KeptView>>,
-    published: Arc<publish::Publication>,
+    view: Arc<ArcSwap<CompactView>>,
+    publication: Arc<publish::Publication>,
     record: Record,
     plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
     applied: Arc<ArcSwap<Applied>>,
     /// Serializes applies.
-    reloading: Arc<tokio::sync::Mutex<()>>,
+    apply_lock: Arc<tokio::sync::Mutex<()>>,
     /// Notified at the start of each apply.
-    reloads: Arc<tokio::sync::Notify>,
+    apply_started: Arc<tokio::sync::Notify>,
     faults: Faults,
     groups: Groups,
     /// The wall clock minus the monotonic clock when the view was published, in milliseconds.
-    ahead: Arc<std::sync::atomic::AtomicI64>,
+    clock_offset: Arc<std::sync::atomic::AtomicI64>,
 }
 
 /// The error for a request that the dispatcher dropped, because it has exited or is recovering from a panic.
@@ -191,17 +191,17 @@ pub type Ends = Vec<(String, TreeEnd)>;
 ///
 /// The receiver resolves when all trees have terminated and none of their processes is left. It fails if the
 /// dispatcher fails.
-pub async fn start(kernel_config: KernelConfig, plans: Vec<Plan>) -> (Handle, oneshot::Receiver<Ends>) {
-    kernel::start(kernel_config, plans).await
+pub async fn start(config: KernelConfig, plans: Vec<Plan>) -> (Handle, oneshot::Receiver<Ends>) {
+    dispatcher::start(config, plans).await
 }
 
 impl Handle {
     /// Returns the latest published view, without waiting.
     pub fn view(&self) -> Arc<View> {
         let view = self.view.load().view();
-        match self.clock_set() {
+        match self.clock_jump() {
             Some(by) if view.version > 0 => {
-                self.inbox.call();
+                self.inbox.request_turn();
                 Arc::new(view.set_forward(by))
             }
             _ => view,
@@ -211,14 +211,14 @@ impl Handle {
     /// Returns the current conditions of all trees.
     #[cfg(feature = "full")]
     pub(crate) fn conditions(&self) -> crate::record::condition::Conditions {
-        crate::record::condition::Conditions::of(self.view.load().rows(), clock::wall())
+        crate::record::condition::Conditions::compute(self.view.load().rows(), clock::wall())
     }
 
     /// Returns the rows at and below `top` with their conditions, as a JSON array.
     pub(crate) fn status_json(&self, top: &str) -> Vec<u8> {
         use crate::record::condition::json_array;
         let dropped = |path: &str| self.record().dropped(path);
-        if self.clock_set().is_some() {
+        if self.clock_jump().is_some() {
             let view = self.view();
             return json_array(|| view.rows().map(std::borrow::Cow::Borrowed), top, dropped);
         }
@@ -228,14 +228,14 @@ impl Handle {
 
     /// Returns by how many milliseconds the wall clock has been changed since the view was published, if it
     /// has. The dispatcher's next turn corrects the timestamps.
-    fn clock_set(&self) -> Option<i64> {
-        let by = clock::ahead() - self.ahead.load(std::sync::atomic::Ordering::Relaxed);
+    fn clock_jump(&self) -> Option<i64> {
+        let by = clock::ahead() - self.clock_offset.load(std::sync::atomic::Ordering::Relaxed);
         (by.unsigned_abs() >= publish::MIN_CLOCK_JUMP).then_some(by)
     }
 
     /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or
     /// stopping.
-    pub(crate) fn count(&self) -> (usize, usize, bool) {
+    pub(crate) fn service_counts(&self) -> (usize, usize, bool) {
         self.view.load().count()
     }
 
@@ -266,7 +266,7 @@ impl Handle {
         who: Who,
     ) -> Result<(Reply, Option<String>), InstanceError> {
         let (answer, answered) = oneshot::channel();
-        self.inbox.post(Input::Instance { path: path.into(), args: args.to_vec(), who, answer });
+        self.inbox.post(Input::StartInstance { path: path.into(), args: args.to_vec(), who, answer });
         answered.await.map_err(|_| Closed)?
     }
 
@@ -274,14 +274,14 @@ impl Handle {
     /// `start_child/2`.
     pub(crate) async fn start_child(&self, above: &str, branch: Branch, who: Who) -> Result<Reply, Closed> {
         let (answer, answered) = oneshot::channel();
-        self.inbox.post(Input::Child { above: above.into(), branch: Box::new(branch), who, answer });
+        self.inbox.post(Input::AddChild { above: above.into(), branch: Box::new(branch), who, answer });
         answered.await.map_err(|_| Closed)
     }
 
     /// Waits until the published view has a version other than `version`.
-    pub(crate) async fn changed(&self, version: u64) {
+    pub(crate) async fn wait_for_new_view(&self, version: u64) {
         loop {
-            let next = self.published.next();
+            let next = self.publication.next();
             if self.view.load().version != version {
                 return;
             }
@@ -291,9 +291,9 @@ impl Handle {
 
     /// Waits until the view reflects all events recorded so far. Events are sent at once, but the view can
     /// lag by a few milliseconds.
-    pub(crate) async fn caught_up(&self) {
-        let next = self.published.next();
-        if self.published.is_behind() {
+    pub(crate) async fn wait_until_view_is_current(&self) {
+        let next = self.publication.next();
+        if self.publication.is_behind() {
             // The timeout is needed because a dispatcher that has exited publishes nothing.
             let _ = tokio::time::timeout(Duration::from_secs(1), next).await;
         }
@@ -301,9 +301,9 @@ impl Handle {
 
     /// Waits until the next apply or dry run has been read and handed to the engine, which takes a lot of
     /// memory for large trees.
-    pub(crate) async fn reloaded(&self) {
-        self.reloads.notified().await;
-        drop(self.reloading.lock().await);
+    pub(crate) async fn wait_for_next_apply(&self) {
+        self.apply_started.notified().await;
+        drop(self.apply_lock.lock().await);
     }
 
     /// Signals or reloads a service. If the reload is a command, this waits for the command to exit.
@@ -326,7 +326,7 @@ impl Handle {
     /// has no handler for it.
     pub async fn pass_on(&self, path: &str, signal: i32) -> bool {
         let (answer, answered) = oneshot::channel();
-        self.inbox.post(Input::PassOn { path: path.into(), signal, answer });
+        self.inbox.post(Input::ForwardSignal { path: path.into(), signal, answer });
         matches!(answered.await, Ok(Ok(())))
     }
 
@@ -377,12 +377,12 @@ impl Handle {
 
     /// Returns the running plans. Each call rebuilds them from their compact form.
     pub fn plans(&self) -> Vec<Arc<Plan>> {
-        self.plans.load().iter().map(|plan| Arc::new(plan.whole())).collect()
+        self.plans.load().iter().map(|plan| Arc::new(plan.to_plan())).collect()
     }
 
     /// Returns the running plans without their workers and without the children of their roots.
-    pub(crate) fn heads(&self) -> Vec<Arc<Plan>> {
-        self.plans.load().iter().map(|plan| plan.head()).collect()
+    pub(crate) fn plan_headers(&self) -> Vec<Arc<Plan>> {
+        self.plans.load().iter().map(|plan| plan.header()).collect()
     }
 
     /// Returns the plan of the tree that contains `path`.
@@ -390,7 +390,7 @@ impl Handle {
     pub(crate) fn plan_of(&self, path: &str) -> Option<Arc<Plan>> {
         let plans = self.plans.load();
         let plan = plans.iter().find(|plan| crate::record::format::is_within(path, &plan.tree.id))?;
-        Some(Arc::new(plan.whole()))
+        Some(Arc::new(plan.to_plan()))
     }
 
     /// Returns the paths of all planned workers.

@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 
 use super::command;
 use crate::os::{ExitStatus, Os};
-use crate::report::say;
+use crate::report::print_stderr;
 
 /// The timeout of a `systemctl` call. A hung systemd must not block a shutdown, and would not restart
 /// woodward anyway. The timeout is long because a busy systemd takes seconds to respond, and would restart a
@@ -28,17 +28,17 @@ const PROPERTIES: &str = "--property=MainPID,ActiveState,SubState,Restart,Job,NR
 pub(crate) struct Unit {
     name: String,
     /// Whether the unit belongs to a user's service manager.
-    of_user: bool,
+    is_user_unit: bool,
 }
 
 impl Unit {
     /// Returns the innermost service unit that contains a process, according to its cgroup. The process need
     /// not be the unit's main process.
-    pub fn around(pid: i32) -> Option<Unit> {
-        Unit::in_groups(&std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
+    pub fn containing(pid: i32) -> Option<Unit> {
+        Unit::from_cgroups(&std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
     }
 
-    fn in_groups(groups: &str) -> Option<Unit> {
+    fn from_cgroups(groups: &str) -> Option<Unit> {
         // On cgroup v1, systemd uses its own named hierarchy.
         let systemds = |line: &'_ str| {
             let group = line.strip_prefix("0::");
@@ -49,25 +49,25 @@ impl Unit {
             let name = services.next_back()?;
             // systemd prefixes `_` to names that could collide with a cgroup control file.
             let name = name.strip_prefix('_').unwrap_or(name).to_owned();
-            Some(Unit { name, of_user: services.any(|above| above.starts_with("user@")) })
+            Some(Unit { name, is_user_unit: services.any(|above| above.starts_with("user@")) })
         })
     }
 
     /// Returns a `systemctl` command for this unit, as an operator would type it.
     pub fn command(&self, verb: &str) -> String {
-        format!("systemctl {}{verb} {}", if self.of_user { "--user " } else { "" }, self.name)
+        format!("systemctl {}{verb} {}", if self.is_user_unit { "--user " } else { "" }, self.name)
     }
 
     /// Returns the argument list that runs `systemctl` on this unit without prompting.
-    pub fn words(&self, words: &[&str]) -> Vec<String> {
-        let whose = if self.of_user { "--user" } else { "--system" };
+    pub fn systemctl_args(&self, words: &[&str]) -> Vec<String> {
+        let whose = if self.is_user_unit { "--user" } else { "--system" };
         let all = [&["systemctl", whose, "--no-ask-password"], words, &["--", &self.name]].concat();
         all.into_iter().map(str::to_owned).collect()
     }
 
     /// Returns the command whose output [`UnitState::parse`] reads.
-    pub fn question(&self) -> Vec<String> {
-        self.words(&["show", PROPERTIES])
+    pub fn show_command(&self) -> Vec<String> {
+        self.systemctl_args(&["show", PROPERTIES])
     }
 }
 
@@ -79,7 +79,7 @@ impl Display for Unit {
 
 /// The state of a unit, as reported by `systemctl show`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct UnitState {
     main: i32,
     active: String,
     sub: String,
@@ -89,9 +89,9 @@ pub(crate) struct State {
     pub restarts: u64,
 }
 
-impl State {
-    pub fn parse(answer: &str) -> State {
-        let mut state = State::default();
+impl UnitState {
+    pub fn parse(answer: &str) -> UnitState {
+        let mut state = UnitState::default();
         for (key, value) in answer.lines().filter_map(|line| line.split_once('=')) {
             match key {
                 "MainPID" => state.main = value.parse().unwrap_or(0),
@@ -109,7 +109,7 @@ impl State {
     /// Returns whether `main` is the unit's main process, and systemd might restart the unit if it exited
     /// now.
     pub fn could_restart(&self, main: i32) -> bool {
-        self.main == main && !["", "no"].contains(&&*self.restart) && !self.is_told()
+        self.main == main && !["", "no"].contains(&&*self.restart) && !self.has_stop_job()
     }
 
     /// Returns whether systemd also restarts the unit after a successful exit.
@@ -118,7 +118,7 @@ impl State {
     }
 
     /// Returns whether systemd is already stopping or restarting the unit on request.
-    fn is_told(&self) -> bool {
+    fn has_stop_job(&self) -> bool {
         self.active == "deactivating" && self.has_job
     }
 
@@ -144,29 +144,31 @@ pub struct OwnUnit {
     os: Os,
     to_stop: Arc<OnceLock<Unit>>,
     /// Serializes the `systemctl` calls, because their processes share one path.
-    turn: Arc<Mutex<()>>,
+    lock: Arc<Mutex<()>>,
 }
 
 impl OwnUnit {
     pub(crate) fn new(os: Os) -> OwnUnit {
-        OwnUnit { os, to_stop: Arc::default(), turn: Arc::default() }
+        OwnUnit { os, to_stop: Arc::default(), lock: Arc::default() }
     }
 
     /// Arranges for the unit to be stopped at the end of a requested shutdown. Fails with the unit and a
     /// reason if systemd would restart woodward and this daemon is not permitted to stop the unit.
-    pub(crate) async fn goes_down(&self) -> Result<(), (Unit, String)> {
-        let Some(unit) = Unit::around(self.os.keeper()) else { return Ok(()) };
+    pub(crate) async fn prepare_shutdown(&self) -> Result<(), (Unit, String)> {
+        let Some(unit) = Unit::containing(self.os.keeper()) else { return Ok(()) };
         // If systemd does not respond, it will not restart anything either.
-        let Ok(state) = self.ask(&unit.question()).await.map(|answer| State::parse(&answer)) else {
+        let Ok(state) =
+            self.run_systemctl(&unit.show_command()).await.map(|answer| UnitState::parse(&answer))
+        else {
             return Ok(());
         };
         if !state.could_restart(self.os.keeper()) {
             return Ok(());
         }
-        if !unit.of_user && !nix::unistd::geteuid().is_root() {
+        if !unit.is_user_unit && !nix::unistd::geteuid().is_root() {
             // `reset-failed` needs the same permission as `stop` and is harmless, so it tests that
             // permission.
-            let asked = self.ask(&unit.words(&["reset-failed"])).await;
+            let asked = self.run_systemctl(&unit.systemctl_args(&["reset-failed"])).await;
             // The reason is the last part of systemctl's error message.
             let reason =
                 |why: String| why.rsplit(": ").next().unwrap_or_default().trim_end_matches('.').to_owned();
@@ -184,18 +186,18 @@ impl OwnUnit {
     /// exits.
     pub(crate) async fn stop(&self) {
         let Some(unit) = self.to_stop.get() else { return };
-        let state = self.ask(&unit.question()).await.map(|answer| State::parse(&answer));
+        let state = self.run_systemctl(&unit.show_command()).await.map(|answer| UnitState::parse(&answer));
         // Do not override a stop or restart that an operator has requested from systemd in the meantime.
-        if state.is_ok_and(|state| state.is_told()) {
+        if state.is_ok_and(|state| state.has_stop_job()) {
             return;
         }
-        if let Err(why) = self.ask(&unit.words(&["stop", "--no-block"])).await {
-            say(format_args!("cannot stop {unit}, so systemd will restart woodward: {why}"));
+        if let Err(why) = self.run_systemctl(&unit.systemctl_args(&["stop", "--no-block"])).await {
+            print_stderr(format_args!("cannot stop {unit}, so systemd will restart woodward: {why}"));
         }
     }
 
-    async fn ask(&self, command: &[String]) -> Result<String, String> {
-        let _turn = self.turn.lock().await;
+    async fn run_systemctl(&self, command: &[String]) -> Result<String, String> {
+        let _turn = self.lock.lock().await;
         match command::run(&self.os, NAME, command, b"", TIMEOUT).await? {
             // SIGTERM means that systemd is already stopping the unit and has signalled all its processes.
             ended if [ExitStatus::Code(0), ExitStatus::Signal(libc::SIGTERM)].contains(&ended.status) => {
@@ -211,10 +213,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_is_found_by_its_control_group() {
+    fn a_unit_is_found_by_its_cgroup() {
         let check = |groups: &str, unit: Option<(&str, bool)>| {
-            let unit = unit.map(|(name, of_user)| Unit { name: name.to_owned(), of_user });
-            assert_eq!(Unit::in_groups(groups), unit, "{groups}");
+            let unit = unit.map(|(name, is_user_unit)| Unit { name: name.to_owned(), is_user_unit });
+            assert_eq!(Unit::from_cgroups(groups), unit, "{groups}");
         };
         check("0::/system.slice/woodward.service\n", Some(("woodward.service", false)));
         check("0::/system.slice/woodward.service/woodward.main\n", Some(("woodward.service", false)));
@@ -231,9 +233,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_main_process_of_a_unit_with_restart_is_started_again() {
+    fn systemd_restarts_only_the_main_process_of_a_unit_with_restart() {
         let check = |answer: &str, expected| {
-            assert_eq!(State::parse(answer).could_restart(7), expected, "{answer}");
+            assert_eq!(UnitState::parse(answer).could_restart(7), expected, "{answer}");
         };
         check("MainPID=7\nActiveState=active\nRestart=always", true);
         check("MainPID=7\nActiveState=activating\nRestart=on-failure\nJob=12", true);

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use woodward_engine::{Engine, PathId, Time, view};
 
-use super::kept_view::{KeptRow, KeptView};
+use super::compact_view::{CompactRow, CompactView};
 use crate::os::clock;
 
 /// The number of rows in one chunk.
@@ -21,7 +21,7 @@ const ROWS_PER_CHUNK: usize = 64;
 /// The smallest change of the wall clock, in milliseconds, that counts as a jump.
 pub(super) const MIN_CLOCK_JUMP: u64 = 1000;
 /// How often per restart period a row's count of recent restarts is refreshed.
-const LOOKS_PER_PERIOD: u32 = 10;
+const REFRESHES_PER_PERIOD: u32 = 10;
 
 /// Lets other tasks wait for the next view.
 #[derive(Default)]
@@ -46,76 +46,76 @@ impl Publication {
 
 /// Keeps the published view in step with the engine.
 pub(super) struct Publisher {
-    view: Arc<ArcSwap<KeptView>>,
-    published: Arc<Publication>,
-    chunks: Vec<Arc<Vec<KeptRow>>>,
+    view: Arc<ArcSwap<CompactView>>,
+    publication: Arc<Publication>,
+    chunks: Vec<Arc<Vec<CompactRow>>>,
     /// The index of each path's row.
-    places: HashMap<PathId, usize>,
+    positions: HashMap<PathId, usize>,
     version: u64,
     started: Arc<str>,
     /// The wall clock minus the monotonic clock when the rows' timestamps were computed, in milliseconds.
-    ahead: Arc<AtomicI64>,
+    clock_offset: Arc<AtomicI64>,
     /// The new offset after a clock jump, until the rows have been published again.
-    set_to: Option<i64>,
+    pending_offset: Option<i64>,
     changed: Vec<PathId>,
     /// The engine's changes that [`Publisher::take_engine_changes`] has not returned yet.
-    unseen: Vec<PathId>,
+    uncollected: Vec<PathId>,
     /// The changes that it returned last.
-    seen: Vec<PathId>,
+    collected: Vec<PathId>,
     /// The rows whose count of recent restarts decreases over time without any event.
-    fading: HashSet<PathId>,
+    decaying: HashSet<PathId>,
     /// When to refresh the rows in `decaying`.
-    look_again: Option<Time>,
+    refresh_at: Option<Time>,
 }
 
 impl Publisher {
     /// Creates a publisher with no rows. `started` is as in [`super::view::View`].
     pub(super) fn new(
-        view: Arc<ArcSwap<KeptView>>,
-        published: Arc<Publication>,
+        view: Arc<ArcSwap<CompactView>>,
+        publication: Arc<Publication>,
         started: Arc<str>,
-        ahead: Arc<AtomicI64>,
+        clock_offset: Arc<AtomicI64>,
     ) -> Publisher {
         Publisher {
             view,
-            published,
+            publication,
             chunks: Vec::new(),
-            places: HashMap::new(),
+            positions: HashMap::new(),
             version: 0,
             started,
-            ahead,
-            set_to: None,
+            clock_offset,
+            pending_offset: None,
             changed: Vec::new(),
-            unseen: Vec::new(),
-            seen: Vec::new(),
-            fading: HashSet::new(),
-            look_again: None,
+            uncollected: Vec::new(),
+            collected: Vec::new(),
+            decaying: HashSet::new(),
+            refresh_at: None,
         }
     }
 
     /// Resets the publisher for a new engine. The current view stays published, and version numbers continue.
-    pub(super) fn renew(&mut self) {
-        let (view, published) = (self.view.clone(), self.published.clone());
-        let (started, ahead) = (self.started.clone(), self.ahead.clone());
+    pub(super) fn reset(&mut self) {
+        let (view, published) = (self.view.clone(), self.publication.clone());
+        let (started, ahead) = (self.started.clone(), self.clock_offset.clone());
         *self = Publisher { version: self.version, ..Publisher::new(view, published, started, ahead) };
     }
 
     /// Returns by how many milliseconds the wall clock has jumped forward since the last call, if it has
     /// jumped. All rows are then marked as changed.
-    pub(super) fn clock_set(&mut self) -> Option<i64> {
+    pub(super) fn detect_clock_jump(&mut self) -> Option<i64> {
         let now = clock::ahead();
-        let by = now - self.set_to.unwrap_or_else(|| self.ahead.load(Ordering::Relaxed));
+        let by = now - self.pending_offset.unwrap_or_else(|| self.clock_offset.load(Ordering::Relaxed));
         if by.unsigned_abs() < MIN_CLOCK_JUMP {
             return None;
         }
-        self.changed.extend(self.places.keys());
-        self.set_to = Some(now);
+        self.changed.extend(self.positions.keys());
+        self.pending_offset = Some(now);
         Some(by)
     }
 
     /// Returns when a row must be refreshed even if nothing happens.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.look_again
+        self.refresh_at
     }
 
     /// Marks a row as changed by something outside the engine.
@@ -124,29 +124,29 @@ impl Publisher {
     }
 
     /// Marks rows as changed by the engine.
-    pub(super) fn hear(&mut self, changed: &[PathId]) {
+    pub(super) fn add_engine_changes(&mut self, changed: &[PathId]) {
         self.changed.extend(changed);
-        self.unseen.extend(changed);
+        self.uncollected.extend(changed);
     }
 
     /// Returns the paths that the engine has changed since the last call.
-    pub(super) fn collect(&mut self, engine: &mut Engine) -> &[PathId] {
-        self.seen.clear();
-        std::mem::swap(&mut self.seen, &mut self.unseen);
-        let known = self.seen.len();
-        engine.take_changed(&mut self.seen);
-        self.changed.extend(&self.seen[known..]);
-        &self.seen
+    pub(super) fn take_engine_changes(&mut self, engine: &mut Engine) -> &[PathId] {
+        self.collected.clear();
+        std::mem::swap(&mut self.collected, &mut self.uncollected);
+        let known = self.collected.len();
+        engine.take_changed(&mut self.collected);
+        self.changed.extend(&self.collected[known..]);
+        &self.collected
     }
 
     /// Returns whether there are unpublished changes.
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
     }
 
     /// Announces that the next view is deferred briefly.
-    pub(super) fn put_off(&self) {
-        self.published.behind.store(true, Ordering::Relaxed);
+    pub(super) fn defer(&self) {
+        self.publication.behind.store(true, Ordering::Relaxed);
     }
 
     /// Publishes a new view if anything has changed. `print` builds a row, and `gone` is called for each path
@@ -154,15 +154,15 @@ impl Publisher {
     pub(super) fn publish(
         &mut self,
         engine: &mut Engine,
-        print: impl Fn(&Engine, &view::Row) -> KeptRow,
+        print: impl Fn(&Engine, &view::Row) -> CompactRow,
         mut gone: impl FnMut(&str),
     ) {
         let now = clock::now();
-        if self.look_again.is_some_and(|at| at <= now) {
-            self.look_again = None;
-            self.changed.extend(self.fading.drain());
+        if self.refresh_at.is_some_and(|at| at <= now) {
+            self.refresh_at = None;
+            self.changed.extend(self.decaying.drain());
         }
-        self.collect(engine);
+        self.take_engine_changes(engine);
         if self.changed.is_empty() {
             return;
         }
@@ -172,14 +172,14 @@ impl Publisher {
         let mut moved = false;
         for id in changed.drain(..) {
             let row = engine.row(id).map(|row| print(engine, &row));
-            if let Some(limit) = row.as_ref().and_then(KeptRow::limit).filter(|limit| limit.used > 0) {
-                self.fading.insert(id);
+            if let Some(limit) = row.as_ref().and_then(CompactRow::limit).filter(|limit| limit.used > 0) {
+                self.decaying.insert(id);
                 let again = now
-                    + Duration::from_secs(limit.period.into()) / LOOKS_PER_PERIOD
+                    + Duration::from_secs(limit.period.into()) / REFRESHES_PER_PERIOD
                     + Duration::from_secs(1);
-                self.look_again = Some(self.look_again.map_or(again, |at| at.min(again)));
+                self.refresh_at = Some(self.refresh_at.map_or(again, |at| at.min(again)));
             }
-            let Some(&at) = self.places.get(&id) else {
+            let Some(&at) = self.positions.get(&id) else {
                 moved |= row.is_some();
                 continue;
             };
@@ -200,16 +200,16 @@ impl Publisher {
         }
         self.version += 1;
         let (version, started, chunks) = (self.version, self.started.clone(), self.chunks.clone());
-        self.view.store(Arc::new(KeptView::new(version, started, chunks)));
-        self.published.behind.store(false, Ordering::Relaxed);
-        self.published.next.notify_waiters();
-        self.set_to.take().inspect(|ahead| self.ahead.store(*ahead, Ordering::Relaxed));
+        self.view.store(Arc::new(CompactView::new(version, started, chunks)));
+        self.publication.behind.store(false, Ordering::Relaxed);
+        self.publication.next.notify_waiters();
+        self.pending_offset.take().inspect(|ahead| self.clock_offset.store(*ahead, Ordering::Relaxed));
     }
 
     /// Rebuilds the chunks in the engine's order, reusing the existing rows.
-    fn lay_out(&mut self, engine: &Engine, print: impl Fn(&Engine, &view::Row) -> KeptRow) {
+    fn lay_out(&mut self, engine: &Engine, print: impl Fn(&Engine, &view::Row) -> CompactRow) {
         let rows = engine.rows();
-        let print = |row: &view::Row| match self.places.get(&row.path) {
+        let print = |row: &view::Row| match self.positions.get(&row.path) {
             Some(&at) => self.chunks[at / ROWS_PER_CHUNK][at % ROWS_PER_CHUNK].clone(),
             None => print(engine, row),
         };
@@ -217,7 +217,7 @@ impl Publisher {
             .chunks(ROWS_PER_CHUNK)
             .map(|chunk| Arc::new(chunk.iter().map(print).collect::<Vec<_>>()))
             .collect();
-        self.places = rows.iter().enumerate().map(|(at, row)| (row.path, at)).collect();
+        self.positions = rows.iter().enumerate().map(|(at, row)| (row.path, at)).collect();
         self.chunks = chunks;
     }
 }

@@ -10,10 +10,10 @@ use woodward_engine::view::{self, Hold};
 use woodward_engine::{ByApply, Engine, Exit, Fact, FailedStart, Incident, Reason, Time, What, spec};
 
 use super::Who;
-use super::journal::SavedAnnotation;
-use super::kept_view::{KeptRow, PlainRow};
+use super::compact_view::{CompactRow, PlainRow};
 use super::readiness::with_last_result;
-use super::table::{Account, Table};
+use super::state_log::SavedAnnotation;
+use super::table::{RestartBudget, WorkerTable};
 use super::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
 use super::worker::StartError;
 use crate::os::clock;
@@ -23,7 +23,7 @@ use crate::record::format::{exit, leaf, parent, rfc3339, signal, span};
 
 /// The details of a running generation that the engine does not know.
 #[derive(Default)]
-pub(super) struct Running {
+pub(super) struct RuntimeDetails {
     pub(super) pid: Option<i32>,
     pub(super) status: Option<String>,
     pub(super) health: Option<HealthRecord>,
@@ -33,9 +33,9 @@ pub(super) struct Running {
     pub(super) probe_failure: Option<String>,
 }
 
-impl Running {
+impl RuntimeDetails {
     /// Returns whether there is no status text, health record or dropped output to show.
-    fn has_nothing_to_say(&self) -> bool {
+    fn fits_plain_row(&self) -> bool {
         self.status.is_none() && self.health.is_none() && self.dropped == 0
     }
 }
@@ -53,11 +53,11 @@ struct Annotation {
     /// A short description of the last change.
     reason: Option<String>,
     /// The incident of that change, and the reason that descendants inherit, such as `restarted with redis`.
-    below: Option<(Incident, String)>,
+    inherited_reason: Option<(Incident, String)>,
     /// Whether the main process exited successfully and its background processes were killed.
-    left_behind: bool,
+    daemonized: bool,
     /// The operator who held or stopped the child.
-    hand: Option<Who>,
+    operator: Option<Who>,
     /// The backoff delay before the next start.
     delay: Option<Duration>,
     /// The error of the most recent failed start.
@@ -69,19 +69,19 @@ struct Annotation {
 impl Annotations {
     /// Updates the annotation of `path` for a fact. `error` explains a failure, and `who` is the user who
     /// made the request.
-    pub(super) fn note(
+    pub(super) fn update(
         &mut self,
         path: &str,
         fact: &Fact,
         engine: &Engine,
-        account: Option<Account>,
+        budget: Option<RestartBudget>,
         error: Option<&str>,
         who: Option<&Who>,
     ) {
         match fact.what {
-            What::Held { .. } | What::StoppedByHand => self.set_hand(path, who.cloned()),
-            What::Released | What::StartedByHand => self.set_hand(path, None),
-            What::Backoff { until, .. } => self.of(path).delay = Some(until.since(clock::now())),
+            What::Held { .. } | What::StoppedByHand => self.set_operator(path, who.cloned()),
+            What::Released | What::StartedByHand => self.set_operator(path, None),
+            What::Backoff { until, .. } => self.get_or_insert(path).delay = Some(until.since(clock::now())),
             What::TreeEnded { how } => return self.tree_ended(path, fact.incident, how),
             What::Starting => {
                 if let Some(cause) = self.gave_up(path) {
@@ -97,7 +97,7 @@ impl Annotations {
         };
         let left_behind = match fact.what {
             What::Ended { .. } | What::Done | What::StartFailed { .. } => {
-                std::mem::take(&mut self.of(path).left_behind)
+                std::mem::take(&mut self.get_or_insert(path).daemonized)
             }
             _ => false,
         };
@@ -128,7 +128,7 @@ impl Annotations {
             }
             What::Restart { count: 0, .. } => by("restarted"),
             // A requested stop or a start has no cause of its own, so it inherits the reason of an ancestor.
-            What::Ended { .. } | What::Starting => return self.follow(path, fact),
+            What::Ended { .. } | What::Starting => return self.inherit_reason(path, fact),
             What::DraggedAlong { with } => format!("restarted with {}", leaf(&engine.path(with))),
             What::ByApply { .. } => error.unwrap_or("by apply").to_owned(),
             What::Stuck => "killed, but has not exited".to_owned(),
@@ -141,7 +141,7 @@ impl Annotations {
                     .get(path)
                     .and_then(|annotation| annotation.reason.as_deref())
                     .unwrap_or("ended");
-                account.map_or(last.to_owned(), |account| {
+                budget.map_or(last.to_owned(), |account| {
                     let period = span(Duration::from_secs(account.period.into()));
                     match account.intensity {
                         0 => format!("{last}, and no restart is allowed"),
@@ -161,7 +161,7 @@ impl Annotations {
             }
             _ => format!("restarted with {}", leaf(path)),
         };
-        self.of(path).below = Some((fact.incident, below));
+        self.get_or_insert(path).inherited_reason = Some((fact.incident, below));
         self.blame(path, fact, &reason);
         self.set_reason(path, Some(reason));
     }
@@ -175,7 +175,7 @@ impl Annotations {
         };
         let cause = reason.strip_prefix(GAVE_UP).map_or_else(|| format!("{path}: {reason}"), str::to_owned);
         for above in std::iter::successors(parent(path), |path| parent(path)) {
-            self.of(above).failure_below = Some(Box::new((fact.incident, cause.clone())));
+            self.get_or_insert(above).failure_below = Some(Box::new((fact.incident, cause.clone())));
         }
         if let Some(supervisor) = parent(path).filter(|_| gives_up) {
             self.set_reason(supervisor, Some(format!("{GAVE_UP}{cause}")));
@@ -212,9 +212,9 @@ impl Annotations {
 
     /// Gives a child that is started or stopped the reason of its nearest ancestor in the same incident.
     /// Without one, a stop clears the reason, which came from an earlier incident.
-    fn follow(&mut self, path: &str, fact: &Fact) {
+    fn inherit_reason(&mut self, path: &str, fact: &Fact) {
         let of_now = |path: &str| {
-            let (incident, below) = self.by_path.get(path)?.below.as_ref()?;
+            let (incident, below) = self.by_path.get(path)?.inherited_reason.as_ref()?;
             (*incident == fact.incident).then(|| below.clone())
         };
         if of_now(path).is_some() || self.gave_up(path).is_some() {
@@ -222,28 +222,28 @@ impl Annotations {
         }
         let above = std::iter::successors(parent(path), |path| parent(path)).find_map(of_now);
         if above.is_some() || matches!(fact.what, What::Ended { .. }) {
-            self.of(path).below = above.clone().map(|below| (fact.incident, below));
+            self.get_or_insert(path).inherited_reason = above.clone().map(|below| (fact.incident, below));
             self.set_reason(path, above);
         }
     }
 
     /// Records that a service's background processes were killed. The fact of its exit follows next.
-    pub(super) fn left_behind(&mut self, path: &str) {
-        self.of(path).left_behind = true;
+    pub(super) fn mark_daemonized(&mut self, path: &str) {
+        self.get_or_insert(path).daemonized = true;
     }
 
     fn set_reason(&mut self, path: &str, reason: Option<String>) {
-        let annotation = self.of(path);
+        let annotation = self.get_or_insert(path);
         if annotation.reason != reason {
             annotation.reason = reason;
             self.changed.push(path.into());
         }
     }
 
-    fn set_hand(&mut self, path: &str, hand: Option<Who>) {
-        let annotation = self.of(path);
-        if annotation.hand != hand {
-            annotation.hand = hand;
+    fn set_operator(&mut self, path: &str, hand: Option<Who>) {
+        let annotation = self.get_or_insert(path);
+        if annotation.operator != hand {
+            annotation.operator = hand;
             self.changed.push(path.into());
         }
     }
@@ -261,17 +261,17 @@ impl Annotations {
             Some(SavedAnnotation {
                 path: path.into(),
                 reason: annotation.reason.clone(),
-                hand: annotation.hand.clone(),
+                hand: annotation.operator.clone(),
             })
         };
         changed.into_iter().filter_map(words).collect()
     }
 
     /// Restores an annotation from the state log.
-    pub(super) fn recall(&mut self, annotation: SavedAnnotation) {
+    pub(super) fn restore(&mut self, annotation: SavedAnnotation) {
         let SavedAnnotation { path, reason, hand } = annotation;
-        let saying = self.of(&path);
-        (saying.reason, saying.hand) = (reason, hand);
+        let saying = self.get_or_insert(&path);
+        (saying.reason, saying.operator) = (reason, hand);
     }
 
     /// Returns the short description of a path's last change.
@@ -286,8 +286,8 @@ impl Annotations {
 
     /// Returns the error text to record: the full text, or the short one if the error is the same as last
     /// time.
-    pub(super) fn news<'a>(&mut self, path: &str, error: &'a StartError) -> &'a str {
-        let last = &mut self.of(path).error;
+    pub(super) fn error_text_to_record<'a>(&mut self, path: &str, error: &'a StartError) -> &'a str {
+        let last = &mut self.get_or_insert(path).error;
         if last.as_ref() == Some(error) {
             return &error.short;
         }
@@ -300,25 +300,25 @@ impl Annotations {
         self.by_path.remove(path);
     }
 
-    fn of(&mut self, path: &str) -> &mut Annotation {
+    fn get_or_insert(&mut self, path: &str) -> &mut Annotation {
         self.by_path.entry(path.into()).or_default()
     }
 
     /// Builds the published form of a row. `hide` takes a path and a text, and masks the secrets in the text.
-    pub(super) fn print(
+    pub(super) fn build_row(
         &self,
         engine: &Engine,
         row: &view::Row,
-        table: &Table,
-        running: Running,
+        table: &WorkerTable,
+        running: RuntimeDetails,
         hide: impl Fn(&str, &str) -> String,
-    ) -> KeptRow {
+    ) -> CompactRow {
         let path = engine.path(row.path);
         let annotation = self.by_path.get(&*path);
         let worker = row.key.and_then(|key| table.worker(key));
-        let account = match worker {
+        let budget = match worker {
             Some(worker) => worker.limit,
-            None => table.supervisor_of(&path),
+            None => table.supervisor_budget(&path),
         };
         let kind = match worker {
             None => Kind::Supervisor,
@@ -328,7 +328,7 @@ impl Annotations {
             Some(_) => Kind::Service,
         };
         let state = match state(row.state) {
-            State::Stopped if kind == Kind::Task && has_done(row) => State::Done,
+            State::Stopped if kind == Kind::Task && has_completed(row) => State::Done,
             state => state,
         };
         let condition = worker.and_then(|worker| worker.plan.ready.as_ref());
@@ -339,20 +339,20 @@ impl Annotations {
             view::State::Waiting => row.waits_for.map(|id| engine.path(id)),
             _ => None,
         };
-        let (moment, after) = (Moment::now(), table.after(&path));
+        let (moment, after) = (ClockPair::now(), table.after(&path));
         if let Some(worker) = worker
             && row.hold.is_none()
             && row.next.is_none()
             && !row.manual
             && !row.stopped_by_hand
             && waits_for.is_none()
-            && account.is_none()
+            && budget.is_none()
             && after.is_empty()
             && annotation.is_none_or(|annotation| annotation.reason.is_none())
-            && running.has_nothing_to_say()
+            && running.fits_plain_row()
         {
             let planned = &worker.plan.path;
-            return KeptRow::Plain(PlainRow {
+            return CompactRow::Plain(PlainRow {
                 path: if **planned == *path { planned.clone() } else { path.into() },
                 since: moment.wall(row.since),
                 generation: row.generation.0,
@@ -365,7 +365,7 @@ impl Annotations {
         }
         let held = row
             .hold
-            .map(|hold| held(hold, annotation.and_then(|annotation| annotation.hand.as_ref()), &moment));
+            .map(|hold| held(hold, annotation.and_then(|annotation| annotation.operator.as_ref()), &moment));
         let reason = shown_reason(row, state, annotation);
         let whole = Row {
             after: after.to_vec(),
@@ -375,14 +375,14 @@ impl Annotations {
             pid: running.pid,
             generation: row.generation.0,
             restarts: row.restarts,
-            since: moment.spell(row.since),
+            since: moment.to_rfc3339(row.since),
             reason,
             held,
-            next: row.next.map(|at| moment.spell(at)),
+            next: row.next.map(|at| moment.to_rfc3339(at)),
             exit: row.exit.map(exit),
-            strategy: account.and_then(|account| account.strategy).map(|s| strategy(s).to_owned()),
-            order: account.filter(|account| account.by_dependencies).map(|_| "dependencies".to_owned()),
-            limit: account.map(|a| Limit {
+            strategy: budget.and_then(|account| account.strategy).map(|s| strategy(s).to_owned()),
+            order: budget.filter(|account| account.by_dependencies).map(|_| "dependencies".to_owned()),
+            limit: budget.map(|a| Limit {
                 used: row.used,
                 intensity: a.intensity,
                 period: a.period,
@@ -394,7 +394,7 @@ impl Annotations {
             manual: row.manual,
             health: running.health,
         };
-        KeptRow::Whole(Arc::new(whole))
+        CompactRow::Full(Arc::new(whole))
     }
 }
 
@@ -404,7 +404,7 @@ fn shown_reason(row: &view::Row, state: State, annotation: Option<&Annotation>) 
     let reason = annotation.and_then(|annotation| annotation.reason.clone());
     let is_down = matches!(state, State::Stopping | State::Stopped) && !row.manual;
     if is_down && row.stopped_by_hand && !reason.as_ref().is_some_and(|text| text.starts_with(STOPPED_BY)) {
-        let who = annotation.and_then(|annotation| annotation.hand.as_ref());
+        let who = annotation.and_then(|annotation| annotation.operator.as_ref());
         return Some(format!("{STOPPED_BY}{}", who.map_or("an operator".to_owned(), Who::to_string)));
     }
     // A temporary service goes down with its restart group, but does not come back with it.
@@ -422,24 +422,24 @@ fn shown_reason(row: &view::Row, state: State, annotation: Option<&Annotation>) 
 }
 
 /// Returns whether a task has returned successfully without being stopped or held.
-fn has_done(row: &view::Row) -> bool {
+fn has_completed(row: &view::Row) -> bool {
     row.reason == Some(Reason::Normal) && row.hold.is_none() && !row.stopped_by_hand
 }
 
-fn held(hold: Hold, hand: Option<&Who>, moment: &Moment) -> Held {
+fn held(hold: Hold, hand: Option<&Who>, moment: &ClockPair) -> Held {
     let who = hand.cloned().unwrap_or_default();
-    Held { by: who.by, text: who.text, until: hold.until.map(|at| moment.spell(at)) }
+    Held { by: who.by, text: who.text, until: hold.until.map(|at| moment.to_rfc3339(at)) }
 }
 
 /// One instant on both the monotonic clock and the wall clock, for converting between them.
-struct Moment {
+struct ClockPair {
     now: Time,
     wall: u64,
 }
 
-impl Moment {
-    fn now() -> Moment {
-        Moment { now: clock::now(), wall: clock::wall() }
+impl ClockPair {
+    fn now() -> ClockPair {
+        ClockPair { now: clock::now(), wall: clock::wall() }
     }
 
     /// Converts a monotonic time to milliseconds since the Unix epoch.
@@ -447,7 +447,7 @@ impl Moment {
         (self.wall + at.0).saturating_sub(self.now.0)
     }
 
-    fn spell(&self, at: Time) -> String {
+    fn to_rfc3339(&self, at: Time) -> String {
         rfc3339(self.wall(at))
     }
 }

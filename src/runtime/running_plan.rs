@@ -16,7 +16,7 @@ use crate::plan::{Output, Plan, WorkerPlan};
 pub(super) struct RunningPlan {
     plan: Arc<Plan>,
     pub(super) workers: Vec<WorkerRef>,
-    children: Vec<Child>,
+    children: Vec<CompactChild>,
 }
 
 impl RunningPlan {
@@ -25,26 +25,26 @@ impl RunningPlan {
         let mut workers = Vec::with_capacity(whole.len());
         let mut neighbours = Vec::new();
         // `collect` would reuse the allocation of `whole`, which is ten times larger than needed.
-        workers.extend(whole.into_iter().map(|worker| WorkerRef::beside(worker, &mut neighbours)));
+        workers.extend(whole.into_iter().map(|worker| WorkerRef::sharing_with(worker, &mut neighbours)));
         let children = take_children(&mut plan.tree.root);
         RunningPlan { plan: Arc::new(plan), workers, children }
     }
 
     /// Returns the plan without its workers and without the children of its root.
-    pub(super) fn head(&self) -> Arc<Plan> {
+    pub(super) fn header(&self) -> Arc<Plan> {
         self.plan.clone()
     }
 
     /// Rebuilds the complete plan.
-    pub(super) fn whole(&self) -> Plan {
-        let workers = self.workers.iter().map(WorkerRef::whole).collect();
+    pub(super) fn to_plan(&self) -> Plan {
+        let workers = self.workers.iter().map(WorkerRef::to_plan).collect();
         Plan { workers, tree: self.tree(), ..(*self.plan).clone() }
     }
 
     /// Rebuilds the engine's specification of the tree.
     pub(super) fn tree(&self) -> spec::Tree {
         let mut tree = self.plan.tree.clone();
-        give_children(&mut tree.root, &self.children);
+        restore_children(&mut tree.root, &self.children);
         tree
     }
 }
@@ -59,17 +59,17 @@ impl Deref for RunningPlan {
 
 /// The engine's specification of a child, split into its own fields and the part that it shares with
 /// siblings.
-struct Child {
+struct CompactChild {
     id: Box<str>,
     after: Vec<Box<str>>,
     key: Key,
     common: Arc<spec::Child>,
     /// The children, if this is a supervisor.
-    children: Vec<Child>,
+    children: Vec<CompactChild>,
 }
 
 /// Moves a supervisor's children into compact form. A template stays in place.
-fn take_children(supervisor: &mut spec::Supervisor) -> Vec<Child> {
+fn take_children(supervisor: &mut spec::Supervisor) -> Vec<CompactChild> {
     let Children::List(whole) = &mut supervisor.children else { return Vec::new() };
     let whole = std::mem::take(whole);
     let mut children = Vec::with_capacity(whole.len());
@@ -80,20 +80,20 @@ fn take_children(supervisor: &mut spec::Supervisor) -> Vec<Child> {
             Kind::Worker(worker) => (std::mem::take(&mut worker.key), Vec::new()),
             Kind::Supervisor(supervisor) => (Key::default(), take_children(supervisor)),
         };
-        Child { id, after, key, common: share(child, &mut neighbours), children }
+        CompactChild { id, after, key, common: share(child, &mut neighbours), children }
     }));
     children
 }
 
 /// Reverses [`take_children`].
-fn give_children(supervisor: &mut spec::Supervisor, children: &[Child]) {
+fn restore_children(supervisor: &mut spec::Supervisor, children: &[CompactChild]) {
     let Children::List(list) = &mut supervisor.children else { return };
     list.extend(children.iter().map(|child| {
         let mut whole = (*child.common).clone();
         (whole.id, whole.after) = (child.id.clone(), child.after.clone());
         match &mut whole.kind {
             Kind::Worker(worker) => worker.key = child.key,
-            Kind::Supervisor(supervisor) => give_children(supervisor, &child.children),
+            Kind::Supervisor(supervisor) => restore_children(supervisor, &child.children),
         }
         whole
     }));
@@ -102,7 +102,7 @@ fn give_children(supervisor: &mut spec::Supervisor, children: &[Child]) {
 /// A shared reference to a worker's plan. It is cheap to clone.
 #[derive(Clone)]
 pub(super) struct WorkerRef {
-    worker: Arc<Worker>,
+    worker: Arc<CompactWorker>,
     /// Counts the references to the plans of one key, including those from before an apply. It is `None` for
     /// a plan without a key.
     users: Option<Arc<()>>,
@@ -112,7 +112,7 @@ pub(super) struct WorkerRef {
 ///
 /// It dereferences to `common`, in which the fields that are stored here are empty. Use
 /// [`WorkerRef::to_plan`] to get a complete [`WorkerPlan`].
-pub(super) struct Worker {
+pub(super) struct CompactWorker {
     pub(super) path: Arc<str>,
     pub(super) command: Command,
     labels: Option<Box<Labels>>,
@@ -135,7 +135,7 @@ impl Command {
     }
 
     /// Returns the program and its arguments.
-    pub(super) fn words(&self) -> Vec<String> {
+    pub(super) fn to_argv(&self) -> Vec<String> {
         let mut rest = &*self.0;
         let next = || {
             let (length, word) = rest.split_once(':')?;
@@ -149,11 +149,11 @@ impl Command {
 
 impl WorkerRef {
     pub(super) fn new(plan: WorkerPlan) -> WorkerRef {
-        WorkerRef::beside(plan, &mut Vec::new())
+        WorkerRef::sharing_with(plan, &mut Vec::new())
     }
 
     /// Compacts a plan, sharing its common part with an equal one from `neighbours` if there is one.
-    fn beside(mut plan: WorkerPlan, neighbours: &mut Vec<Arc<WorkerPlan>>) -> WorkerRef {
+    fn sharing_with(mut plan: WorkerPlan, neighbours: &mut Vec<Arc<WorkerPlan>>) -> WorkerRef {
         let path = std::mem::take(&mut plan.path).into();
         let command = Command::new(&std::mem::take(&mut plan.command));
         let is_file = matches!(plan.output, Output::File { .. });
@@ -162,13 +162,14 @@ impl WorkerRef {
         let is_any = labels.description.is_some() || labels.output.is_some();
         let labels = is_any.then(|| Box::new(labels));
         let common = share(plan, neighbours);
-        WorkerRef { worker: Arc::new(Worker { path, command, labels, common }), users: None }
+        WorkerRef { worker: Arc::new(CompactWorker { path, command, labels, common }), users: None }
     }
 
     /// Rebuilds the complete plan.
-    pub(super) fn whole(&self) -> WorkerPlan {
-        let Worker { path, command, labels, common } = &*self.worker;
-        let mut whole = WorkerPlan { path: path.to_string(), command: command.words(), ..(**common).clone() };
+    pub(super) fn to_plan(&self) -> WorkerPlan {
+        let CompactWorker { path, command, labels, common } = &*self.worker;
+        let mut whole =
+            WorkerPlan { path: path.to_string(), command: command.to_argv(), ..(**common).clone() };
         if let Some(labels) = labels {
             whole.description = labels.description.clone();
             labels.output.iter().for_each(|file| whole.output = file.clone());
@@ -177,13 +178,13 @@ impl WorkerRef {
     }
 
     /// Returns whether both refer to the same allocation.
-    pub(super) fn is(&self, other: &WorkerRef) -> bool {
+    pub(super) fn ptr_eq(&self, other: &WorkerRef) -> bool {
         Arc::ptr_eq(&self.worker, &other.worker)
     }
 
     /// Returns this plan as the plan of a key. It continues the reference count of `before`, the key's
     /// previous plan.
-    pub(super) fn of_key(&self, before: Option<&WorkerRef>) -> WorkerRef {
+    pub(super) fn for_key(&self, before: Option<&WorkerRef>) -> WorkerRef {
         let users = before.and_then(|before| before.users.clone()).unwrap_or_default();
         WorkerRef { worker: self.worker.clone(), users: Some(users) }
     }
@@ -196,14 +197,14 @@ impl WorkerRef {
 }
 
 impl Deref for WorkerRef {
-    type Target = Worker;
+    type Target = CompactWorker;
 
-    fn deref(&self) -> &Worker {
+    fn deref(&self) -> &CompactWorker {
         &self.worker
     }
 }
 
-impl Deref for Worker {
+impl Deref for CompactWorker {
     type Target = WorkerPlan;
 
     fn deref(&self) -> &WorkerPlan {
@@ -216,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_that_runs_says_what_was_read_and_keeps_once_what_is_alike() {
+    fn a_running_plan_round_trips_and_shares_equal_parts() {
         let text = r#"
             id = "t"
             [[child]]
@@ -249,7 +250,7 @@ mod tests {
         std::fs::write(file.path(), text).expect("it can be written");
         let plan = crate::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
         let running = RunningPlan::new(plan.clone());
-        let whole = running.whole();
+        let whole = running.to_plan();
         assert_eq!((&whole.tree, &whole.workers), (&plan.tree, &plan.workers));
         let [a, b, c, d, _] = running.workers.as_slice() else { panic!("five workers") };
         let common = |one: &WorkerRef, other: &WorkerRef| Arc::ptr_eq(&one.common, &other.common);

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_layer_says_what_was_set_and_no_more() {
+    fn a_layer_contains_only_the_current_overrides() {
         let set = |path: &str, values: &[(&str, &str)]| Set {
             path: path.to_owned(),
             values: values.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),

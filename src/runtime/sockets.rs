@@ -11,16 +11,16 @@ use std::sync::Arc;
 use woodward_engine::view::State;
 use woodward_engine::{Engine, PathId};
 
-use super::table::Table;
+use super::table::WorkerTable;
 use super::worker::Child;
 use crate::os::Os;
 use crate::plan::Listen;
 
 /// Closes the sockets on which no service will accept connections.
-pub(super) fn tidy<'k>(
+pub(super) fn close_unused<'k>(
     os: &Os,
     engine: &Engine,
-    table: &'k Table,
+    table: &'k WorkerTable,
     children: impl Iterator<Item = &'k Arc<Child>>,
 ) {
     let open = os.open_sockets();
@@ -31,7 +31,7 @@ pub(super) fn tidy<'k>(
     let planned = table.plans().map(|plan| (&*plan.path, plan));
     // Instances of a template have paths of their own, and may share a socket.
     for (path, plan) in planned.chain(children.map(|child| (&*child.path, &child.plan))) {
-        if !plan.listen.is_empty() && engine.find(path).is_some_and(|id| runs(engine, table, id)) {
+        if !plan.listen.is_empty() && engine.find(path).is_some_and(|id| will_run(engine, table, id)) {
             wanted.extend(plan.listen.iter().map(Listen::key));
         }
     }
@@ -41,13 +41,13 @@ pub(super) fn tidy<'k>(
 }
 
 /// Returns whether a child and all its ancestors are running or will run again.
-fn runs(engine: &Engine, table: &Table, id: PathId) -> bool {
+fn will_run(engine: &Engine, table: &WorkerTable, id: PathId) -> bool {
     let Some(row) = engine.row(id) else { return false };
     let is_parked = row.state == State::Parked && !engine.has_failed_trial(id);
-    let down = is_parked || row.state == State::Done || row.stopped_by_hand || table.has_done(&row);
+    let down = is_parked || row.state == State::Done || row.stopped_by_hand || table.has_completed(&row);
     match row.parent {
         _ if down => false,
-        Some(parent) => runs(engine, table, parent),
+        Some(parent) => will_run(engine, table, parent),
         None => row.state != State::Stopped,
     }
 }

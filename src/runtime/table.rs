@@ -18,13 +18,13 @@ use crate::plan::{WorkerPlan, diff};
 
 /// All workers that can be started, by key, and all supervisors, by path.
 #[derive(Default)]
-pub(super) struct Table {
-    workers: Vec<Entry>,
-    supervisors: HashMap<Box<str>, Account>,
+pub(super) struct WorkerTable {
+    workers: Vec<WorkerEntry>,
+    supervisors: HashMap<Box<str>, RestartBudget>,
     /// For each child with dependencies, the IDs in its `after` list.
     after: HashMap<Box<str>, Vec<String>>,
     /// The current plans, each with the keys of its workers.
-    plans: Vec<Renewal>,
+    plans: Vec<KeyedPlan>,
     /// Every path that has ever been in a plan.
     paths: HashMap<Arc<str>, PlannedPath>,
     /// The unused indexes in `workers`, which removed instances have left.
@@ -42,26 +42,26 @@ struct PlannedPath {
 
 /// A plan together with the keys that are assigned to its workers.
 #[derive(Clone)]
-pub(super) struct Renewal {
+pub(super) struct KeyedPlan {
     plan: Arc<RunningPlan>,
     keys: Vec<Key>,
 }
 
 /// The data for one key.
-pub(super) struct Entry {
+pub(super) struct WorkerEntry {
     pub(super) plan: WorkerRef,
-    terms: Arc<Terms>,
+    policy: Arc<WorkerPolicy>,
     /// The arguments, if this is an instance of a template.
     pub(super) arguments: Box<[(String, String)]>,
-    lasts: Lasts,
+    retention: Retention,
 }
 
 /// The parts of the engine's specification of a worker that the runtime also needs. Workers with equal values
 /// share one copy.
 #[derive(PartialEq)]
-pub(super) struct Terms {
+pub(super) struct WorkerPolicy {
     /// The worker's own restart budget, if it has one.
-    pub(super) limit: Option<Account>,
+    pub(super) limit: Option<RestartBudget>,
     /// The shutdown timeout, or `None` for no limit.
     pub(super) shutdown: Option<Duration>,
     /// The readiness timeout.
@@ -71,35 +71,35 @@ pub(super) struct Terms {
     restart: spec::Restart,
 }
 
-impl Default for Terms {
-    fn default() -> Terms {
+impl Default for WorkerPolicy {
+    fn default() -> WorkerPolicy {
         let (limit, shutdown, within, settle) = (None, None, None, Duration::ZERO);
-        Terms { limit, shutdown, within, settle, restart: spec::Restart::Permanent }
+        WorkerPolicy { limit, shutdown, within, settle, restart: spec::Restart::Permanent }
     }
 }
 
-impl Deref for Entry {
-    type Target = Terms;
+impl Deref for WorkerEntry {
+    type Target = WorkerPolicy;
 
-    fn deref(&self) -> &Terms {
-        &self.terms
+    fn deref(&self) -> &WorkerPolicy {
+        &self.policy
     }
 }
 
 /// How long a key is kept.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Lasts {
+enum Retention {
     /// The key belongs to a path of a plan or to an added subtree, and is never freed.
-    ForGood,
+    Permanent,
     /// The key has not been seen in use yet, so it must not be freed.
-    UntilItHasRun,
+    AwaitingUse,
     /// The key is freed when it is no longer in use.
     WhileUsed,
 }
 
 /// A restart budget. For a supervisor, it also has the strategy and the start order.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) struct Account {
+pub(super) struct RestartBudget {
     pub(super) strategy: Option<spec::Strategy>,
     pub(super) by_dependencies: bool,
     pub(super) intensity: u32,
@@ -107,26 +107,30 @@ pub(super) struct Account {
     pub(super) exhausted: spec::Exhausted,
 }
 
-impl Table {
+impl WorkerTable {
     /// Adds a plan and assigns its keys.
     pub(super) fn add(&mut self, plan: Arc<RunningPlan>) {
-        let renewal = self.renew(plan, |_| false);
+        let renewal = self.assign_keys(plan, |_| false);
         self.commit(renewal);
     }
 
     /// Returns the trees of all plans, with the keys that the engine needs.
     pub(super) fn trees(&self) -> Vec<spec::Tree> {
-        self.plans.iter().map(Renewal::tree).collect()
+        self.plans.iter().map(KeyedPlan::tree).collect()
     }
 
     /// Chooses keys for the workers of a plan, without changing the table. A worker for which `fresh` returns
     /// `true` gets a different key even if it is unchanged.
-    pub(super) fn renew(&self, plan: Arc<RunningPlan>, fresh: impl Fn(&WorkerRef) -> bool) -> Renewal {
+    pub(super) fn assign_keys(
+        &self,
+        plan: Arc<RunningPlan>,
+        fresh: impl Fn(&WorkerRef) -> bool,
+    ) -> KeyedPlan {
         let mut next = self.workers.len();
         let mut keys = Vec::with_capacity(plan.workers.len());
         for worker in &plan.workers {
             let known = self.paths.get(&worker.path).into_iter().flat_map(|path| &path.keys).rev();
-            let is_same = |old: &Entry| diff::is_same(&old.plan.whole(), &worker.whole());
+            let is_same = |old: &WorkerEntry| diff::is_same(&old.plan.to_plan(), &worker.to_plan());
             let same = |key: &Key| self.worker(*key).is_some_and(is_same);
             let same = known.clone().copied().find(same).filter(|_| !fresh(worker));
             let planned = self.find(&worker.path);
@@ -139,17 +143,17 @@ impl Table {
                 }
             }
         }
-        Renewal { plan, keys }
+        KeyedPlan { plan, keys }
     }
 
     /// Makes this the current plan of its tree.
-    pub(super) fn commit(&mut self, renewal: Renewal) {
-        let Renewal { plan, keys } = &renewal;
+    pub(super) fn commit(&mut self, renewal: KeyedPlan) {
+        let KeyedPlan { plan, keys } = &renewal;
         self.unplan(&plan.tree.id);
         for (worker, key) in plan.workers.iter().zip(keys) {
             let at = key.0 as usize;
             while self.workers.len() <= at {
-                self.workers.push(Entry::new(worker));
+                self.workers.push(WorkerEntry::new(worker));
             }
             self.workers[at].replan(worker);
             let path = self.paths.entry(worker.path.clone()).or_default();
@@ -157,9 +161,9 @@ impl Table {
             path.keys.push(*key);
             path.planned = true;
         }
-        self.let_go();
+        self.release_unused_plans();
         let tree = renewal.tree();
-        self.supervisor(&tree.id, &tree.root, &mut Vec::new());
+        self.index_supervisor(&tree.id, &tree.root, &mut Vec::new());
         match self.plans.iter_mut().find(|old| old.plan.tree.id == tree.id) {
             Some(old) => *old = renewal,
             None => self.plans.push(renewal),
@@ -182,7 +186,7 @@ impl Table {
     /// Frees the earlier plans that are no longer in use. The old keys of a path stay valid and resolve to
     /// its current plan, because the engine may still hold one for a child that never ran, or start one
     /// before it sees the new plan.
-    fn let_go(&mut self) {
+    fn release_unused_plans(&mut self) {
         for path in self.paths.values() {
             let Some((last, earlier)) = path.keys.split_last() else { continue };
             let now = self.workers[last.0 as usize].plan.clone();
@@ -194,9 +198,9 @@ impl Table {
             }
         }
         for at in 0..self.workers.len() {
-            match (self.workers[at].lasts, self.workers[at].plan.is_used()) {
-                (Lasts::UntilItHasRun, true) => self.workers[at].lasts = Lasts::WhileUsed,
-                (Lasts::WhileUsed, false) => self.remove_instance(key(at)),
+            match (self.workers[at].retention, self.workers[at].plan.is_used()) {
+                (Retention::AwaitingUse, true) => self.workers[at].retention = Retention::WhileUsed,
+                (Retention::WhileUsed, false) => self.remove_instance(key(at)),
                 _ => {}
             }
         }
@@ -207,11 +211,14 @@ impl Table {
     }
 
     /// Adds a worker from an earlier plan that is still running, and returns its key.
-    pub(super) fn former(&mut self, worker: WorkerPlan) -> Key {
-        self.insert(Entry { lasts: Lasts::UntilItHasRun, ..Entry::new(&WorkerRef::new(worker)) })
+    pub(super) fn add_former_plan(&mut self, worker: WorkerPlan) -> Key {
+        self.insert(WorkerEntry {
+            retention: Retention::AwaitingUse,
+            ..WorkerEntry::new(&WorkerRef::new(worker))
+        })
     }
 
-    fn insert(&mut self, entry: Entry) -> Key {
+    fn insert(&mut self, entry: WorkerEntry) -> Key {
         let at = self.free.pop_first().unwrap_or(self.workers.len());
         match self.workers.get_mut(at) {
             Some(place) => *place = entry,
@@ -221,17 +228,22 @@ impl Table {
     }
 
     /// Records the restart budgets, dependencies and policies of a supervisor and all its descendants.
-    fn supervisor(&mut self, path: &str, supervisor: &spec::Supervisor, neighbours: &mut Vec<Arc<Terms>>) {
+    fn index_supervisor(
+        &mut self,
+        path: &str,
+        supervisor: &spec::Supervisor,
+        neighbours: &mut Vec<Arc<WorkerPolicy>>,
+    ) {
         let (intensity, period, exhausted) = (supervisor.intensity, supervisor.period, supervisor.exhausted);
         let by_dependencies = supervisor.order == spec::Order::Dependencies;
         let strategy = Some(supervisor.strategy);
-        let account = Account { strategy, by_dependencies, intensity, period, exhausted };
-        self.supervisors.insert(path.into(), account);
+        let budget = RestartBudget { strategy, by_dependencies, intensity, period, exhausted };
+        self.supervisors.insert(path.into(), budget);
         match &supervisor.children {
             spec::Children::List(children) => {
-                children.iter().for_each(|child| self.child(path, child, neighbours))
+                children.iter().for_each(|child| self.index_child(path, child, neighbours))
             }
-            spec::Children::Template(child) => self.child(path, child, neighbours),
+            spec::Children::Template(child) => self.index_child(path, child, neighbours),
         }
     }
 
@@ -240,18 +252,18 @@ impl Table {
         self.after.get(path).map_or(&[], Vec::as_slice)
     }
 
-    fn child(&mut self, above: &str, child: &spec::Child, neighbours: &mut Vec<Arc<Terms>>) {
+    fn index_child(&mut self, above: &str, child: &spec::Child, neighbours: &mut Vec<Arc<WorkerPolicy>>) {
         if !child.after.is_empty() {
             let ids = child.after.iter().map(|id| id.to_string()).collect();
             self.after.insert(format!("{above}/{}", child.id).into(), ids);
         }
         match &child.kind {
             spec::Kind::Supervisor(supervisor) => {
-                self.supervisor(&format!("{above}/{}", child.id), supervisor, neighbours);
+                self.index_supervisor(&format!("{above}/{}", child.id), supervisor, neighbours);
             }
             spec::Kind::Worker(worker) => {
                 let Some(entry) = self.workers.get_mut(worker.key.0 as usize) else { return };
-                let limit = worker.limit.as_ref().map(|limit| Account {
+                let limit = worker.limit.as_ref().map(|limit| RestartBudget {
                     strategy: None,
                     by_dependencies: false,
                     intensity: limit.intensity,
@@ -264,8 +276,8 @@ impl Table {
                     spec::Shutdown::Infinity => None,
                 };
                 let (within, settle) = (worker.ready.within, worker.ready.settle);
-                let terms = Terms { limit, shutdown, within, settle, restart: child.restart };
-                entry.terms = share(terms, neighbours);
+                let terms = WorkerPolicy { limit, shutdown, within, settle, restart: child.restart };
+                entry.policy = share(terms, neighbours);
             }
         }
     }
@@ -278,11 +290,11 @@ impl Table {
         arguments: Vec<(String, String)>,
     ) -> Option<Key> {
         let of = self.workers.get(template.0 as usize)?;
-        let entry = Entry {
-            plan: WorkerRef::new(plan).of_key(None),
-            terms: of.terms.clone(),
+        let entry = WorkerEntry {
+            plan: WorkerRef::new(plan).for_key(None),
+            policy: of.policy.clone(),
             arguments: arguments.into(),
-            lasts: Lasts::UntilItHasRun,
+            retention: Retention::AwaitingUse,
         };
         Some(self.insert(entry))
     }
@@ -291,7 +303,7 @@ impl Table {
     pub(super) fn remove_instance(&mut self, key: Key) {
         let at = key.0 as usize;
         if let Some(entry) = self.workers.get_mut(at) {
-            *entry = Entry::new(&WorkerRef::new(WorkerPlan::default()));
+            *entry = WorkerEntry::new(&WorkerRef::new(WorkerPlan::default()));
             self.free.insert(at);
         }
     }
@@ -308,10 +320,10 @@ impl Table {
         let keys: Vec<Key> = workers
             .into_iter()
             .map(|worker| WorkerRef::new(WorkerPlan { path: String::new(), ..worker }))
-            .map(|worker| self.insert(Entry::new(&worker)))
+            .map(|worker| self.insert(WorkerEntry::new(&worker)))
             .collect();
         renumber(&mut child, &keys);
-        self.child(above, &child, &mut Vec::new());
+        self.index_child(above, &child, &mut Vec::new());
         child
     }
 
@@ -321,7 +333,7 @@ impl Table {
         let of = |planned: &str| planned.rsplit_once('/').is_some_and(|(above, _)| above == path);
         let (_, path) = self.paths.iter().find(|(path, known)| is_pool && known.planned && of(path))?;
         let key = *path.keys.last()?;
-        Some((key, self.worker(key)?.plan.whole()))
+        Some((key, self.worker(key)?.plan.to_plan()))
     }
 
     /// Returns the current plan of every worker.
@@ -336,7 +348,7 @@ impl Table {
     }
 
     /// Returns whether a current or earlier plan assigned this key to this path.
-    pub(super) fn is_of_plan(&self, path: &str, key: Key) -> bool {
+    pub(super) fn is_key_of_path(&self, path: &str, key: Key) -> bool {
         self.paths.get(path).is_some_and(|path| path.keys.contains(&key))
     }
 
@@ -348,12 +360,12 @@ impl Table {
     }
 
     /// Returns the entry for a key.
-    pub(super) fn worker(&self, key: Key) -> Option<&Entry> {
+    pub(super) fn worker(&self, key: Key) -> Option<&WorkerEntry> {
         self.workers.get(key.0 as usize)
     }
 
     /// Returns whether a worker is down because it exited normally and its restart type does not restart it.
-    pub(super) fn has_done(&self, row: &view::Row) -> bool {
+    pub(super) fn has_completed(&self, row: &view::Row) -> bool {
         let stays = row
             .key
             .and_then(|key| self.worker(key))
@@ -363,12 +375,12 @@ impl Table {
     }
 
     /// Returns the restart budget of the supervisor at `path`.
-    pub(super) fn supervisor_of(&self, path: &str) -> Option<Account> {
+    pub(super) fn supervisor_budget(&self, path: &str) -> Option<RestartBudget> {
         self.supervisors.get(path).copied()
     }
 }
 
-impl Renewal {
+impl KeyedPlan {
     /// Returns the engine's specification of the tree, with the assigned keys.
     pub(super) fn tree(&self) -> spec::Tree {
         let mut tree = self.plan.tree();
@@ -381,18 +393,18 @@ impl Renewal {
     }
 }
 
-impl Entry {
-    fn new(plan: &WorkerRef) -> Entry {
-        Entry {
-            plan: plan.of_key(None),
-            terms: Arc::default(),
+impl WorkerEntry {
+    fn new(plan: &WorkerRef) -> WorkerEntry {
+        WorkerEntry {
+            plan: plan.for_key(None),
+            policy: Arc::default(),
             arguments: Box::default(),
-            lasts: Lasts::ForGood,
+            retention: Retention::Permanent,
         }
     }
 
     fn replan(&mut self, plan: &WorkerRef) {
-        self.plan = plan.of_key(Some(&self.plan));
+        self.plan = plan.for_key(Some(&self.plan));
     }
 }
 
@@ -413,14 +425,14 @@ mod tests {
         Arc::new(RunningPlan::new(plan))
     }
 
-    fn table(text: &str) -> Table {
-        let mut table = Table::default();
+    fn table(text: &str) -> WorkerTable {
+        let mut table = WorkerTable::default();
         table.add(plan(text));
         table
     }
 
     #[test]
-    fn a_pool_keeps_nothing_of_instances_that_are_gone() {
+    fn removed_instances_leave_no_entries_behind() {
         let template = "[child.template]\nid = \"w\"\ncommand = \"sleep 1\"\n";
         let mut table = table(&format!(
             "id = \"t\"\n[[child]]\nid = \"p\"\nstrategy = \"simple_one_for_one\"\n{template}"
@@ -434,39 +446,39 @@ mod tests {
     }
 
     /// Applies a tree whose service or template has the command `sleep n`.
-    fn apply(table: &mut Table, pool: bool, n: usize) {
+    fn apply(table: &mut WorkerTable, pool: bool, n: usize) {
         let child = match pool {
             true => "strategy = \"simple_one_for_one\"\n[child.template]\nid = \"w\"",
             false => "",
         };
         let text = format!("id = \"t\"\n[[child]]\nid = \"a\"\n{child}\ncommand = \"sleep {n}\"\n");
-        let renewal = table.renew(plan(&text), |_| false);
+        let renewal = table.assign_keys(plan(&text), |_| false);
         table.commit(renewal);
     }
 
     #[test]
-    fn of_many_applies_only_what_something_runs_by_is_kept() {
-        let mut table = Table::default();
+    fn repeated_applies_keep_only_the_plans_in_use() {
+        let mut table = WorkerTable::default();
         apply(&mut table, false, 0);
-        let runs = |table: &Table| table.worker(table.find("t/a")?).map(|entry| entry.plan.clone());
+        let runs = |table: &WorkerTable| table.worker(table.find("t/a")?).map(|entry| entry.plan.clone());
         // The first generation keeps running throughout. Each later one is replaced by the next apply.
         let (first, key) = (runs(&table), table.find("t/a").expect("it is planned"));
         let mut last = None;
         for n in 1..100 {
             apply(&mut table, false, n);
-            assert_eq!(table.worker(key).expect("it runs").plan.command.words(), ["sleep", "0"]);
+            assert_eq!(table.worker(key).expect("it runs").plan.command.to_argv(), ["sleep", "0"]);
             last = runs(&table);
         }
         assert!(table.workers.len() <= 4, "{}", table.workers.len());
         drop((first, last));
         apply(&mut table, false, 100);
-        let says = |entry: &Entry| entry.plan.command.words() == ["sleep", "100"];
+        let says = |entry: &WorkerEntry| entry.plan.command.to_argv() == ["sleep", "100"];
         assert!(table.workers.iter().all(says), "nothing is left of what nothing runs by");
     }
 
     #[test]
-    fn of_many_applies_an_instance_keeps_only_what_it_runs_by() {
-        let mut table = Table::default();
+    fn repeated_applies_keep_only_the_instance_plans_in_use() {
+        let mut table = WorkerTable::default();
         apply(&mut table, true, 0);
         let mut runs = None;
         for n in 1..100 {
@@ -481,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_well_has_done_its_work_unless_it_comes_back() {
+    fn a_normal_exit_completes_a_worker_unless_it_is_permanent() {
         let child = |id, restart| {
             format!("[[child]]\nid = \"{id}\"\nrestart = \"{restart}\"\ncommand = \"sleep 1\"\n")
         };
@@ -505,10 +517,10 @@ mod tests {
             used: 0,
         };
         let normal = Some(Reason::Normal);
-        assert!(table.has_done(&row("t/a", normal)));
-        assert!(!table.has_done(&view::Row { stopped_by_hand: true, ..row("t/a", normal) }));
+        assert!(table.has_completed(&row("t/a", normal)));
+        assert!(!table.has_completed(&view::Row { stopped_by_hand: true, ..row("t/a", normal) }));
         for (path, reason) in [("t/b", normal), ("t/a", Some(Reason::Shutdown)), ("t/a", None)] {
-            assert!(!table.has_done(&row(path, reason)), "{path} {reason:?}");
+            assert!(!table.has_completed(&row(path, reason)), "{path} {reason:?}");
         }
     }
 }

@@ -21,35 +21,36 @@ pub type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 pub type Body = Arc<dyn Fn(Context) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send + Sync>;
 
 /// A check closure. Its error is a short description of the problem.
-pub(crate) type Ask = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
+pub(crate) type CheckFn =
+    Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
 
 /// The prefix that marks a probe command as a check closure, as in `@ping`.
-pub(crate) const OWN: char = '@';
+pub(crate) const CHECK_PREFIX: char = '@';
 
 /// The registry of a program's tasks, by path, and of its checks, by name. Clones share their contents.
 #[derive(Clone, Default)]
-pub struct Tasks(Arc<Own>);
+pub struct Tasks(Arc<Registry>);
 
 #[derive(Default)]
-struct Own {
+struct Registry {
     /// The runtime for tasks and checks. If it is not set, they run on the dispatcher's runtime.
-    on: OnceLock<tokio::runtime::Handle>,
+    runtime: OnceLock<tokio::runtime::Handle>,
     bodies: Mutex<HashMap<Box<str>, Body>>,
-    checks: Mutex<HashMap<Box<str>, Ask>>,
+    checks: Mutex<HashMap<Box<str>, CheckFn>>,
 }
 
 /// The handle that a task receives at each start. The task uses it to learn when to stop, and to report its
 /// readiness, liveness and status.
 #[derive(Clone)]
 pub struct Context {
-    place: Place,
-    asked: watch::Receiver<bool>,
-    words: Words,
+    identity: TaskIdentity,
+    stop_requested: watch::Receiver<bool>,
+    notifier: Notifier,
 }
 
 /// Identifies one run of a task.
 #[derive(Clone)]
-pub(super) struct Place {
+pub(super) struct TaskIdentity {
     pub(super) path: Arc<str>,
     pub(super) generation: u64,
     /// The names and values of the arguments, if the task is an instance of a template.
@@ -57,7 +58,7 @@ pub(super) struct Place {
 }
 
 /// A message from a task to its worker, like those of sd_notify.
-pub(super) enum Word {
+pub(super) enum Notification {
     Ready,
     Alive,
     Status(String),
@@ -65,10 +66,10 @@ pub(super) enum Word {
 
 /// The callback that receives a task's notifications.
 #[derive(Clone)]
-pub(super) struct Words(Arc<dyn Fn(Word) + Send + Sync>);
+pub(super) struct Notifier(Arc<dyn Fn(Notification) + Send + Sync>);
 
 /// How a task has exited.
-pub(super) enum End {
+pub(super) enum TaskExit {
     Done,
     Failed(String),
     Aborted,
@@ -77,7 +78,7 @@ pub(super) enum End {
 /// The handle that stops or aborts a running task.
 #[derive(Debug)]
 pub(super) struct TaskHandle {
-    ask: watch::Sender<bool>,
+    stop: watch::Sender<bool>,
     abort: AbortHandle,
 }
 
@@ -88,18 +89,18 @@ impl Tasks {
     }
 
     /// Returns whether a function is registered for `path`.
-    pub(crate) fn has(&self, path: &str) -> bool {
+    pub(crate) fn contains(&self, path: &str) -> bool {
         lock(&self.0.bodies).contains_key(path)
     }
 
     /// Sets the runtime on which all tasks and checks run.
-    pub(crate) fn run_on(&self, runtime: tokio::runtime::Handle) {
-        let _ = self.0.on.set(runtime);
+    pub(crate) fn set_runtime(&self, runtime: tokio::runtime::Handle) {
+        let _ = self.0.runtime.set(runtime);
     }
 
     /// Registers a check. `name` starts with [`CHECK_PREFIX`]; a check that belongs to one child has that
     /// child's path in front of it.
-    pub(crate) fn add_check(&self, name: &str, ask: Ask) {
+    pub(crate) fn add_check(&self, name: &str, ask: CheckFn) {
         lock(&self.0.checks).insert(name.into(), ask);
     }
 
@@ -107,7 +108,7 @@ impl Tasks {
     pub(super) fn forget(&self, path: &str) {
         lock(&self.0.bodies).remove(path);
         lock(&self.0.checks)
-            .retain(|name, _| name.strip_prefix(path).is_none_or(|rest| !rest.starts_with(OWN)));
+            .retain(|name, _| name.strip_prefix(path).is_none_or(|rest| !rest.starts_with(CHECK_PREFIX)));
     }
 
     /// Returns the function of a task. An instance uses that of its template.
@@ -116,7 +117,7 @@ impl Tasks {
     }
 
     fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        match self.0.on.get() {
+        match self.0.runtime.get() {
             Some(runtime) => runtime.spawn(future),
             None => tokio::spawn(future),
         }
@@ -124,26 +125,28 @@ impl Tasks {
 
     /// Runs the check `name` for the child at `path`. The child's own check takes precedence over a global
     /// one.
-    pub(super) async fn ask(&self, path: &str, name: &str) -> Result<(), String> {
+    pub(super) async fn run_check(&self, path: &str, name: &str) -> Result<(), String> {
         let checks = || lock(&self.0.checks);
         let own = checks().get(&*format!("{}{name}", template(path))).cloned();
         let Some(ask) = own.or_else(|| checks().get(name).cloned()) else {
             return Err(format!("this program has no check {name}"));
         };
         // Call the closure inside the spawned task, so that a panic becomes a failed check.
-        let mut asked = Asked(self.spawn(async move { ask().await }));
+        let mut asked = AbortOnDrop(self.spawn(async move { ask().await }));
         match (&mut asked.0).await {
             Ok(answer) => answer,
-            Err(error) if error.is_panic() => Err(format!("panicked: {}", text_of(&*error.into_panic()))),
+            Err(error) if error.is_panic() => {
+                Err(format!("panicked: {}", panic_message(&*error.into_panic())))
+            }
             Err(_) => Err("the async runtime of this program has shut down".to_owned()),
         }
     }
 }
 
 /// Aborts a running check when its result is no longer awaited.
-struct Asked(JoinHandle<Result<(), String>>);
+struct AbortOnDrop(JoinHandle<Result<(), String>>);
 
-impl Drop for Asked {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -153,8 +156,8 @@ fn template(path: &str) -> &str {
     path.split('#').next().unwrap_or(path)
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Debug for Tasks {
@@ -166,60 +169,60 @@ impl Debug for Tasks {
 impl Context {
     /// Returns the full path of this task, such as `site/poller`.
     pub fn path(&self) -> &str {
-        &self.place.path
+        &self.identity.path
     }
 
     /// Returns the generation number, which identifies this run of the task and increases with each start.
     pub fn generation(&self) -> u64 {
-        self.place.generation
+        self.identity.generation
     }
 
     /// Returns the value of an argument that was passed to
     /// [`Control::start_instance`](crate::embed::Control::start_instance), or `None` if there is no argument
     /// with this name.
     pub fn argument(&self, name: &str) -> Option<&str> {
-        self.place.arguments.iter().rev().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
+        self.identity.arguments.iter().rev().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
     }
 
     /// Waits until the task is requested to stop. The task must then return within its shutdown timeout, or
     /// its future is dropped.
     pub async fn stopped(&self) {
         // If the sender is gone, the task is no longer supervised and should stop too.
-        let _ = self.asked.clone().wait_for(|asked| *asked).await;
+        let _ = self.stop_requested.clone().wait_for(|asked| *asked).await;
     }
 
     /// Reports that the task is ready, like `READY=1` in sd_notify. It has an effect only if the task uses
     /// [`notifies`](crate::embed::Child::notifies) or `ready.notify`.
     pub fn ready(&self) {
-        (self.words.0)(Word::Ready);
+        (self.notifier.0)(Notification::Ready);
     }
 
     /// Feeds the task's [watchdog](crate::embed::Child::watchdog), like `WATCHDOG=1` in sd_notify.
     pub fn alive(&self) {
-        (self.words.0)(Word::Alive);
+        (self.notifier.0)(Notification::Alive);
     }
 
     /// Sets a line of text that `woodward status` shows, like `STATUS=` in sd_notify. An empty text clears
     /// it.
     pub fn status(&self, text: impl Into<String>) {
-        (self.words.0)(Word::Status(text.into()));
+        (self.notifier.0)(Notification::Status(text.into()));
     }
 }
 
-impl Words {
-    pub(super) fn new(hear: impl Fn(Word) + Send + Sync + 'static) -> Words {
-        Words(Arc::new(hear))
+impl Notifier {
+    pub(super) fn new(callback: impl Fn(Notification) + Send + Sync + 'static) -> Notifier {
+        Notifier(Arc::new(callback))
     }
 }
 
 impl TaskHandle {
     /// Requests the task to stop, which resolves [`Context::stopped`].
-    pub(super) fn ask(&self) {
-        self.ask.send_replace(true);
+    pub(super) fn request_stop(&self) {
+        self.stop.send_replace(true);
     }
 
     /// Drops the task's future at its next `.await`.
-    pub(super) fn pull(&self) {
+    pub(super) fn abort(&self) {
         self.abort.abort();
     }
 }
@@ -228,28 +231,28 @@ impl TaskHandle {
 pub(super) fn start(
     tasks: &Tasks,
     body: Body,
-    place: Place,
-    words: Words,
-    over: impl FnOnce(End) + Send + 'static,
+    identity: TaskIdentity,
+    notifier: Notifier,
+    on_exit: impl FnOnce(TaskExit) + Send + 'static,
 ) -> TaskHandle {
-    let (ask, asked) = watch::channel(false);
-    let context = Context { place, asked, words };
+    let (stop, stop_requested) = watch::channel(false);
+    let context = Context { identity, stop_requested, notifier };
     // Call the function inside the spawned task, so that a panic before it returns a future is also a crash.
     let task = tasks.spawn(async move { body(context).await });
     let abort = task.abort_handle();
     tokio::spawn(async move {
-        over(match task.await {
-            Ok(Ok(())) => End::Done,
-            Ok(Err(error)) => End::Failed(error.to_string()),
-            Err(error) if error.is_cancelled() => End::Aborted,
-            Err(error) => End::Failed(format!("panicked: {}", text_of(&*error.into_panic()))),
+        on_exit(match task.await {
+            Ok(Ok(())) => TaskExit::Done,
+            Ok(Err(error)) => TaskExit::Failed(error.to_string()),
+            Err(error) if error.is_cancelled() => TaskExit::Aborted,
+            Err(error) => TaskExit::Failed(format!("panicked: {}", panic_message(&*error.into_panic()))),
         });
     });
-    TaskHandle { ask, abort }
+    TaskHandle { stop, abort }
 }
 
 /// Returns the message of a panic.
-pub(super) fn text_of(panic: &(dyn Any + Send)) -> String {
+pub(super) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic".to_owned())
 }

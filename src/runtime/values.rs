@@ -34,7 +34,7 @@ pub(super) fn explain(forecast: &mut Forecast, old: &[WrittenKey], new: &[Writte
         let (old, new) = (old.get(planned).unwrap_or(&none), new.get(planned).unwrap_or(&none));
         let values = differing(old, new);
         path.values = values;
-        place(path, new);
+        add_locations(path, new);
     }
 }
 
@@ -65,7 +65,7 @@ fn differing(old: &Keys<'_>, new: &Keys<'_>) -> Vec<ChangedValue> {
 }
 
 /// Sets the location of each changed key. For a table, it uses the location of its first key.
-fn place(path: &mut PathForecast, new: &Keys<'_>) {
+fn add_locations(path: &mut PathForecast, new: &Keys<'_>) {
     for changed in &mut path.changed {
         let key = changed.change.key.as_str();
         let below = format!("{key}.");

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pipe_is_read_to_its_end_and_not_waited_for_when_nobody_writes() {
+    fn a_pipe_is_read_completely_and_times_out_without_a_writer() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let pipe = dir.path().join("pipe");
         nix::unistd::mkfifo(&pipe, Mode::S_IRWXU).expect("a pipe can be made");
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_person_has_written_is_not_read_to_its_end() {
+    fn a_huge_or_endless_file_is_rejected() {
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
         file.as_file().set_len(1 << 40).expect("it takes no room");
         for endless in [file.path(), Path::new("/dev/zero")] {

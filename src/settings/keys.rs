@@ -277,8 +277,8 @@ impl Key {
             Takes::Listen if text.parse::<std::net::SocketAddr>().is_ok() => Ok(()),
             Takes::Listen => allowed(format!("\"{text}\" is not an IP address with a port")),
             Takes::Urls(most) => {
-                let urls = urls(text);
-                match urls.iter().find_map(|url| wrong_url(url, self.is_for_alerts())) {
+                let urls = split_urls(text);
+                match urls.iter().find_map(|url| url_error(url, self.is_for_alerts())) {
                     Some(why) => allowed(why),
                     None if urls.len() > most => allowed(format!("{} URLs are too many", urls.len())),
                     None => Ok(()),
@@ -336,14 +336,16 @@ impl Takes {
                 )
             }
             Takes::Word(words) => words.join(", "),
-            Takes::Size(least, most) => format!("{} to {}, such as \"512K\"", bytes(least), bytes(most)),
+            Takes::Size(least, most) => {
+                format!("{} to {}, such as \"512K\"", format_size(least), format_size(most))
+            }
             Takes::Count(least, most) => format!("{least} to {most}"),
             Takes::Time(most) => format!("a duration such as \"1m30s\", up to {}", durations::show(most)),
         }
     }
 }
 
-fn bytes(size: u64) -> String {
+fn format_size(size: u64) -> String {
     const UNITS: [(u64, char); 3] = [(G, 'G'), (M, 'M'), (1 << 10, 'K')];
     let unit = UNITS.iter().find(|(unit, _)| size >= *unit && size.is_multiple_of(*unit));
     unit.map_or(size.to_string(), |(unit, letter)| format!("{}{letter}", size / unit))
@@ -353,7 +355,7 @@ fn is_id(text: &str) -> bool {
     text.chars().all(|c| c.is_ascii_alphanumeric() || "_.:@-".contains(c)) && !text.starts_with('.')
 }
 
-fn urls(text: &str) -> Vec<String> {
+fn split_urls(text: &str) -> Vec<String> {
     // A comma separates URLs, except within the path or query of a single one.
     let is_single = text.matches("://").count() == 1
         && text
@@ -362,17 +364,17 @@ fn urls(text: &str) -> Vec<String> {
             .is_some_and(|first| first.matches('/').count() > 2 && !first.ends_with('/'));
     let parts =
         text.split(|c| c == ' ' || c == ',' && !is_single).map(str::trim).filter(|part| !part.is_empty());
-    let as_asked = |part: &str| {
+    let normalize = |part: &str| {
         let bare = part.trim_end_matches('/');
         // A trailing slash is kept if it is part of a path, because some servers distinguish the two forms.
         let has_path = bare.split_once("://").is_some_and(|(_, rest)| rest.contains('/'));
         if has_path { part.to_owned() } else { bare.to_owned() }
     };
-    parts.map(as_asked).collect()
+    parts.map(normalize).collect()
 }
 
 /// Returns what is wrong with a URL. A webhook may have a user and password, and its scheme may be in capitals.
-fn wrong_url(url: &str, is_webhook: bool) -> Option<String> {
+fn url_error(url: &str, is_webhook: bool) -> Option<String> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let scheme = if is_webhook { scheme.to_ascii_lowercase() } else { scheme.to_owned() };
     let url = crate::secrets::hide_webhook(url);
@@ -395,7 +397,7 @@ pub struct Urls(pub Vec<String>);
 
 impl From<String> for Urls {
     fn from(text: String) -> Urls {
-        Urls(urls(&text))
+        Urls(split_urls(&text))
     }
 }
 

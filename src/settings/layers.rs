@@ -13,7 +13,7 @@ pub(super) struct Layer(pub(super) Vec<Setting>);
 /// Merges layers, with later ones taking precedence. An error is a bug in woodward, because user input has
 /// already been validated.
 pub(super) fn merge(layers: Vec<Layer>) -> Result<(Settings, Vec<Setting>), String> {
-    let (settings, mut all) = merged(layers)?;
+    let (settings, mut all) = merge_unsorted(layers)?;
     all.sort_by_key(|setting| keys::names().position(|name| name == setting.key));
     Ok((settings, all))
 }
@@ -31,7 +31,7 @@ impl config::Source for Layer {
 }
 
 #[cfg(feature = "config")]
-fn merged(layers: Vec<Layer>) -> Result<(Settings, Vec<Setting>), String> {
+fn merge_unsorted(layers: Vec<Layer>) -> Result<(Settings, Vec<Setting>), String> {
     use config::{Config, Source};
 
     let all = layers.into_iter().fold(Config::builder(), |builder, layer| builder.add_source(layer));
@@ -46,7 +46,7 @@ fn merged(layers: Vec<Layer>) -> Result<(Settings, Vec<Setting>), String> {
 }
 
 #[cfg(not(feature = "config"))]
-fn merged(layers: Vec<Layer>) -> Result<(Settings, Vec<Setting>), String> {
+fn merge_unsorted(layers: Vec<Layer>) -> Result<(Settings, Vec<Setting>), String> {
     use serde::Deserialize;
     use serde::de::value::{Error, MapDeserializer};
 

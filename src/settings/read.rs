@@ -14,7 +14,7 @@ use crate::values::nearest;
 pub type Flag = (String, String);
 
 /// The `WOODWARD_*` variables that are not settings, without their prefix.
-const OTHERS: [&str; 9] =
+const NON_SETTING_VARIABLES: [&str; 9] =
     ["SETTINGS", "SOCKET", "PATH", "CHILD", "GENERATION", "INCIDENT", "EPOCH", "SEQ", "GROUP"];
 
 /// Starts the warning about an alert setting that is invalid.
@@ -77,7 +77,7 @@ impl Sources {
         let mut layers = vec![defaults()];
         layers.extend(self.read_files(&mut wrong));
         let (environment, mut doubtful) = self.environment(&mut wrong);
-        layers.extend([environment, of_flags(flags, &mut wrong)]);
+        layers.extend([environment, read_flags(flags, &mut wrong)]);
         doubtful.extend(wrong.ignored);
         if wrong.fatal.is_empty() { Ok((layers, doubtful)) } else { Err(Refused(wrong.fatal)) }
     }
@@ -100,7 +100,7 @@ impl Sources {
     fn read_files(&self, wrong: &mut Problems) -> Vec<Layer> {
         let mut layers = Vec::new();
         for file in self.named.as_ref().map_or(self.files.as_slice(), std::slice::from_ref) {
-            layers.extend(of_file(file, self.named.is_some(), wrong));
+            layers.extend(read_file(file, self.named.is_some(), wrong));
             let mut drop_ins = file.as_os_str().to_owned();
             drop_ins.push(".d");
             let mut files = crate::input::list(drop_ins.as_ref()).unwrap_or_else(|error| {
@@ -111,7 +111,7 @@ impl Sources {
             });
             files.retain(|file| is_toml(file));
             files.sort();
-            layers.extend(files.iter().filter_map(|file| of_file(file, true, wrong)));
+            layers.extend(files.iter().filter_map(|file| read_file(file, true, wrong)));
         }
         layers
     }
@@ -122,7 +122,9 @@ impl Sources {
             let Some(rest) = name.strip_prefix("WOODWARD_") else { continue };
             let Some(key) = keys::KEYS.iter().find(|key| key.variable() == *name) else {
                 let lower = rest.to_lowercase();
-                if let (false, Some(near)) = (OTHERS.contains(&rest), nearest(&lower, keys::names())) {
+                if let (false, Some(near)) =
+                    (NON_SETTING_VARIABLES.contains(&rest), nearest(&lower, keys::names()))
+                {
                     doubtful.push(format!(
                         "{name} is not a setting; did you mean WOODWARD_{}?",
                         near.to_uppercase()
@@ -148,21 +150,21 @@ fn setting(key: &str, value: &str, origin: &str) -> Setting {
     Setting { key: key.to_owned(), value: value.to_owned(), origin: origin.to_owned() }
 }
 
-fn of_flags(flags: &[Flag], wrong: &mut Problems) -> Layer {
+fn read_flags(flags: &[Flag], wrong: &mut Problems) -> Layer {
     let mut layer = Layer::default();
     for (name, value) in flags {
         let flag = || format!("--set {name}={}", setting(name, value, "").masked().value);
         match keys::find(name).map(|key| key.check(value)) {
             Some(Ok(())) => layer.0.push(setting(name, value, "--set")),
             Some(Err(why)) => wrong.invalid(name, &flag(), &why),
-            None => wrong.invalid(name, &flag(), &unknown(name)),
+            None => wrong.invalid(name, &flag(), &unknown_key_message(name)),
         }
     }
     layer
 }
 
 /// Returns the message for an unknown key, with a suggestion and the list of valid keys.
-fn unknown(name: &str) -> String {
+fn unknown_key_message(name: &str) -> String {
     let near = nearest(name, keys::names()).map(|near| format!(", did you mean `{near}`?"));
     let all: Vec<&str> = keys::names().collect();
     format!("unknown key `{name}`{}; allowed: {}", near.unwrap_or_default(), all.join(", "))
@@ -170,7 +172,7 @@ fn unknown(name: &str) -> String {
 
 /// Reads the settings in one file. Returns `None` if the file is missing or cannot be parsed.
 #[cfg(feature = "config")]
-fn of_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) -> Option<Layer> {
+fn read_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) -> Option<Layer> {
     use toml::de::{DeTable, DeValue};
 
     use crate::input::limits::ERRORS;
@@ -220,7 +222,7 @@ fn of_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) ->
     let mut layer = Layer::default();
     for (key, value) in entries {
         let ((line, column), key) = (place(key.span().start), key.get_ref().as_ref());
-        let known = keys::find(key).ok_or_else(|| unknown(key));
+        let known = keys::find(key).ok_or_else(|| unknown_key_message(key));
         let value = known.and_then(|known| {
             let text = match value.get_ref() {
                 DeValue::String(text) => text.to_string(),

@@ -30,7 +30,7 @@ fn every_default_is_allowed_and_typed() {
 
 #[cfg(feature = "config")]
 #[test]
-fn later_places_win_and_every_value_says_where_it_is_from() {
+fn later_sources_win_and_every_value_records_its_origin() {
     let dir = tempfile::tempdir().expect("a directory");
     let text = "# for all\nhistory_keep = 1\nhistory_max_size = \"1M\"\nmemory_facts = \"1M\"\n\
                 memory_lines = \"1M\"\nmemory_queue = \"1M\"\n";
@@ -66,7 +66,7 @@ fn later_places_win_and_every_value_says_where_it_is_from() {
 
 #[cfg(feature = "config")]
 #[test]
-fn everything_wrong_is_said_with_its_place_and_what_is_allowed() {
+fn every_error_has_its_position_and_the_allowed_values() {
     let dir = tempfile::tempdir().expect("a directory");
     let text = "histroy_keep = 1\njournal = \"always\"\nhistory_keep = [1]\nmemory_facts = \"1K\"\nformat = \"jsn\"\n";
     let file = write(dir.path(), "woodward.toml", text);
@@ -94,7 +94,7 @@ fn everything_wrong_is_said_with_its_place_and_what_is_allowed() {
 }
 
 #[test]
-fn a_variable_that_looks_like_a_setting_is_doubted() {
+fn a_misspelled_setting_variable_produces_a_warning() {
     let names =
         ["WOODWARD_HISTORY_KEP", "WOODWARD_PATH", "WOODWARD_SOCKET", "WOODWARD_VAR_KEEP", "WOODWARD_BED"];
     let environment = names.map(|name| (name.to_owned(), "1".to_owned())).into();
@@ -123,7 +123,7 @@ fn the_example_names_every_key_with_its_default() {
 
 #[cfg(feature = "config")]
 #[test]
-fn members_of_etcd_are_a_list_or_a_line() {
+fn etcd_members_can_be_a_list_or_a_string() {
     let dir = tempfile::tempdir().expect("a directory");
     let urls = |line: &str| {
         let file = write(dir.path(), "woodward.toml", line);
@@ -141,7 +141,7 @@ fn members_of_etcd_are_a_list_or_a_line() {
 
 #[cfg(feature = "config")]
 #[test]
-fn whatever_takes_several_takes_them_as_a_list_and_as_a_text() {
+fn list_settings_accept_both_a_list_and_a_string() {
     let dir = tempfile::tempdir().expect("a directory");
     let value = |key: &str, written: &str| {
         let file = write(dir.path(), "woodward.toml", &format!("{key} = {written}\n"));
@@ -168,7 +168,7 @@ fn whatever_takes_several_takes_them_as_a_list_and_as_a_text() {
 
 #[cfg(feature = "config")]
 #[test]
-fn what_is_on_or_off_may_be_true_or_false() {
+fn on_off_settings_accept_true_and_false() {
     let dir = tempfile::tempdir().expect("a directory");
     let read = |text: &str| {
         let named = Some(write(dir.path(), "woodward.toml", text));
@@ -181,7 +181,7 @@ fn what_is_on_or_off_may_be_true_or_false() {
 }
 
 #[test]
-fn a_webhook_is_called_as_it_is_written() {
+fn a_webhook_url_keeps_the_trailing_slash_of_its_path() {
     let one = |text: &str| keys::Urls::from(text.to_owned()).0;
     assert_eq!(one("https://chat.example.org/hook/"), ["https://chat.example.org/hook/"]);
     assert_eq!(one("https://chat.example.org/"), ["https://chat.example.org"]);
@@ -189,7 +189,7 @@ fn a_webhook_is_called_as_it_is_written() {
 
 #[cfg(feature = "config")]
 #[test]
-fn settings_are_read_as_people_save_them() {
+fn settings_files_may_be_utf16_or_have_latin1_comments() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("woodward.toml");
     let read = |bytes: &[u8]| {
@@ -205,7 +205,7 @@ fn settings_are_read_as_people_save_them() {
 }
 
 #[test]
-fn a_node_is_called_as_its_host_unless_it_is_named() {
+fn the_node_name_defaults_to_the_host_name() {
     let mut settings = Settings::default();
     assert_eq!(settings.node("gas01"), "gas01");
     settings.node = "n1".to_owned();

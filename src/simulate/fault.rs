@@ -13,7 +13,7 @@ pub struct Fault {
     /// The path as the user wrote it, until it is resolved to the full path.
     pub path: String,
     /// The kind of fault.
-    pub reason: Reason,
+    pub reason: FaultKind,
     /// How often the fault occurs, or `None` for always.
     pub times: Option<u32>,
     /// The virtual time of the fault, or `None` for 10 s after the tree has settled.
@@ -22,9 +22,9 @@ pub struct Fault {
 
 /// The kinds of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum FaultKind {
     /// The service exits on its own.
-    Ends(Exit),
+    Exits(Exit),
     /// The service fails to start.
     FailsToStart,
     /// The service starts but never becomes ready.
@@ -33,19 +33,19 @@ pub enum Reason {
     HangsInStop,
 }
 
-impl Reason {
+impl FaultKind {
     /// Returns the exit status, if the fault is an exit.
     pub fn exit(self) -> Option<Exit> {
         match self {
-            Reason::Ends(exit) => Some(exit),
-            Reason::FailsToStart | Reason::HangsInStart | Reason::HangsInStop => None,
+            FaultKind::Exits(exit) => Some(exit),
+            FaultKind::FailsToStart | FaultKind::HangsInStart | FaultKind::HangsInStop => None,
         }
     }
 
     /// Returns whether the fault affects starts. A running service is then crashed first, so that it starts
     /// again.
-    pub fn is_about_starts(self) -> bool {
-        matches!(self, Reason::FailsToStart | Reason::HangsInStart)
+    pub fn affects_start(self) -> bool {
+        matches!(self, FaultKind::FailsToStart | FaultKind::HangsInStart)
     }
 }
 
@@ -77,23 +77,23 @@ impl FromStr for Fault {
     }
 }
 
-impl FromStr for Reason {
+impl FromStr for FaultKind {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Reason, String> {
+    fn from_str(text: &str) -> Result<FaultKind, String> {
         let unknown = || format!("\"{text}\" is not one of {REASONS}");
         Ok(match text {
-            "crash" => Reason::Ends(Exit::Code(1)),
-            "normal" => Reason::Ends(Exit::Code(0)),
-            "kill" => Reason::Ends(Exit::Signal(9)),
-            "fails_to_start" => Reason::FailsToStart,
-            "hangs_in_start" => Reason::HangsInStart,
-            "hangs_in_stop" => Reason::HangsInStop,
+            "crash" => FaultKind::Exits(Exit::Code(1)),
+            "normal" => FaultKind::Exits(Exit::Code(0)),
+            "kill" => FaultKind::Exits(Exit::Signal(9)),
+            "fails_to_start" => FaultKind::FailsToStart,
+            "hangs_in_start" => FaultKind::HangsInStart,
+            "hangs_in_stop" => FaultKind::HangsInStop,
             _ => match text.split_once(':') {
                 Some(("exit", code)) => {
-                    Reason::Ends(Exit::Code(code.parse::<u8>().map_err(|_| unknown())?.into()))
+                    FaultKind::Exits(Exit::Code(code.parse::<u8>().map_err(|_| unknown())?.into()))
                 }
-                Some(("signal", name)) => Reason::Ends(Exit::Signal(quantities::signal(name)?)),
+                Some(("signal", name)) => FaultKind::Exits(Exit::Signal(quantities::signal(name)?)),
                 _ => return Err(unknown()),
             },
         })
@@ -105,18 +105,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_is_a_path_a_reason_a_number_and_a_time() {
+    fn a_fault_is_parsed_into_path_reason_count_and_time() {
         let check = |text: &str, reason, times, at: Option<u64>| {
             let fault: Fault = text.parse().unwrap();
             let at = at.map(Duration::from_secs);
             assert_eq!(fault, Fault { path: "a/b".to_owned(), reason, times, at }, "{text}");
         };
-        check("a/b", Reason::Ends(Exit::Code(1)), Some(1), None);
-        check("a/b=kill*6@90s", Reason::Ends(Exit::Signal(9)), Some(6), Some(90));
-        check("a/b=exit:42*always", Reason::Ends(Exit::Code(42)), None, None);
-        check("a/b=signal:SIGSEGV", Reason::Ends(Exit::Signal(11)), Some(1), None);
-        check("a/b*2", Reason::Ends(Exit::Code(1)), Some(2), None);
-        check("a/b=hangs_in_stop@0ms", Reason::HangsInStop, Some(1), Some(0));
+        check("a/b", FaultKind::Exits(Exit::Code(1)), Some(1), None);
+        check("a/b=kill*6@90s", FaultKind::Exits(Exit::Signal(9)), Some(6), Some(90));
+        check("a/b=exit:42*always", FaultKind::Exits(Exit::Code(42)), None, None);
+        check("a/b=signal:SIGSEGV", FaultKind::Exits(Exit::Signal(11)), Some(1), None);
+        check("a/b*2", FaultKind::Exits(Exit::Code(1)), Some(2), None);
+        check("a/b=hangs_in_stop@0ms", FaultKind::HangsInStop, Some(1), Some(0));
         for text in ["a=burns", "a=exit:999", "a=crash*0", "a*x", "a=signal:TREM"] {
             assert!(text.parse::<Fault>().is_err(), "{text}");
         }

@@ -20,11 +20,11 @@ use crate::record::kinds::FactKind;
 use crate::report::Failure;
 use crate::ui::style::{WIDTH, blanks, width, wrap};
 pub(crate) use fault::Fault;
-use fault::Reason;
+use fault::FaultKind;
 use world::World;
 
 /// Replaces the fault's path with the full path of the service that it names.
-pub(crate) fn resolved(plan: &Plan, fault: Fault) -> Result<Fault, Failure> {
+pub(crate) fn resolve_fault_path(plan: &Plan, fault: Fault) -> Result<Fault, Failure> {
     let paths = || plan.workers.iter().map(|worker| worker.path.as_str());
     match resolve::candidates(&fault.path, paths())[..] {
         [path] => Ok(Fault { path: path.to_owned(), ..fault }),
@@ -42,59 +42,59 @@ pub(crate) fn resolved(plan: &Plan, fault: Fault) -> Result<Fault, Failure> {
 }
 
 /// Runs the simulation and returns its output.
-pub(crate) fn story(plan: &Plan, faults: Vec<Fault>, json: bool) -> String {
-    let mut telling = Telling { plan, json, text: String::new(), lines: 0 };
+pub(crate) fn run_simulation(plan: &Plan, faults: Vec<Fault>, json: bool) -> String {
+    let mut telling = Transcript { plan, json, text: String::new(), lines: 0 };
     let mut world = World::new(plan);
-    let stops = faults.is_empty() || faults.iter().any(|fault| fault.reason == Reason::HangsInStop);
+    let stops = faults.is_empty() || faults.iter().any(|fault| fault.reason == FaultKind::HangsInStop);
     let mut rests = true;
     let (before, later): (Vec<Fault>, Vec<Fault>) = faults
         .into_iter()
-        .partition(|fault| fault.reason.is_about_starts() && fault.at == Some(Duration::ZERO));
+        .partition(|fault| fault.reason.affects_start() && fault.at == Some(Duration::ZERO));
     for fault in before {
-        world.fault(&fault);
+        world.inject(&fault);
     }
     world.start();
     if later.first().is_some_and(|fault| fault.at.is_none()) {
-        rests &= world.rest(None);
+        rests &= world.run_until_settled(None);
         world.facts.clear();
-        telling.state(&world);
+        telling.write_up_count(&world);
     }
     for fault in later {
         let at = match fault.at {
             Some(at) => Time(0) + at,
             None => {
-                rests &= world.rest(None);
+                rests &= world.run_until_settled(None);
                 world.now + PAUSE
             }
         };
-        world.rest(Some(at));
-        telling.facts(&mut world);
+        world.run_until_settled(Some(at));
+        telling.write_events(&mut world);
         if world.ended.is_some() || !rests {
             break;
         }
         world.now = world.now.max(at);
-        if !world.fault(&fault) {
-            telling.line(world.now, &fault.path, "is not running; the fault is skipped");
+        if !world.inject(&fault) {
+            telling.write_line(world.now, &fault.path, "is not running; the fault is skipped");
         }
-        telling.facts(&mut world);
+        telling.write_events(&mut world);
     }
-    rests &= world.rest(None);
-    telling.facts(&mut world);
+    rests &= world.run_until_settled(None);
+    telling.write_events(&mut world);
     if stops && rests && world.ended.is_none() {
-        telling.state(&world);
+        telling.write_up_count(&world);
         world.now = world.now + PAUSE;
         world.stop();
-        rests &= world.rest(None);
-        telling.facts(&mut world);
+        rests &= world.run_until_settled(None);
+        telling.write_events(&mut world);
     }
-    telling.end(&world, rests, stops);
+    telling.write_outcome(&world, rests, stops);
     telling.text
 }
 
 /// The virtual time between the tree settling and the next fault or stop.
 const PAUSE: Duration = Duration::from_secs(10);
 
-struct Telling<'p> {
+struct Transcript<'p> {
     plan: &'p Plan,
     json: bool,
     text: String,
@@ -104,19 +104,19 @@ struct Telling<'p> {
 /// The maximum number of lines printed, which matters for a tree that never settles.
 const MAX_LINES: usize = 400;
 
-impl Telling<'_> {
-    fn facts(&mut self, world: &mut World<'_>) {
-        for fact in std::mem::take(&mut world.facts).iter().filter(|fact| matters(fact)) {
+impl Transcript<'_> {
+    fn write_events(&mut self, world: &mut World<'_>) {
+        for fact in std::mem::take(&mut world.facts).iter().filter(|fact| is_shown(fact)) {
             if self.json {
                 let _ = writeln!(self.text, "{}", json!(Step::Fact(fact.clone())));
             } else {
-                self.line(Time(fact.at), &fact.path, &fact.text);
+                self.write_line(Time(fact.at), &fact.path, &fact.text);
             }
         }
     }
 
     /// Writes one line with the time, the child's name and the text.
-    fn line(&mut self, at: Time, path: &str, what: &str) {
+    fn write_line(&mut self, at: Time, path: &str, what: &str) {
         if self.json {
             let _ =
                 writeln!(self.text, "{}", json!({"what": "note", "at": at.0, "path": path, "text": what}));
@@ -129,9 +129,13 @@ impl Telling<'_> {
         if self.lines >= MAX_LINES {
             return;
         }
-        let longest = self.paths().map(|path| width(self.name(path))).max().unwrap_or(0).clamp(8, 28);
-        let name = self.name(path);
-        let front = format!("{:>10}  {name}{}  ", clock(at), blanks(longest.saturating_sub(width(name))));
+        let longest = self.paths().map(|path| width(self.short_name(path))).max().unwrap_or(0).clamp(8, 28);
+        let name = self.short_name(path);
+        let front = format!(
+            "{:>10}  {name}{}  ",
+            format_virtual_time(at),
+            blanks(longest.saturating_sub(width(name)))
+        );
         let lines = wrap(what, WIDTH.saturating_sub(width(&front)).max(20));
         for (n, line) in lines.iter().enumerate() {
             let front = if n == 0 { front.clone() } else { blanks(width(&front)) };
@@ -145,7 +149,7 @@ impl Telling<'_> {
     }
 
     /// Returns the child's ID if it is unique, and otherwise its path below the root.
-    fn name<'a>(&self, path: &'a str) -> &'a str {
+    fn short_name<'a>(&self, path: &'a str) -> &'a str {
         let id = format::leaf(path);
         match self.paths().filter(|other| format::leaf(other) == id).nth(1) {
             None => id,
@@ -154,13 +158,13 @@ impl Telling<'_> {
     }
 
     /// Writes how many services are up.
-    fn state(&mut self, world: &World<'_>) {
-        let (up, others) = world.children();
-        self.line(world.now, &self.plan.tree.id, &format!("{up} of {} up", up + others.len()));
+    fn write_up_count(&mut self, world: &World<'_>) {
+        let (up, others) = world.service_states();
+        self.write_line(world.now, &self.plan.tree.id, &format!("{up} of {} up", up + others.len()));
     }
 
-    fn end(&mut self, world: &World<'_>, rests: bool, stopped: bool) {
-        let (up, others) = world.children();
+    fn write_outcome(&mut self, world: &World<'_>, rests: bool, stopped: bool) {
+        let (up, others) = world.service_states();
         let all = up + others.len();
         if self.json {
             let ended = world.ended.as_ref().map(|ended| match ended {
@@ -192,7 +196,7 @@ impl Telling<'_> {
         };
         let mut text = format!("now  {text}");
         for (path, state) in others.iter().filter(|_| world.ended.is_none()) {
-            let _ = write!(text, "; {path} {}", word(*state));
+            let _ = write!(text, "; {path} {}", describe_state(*state));
         }
         for (n, line) in wrap(&text, WIDTH - 5).iter().enumerate() {
             let line = if n == 0 { line.replacen("now ", "now  ", 1) } else { format!("     {line}") };
@@ -202,11 +206,11 @@ impl Telling<'_> {
 }
 
 /// Returns whether an event is shown. `starting` events and OTP reports only repeat other events.
-fn matters(fact: &FactLine) -> bool {
+fn is_shown(fact: &FactLine) -> bool {
     !fact.is(FactKind::Starting) && !fact.is_report()
 }
 
-fn word(state: State) -> &'static str {
+fn describe_state(state: State) -> &'static str {
     match state {
         State::Waiting => "is waiting",
         State::Starting => "is starting",
@@ -220,7 +224,7 @@ fn word(state: State) -> &'static str {
 }
 
 /// Formats a virtual time, such as `1:02:03.456`.
-fn clock(at: Time) -> String {
+fn format_virtual_time(at: Time) -> String {
     let (seconds, ms) = (at.0 / 1000, at.0 % 1000);
     match seconds {
         0..60 => format!("{seconds}.{ms:03}"),

@@ -17,18 +17,18 @@ use woodward_engine::spec::{self, Kind};
 use woodward_engine::view::State;
 use woodward_engine::{Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, PathId, ReqId, Time, Verb};
 
-use super::fault::{Fault, Reason};
+use super::fault::{Fault, FaultKind};
 use crate::plan::{Plan, WorkerPlan};
 use crate::record::fact::{Extras, FactContext, FactLine};
 
-const EXECUTED: Duration = Duration::from_millis(1);
-const READY: Duration = Duration::from_millis(100);
-const ENDS: Duration = Duration::from_millis(20);
-const KILLED: Duration = Duration::from_millis(1);
+const EXEC_DELAY: Duration = Duration::from_millis(1);
+const READY_DELAY: Duration = Duration::from_millis(100);
+const STOP_DELAY: Duration = Duration::from_millis(20);
+const KILL_DELAY: Duration = Duration::from_millis(1);
 /// The time between a service becoming ready again and its next repeated crash.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+const REPEAT_CRASH_DELAY: Duration = Duration::from_millis(100);
 /// A tree that has not settled after this much virtual time is assumed never to settle.
-const HORIZON: Duration = Duration::from_secs(3600);
+const MAX_SETTLE_TIME: Duration = Duration::from_secs(3600);
 /// A tree that has not settled after this many steps is assumed never to settle.
 const MAX_STEPS: usize = 500_000;
 
@@ -42,7 +42,7 @@ pub struct World<'p> {
     queue: BTreeMap<(Time, u64), Event>,
     sequence: u64,
     keys: HashMap<Gen, Key>,
-    faults: HashMap<String, Trouble>,
+    faults: HashMap<String, PendingFault>,
     /// The events recorded since the caller last took them.
     pub facts: Vec<FactLine>,
     /// How the tree ended, or `None` while it runs.
@@ -50,17 +50,17 @@ pub struct World<'p> {
 }
 
 /// A fault that still has occurrences left.
-struct Trouble {
-    reason: Reason,
+struct PendingFault {
+    reason: FaultKind,
     /// The number of remaining occurrences, or `None` for always.
-    left: Option<u32>,
+    remaining: Option<u32>,
 }
 
 impl<'p> World<'p> {
     /// Creates a simulation of a tree that has not been started yet.
     pub fn new(plan: &'p Plan) -> World<'p> {
         let mut workers = HashMap::new();
-        collect(&plan.tree.root, &mut workers);
+        collect_workers(&plan.tree.root, &mut workers);
         World {
             plan,
             workers,
@@ -90,23 +90,23 @@ impl<'p> World<'p> {
     }
 
     /// Injects a fault. Returns `false` if it requires a running service and the service is not running.
-    pub fn fault(&mut self, fault: &Fault) -> bool {
+    pub fn inject(&mut self, fault: &Fault) -> bool {
         let row = self.engine.find(&fault.path).and_then(|path| self.engine.row(path));
         let running =
             row.filter(|row| matches!(row.state, State::Up | State::Starting)).map(|row| row.generation);
-        let mut left = fault.times;
+        let mut remaining = fault.times;
         let exit = match fault.reason.exit() {
             Some(exit) => {
-                left = left.map(|times| times - 1);
+                remaining = remaining.map(|times| times - 1);
                 exit
             }
             None => Exit::Code(1),
         };
-        if left != Some(0) {
-            self.faults.insert(fault.path.clone(), Trouble { reason: fault.reason, left });
+        if remaining != Some(0) {
+            self.faults.insert(fault.path.clone(), PendingFault { reason: fault.reason, remaining });
         }
         match running {
-            Some(generation) if fault.reason != Reason::HangsInStop => {
+            Some(generation) if fault.reason != FaultKind::HangsInStop => {
                 self.handle(Event::Ended { generation, exit });
                 true
             }
@@ -117,11 +117,11 @@ impl<'p> World<'p> {
 
     /// Advances the clock until the tree has settled, or up to `until`. Returns `false` if the tree never
     /// settles.
-    pub fn rest(&mut self, until: Option<Time>) -> bool {
-        let longest = self.now + HORIZON;
+    pub fn run_until_settled(&mut self, until: Option<Time>) -> bool {
+        let longest = self.now + MAX_SETTLE_TIME;
         for _ in 0..MAX_STEPS {
             let event = self.queue.keys().next().map(|(at, _)| *at);
-            let deadline = self.engine.next_deadline().filter(|_| !self.at_rest());
+            let deadline = self.engine.next_deadline().filter(|_| !self.is_settled());
             let next = match (event, deadline) {
                 (Some(event), Some(deadline)) => event.min(deadline),
                 (Some(at), None) | (None, Some(at)) => at,
@@ -146,7 +146,7 @@ impl<'p> World<'p> {
     }
 
     /// Returns the number of services that are up or done, and the path and state of each of the others.
-    pub fn children(&self) -> (usize, Vec<(String, State)>) {
+    pub fn service_states(&self) -> (usize, Vec<(String, State)>) {
         let workers = self.engine.rows().into_iter().filter(|row| row.key.is_some());
         let mut up = 0;
         let mut others = Vec::new();
@@ -161,7 +161,7 @@ impl<'p> World<'p> {
 
     /// Returns whether no service is starting, stopping or backing off. The only deadlines left are then
     /// those of parked or held children.
-    fn at_rest(&self) -> bool {
+    fn is_settled(&self) -> bool {
         let moves = |state| matches!(state, State::Starting | State::Backoff | State::Stopping);
         self.ended.is_some() || !self.engine.rows().iter().any(|row| row.key.is_some() && moves(row.state))
     }
@@ -175,8 +175,8 @@ impl<'p> World<'p> {
         let Some((generation, path)) = ready else { return };
         let path = self.engine.path(path);
         let exit = self.faults.get(&path).and_then(|trouble| trouble.reason.exit());
-        if let Some(exit) = exit.filter(|_| self.spend(&path)) {
-            self.later(RETRY_DELAY, Event::Ended { generation, exit });
+        if let Some(exit) = exit.filter(|_| self.consume_fault(&path)) {
+            self.schedule(REPEAT_CRASH_DELAY, Event::Ended { generation, exit });
         }
     }
 
@@ -190,56 +190,56 @@ impl<'p> World<'p> {
 
     fn carry_out(&mut self, effect: Effect) {
         match effect {
-            Effect::Open { generation, .. } => self.later(Duration::ZERO, Event::Started { generation }),
+            Effect::Open { generation, .. } => self.schedule(Duration::ZERO, Event::Started { generation }),
             Effect::Start { generation, path, key, .. } => {
                 self.keys.insert(generation, key);
-                self.begin(generation, path, key);
+                self.simulate_start(generation, path, key);
             }
             Effect::Ask { generation, .. } => {
-                if !self.troubled(generation, Reason::HangsInStop) {
-                    self.later(ENDS, Event::Ended { generation, exit: Exit::Code(0) });
+                if !self.consume_fault_of_kind(generation, FaultKind::HangsInStop) {
+                    self.schedule(STOP_DELAY, Event::Ended { generation, exit: Exit::Code(0) });
                 }
             }
             Effect::Kill { generation } => {
-                self.later(KILLED, Event::Ended { generation, exit: Exit::Signal(9) })
+                self.schedule(KILL_DELAY, Event::Ended { generation, exit: Exit::Signal(9) })
             }
-            Effect::Fact(fact) => self.tell(&fact),
+            Effect::Fact(fact) => self.record_event(&fact),
             Effect::TreeEnded { how, .. } => self.ended = Some(how),
             Effect::Close { .. } | Effect::Reply { .. } => {}
         }
     }
 
-    fn begin(&mut self, generation: Gen, path: PathId, key: Key) {
+    fn simulate_start(&mut self, generation: Gen, path: PathId, key: Key) {
         let path = self.engine.path(path);
         let reason = self.faults.get(&path).map(|trouble| trouble.reason);
-        if reason == Some(Reason::FailsToStart) && self.spend(&path) {
-            return self.later(EXECUTED, Event::Failed { generation, why: FailedStart::Error });
+        if reason == Some(FaultKind::FailsToStart) && self.consume_fault(&path) {
+            return self.schedule(EXEC_DELAY, Event::Failed { generation, why: FailedStart::Error });
         }
-        let hangs = reason == Some(Reason::HangsInStart) && self.spend(&path);
+        let hangs = reason == Some(FaultKind::HangsInStart) && self.consume_fault(&path);
         let Some(worker) = self.workers.get(&key).copied() else { return };
         if worker.oneshot {
-            self.later(EXECUTED, Event::Started { generation });
+            self.schedule(EXEC_DELAY, Event::Started { generation });
             if !hangs {
-                self.later(READY, Event::Ended { generation, exit: Exit::Code(0) });
+                self.schedule(READY_DELAY, Event::Ended { generation, exit: Exit::Code(0) });
             }
             return;
         }
-        let condition = if worker.ready.probe { READY } else { Duration::ZERO };
-        let ready = EXECUTED + condition + worker.ready.settle;
+        let condition = if worker.ready.probe { READY_DELAY } else { Duration::ZERO };
+        let ready = EXEC_DELAY + condition + worker.ready.settle;
         // Without a probe or a settle time, the service is ready when it is executed. So it is the execution
         // that hangs.
-        if ready > EXECUTED {
-            self.later(EXECUTED, Event::Started { generation });
+        if ready > EXEC_DELAY {
+            self.schedule(EXEC_DELAY, Event::Started { generation });
         }
         if !hangs {
-            self.later(ready, Event::Ready { generation });
+            self.schedule(ready, Event::Ready { generation });
         }
     }
 
     /// Uses up one occurrence of the service's fault. Returns `false` if there is none.
-    fn spend(&mut self, path: &str) -> bool {
+    fn consume_fault(&mut self, path: &str) -> bool {
         let Some(trouble) = self.faults.get_mut(path) else { return false };
-        match &mut trouble.left {
+        match &mut trouble.remaining {
             None => true,
             Some(left) => {
                 *left -= 1;
@@ -251,19 +251,20 @@ impl<'p> World<'p> {
         }
     }
 
-    fn troubled(&mut self, generation: Gen, reason: Reason) -> bool {
+    fn consume_fault_of_kind(&mut self, generation: Gen, reason: FaultKind) -> bool {
         let path = self.engine.path_of(generation).map(|path| self.engine.path(path));
         path.is_some_and(|path| {
-            self.faults.get(&path).is_some_and(|trouble| trouble.reason == reason) && self.spend(&path)
+            self.faults.get(&path).is_some_and(|trouble| trouble.reason == reason)
+                && self.consume_fault(&path)
         })
     }
 
-    fn later(&mut self, after: Duration, event: Event) {
+    fn schedule(&mut self, after: Duration, event: Event) {
         self.sequence += 1;
         self.queue.insert((self.now + after, self.sequence), event);
     }
 
-    fn tell(&mut self, fact: &Fact) {
+    fn record_event(&mut self, fact: &Fact) {
         let key = self.keys.get(&fact.generation);
         let worker: Option<&WorkerPlan> = key.and_then(|key| self.plan.workers.get(key.0 as usize));
         let ready = key.and_then(|key| self.workers.get(key)).map(|worker| &worker.ready);
@@ -278,11 +279,11 @@ impl<'p> World<'p> {
     }
 }
 
-fn collect<'p>(supervisor: &'p spec::Supervisor, into: &mut HashMap<Key, &'p spec::Worker>) {
+fn collect_workers<'p>(supervisor: &'p spec::Supervisor, into: &mut HashMap<Key, &'p spec::Worker>) {
     for child in crate::plan::outline::children(supervisor) {
         match &child.kind {
             Kind::Worker(worker) => drop(into.insert(worker.key, worker)),
-            Kind::Supervisor(inner) => collect(inner, into),
+            Kind::Supervisor(inner) => collect_workers(inner, into),
         }
     }
 }

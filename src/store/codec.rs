@@ -105,21 +105,21 @@ impl Prefix {
 /// Encodes a value as JSON.
 pub fn value(value: &Value) -> String {
     let written = match value {
-        Value::Epoch(member) => serde_json::to_string(&MemberWords::from(member)),
+        Value::Epoch(member) => serde_json::to_string(&MemberJson::from(member)),
         Value::Beat(beat) => serde_json::to_string(beat),
-        Value::Owner(owner) => serde_json::to_string(&OwnerWords::from(owner)),
-        Value::State(state) => serde_json::to_string(&StateWords::from(state)),
+        Value::Owner(owner) => serde_json::to_string(&OwnerJson::from(owner)),
+        Value::State(state) => serde_json::to_string(&StateJson::from(state)),
         Value::Avoid(avoid) => {
-            serde_json::to_string(&AvoidWords { why: avoid.why.clone(), since: avoid.since })
+            serde_json::to_string(&AvoidJson { why: avoid.why.clone(), since: avoid.since })
         }
-        Value::Probe(probe) => serde_json::to_string(&ProbeWords::from(probe)),
-        Value::Move(wish) => serde_json::to_string(&WishWords::from(wish)),
-        Value::Order(order) => serde_json::to_string(&OrderWords::from(order)),
+        Value::Probe(probe) => serde_json::to_string(&ProbeJson::from(probe)),
+        Value::Move(wish) => serde_json::to_string(&MoveRequestJson::from(wish)),
+        Value::Order(order) => serde_json::to_string(&RequesterJson::from(order)),
         Value::Pause(Pause { order, lasts }) => {
-            serde_json::to_string(&MaintenanceWords { order: order.into(), pause: Some(millis(*lasts)) })
+            serde_json::to_string(&MaintenanceJson { order: order.into(), pause: Some(millis(*lasts)) })
         }
         Value::Off(Off { order, term }) => {
-            serde_json::to_string(&OffWords { term: term.0, order: order.into() })
+            serde_json::to_string(&OffJson { term: term.0, order: order.into() })
         }
     };
     // Serializing numbers, strings and lists of them cannot fail.
@@ -128,23 +128,23 @@ pub fn value(value: &Value) -> String {
 
 /// Decodes the value that is stored under `key`.
 fn read_value(key: &Key, value: &[u8]) -> Result<Value, String> {
-    fn words<T: DeserializeOwned>(value: &[u8]) -> Result<T, String> {
+    fn from_json<T: DeserializeOwned>(value: &[u8]) -> Result<T, String> {
         serde_json::from_slice(value).map_err(|error| error.to_string())
     }
     Ok(match key {
-        Key::Epoch(_) => Value::Epoch(words::<MemberWords>(value)?.into()),
-        Key::Beat(_) => Value::Beat(words(value)?),
-        Key::Owner(_) => Value::Owner(words::<OwnerWords>(value)?.into()),
-        Key::State(_) => Value::State(words::<StateWords>(value)?.into()),
+        Key::Epoch(_) => Value::Epoch(from_json::<MemberJson>(value)?.into()),
+        Key::Beat(_) => Value::Beat(from_json(value)?),
+        Key::Owner(_) => Value::Owner(from_json::<OwnerJson>(value)?.into()),
+        Key::State(_) => Value::State(from_json::<StateJson>(value)?.into()),
         Key::Avoid(..) => {
-            let AvoidWords { why, since } = words(value)?;
+            let AvoidJson { why, since } = from_json(value)?;
             Value::Avoid(Avoid { why, since })
         }
-        Key::Probe(_) => Value::Probe(words::<ProbeWords>(value)?.into()),
-        Key::Move(_) => Value::Move(words::<WishWords>(value)?.into()),
-        Key::Drained(_) => Value::Order(words::<OrderWords>(value)?.into()),
+        Key::Probe(_) => Value::Probe(from_json::<ProbeJson>(value)?.into()),
+        Key::Move(_) => Value::Move(from_json::<MoveRequestJson>(value)?.into()),
+        Key::Drained(_) => Value::Order(from_json::<RequesterJson>(value)?.into()),
         Key::Maintenance => {
-            let MaintenanceWords { order, pause } = words(value)?;
+            let MaintenanceJson { order, pause } = from_json(value)?;
             let order = order.into();
             match pause {
                 Some(lasts) => Value::Pause(Pause { order, lasts: Duration::from_millis(lasts) }),
@@ -152,7 +152,7 @@ fn read_value(key: &Key, value: &[u8]) -> Result<Value, String> {
             }
         }
         Key::Off(_) => {
-            let OffWords { term, order } = words(value)?;
+            let OffJson { term, order } = from_json(value)?;
             Value::Off(Off { order: order.into(), term: Term(term) })
         }
     })
@@ -164,7 +164,7 @@ fn shortened(text: &str) -> String {
 }
 
 #[derive(Serialize, Deserialize)]
-struct MemberWords {
+struct MemberJson {
     term: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fenced: Option<String>,
@@ -183,12 +183,12 @@ struct MemberWords {
 }
 
 #[derive(Serialize, Deserialize)]
-struct OwnerWords {
+struct OwnerJson {
     #[serde(default)]
     node: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     from: Option<String>,
-    why: WhyWords,
+    why: WhyJson,
     by: String,
     #[serde(default)]
     since: u64,
@@ -196,7 +196,7 @@ struct OwnerWords {
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
-enum WhyWords {
+enum WhyJson {
     First,
     Dead {
         silent: u64,
@@ -208,8 +208,8 @@ enum WhyWords {
         words: String,
     },
     Late,
-    Moved(OrderWords),
-    Drained(OrderWords),
+    Moved(RequesterJson),
+    Drained(RequesterJson),
     Left,
     Failback,
     Rollback {
@@ -227,9 +227,9 @@ enum WhyWords {
 }
 
 #[derive(Serialize, Deserialize)]
-struct StateWords {
+struct StateJson {
     epoch: u64,
-    phase: PhaseWords,
+    phase: PhaseJson,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     start_took: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -240,7 +240,7 @@ struct StateWords {
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum PhaseWords {
+enum PhaseJson {
     Starting,
     Active,
     Stopping,
@@ -248,55 +248,55 @@ enum PhaseWords {
 }
 
 #[derive(Serialize, Deserialize)]
-struct AvoidWords {
+struct AvoidJson {
     why: String,
     #[serde(default)]
     since: u64,
 }
 
 #[derive(Serialize, Deserialize)]
-struct ProbeWords {
+struct ProbeJson {
     node: String,
     epoch: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    answer: Option<AnswerWords>,
+    answer: Option<ProbeResultJson>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum AnswerWords {
+enum ProbeResultJson {
     Able,
     Unable(String),
 }
 
 #[derive(Serialize, Deserialize)]
-struct WishWords {
+struct MoveRequestJson {
     #[serde(default)]
     to: Option<String>,
     #[serde(flatten)]
-    order: OrderWords,
+    order: RequesterJson,
 }
 
 /// Maintenance mode or a pause. A release that does not know `pause` reads it as maintenance mode, which also
 /// suspends automatic actions.
 #[derive(Serialize, Deserialize)]
-struct MaintenanceWords {
+struct MaintenanceJson {
     #[serde(flatten)]
-    order: OrderWords,
+    order: RequesterJson,
     /// The length of the pause in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pause: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct OffWords {
+struct OffJson {
     term: u64,
     #[serde(flatten)]
-    order: OrderWords,
+    order: RequesterJson,
 }
 
 #[derive(Serialize, Deserialize)]
-struct OrderWords {
+struct RequesterJson {
     by: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     text: Option<String>,
@@ -314,9 +314,9 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl From<&Member> for MemberWords {
+impl From<&Member> for MemberJson {
     fn from(member: &Member) -> Self {
-        MemberWords {
+        MemberJson {
             term: member.term.0,
             fenced: text(&member.fenced),
             beat: millis(member.timing.beat),
@@ -330,8 +330,8 @@ impl From<&Member> for MemberWords {
     }
 }
 
-impl From<MemberWords> for Member {
-    fn from(words: MemberWords) -> Self {
+impl From<MemberJson> for Member {
+    fn from(words: MemberJson) -> Self {
         Member {
             term: Term(words.term),
             fenced: name(words.fenced),
@@ -344,9 +344,9 @@ impl From<MemberWords> for Member {
     }
 }
 
-impl From<&Owner> for OwnerWords {
+impl From<&Owner> for OwnerJson {
     fn from(owner: &Owner) -> Self {
-        OwnerWords {
+        OwnerJson {
             node: text(&owner.node),
             from: text(&owner.from),
             why: (&owner.why).into(),
@@ -356,8 +356,8 @@ impl From<&Owner> for OwnerWords {
     }
 }
 
-impl From<OwnerWords> for Owner {
-    fn from(words: OwnerWords) -> Self {
+impl From<OwnerJson> for Owner {
+    fn from(words: OwnerJson) -> Self {
         Owner {
             node: name(words.node),
             from: name(words.from),
@@ -368,55 +368,55 @@ impl From<OwnerWords> for Owner {
     }
 }
 
-impl From<&Why> for WhyWords {
+impl From<&Why> for WhyJson {
     fn from(why: &Why) -> Self {
         match why {
-            Why::First => WhyWords::First,
-            Why::Dead { silent, fenced } => WhyWords::Dead { silent: *silent, fenced: *fenced },
-            Why::Rejoined => WhyWords::Rejoined,
-            Why::GaveUp(words) => WhyWords::GaveUp { words: words.clone() },
-            Why::Late => WhyWords::Late,
-            Why::Moved(order) => WhyWords::Moved(order.into()),
-            Why::Drained(order) => WhyWords::Drained(order.into()),
-            Why::Left => WhyWords::Left,
-            Why::Failback => WhyWords::Failback,
-            Why::Rollback(words) => WhyWords::Rollback { words: words.clone() },
-            Why::Follows(group) => WhyWords::Follows { group: group.to_string() },
-            Why::Stopped(words) => WhyWords::Stopped { words: words.clone() },
-            Why::Broken(words) => WhyWords::Broken { words: words.clone() },
+            Why::First => WhyJson::First,
+            Why::Dead { silent, fenced } => WhyJson::Dead { silent: *silent, fenced: *fenced },
+            Why::Rejoined => WhyJson::Rejoined,
+            Why::GaveUp(words) => WhyJson::GaveUp { words: words.clone() },
+            Why::Late => WhyJson::Late,
+            Why::Moved(order) => WhyJson::Moved(order.into()),
+            Why::Drained(order) => WhyJson::Drained(order.into()),
+            Why::Left => WhyJson::Left,
+            Why::Failback => WhyJson::Failback,
+            Why::Rollback(words) => WhyJson::Rollback { words: words.clone() },
+            Why::Follows(group) => WhyJson::Follows { group: group.to_string() },
+            Why::Stopped(words) => WhyJson::Stopped { words: words.clone() },
+            Why::Broken(words) => WhyJson::Broken { words: words.clone() },
         }
     }
 }
 
-impl From<WhyWords> for Why {
-    fn from(words: WhyWords) -> Self {
+impl From<WhyJson> for Why {
+    fn from(words: WhyJson) -> Self {
         match words {
-            WhyWords::First => Why::First,
-            WhyWords::Dead { silent, fenced } => Why::Dead { silent, fenced },
-            WhyWords::Rejoined => Why::Rejoined,
-            WhyWords::GaveUp { words } => Why::GaveUp(words),
-            WhyWords::Late => Why::Late,
-            WhyWords::Moved(order) => Why::Moved(order.into()),
-            WhyWords::Drained(order) => Why::Drained(order.into()),
-            WhyWords::Left => Why::Left,
-            WhyWords::Failback => Why::Failback,
-            WhyWords::Rollback { words } => Why::Rollback(words),
-            WhyWords::Follows { group } => Why::Follows(group.into()),
-            WhyWords::Stopped { words } => Why::Stopped(words),
-            WhyWords::Broken { words } => Why::Broken(words),
+            WhyJson::First => Why::First,
+            WhyJson::Dead { silent, fenced } => Why::Dead { silent, fenced },
+            WhyJson::Rejoined => Why::Rejoined,
+            WhyJson::GaveUp { words } => Why::GaveUp(words),
+            WhyJson::Late => Why::Late,
+            WhyJson::Moved(order) => Why::Moved(order.into()),
+            WhyJson::Drained(order) => Why::Drained(order.into()),
+            WhyJson::Left => Why::Left,
+            WhyJson::Failback => Why::Failback,
+            WhyJson::Rollback { words } => Why::Rollback(words),
+            WhyJson::Follows { group } => Why::Follows(group.into()),
+            WhyJson::Stopped { words } => Why::Stopped(words),
+            WhyJson::Broken { words } => Why::Broken(words),
         }
     }
 }
 
-impl From<&State> for StateWords {
+impl From<&State> for StateJson {
     fn from(state: &State) -> Self {
-        StateWords {
+        StateJson {
             epoch: state.epoch.0,
             phase: match state.phase {
-                Phase::Starting => PhaseWords::Starting,
-                Phase::Active => PhaseWords::Active,
-                Phase::Stopping => PhaseWords::Stopping,
-                Phase::Stopped => PhaseWords::Stopped,
+                Phase::Starting => PhaseJson::Starting,
+                Phase::Active => PhaseJson::Active,
+                Phase::Stopping => PhaseJson::Stopping,
+                Phase::Stopped => PhaseJson::Stopped,
             },
             start_took: state.start_took,
             stop_took: state.stop_took,
@@ -425,15 +425,15 @@ impl From<&State> for StateWords {
     }
 }
 
-impl From<StateWords> for State {
-    fn from(words: StateWords) -> Self {
+impl From<StateJson> for State {
+    fn from(words: StateJson) -> Self {
         State {
             epoch: Epoch(words.epoch),
             phase: match words.phase {
-                PhaseWords::Starting => Phase::Starting,
-                PhaseWords::Active => Phase::Active,
-                PhaseWords::Stopping => Phase::Stopping,
-                PhaseWords::Stopped => Phase::Stopped,
+                PhaseJson::Starting => Phase::Starting,
+                PhaseJson::Active => Phase::Active,
+                PhaseJson::Stopping => Phase::Stopping,
+                PhaseJson::Stopped => Phase::Stopped,
             },
             start_took: words.start_took,
             stop_took: words.stop_took,
@@ -442,46 +442,46 @@ impl From<StateWords> for State {
     }
 }
 
-impl From<&Probe> for ProbeWords {
+impl From<&Probe> for ProbeJson {
     fn from(probe: &Probe) -> Self {
         let answer = probe.result.as_ref().map(|result| match result {
-            Ok(()) => AnswerWords::Able,
-            Err(why) => AnswerWords::Unable(why.clone()),
+            Ok(()) => ProbeResultJson::Able,
+            Err(why) => ProbeResultJson::Unable(why.clone()),
         });
-        ProbeWords { node: probe.node.to_string(), epoch: probe.epoch.0, answer }
+        ProbeJson { node: probe.node.to_string(), epoch: probe.epoch.0, answer }
     }
 }
 
-impl From<ProbeWords> for Probe {
-    fn from(words: ProbeWords) -> Self {
+impl From<ProbeJson> for Probe {
+    fn from(words: ProbeJson) -> Self {
         let result = words.answer.map(|answer| match answer {
-            AnswerWords::Able => Ok(()),
-            AnswerWords::Unable(why) => Err(why),
+            ProbeResultJson::Able => Ok(()),
+            ProbeResultJson::Unable(why) => Err(why),
         });
         Probe { node: words.node.into(), epoch: Epoch(words.epoch), result }
     }
 }
 
-impl From<&Wish> for WishWords {
+impl From<&Wish> for MoveRequestJson {
     fn from(wish: &Wish) -> Self {
-        WishWords { to: text(&wish.to), order: (&wish.order).into() }
+        MoveRequestJson { to: text(&wish.to), order: (&wish.order).into() }
     }
 }
 
-impl From<WishWords> for Wish {
-    fn from(words: WishWords) -> Self {
+impl From<MoveRequestJson> for Wish {
+    fn from(words: MoveRequestJson) -> Self {
         Wish { to: name(words.to), order: words.order.into() }
     }
 }
 
-impl From<&Order> for OrderWords {
+impl From<&Order> for RequesterJson {
     fn from(order: &Order) -> Self {
-        OrderWords { by: order.by.clone(), text: order.text.clone() }
+        RequesterJson { by: order.by.clone(), text: order.text.clone() }
     }
 }
 
-impl From<OrderWords> for Order {
-    fn from(words: OrderWords) -> Self {
+impl From<RequesterJson> for Order {
+    fn from(words: RequesterJson) -> Self {
         Order { by: words.by, text: words.text }
     }
 }
@@ -495,7 +495,7 @@ mod tests {
     }
 
     /// Returns one entry of each kind, and one for each [`Why`].
-    fn everything() -> Vec<(Key, Value)> {
+    fn sample_entries() -> Vec<(Key, Value)> {
         let (h1, db): (Name, Name) = ("h1".into(), "db".into());
         let member = Member {
             term: Term(u64::MAX),
@@ -570,9 +570,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn every_entry_round_trips() {
         let prefix = Prefix::of("telescope");
-        for (key, written) in everything() {
+        for (key, written) in sample_entries() {
             let (stood, text) = (prefix.key(&key), value(&written));
             assert_eq!(prefix.read(stood.as_bytes(), text.as_bytes()), Ok((key, written)), "{stood} {text}");
             assert!(stood.as_str() > prefix.first() && stood < prefix.behind(), "{stood}");
@@ -580,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_woodward_adds_is_tolerated() {
+    fn fields_from_a_newer_release_are_ignored() {
         let prefix = Prefix::of("c");
         let key = "/woodward/c/group/db/owner";
         let text = r#"{"node":"h1","weather":[1],"why":{"is":"dead","silent":3,"mood":"sad"},"by":"h2"}"#;
@@ -593,9 +593,9 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_said_in_words_and_is_never_a_panic() {
+    fn malformed_entries_give_an_error_and_never_a_panic() {
         let prefix = Prefix::of("c");
-        let all = everything();
+        let all = sample_entries();
         for (key, written) in &all {
             let (stood, text) = (prefix.key(key), value(written));
             for cut in 0..text.len() {

@@ -29,7 +29,7 @@ struct Shared {
     history: BTreeMap<u64, Vec<(Key, Option<Value>)>>,
     watches: Vec<Watch>,
     /// The IDs of the handles that are cut off.
-    away: Vec<u64>,
+    cut_off: Vec<u64>,
     handles: u64,
 }
 
@@ -37,7 +37,7 @@ struct Shared {
 struct Watch {
     handle: u64,
     /// The last revision that was sent to this watch.
-    told: u64,
+    delivered: u64,
     news: UnboundedSender<Watched>,
 }
 
@@ -56,7 +56,7 @@ impl Memory {
             entries: BTreeMap::new(),
             history: BTreeMap::new(),
             watches: Vec::new(),
-            away: Vec::new(),
+            cut_off: Vec::new(),
             handles: 1,
         };
         Memory { shared: Arc::new(Mutex::new(shared)), handle: 0 }
@@ -73,11 +73,11 @@ impl Memory {
     /// applied and return `Unknown`, reads fail, and watches pause.
     pub fn cut_off(&self, away: bool) {
         let mut shared = self.lock();
-        shared.away.retain(|handle| *handle != self.handle);
+        shared.cut_off.retain(|handle| *handle != self.handle);
         if away {
-            shared.away.push(self.handle);
+            shared.cut_off.push(self.handle);
         }
-        shared.tell();
+        shared.notify_watches();
     }
 
     /// Discards the changes before `revision`, like a compaction in etcd.
@@ -86,7 +86,7 @@ impl Memory {
         shared.compacted = shared.compacted.max(revision.min(shared.revision));
         let compacted = shared.compacted;
         shared.history.retain(|revision, _| *revision >= compacted);
-        shared.tell();
+        shared.notify_watches();
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
@@ -118,28 +118,28 @@ impl Shared {
         if !changes.is_empty() {
             self.revision = revision;
             self.history.insert(revision, changes);
-            self.tell();
+            self.notify_watches();
         }
         Answer::Done(self.revision)
     }
 
     /// Sends the pending changes to each watch that is not cut off.
-    fn tell(&mut self) {
-        let Shared { watches, history, away, compacted, .. } = self;
+    fn notify_watches(&mut self) {
+        let Shared { watches, history, cut_off, compacted, .. } = self;
         watches.retain_mut(|watch| {
-            if away.contains(&watch.handle) {
+            if cut_off.contains(&watch.handle) {
                 return true;
             }
-            if watch.told + 1 < *compacted {
+            if watch.delivered + 1 < *compacted {
                 let _ = watch.news.send(Watched::Lost);
                 return false;
             }
-            for (revision, changes) in history.range(watch.told + 1..) {
+            for (revision, changes) in history.range(watch.delivered + 1..) {
                 let news = Watched::Changed { revision: *revision, changes: changes.clone() };
                 if watch.news.send(news).is_err() {
                     return false;
                 }
-                watch.told = *revision;
+                watch.delivered = *revision;
             }
             !watch.news.is_closed()
         });
@@ -149,13 +149,13 @@ impl Shared {
 impl Store for Memory {
     fn commit(&self, transaction: Transaction, _beat: bool) -> Later<Answer> {
         let mut shared = self.lock();
-        let away = shared.away.contains(&self.handle);
+        let away = shared.cut_off.contains(&self.handle);
         Box::pin(ready(if away { Answer::Unknown } else { shared.commit(transaction) }))
     }
 
     fn read(&self) -> Later<Result<Snapshot, StoreError>> {
         let shared = self.lock();
-        let away = shared.away.contains(&self.handle);
+        let away = shared.cut_off.contains(&self.handle);
         Box::pin(ready(if away {
             Err(StoreError::Away { member: "memory".to_owned(), why: "it is cut off".to_owned() })
         } else {
@@ -168,13 +168,13 @@ impl Store for Memory {
     fn watch(&self, after: u64) -> UnboundedReceiver<Watched> {
         let (news, receiver) = unbounded_channel();
         let mut shared = self.lock();
-        shared.watches.push(Watch { handle: self.handle, told: after, news });
-        shared.tell();
+        shared.watches.push(Watch { handle: self.handle, delivered: after, news });
+        shared.notify_watches();
         receiver
     }
 
     fn members(&self) -> Vec<Seat> {
-        let away = self.lock().away.contains(&self.handle);
+        let away = self.lock().cut_off.contains(&self.handle);
         let fault = away.then(|| "it is cut off".to_owned());
         vec![Seat { member: "memory".to_owned(), fault, leads: true }]
     }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     /// Returns everything that a watch has delivered so far.
-    fn told(watch: &mut UnboundedReceiver<Watched>) -> Vec<Watched> {
+    fn received(watch: &mut UnboundedReceiver<Watched>) -> Vec<Watched> {
         std::iter::from_fn(|| watch.try_recv().ok()).collect()
     }
 
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_transaction_is_done_if_all_its_conditions_hold() {
+    async fn a_transaction_is_applied_only_if_all_conditions_are_met() {
         let store = Memory::new();
         let key = Key::Beat("h1".into());
         assert_eq!(store.commit(put(vec![Condition::At(key.clone(), 0)], 1), true).await, Answer::Done(2));
@@ -225,22 +225,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watch_tells_every_revision_in_order_and_says_when_some_are_forgotten() {
+    async fn a_watch_delivers_revisions_in_order_and_reports_compaction() {
         let store = Memory::new();
         let mut early = store.watch(1);
         for n in 1..=3 {
             store.another().commit(put(Vec::new(), n), false).await;
         }
-        assert_eq!(told(&mut early), [changed(2, Some(1)), changed(3, Some(2)), changed(4, Some(3))]);
-        assert_eq!(told(&mut store.watch(2)), [changed(3, Some(2)), changed(4, Some(3))]);
+        assert_eq!(received(&mut early), [changed(2, Some(1)), changed(3, Some(2)), changed(4, Some(3))]);
+        assert_eq!(received(&mut store.watch(2)), [changed(3, Some(2)), changed(4, Some(3))]);
         store.compact(4);
-        assert_eq!(told(&mut store.watch(2)), [Watched::Lost]);
-        assert_eq!(told(&mut store.watch(3)), [changed(4, Some(3))]);
-        assert_eq!(told(&mut early), []);
+        assert_eq!(received(&mut store.watch(2)), [Watched::Lost]);
+        assert_eq!(received(&mut store.watch(3)), [changed(4, Some(3))]);
+        assert_eq!(received(&mut early), []);
     }
 
     #[tokio::test]
-    async fn a_handle_that_is_cut_off_knows_nothing_and_goes_on_where_it_was() {
+    async fn a_handle_that_is_cut_off_fails_and_later_resumes_its_watch() {
         let store = Memory::new();
         let other = store.another();
         let mut watch = other.watch(1);
@@ -248,8 +248,8 @@ mod tests {
         assert_eq!(other.commit(put(Vec::new(), 1), true).await, Answer::Unknown);
         assert!(other.read().await.is_err());
         assert_eq!(store.commit(put(Vec::new(), 2), true).await, Answer::Done(2));
-        assert_eq!(told(&mut watch), []);
+        assert_eq!(received(&mut watch), []);
         other.cut_off(false);
-        assert_eq!(told(&mut watch), [changed(2, Some(2))]);
+        assert_eq!(received(&mut watch), [changed(2, Some(2))]);
     }
 }

@@ -35,22 +35,22 @@ use woodward_engine::spec::Restart;
 
 use crate::os::clock;
 use crate::os::sidecar::Manager;
-use crate::report::{say, say_as_it_is};
+use crate::report::{print_stderr, print_stderr_raw};
 use crate::units::native::gate::GAVE_UP;
 
 /// Tools are called by their absolute paths, because `PATH` here is the service's.
 const SYSTEMCTL: &str = "/usr/bin/systemctl";
 const SYSTEMD_RUN: &str = "/usr/bin/systemd-run";
 /// The files in a supervisor's state directory: its restart budget, and the reason why it gave up.
-const ACCOUNT: &str = "account";
-const WHY: &str = "why";
+const BUDGET_FILE: &str = "account";
+const REASON_FILE: &str = "why";
 /// Exit statuses of `ExecCondition=`: 1 to 254 skip the start, and 255 fails the unit.
 const SKIPPED: u8 = 1;
 const FAILED: u8 = 255;
 /// The longest wait for the stop that fails a unit. The stop normally arrives much sooner.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const STOP_WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The margin added to each extension of systemd's start timeout.
-const EXTRA_TIME: Duration = Duration::from_secs(10);
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 
 // No doc comment here, because each subcommand has its own help text.
 #[derive(clap::Args)]
@@ -66,20 +66,20 @@ pub struct Args {
 /// Runs `units admit`: decides whether a unit may start, and waits for its backoff.
 pub fn admit(args: &Args) -> ExitCode {
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::from(FAILED) };
-    let signals = signals();
+    let signals = block_signals();
     let terms: Terms = match words.join(" ").parse() {
         Ok(terms) => terms,
         Err(why) => {
-            say(format_args!("cannot admit {unit}: {why}"));
+            print_stderr(format_args!("cannot admit {unit}: {why}"));
             return ExitCode::from(FAILED);
         }
     };
-    let supervisor = Supervisor::at(&args.state);
-    let Some(mut book) = supervisor.open() else {
-        say(format_args!("{unit} does not start: {} is down", supervisor.unit));
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    let Some(mut book) = supervisor.lock_budget() else {
+        print_stderr(format_args!("{unit} does not start: {} is down", supervisor.unit));
         return ExitCode::from(SKIPPED);
     };
-    if supervisor.comes_back(unit) {
+    if supervisor.take_from_skip_list(unit) {
         return ExitCode::from(SKIPPED);
     }
     let now = clock::now();
@@ -95,12 +95,12 @@ pub fn admit(args: &Args) -> ExitCode {
         // restart count.
         let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
         let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
-        return wait(until, restarts, signals.as_ref());
+        return wait_for_backoff(until, restarts, signals.as_ref());
     }
     let retry = terms.limit.as_ref().and_then(|limit| limit.retry_after);
     let most = terms.limit.as_ref().map(|l| (l.intensity, l.period)).or(terms.intensity).unwrap_or_default();
     book.account.agree(unit, terms);
-    let looks = supervisor.look(book.account.names());
+    let looks = supervisor.query_states(book.account.names());
     let mut with = book.account.notice(unit, &looks, now);
     let (answer, stopped) = book.account.answer(unit, &looks, now);
     with.extend(stopped);
@@ -120,17 +120,17 @@ pub fn admit(args: &Args) -> ExitCode {
     let period = crate::values::durations::show(Duration::from_secs(most.1.into()));
     let many = format!("more than {} restart{} within {period}", most.0, if most.0 == 1 { "" } else { "s" });
     match answer {
-        Answer::Start(at) => wait(at, tries, signals.as_ref()),
+        Answer::Start(at) => wait_for_backoff(at, tries, signals.as_ref()),
         Answer::Skip => ExitCode::from(SKIPPED),
         Answer::Park => {
-            say(format_args!("{unit} stays down: {many}"));
-            supervisor.again(unit, retry);
+            print_stderr(format_args!("{unit} stays down: {many}"));
+            supervisor.schedule_retry(unit, retry);
             supervisor.systemctl(&["stop", "--no-block", "--job-mode=ignore-dependencies"], &[unit]);
-            fail(signals.as_ref())
+            fail_when_stopped(signals.as_ref())
         }
         Answer::GiveUp => {
             supervisor.give_up(&format!("{many}, most recently of {unit}"));
-            fail(signals.as_ref())
+            fail_when_stopped(signals.as_ref())
         }
     }
 }
@@ -138,9 +138,9 @@ pub fn admit(args: &Args) -> ExitCode {
 /// Runs `units up`: records that a unit became ready. If that completes its supervisor's startup, records
 /// that one level up, and so on.
 pub fn up(args: &Args) -> ExitCode {
-    let mut supervisor = Supervisor::at(&args.state);
+    let mut supervisor = Supervisor::from_state_dir(&args.state);
     let mut unit = args.words.first().cloned().unwrap_or_default();
-    while let Some(mut book) = supervisor.open() {
+    while let Some(mut book) = supervisor.lock_budget() {
         book.account.is_up(&unit);
         book.save();
         let wanted = supervisor.property_of(&supervisor.unit, "Wants");
@@ -149,7 +149,7 @@ pub fn up(args: &Args) -> ExitCode {
             break;
         }
         drop(book);
-        let Some(above) = supervisor.above() else { break };
+        let Some(above) = supervisor.parent() else { break };
         unit = std::mem::replace(&mut supervisor, above).unit;
     }
     ExitCode::SUCCESS
@@ -158,23 +158,23 @@ pub fn up(args: &Args) -> ExitCode {
 /// Runs `units failed`: if a unit fails before it was ever ready, fails each supervisor above it that is
 /// still in its first start.
 pub fn failed(args: &Args) -> ExitCode {
-    let result = variable("SERVICE_RESULT");
+    let result = env_var("SERVICE_RESULT");
     let Some((unit, above)) = args.words.split_first() else { return ExitCode::SUCCESS };
     if ["", "success", "exec-condition"].contains(&&*result) {
         return ExitCode::SUCCESS;
     }
-    let mut top = Supervisor::at(&args.state);
+    let mut top = Supervisor::from_state_dir(&args.state);
     // A unit missing from the budget was admitted while nothing could be saved, so it may have been ready.
     let first = |account: &Account| !account.was_up(unit) && account.names().any(|name| name == unit);
-    match top.open() {
+    match top.lock_budget() {
         Some(book) if first(&book.account) && !book.account.over => {}
         _ => return ExitCode::SUCCESS,
     }
-    for next in above.iter().map(|state| Supervisor::at(Path::new(state))) {
-        if next.open().is_none_or(|book| book.account.was_up(&top.unit)) {
+    for next in above.iter().map(|state| Supervisor::from_state_dir(Path::new(state))) {
+        if next.lock_budget().is_none_or(|book| book.account.was_up(&top.unit)) {
             break;
         }
-        top.end();
+        top.mark_closing();
         top = next;
     }
     top.give_up(&format!("the first start of {unit} failed"));
@@ -183,25 +183,25 @@ pub fn failed(args: &Args) -> ExitCode {
 
 /// Runs `units ended`: stops the supervisor, or the whole tree, if the unit exited and will not be restarted.
 pub fn ended(args: &Args) -> ExitCode {
-    let supervisor = Supervisor::at(&args.state);
+    let supervisor = Supervisor::from_state_dir(&args.state);
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::SUCCESS };
     // A unit that systemd is stopping or restarting has a job, so it did not exit on its own.
     if !["", "0"].contains(&&*supervisor.property_of(unit, "Job")) {
         return ExitCode::SUCCESS;
     }
-    let [result, code, status] = ["SERVICE_RESULT", "EXIT_CODE", "EXIT_STATUS"].map(variable);
+    let [result, code, status] = ["SERVICE_RESULT", "EXIT_CODE", "EXIT_STATUS"].map(env_var);
     if !is_final(words, &format!("{result}:{code}:{status}")) {
         return ExitCode::SUCCESS;
     }
     let others: Vec<String> =
         words.iter().filter_map(|word| word.strip_prefix("with=").map(str::to_owned)).collect();
-    if supervisor.look(others.iter().map(String::as_str)).values().any(|look| look.lives) {
+    if supervisor.query_states(others.iter().map(String::as_str)).values().any(|look| look.lives) {
         return ExitCode::SUCCESS;
     }
-    say(format_args!("{} stops because {unit} exited", supervisor.unit));
-    if supervisor.above().is_none() {
+    print_stderr(format_args!("{} stops because {unit} exited", supervisor.unit));
+    if supervisor.parent().is_none() {
         supervisor.systemctl(&["stop", "--no-block"], &[&supervisor.unit]);
-    } else if supervisor.end() {
+    } else if supervisor.mark_closing() {
         supervisor.systemctl(&["kill", "--kill-whom=main", "--signal=SIGTERM"], &[&supervisor.unit]);
     }
     ExitCode::SUCCESS
@@ -210,30 +210,30 @@ pub fn ended(args: &Args) -> ExitCode {
 /// Runs `units close`, the anchor's last command: stops the remaining children of a supervisor that is
 /// shutting itself down, and schedules any retry or reboot.
 pub fn close(args: &Args) -> ExitCode {
-    let supervisor = Supervisor::at(&args.state);
-    let Some(book) = supervisor.open() else { return ExitCode::SUCCESS };
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    let Some(book) = supervisor.lock_budget() else { return ExitCode::SUCCESS };
     let says = |word: &str| args.words.iter().any(|other| other == word);
     let started: Vec<String> = book.account.names().map(str::to_owned).collect();
     let closing = book.account.closing;
     drop(book);
     if !closing {
         if says("pool") {
-            supervisor.remember(&started);
+            supervisor.record_instances_to_skip(&started);
         }
         return ExitCode::SUCCESS;
     }
-    let why = fs::read_to_string(args.state.join(WHY)).ok();
+    let why = fs::read_to_string(args.state.join(REASON_FILE)).ok();
     if let Some(why) = &why {
-        say(format_args!("{} gives up: {why}", supervisor.unit));
+        print_stderr(format_args!("{} gives up: {why}", supervisor.unit));
     }
     let wanted = supervisor.property_of(&supervisor.unit, "Wants");
     let below: BTreeSet<String> =
         started.into_iter().chain(wanted.split_whitespace().map(str::to_owned)).collect();
-    supervisor.systemctl(&["stop"], &supervisor.last_first(&below));
+    supervisor.systemctl(&["stop"], &supervisor.in_stop_order(&below));
     if why.is_some() {
         let retry = args.words.iter().find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
         let retry = retry.and_then(|time| time.parse().ok()).map(Duration::from_millis);
-        supervisor.again(&supervisor.unit, retry);
+        supervisor.schedule_retry(&supervisor.unit, retry);
         if says("reboot") {
             supervisor.systemctl::<String>(&["reboot", "--no-block"], &[]);
         }
@@ -243,39 +243,39 @@ pub fn close(args: &Args) -> ExitCode {
 
 /// A supervisor, identified by its state directory and its anchor unit.
 struct Supervisor {
-    state: PathBuf,
+    state_dir: PathBuf,
     unit: String,
-    user: bool,
+    user_scope: bool,
 }
 
 /// A supervisor's restart budget, with an exclusive lock on its file.
-struct Book {
+struct LockedBudget {
     file: File,
     account: Account,
 }
 
 impl Supervisor {
     /// Returns the supervisor that owns this state directory, which is named after its anchor.
-    fn at(state: &Path) -> Supervisor {
+    fn from_state_dir(state: &Path) -> Supervisor {
         let stem = state.file_name().unwrap_or_default().to_string_lossy().replace('+', "\\");
         Supervisor {
-            state: state.to_owned(),
+            state_dir: state.to_owned(),
             unit: format!("{stem}.service"),
-            user: !state.starts_with("/run/woodward-units"),
+            user_scope: !state.starts_with("/run/woodward-units"),
         }
     }
 
     /// Returns the parent supervisor, or `None` for the root.
-    fn above(&self) -> Option<Supervisor> {
+    fn parent(&self) -> Option<Supervisor> {
         let above = self.property_of(&self.unit, "Requisite");
         let stem = above.split_whitespace().find_map(|name| name.strip_suffix(".service"))?.to_owned();
-        Some(Supervisor::at(&self.state.with_file_name(stem.replace('\\', "+"))))
+        Some(Supervisor::from_state_dir(&self.state_dir.with_file_name(stem.replace('\\', "+"))))
     }
 
     /// Locks and reads the restart budget. Returns `None` if the supervisor is down or the file cannot be
     /// read.
-    fn open(&self) -> Option<Book> {
-        let path = self.state.join(ACCOUNT);
+    fn lock_budget(&self) -> Option<LockedBudget> {
+        let path = self.state_dir.join(BUDGET_FILE);
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let read = file.and_then(|mut file| {
             file.lock()?;
@@ -284,17 +284,17 @@ impl Supervisor {
             Ok((file, text))
         });
         match read {
-            Ok((file, text)) if text.is_empty() => Some(Book { file, account: Account::default() }),
+            Ok((file, text)) if text.is_empty() => Some(LockedBudget { file, account: Account::default() }),
             Ok((file, text)) => {
                 let account = text.parse().unwrap_or_else(|why| {
-                    say(format_args!("{}: {why}; resetting the restart count", path.display()));
+                    print_stderr(format_args!("{}: {why}; resetting the restart count", path.display()));
                     Account::default()
                 });
-                Some(Book { file, account })
+                Some(LockedBudget { file, account })
             }
             Err(error) => {
                 if error.kind() != ErrorKind::NotFound {
-                    say(format_args!("cannot open {}: {error}", path.display()));
+                    print_stderr(format_args!("cannot open {}: {error}", path.display()));
                 }
                 None
             }
@@ -303,8 +303,8 @@ impl Supervisor {
 
     /// Marks the supervisor as closing, so that nothing below it starts any more. Returns `true` if this call
     /// marked it.
-    fn end(&self) -> bool {
-        let Some(mut book) = self.open() else { return false };
+    fn mark_closing(&self) -> bool {
+        let Some(mut book) = self.lock_budget() else { return false };
         let new = !std::mem::replace(&mut book.account.closing, true);
         book.account.over = true;
         book.save();
@@ -314,12 +314,12 @@ impl Supervisor {
     /// Records the reason and kills the anchor. The anchor's `close` command then stops the remaining
     /// children.
     fn give_up(&self, why: &str) {
-        say(format_args!("{} gives up: {why}", self.unit));
-        if !self.end() {
+        print_stderr(format_args!("{} gives up: {why}", self.unit));
+        if !self.mark_closing() {
             return;
         }
-        if let Err(error) = fs::write(self.state.join(WHY), why) {
-            say(format_args!("cannot record the reason: {error}"));
+        if let Err(error) = fs::write(self.state_dir.join(REASON_FILE), why) {
+            print_stderr(format_args!("cannot record the reason: {error}"));
         }
         // As in OTP, giving up is a normal exit for a transient supervisor, so it is not restarted.
         let calm = self.property_of(&self.unit, "Restart") == "on-failure";
@@ -329,21 +329,21 @@ impl Supervisor {
 
     /// Starts `unit` after the delay with a transient timer. Stopping the unit's supervisor cancels the
     /// timer.
-    fn again(&self, unit: &str, after: Option<Duration>) {
+    fn schedule_retry(&self, unit: &str, after: Option<Duration>) {
         let Some(after) = after else { return };
         let above =
-            if unit == self.unit { self.above().map(|above| above.unit) } else { Some(self.unit.clone()) };
+            if unit == self.unit { self.parent().map(|above| above.unit) } else { Some(self.unit.clone()) };
         let mut command = Command::new(SYSTEMD_RUN);
-        command.args(self.scope()).args(["--quiet", "--collect", "--timer-property=AccuracySec=100ms"]);
+        command.args(self.scope_flag()).args(["--quiet", "--collect", "--timer-property=AccuracySec=100ms"]);
         command.args(above.map(|above| format!("--timer-property=PartOf={above}")));
         command.arg(format!("--on-active={}ms", after.as_millis()));
-        command.args([SYSTEMCTL]).args(self.scope()).args(["--no-block", "start", unit]);
+        command.args([SYSTEMCTL]).args(self.scope_flag()).args(["--no-block", "start", unit]);
         self.run(&mut command);
     }
 
     /// Records the pool instances that systemd will restart along with the supervisor. Those starts must be
     /// skipped, because instances are only started manually.
-    fn remember(&self, started: &[String]) {
+    fn record_instances_to_skip(&self, started: &[String]) {
         let comes = |unit: &&String| {
             let state = self.property_of(unit, "ActiveState");
             !["inactive", "failed"].contains(&&*state)
@@ -351,41 +351,45 @@ impl Supervisor {
         };
         let text: String = started.iter().filter(comes).map(|unit| format!("{unit}\n")).collect();
         if !text.is_empty()
-            && let Err(error) = fs::write(self.back(), text)
+            && let Err(error) = fs::write(self.skip_list_path(), text)
         {
-            say(format_args!("cannot write {}: {error}", self.back().display()));
+            print_stderr(format_args!("cannot write {}: {error}", self.skip_list_path().display()));
         }
     }
 
     /// Returns whether this start of `unit` must be skipped, and removes the unit from the skip list.
-    fn comes_back(&self, unit: &str) -> bool {
-        let Ok(text) = fs::read_to_string(self.back()) else { return false };
+    fn take_from_skip_list(&self, unit: &str) -> bool {
+        let Ok(text) = fs::read_to_string(self.skip_list_path()) else { return false };
         let left: String =
             text.lines().filter(|line| *line != unit).map(|line| format!("{line}\n")).collect();
         // If the list cannot be updated, the entry is simply found again at the next start.
-        let _ = if left.is_empty() { fs::remove_file(self.back()) } else { fs::write(self.back(), &left) };
+        let _ = if left.is_empty() {
+            fs::remove_file(self.skip_list_path())
+        } else {
+            fs::write(self.skip_list_path(), &left)
+        };
         left != text
     }
 
-    fn back(&self) -> PathBuf {
-        let name = self.state.file_name().unwrap_or_default().to_string_lossy();
-        self.state.with_file_name(format!("{name}.back"))
+    fn skip_list_path(&self) -> PathBuf {
+        let name = self.state_dir.file_name().unwrap_or_default().to_string_lossy();
+        self.state_dir.with_file_name(format!("{name}.back"))
     }
 
     /// Queries systemd for the state of these units.
-    fn look<'n>(&self, units: impl Iterator<Item = &'n str>) -> BTreeMap<String, Look> {
+    fn query_states<'n>(&self, units: impl Iterator<Item = &'n str>) -> BTreeMap<String, Look> {
         let units: Vec<&str> = units.collect();
         if units.is_empty() {
             return BTreeMap::new();
         }
-        let text = self.show(&units, LOOKED_AT);
-        text.split("\n\n").filter_map(look).collect()
+        let text = self.show(&units, STATE_PROPERTIES);
+        text.split("\n\n").filter_map(parse_unit_state).collect()
     }
 
     /// Sorts units into stop order. systemctl enqueues a separate job for each, so a unit listed too early
     /// would stop before the job that it should wait for exists.
-    fn last_first<'n>(&self, units: &'n BTreeSet<String>) -> Vec<&'n String> {
-        let looks = self.look(units.iter().map(String::as_str));
+    fn in_stop_order<'n>(&self, units: &'n BTreeSet<String>) -> Vec<&'n String> {
+        let looks = self.query_states(units.iter().map(String::as_str));
         let behind = |unit: &&String| {
             let after = looks.get(*unit).map(|look| &*look.after).unwrap_or_default();
             after.iter().filter(|other| units.contains(*other)).count()
@@ -403,7 +407,7 @@ impl Supervisor {
 
     fn show(&self, units: &[&str], properties: &[&str]) -> String {
         let mut command = Command::new(SYSTEMCTL);
-        command.args(self.scope()).arg("show");
+        command.args(self.scope_flag()).arg("show");
         command.args(properties.iter().map(|property| format!("--property={property}")));
         self.run(command.arg("--").args(units))
     }
@@ -412,7 +416,7 @@ impl Supervisor {
         let all = words.first() == Some(&"reboot");
         if !units.is_empty() || all {
             let units = units.iter().map(AsRef::as_ref);
-            self.run(Command::new(SYSTEMCTL).args(self.scope()).args(words).arg("--").args(units));
+            self.run(Command::new(SYSTEMCTL).args(self.scope_flag()).args(words).arg("--").args(units));
         }
     }
 
@@ -420,27 +424,27 @@ impl Supervisor {
     /// recover from it.
     fn run(&self, command: &mut Command) -> String {
         let runtime = std::env::var_os("XDG_RUNTIME_DIR");
-        let environment = runtime.filter(|_| self.user).map(|dir| ("XDG_RUNTIME_DIR", dir));
+        let environment = runtime.filter(|_| self.user_scope).map(|dir| ("XDG_RUNTIME_DIR", dir));
         match command.env_clear().envs(environment).output() {
             Ok(out) => {
                 if !out.status.success() {
-                    say_as_it_is(String::from_utf8_lossy(&out.stderr));
+                    print_stderr_raw(String::from_utf8_lossy(&out.stderr));
                 }
                 String::from_utf8_lossy(&out.stdout).into_owned()
             }
             Err(error) => {
-                say(format_args!("cannot run {}: {error}", command.get_program().to_string_lossy()));
+                print_stderr(format_args!("cannot run {}: {error}", command.get_program().to_string_lossy()));
                 String::new()
             }
         }
     }
 
-    fn scope(&self) -> Option<&'static str> {
-        self.user.then_some("--user")
+    fn scope_flag(&self) -> Option<&'static str> {
+        self.user_scope.then_some("--user")
     }
 }
 
-impl Book {
+impl LockedBudget {
     /// Writes the budget and returns whether that succeeded. If the file system is full, the old content is
     /// kept.
     fn save(&mut self) -> bool {
@@ -456,14 +460,14 @@ impl Book {
             .and_then(|_| self.file.write_all(text.as_bytes()))
             .and_then(|()| self.file.set_len(length));
         if let Err(error) = &written {
-            say(format_args!("cannot save the restart count: {error}"));
+            print_stderr(format_args!("cannot save the restart count: {error}"));
         }
         written.is_ok()
     }
 }
 
 /// The unit properties needed to build a [`Look`].
-const LOOKED_AT: &[&str] = &[
+const STATE_PROPERTIES: &[&str] = &[
     "Id",
     "NRestarts",
     "Restart",
@@ -479,7 +483,7 @@ const LOOKED_AT: &[&str] = &[
 ];
 
 /// Parses the `systemctl show` output for one unit into its name and state.
-fn look(text: &str) -> Option<(String, Look)> {
+fn parse_unit_state(text: &str) -> Option<(String, Look)> {
     let properties: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect();
     let value = |key: &str| properties.get(key).copied().unwrap_or_default();
     let list = |key: &str| value(key).split_whitespace().map(str::to_owned).collect();
@@ -521,13 +525,13 @@ fn is_final(words: &[String], end: &str) -> bool {
         || judged.find(|(_, pattern)| fits(pattern)).is_some_and(|(key, _)| key == "final")
 }
 
-fn variable(name: &str) -> String {
+fn env_var(name: &str) -> String {
     std::env::var(name).unwrap_or_default()
 }
 
 /// Blocks all signals and returns a descriptor that reports them, so that a signal ends a wait and this
 /// process still chooses its exit status.
-fn signals() -> Option<SignalFd> {
+fn block_signals() -> Option<SignalFd> {
     let mut signals = SigSet::all();
     // SIGCHLD arrives whenever a systemctl call exits, and must not end a wait.
     signals.remove(Signal::SIGCHLD);
@@ -536,7 +540,7 @@ fn signals() -> Option<SignalFd> {
 }
 
 /// Sleeps until the time has passed or a signal arrives.
-fn pass(time: Duration, signals: Option<&SignalFd>) {
+fn sleep_until_signal(time: Duration, signals: Option<&SignalFd>) {
     let end = clock::now() + time;
     loop {
         let left = end.since(clock::now());
@@ -550,28 +554,28 @@ fn pass(time: Duration, signals: Option<&SignalFd>) {
 }
 
 /// Waits out the backoff before a restart. Being stopped during the wait is not a failure.
-fn wait(until: Time, tries: u32, signals: Option<&SignalFd>) -> ExitCode {
+fn wait_for_backoff(until: Time, tries: u32, signals: Option<&SignalFd>) -> ExitCode {
     let left = until.since(clock::now());
     if left.is_zero() {
         return ExitCode::SUCCESS;
     }
-    tell(left, &format!("restart {tries} in {}", crate::values::durations::show(left)));
-    pass(left, signals);
-    tell(EXTRA_TIME, "");
+    extend_start_timeout(left, &format!("restart {tries} in {}", crate::values::durations::show(left)));
+    sleep_until_signal(left, signals);
+    extend_start_timeout(TIMEOUT_MARGIN, "");
     ExitCode::SUCCESS
 }
 
 /// Waits until the unit is stopped, then returns the status that marks it as failed.
-fn fail(signals: Option<&SignalFd>) -> ExitCode {
-    tell(TIMEOUT, "");
-    pass(TIMEOUT, signals);
+fn fail_when_stopped(signals: Option<&SignalFd>) -> ExitCode {
+    extend_start_timeout(STOP_WAIT_TIMEOUT, "");
+    sleep_until_signal(STOP_WAIT_TIMEOUT, signals);
     ExitCode::from(FAILED)
 }
 
 /// Extends systemd's start timeout by `time` and sets the unit's status text.
-fn tell(time: Duration, status: &str) {
+fn extend_start_timeout(time: Duration, status: &str) {
     if let Some(manager) = Manager::find() {
-        let text = format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={status}", (time + EXTRA_TIME).as_micros());
+        let text = format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={status}", (time + TIMEOUT_MARGIN).as_micros());
         // If this fails, the unit's own start timeout applies.
         let _ = manager.tell(&text).and_then(|()| manager.understood());
     }
@@ -582,10 +586,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_by_itself_is_told_from_a_stop() {
+    fn a_spontaneous_exit_is_distinguished_from_a_stop() {
         let check = |text: &str, ended: bool| {
             let text = format!("Id=a.service\nActiveState=inactive\nResult=success\n{text}");
-            assert_eq!(look(&text).unwrap().1.ended, ended, "{text}");
+            assert_eq!(parse_unit_state(&text).unwrap().1.ended, ended, "{text}");
         };
         check("ExecMainExitTimestampMonotonic=5\nActiveExitTimestampMonotonic=6", true);
         check("ExecMainExitTimestampMonotonic=6\nActiveExitTimestampMonotonic=5", false);
@@ -593,7 +597,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_word_that_fits_says_whether_an_end_is_final() {
+    fn the_first_matching_pattern_decides_whether_an_exit_is_final() {
         let words =
             ["with=b.service", "final=*:exited:3", "lives=*:killed:HUP", "final=success:*", "lives=*"];
         let words = words.map(str::to_owned);

@@ -34,12 +34,12 @@ use crate::values::quantities;
 /// How often to poll a unit that has no main process, or that an operator has stopped.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The short polling interval, used while systemd is processing an exit or a state change.
-const SIGNAL_DELAY: Duration = Duration::from_millis(20);
+const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for the main process to exit after SIGKILL. If there is still one, it is unkillable or
 /// new, and the unit is stopped with `systemctl stop`.
-const MAX_DYING: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The exit code that means the unit is running, but was restarted outside the tree.
-const RESTARTED: u8 = 79;
+const EXIT_RESTARTED: u8 = 79;
 
 /// Run a systemd service as a child of a tree
 #[derive(clap::Args)]
@@ -59,9 +59,9 @@ pub struct Args {
 
 /// How a run of the unit finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum UnitExit {
     /// The unit exited successfully, or was stopped on request.
-    Well,
+    Success,
     /// The unit failed with this exit code.
     Code(u8),
     /// The unit was killed by this signal.
@@ -80,34 +80,34 @@ pub fn run(args: Args) -> ExitCode {
     };
     let ended = runtime.block_on(async {
         match args.end {
-            true => end(&args.unit).await.map(|()| End::Well),
-            false => attend(&args.unit, args.shutdown).await,
+            true => kill_remaining(&args.unit).await.map(|()| UnitExit::Success),
+            false => start_and_watch(&args.unit, args.shutdown).await,
         }
     });
     // Do not wait for the thread that is blocked waiting for a signal.
     runtime.shutdown_background();
     match ended {
-        Ok(End::Well) => ExitCode::SUCCESS,
-        Ok(End::Code(code)) => ExitCode::from(code),
-        Ok(End::Signal(number)) => end_by(number),
+        Ok(UnitExit::Success) => ExitCode::SUCCESS,
+        Ok(UnitExit::Code(code)) => ExitCode::from(code),
+        Ok(UnitExit::Signal(number)) => exit_by_signal(number),
         // `Stopped` is only returned once the unit is active again, so it also counts as a restart.
-        Ok(End::Restarted | End::Stopped) => ExitCode::from(RESTARTED),
+        Ok(UnitExit::Restarted | UnitExit::Stopped) => ExitCode::from(EXIT_RESTARTED),
         Err(failure) => failure.report(),
     }
 }
 
 /// Starts the unit and watches it until it exits or this process is told to stop. A stop that takes longer
 /// than `within` is abandoned, and `attend --end` finishes it.
-async fn attend(unit: &str, within: Option<Duration>) -> Result<End, Failure> {
+async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExit, Failure> {
     let failed =
         |what: &str, error: std::io::Error| Failure::new(Code::TryAgain, format!("cannot {what}: {error}"));
-    let mut asked = asked().map_err(|e| failed("wait for signals", e.into()))?;
-    fits(unit, &State::of(unit)?)?;
+    let mut asked = wait_for_stop_signal().map_err(|e| failed("wait for signals", e.into()))?;
+    check_supervisable(unit, &UnitProperties::query(unit)?)?;
     let begun = async {
         // systemd refuses to start a unit that has failed too often, but the restart limit is the tree's
         // decision.
-        let _ = tell("reset-failed", unit).await;
-        tell("start", unit).await
+        let _ = systemctl_on_unit("reset-failed", unit).await;
+        systemctl_on_unit("start", unit).await
     };
     tokio::select! {
         started = begun => started.map_err(|why| Failure::new(Code::Failed, format!("cannot start {unit}: {why}")))?,
@@ -117,13 +117,13 @@ async fn attend(unit: &str, within: Option<Duration>) -> Result<End, Failure> {
         manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
     }
     let ended = async {
-        let ended = over(unit).await?;
-        if ended == End::Stopped {
+        let ended = wait_for_exit(unit).await?;
+        if ended == UnitExit::Stopped {
             if let Some(manager) = Manager::find() {
                 // The status text is only informational, so an error is ignored.
                 let _ = manager.tell(&format!("STATUS={unit} was stopped manually"));
             }
-            while State::of(unit)?.value("ActiveState") != "active" {
+            while UnitProperties::query(unit)?.value("ActiveState") != "active" {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -135,22 +135,22 @@ async fn attend(unit: &str, within: Option<Duration>) -> Result<End, Failure> {
     }
 }
 
-async fn stop_within(unit: &str, within: Option<Duration>) -> Result<End, Failure> {
+async fn stop_within(unit: &str, within: Option<Duration>) -> Result<UnitExit, Failure> {
     let Some(within) = within else { return stop(unit).await };
-    tokio::time::timeout(within, stop(unit)).await.unwrap_or(Ok(End::Signal(Signal::SIGKILL as i32)))
+    tokio::time::timeout(within, stop(unit)).await.unwrap_or(Ok(UnitExit::Signal(Signal::SIGKILL as i32)))
 }
 
-async fn stop(unit: &str) -> Result<End, Failure> {
-    let stopped = tell("stop", unit).await;
+async fn stop(unit: &str) -> Result<UnitExit, Failure> {
+    let stopped = systemctl_on_unit("stop", unit).await;
     stopped.map_err(|why| Failure::new(Code::Failed, format!("cannot stop {unit}: {why}")))?;
-    Ok(End::Well)
+    Ok(UnitExit::Success)
 }
 
 /// Kills the unit's remaining processes, unless the unit was restarted outside the tree and is about to be
 /// adopted.
-async fn end(unit: &str) -> Result<(), Failure> {
-    let goes_on = std::env::var("EXIT_STATUS").is_ok_and(|status| status == RESTARTED.to_string());
-    if goes_on || State::of(unit)?.is_over() {
+async fn kill_remaining(unit: &str) -> Result<(), Failure> {
+    let goes_on = std::env::var("EXIT_STATUS").is_ok_and(|status| status == EXIT_RESTARTED.to_string());
+    if goes_on || UnitProperties::query(unit)?.is_inactive() {
         return Ok(());
     }
     // This can fail if the unit has exited in the meantime.
@@ -159,21 +159,21 @@ async fn end(unit: &str) -> Result<(), Failure> {
     // the unit's `ExecStop=` for a dead process.
     let killed = Instant::now();
     loop {
-        let state = State::of(unit)?;
-        if state.is_over() {
+        let state = UnitProperties::query(unit)?;
+        if state.is_inactive() {
             return Ok(());
         }
         let has_main = state.number("MainPID").is_some_and(|pid| pid > 0);
-        if killed.elapsed() > if has_main { MAX_DYING } else { POLL_INTERVAL } {
+        if killed.elapsed() > if has_main { KILL_TIMEOUT } else { POLL_INTERVAL } {
             break;
         }
-        tokio::time::sleep(SIGNAL_DELAY).await;
+        tokio::time::sleep(SHORT_POLL_INTERVAL).await;
     }
     stop(unit).await.map(drop)
 }
 
 /// Checks that a tree can supervise the unit: it must be loaded and have `Restart=no`.
-fn fits(unit: &str, state: &State) -> Result<(), Failure> {
+fn check_supervisable(unit: &str, state: &UnitProperties) -> Result<(), Failure> {
     let cannot = |why: &str| Failure::new(Code::Config, format!("cannot start {unit}: {why}"));
     match (state.value("LoadState"), state.value("Restart")) {
         ("loaded", "no") => Ok(()),
@@ -187,32 +187,36 @@ fn fits(unit: &str, state: &State) -> Result<(), Failure> {
 }
 
 /// Waits until the unit's current run is over, and returns how it finished.
-async fn over(unit: &str) -> Result<End, Failure> {
-    let begun = State::of(unit)?.value("InvocationID").to_owned();
+async fn wait_for_exit(unit: &str) -> Result<UnitExit, Failure> {
+    let begun = UnitProperties::query(unit)?.value("InvocationID").to_owned();
     loop {
-        let state = State::of(unit)?;
-        if state.is_over() {
+        let state = UnitProperties::query(unit)?;
+        if state.is_inactive() {
             // systemd immediately unloads a unit that exited successfully if no other unit refers to it.
             let forgotten = state.value("InvocationID").is_empty();
-            return Ok(if forgotten && was_told_to_stop(&begun) { End::Stopped } else { state.end() });
+            return Ok(if forgotten && journal_shows_stop(&begun) {
+                UnitExit::Stopped
+            } else {
+                state.exit()
+            });
         }
         if state.value("ActiveState") == "active" && state.value("InvocationID") != begun {
-            return Ok(End::Restarted);
+            return Ok(UnitExit::Restarted);
         }
         let main = state.number("MainPID").filter(|pid| *pid > 0).and_then(|pid| Process::open(pid).ok());
         match main {
             Some(main) => {
                 main.ended().await;
-                tokio::time::sleep(SIGNAL_DELAY).await;
+                tokio::time::sleep(SHORT_POLL_INTERVAL).await;
             }
             None if state.value("ActiveState") == "active" => tokio::time::sleep(POLL_INTERVAL).await,
-            None => tokio::time::sleep(SIGNAL_DELAY).await,
+            None => tokio::time::sleep(SHORT_POLL_INTERVAL).await,
         }
     }
 }
 
 /// Returns whether journald has a record that this invocation of a unit was stopped on request.
-fn was_told_to_stop(invocation: &str) -> bool {
+fn journal_shows_stop(invocation: &str) -> bool {
     /// `SD_MESSAGE_UNIT_STOPPING`. systemd logs it for a stop job, but not when the unit exits by itself.
     const STOPPING: &str = "MESSAGE_ID=de5b426a63be47a7b6ac3eaac82e2f6f";
     let journal = |words: &[&str]| Command::new("journalctl").args(words).output();
@@ -225,28 +229,30 @@ fn was_told_to_stop(invocation: &str) -> bool {
 }
 
 /// The properties of a unit, as printed by `systemctl show`.
-struct State(HashMap<String, String>);
+struct UnitProperties(HashMap<String, String>);
 
-impl State {
-    fn of(unit: &str) -> Result<State, Failure> {
+impl UnitProperties {
+    fn query(unit: &str) -> Result<UnitProperties, Failure> {
         let wanted = "LoadState,ActiveState,Restart,MainPID,Result,ExecMainCode,ExecMainStatus,InvocationID,\
                       ActiveExitTimestampMonotonic,ExecMainExitTimestampMonotonic";
         let mut command = Command::new("systemctl");
-        let out = command.args(scope()).args(["show", "-p", wanted, "--", unit]).output();
+        let out = command.args(scope_args()).args(["show", "-p", wanted, "--", unit]).output();
         let cannot = |why: String| {
             let hint = "`unit` in a tree requires a running systemd";
             Failure::new(Code::TryAgain, format!("cannot query {unit}: {why}")).hint(hint)
         };
         match out {
-            Ok(out) if out.status.success() => Ok(State::parse(&String::from_utf8_lossy(&out.stdout))),
+            Ok(out) if out.status.success() => {
+                Ok(UnitProperties::parse(&String::from_utf8_lossy(&out.stdout)))
+            }
             Ok(out) => Err(cannot(String::from_utf8_lossy(&out.stderr).trim().to_owned())),
             Err(error) => Err(cannot(format!("systemctl: {error}"))),
         }
     }
 
-    fn parse(text: &str) -> State {
+    fn parse(text: &str) -> UnitProperties {
         let pair = |line: &str| line.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
-        State(text.lines().filter_map(pair).collect())
+        UnitProperties(text.lines().filter_map(pair).collect())
     }
 
     fn value(&self, key: &str) -> &str {
@@ -257,7 +263,7 @@ impl State {
         self.value(key).parse().ok()
     }
 
-    fn is_over(&self) -> bool {
+    fn is_inactive(&self) -> bool {
         matches!(self.value("ActiveState"), "inactive" | "failed")
     }
 
@@ -271,35 +277,35 @@ impl State {
 
     /// Returns how the unit finished. For a failure, this is the status of its main process. `ExecMainCode`
     /// is the `si_code` of `waitid(2)`.
-    fn end(&self) -> End {
+    fn exit(&self) -> UnitExit {
         let status = self.number("ExecMainStatus").unwrap_or(0);
         match (self.value("Result"), self.number("ExecMainCode")) {
-            (_, _) if self.was_stopped() => End::Stopped,
-            ("success", _) => End::Well,
-            (_, Some(libc::CLD_KILLED | libc::CLD_DUMPED)) => End::Signal(status),
+            (_, _) if self.was_stopped() => UnitExit::Stopped,
+            ("success", _) => UnitExit::Success,
+            (_, Some(libc::CLD_KILLED | libc::CLD_DUMPED)) => UnitExit::Signal(status),
             // Use exit code 1 if the failure was not in the main process, such as a failed hook or a timeout.
-            (_, _) => End::Code(u8::try_from(status).ok().filter(|code| *code != 0).unwrap_or(1)),
+            (_, _) => UnitExit::Code(u8::try_from(status).ok().filter(|code| *code != 0).unwrap_or(1)),
         }
     }
 }
 
-async fn tell(verb: &str, unit: &str) -> Result<(), String> {
+async fn systemctl_on_unit(verb: &str, unit: &str) -> Result<(), String> {
     systemctl([verb, "--", unit]).await
 }
 
 async fn systemctl<const N: usize>(words: [&str; N]) -> Result<(), String> {
-    let command = ["systemctl"].iter().chain(scope()).chain(&words).map(|word| (*word).to_owned());
+    let command = ["systemctl"].iter().chain(scope_args()).chain(&words).map(|word| (*word).to_owned());
     sidecar::run(&command.collect::<Vec<_>>()).await
 }
 
 /// Returns the `systemctl` arguments that select the service manager: the system's for root, otherwise the
 /// user's.
-fn scope() -> &'static [&'static str] {
+fn scope_args() -> &'static [&'static str] {
     if nix::unistd::geteuid().is_root() { &[] } else { &["--user"] }
 }
 
 /// Blocks SIGTERM, SIGINT and SIGHUP, and returns a task that completes when one of them arrives.
-fn asked() -> nix::Result<JoinHandle<nix::Result<Signal>>> {
+fn wait_for_stop_signal() -> nix::Result<JoinHandle<nix::Result<Signal>>> {
     let mut signals = SigSet::empty();
     [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP].into_iter().for_each(|signal| signals.add(signal));
     signals.thread_block()?;
@@ -308,7 +314,7 @@ fn asked() -> nix::Result<JoinHandle<nix::Result<Signal>>> {
 
 /// Terminates this process with the given signal, so that its parent sees the same status as that of the
 /// process it represents.
-pub(crate) fn end_by(number: i32) -> ExitCode {
+pub(crate) fn exit_by_signal(number: i32) -> ExitCode {
     if let Ok(signal) = Signal::try_from(number) {
         // A core dump of this proxy process would be useless.
         let _ = nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_CORE, 0, 0);
@@ -325,26 +331,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_ends_as_its_unit_did() {
-        let check = |text: &str, end: End| assert_eq!(State::parse(text).end(), end, "{text}");
-        check("Result=success\nExecMainCode=1\nExecMainStatus=143", End::Well);
-        check("Result=exit-code\nExecMainCode=1\nExecMainStatus=3", End::Code(3));
-        check("Result=signal\nExecMainCode=2\nExecMainStatus=9", End::Signal(9));
-        check("Result=core-dump\nExecMainCode=3\nExecMainStatus=6", End::Signal(6));
-        check("Result=timeout\nExecMainCode=1\nExecMainStatus=0", End::Code(1));
+    fn the_exit_status_mirrors_that_of_the_unit() {
+        let check = |text: &str, end: UnitExit| assert_eq!(UnitProperties::parse(text).exit(), end, "{text}");
+        check("Result=success\nExecMainCode=1\nExecMainStatus=143", UnitExit::Success);
+        check("Result=exit-code\nExecMainCode=1\nExecMainStatus=3", UnitExit::Code(3));
+        check("Result=signal\nExecMainCode=2\nExecMainStatus=9", UnitExit::Signal(9));
+        check("Result=core-dump\nExecMainCode=3\nExecMainStatus=6", UnitExit::Signal(6));
+        check("Result=timeout\nExecMainCode=1\nExecMainStatus=0", UnitExit::Code(1));
         let times = |left, exited| {
             format!(
                 "Result=success\nActiveExitTimestampMonotonic={left}\nExecMainExitTimestampMonotonic={exited}"
             )
         };
-        check(&times(5, 6), End::Stopped);
-        check(&times(6, 5), End::Well);
+        check(&times(5, 6), UnitExit::Stopped);
+        check(&times(6, 5), UnitExit::Success);
     }
 
     #[test]
-    fn only_one_of_the_two_may_restart() {
+    fn a_missing_or_self_restarting_unit_is_rejected() {
         let check = |text: &str, message: Option<&str>| {
-            let refusal = fits("x.service", &State::parse(text)).err().map(|failure| failure.to_string());
+            let refusal = check_supervisable("x.service", &UnitProperties::parse(text))
+                .err()
+                .map(|failure| failure.to_string());
             assert_eq!(
                 refusal.as_deref().map(|refusal| refusal.lines().next().unwrap_or_default()),
                 message,

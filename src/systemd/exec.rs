@@ -9,7 +9,7 @@ use std::ffi::{CString, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use crate::os::sidecar::CANNOT_EXECUTE;
-use crate::report::{Code, Failure, say};
+use crate::report::{Code, Failure, print_stderr};
 use crate::units::read::quoting;
 
 /// Execute a command, expanding variables as systemd does
@@ -41,29 +41,29 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let value = |name: &str| Ok::<_, Infallible>(environment.get(name).cloned());
     let (program, rest) = args.command.split_first().ok_or_else(|| Failure::usage("no command was given"))?;
     let name = args.name.as_ref().unwrap_or(program);
-    let mut argv = vec![c_string(&text(name))?];
+    let mut argv = vec![c_string(&bytes_as_chars(name))?];
     for word in rest {
-        let Ok(words) = quoting::filled(&text(word), value);
+        let Ok(words) = quoting::filled(&bytes_as_chars(word), value);
         argv.extend(words.iter().map(|word| c_string(word)).collect::<Result<Vec<_>, _>>()?);
     }
     let variables: Result<Vec<CString>, Failure> =
         environment.iter().map(|(name, value)| c_string(&format!("{name}={value}"))).collect();
     let variables = variables?;
-    let file = c_string(&text(program))?;
+    let file = c_string(&bytes_as_chars(program))?;
     woodward_keeper::first::give_back();
     let Err(error) = nix::unistd::execvpe(&file, &argv, &variables);
     // Exit with the status that systemd uses for a service that it cannot execute.
-    say(format_args!("cannot execute {}: {}", program.display(), error.desc()));
+    print_stderr(format_args!("cannot execute {}: {}", program.display(), error.desc()));
     std::process::exit(CANNOT_EXECUTE.into())
 }
 
 /// Builds the command's environment from this process's environment and the flags.
 fn environment(args: &Args) -> Result<BTreeMap<String, String>, Failure> {
-    let own = std::env::vars_os().map(|(name, value)| (text(&name), text(&value)));
+    let own = std::env::vars_os().map(|(name, value)| (bytes_as_chars(&name), bytes_as_chars(&value)));
     let mut variables: BTreeMap<String, String> = own.collect();
     for (pairs, wins) in [(&args.default, false), (&args.set, true)] {
         for pair in pairs {
-            let pair = text(pair);
+            let pair = bytes_as_chars(pair);
             let (name, value) = pair.split_once('=').ok_or_else(|| {
                 Failure::usage(format!("cannot set {pair}: it has no `=`")).hint("write NAME=VALUE")
             })?;
@@ -72,14 +72,14 @@ fn environment(args: &Args) -> Result<BTreeMap<String, String>, Failure> {
             }
         }
     }
-    let unset: Vec<String> = args.unset.iter().map(text).collect();
+    let unset: Vec<String> = args.unset.iter().map(bytes_as_chars).collect();
     variables.retain(|name, value| !unset.iter().any(|of| of == name || *of == format!("{name}={value}")));
     Ok(variables)
 }
 
 /// Maps each byte to one character, so that invalid UTF-8 passes through unchanged. All characters with a
 /// special meaning are ASCII.
-fn text(bytes: &(impl AsRef<std::ffi::OsStr> + ?Sized)) -> String {
+fn bytes_as_chars(bytes: &(impl AsRef<std::ffi::OsStr> + ?Sized)) -> String {
     bytes.as_ref().as_bytes().iter().map(|byte| char::from(*byte)).collect()
 }
 

@@ -16,12 +16,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::search_path::shadowed;
+use super::search_path::shadowed_units;
 use super::systemctl;
 use super::this_program;
-use crate::daemon::trees::installed;
+use crate::daemon::trees::installed_tree_files;
 use crate::diagnostic::Severity;
-use crate::report::{Code, say};
+use crate::report::{Code, print_stderr};
 use crate::settings;
 use crate::tree::{self};
 use crate::units::manifest::{self, File};
@@ -48,16 +48,16 @@ pub struct Args {
 /// continues.
 pub fn run(args: &Args) -> ExitCode {
     let settings = settings::load(&[]).map(|loaded| loaded.settings).unwrap_or_else(|_| {
-        tell("cannot read the settings; run woodward settings for details");
+        log_message("cannot read the settings; run woodward settings for details");
         settings::Settings::default()
     });
     if is_enabled("woodward.service") {
-        tell("woodward.service runs the trees, so no units are generated for them");
+        log_message("woodward.service runs the trees, so no units are generated for them");
         return Code::Done.into();
     }
-    let release = systemctl::release();
+    let release = systemctl::host_release();
     let (mut code, mut taken) = (Code::Done, BTreeSet::new());
-    for file in installed(&settings.trees).unwrap_or_default() {
+    for file in installed_tree_files(&settings.trees).unwrap_or_default() {
         let of_its_own =
             format!("woodward@{}.service", file.file_stem().unwrap_or_default().to_string_lossy());
         if is_enabled(&of_its_own) {
@@ -74,11 +74,11 @@ pub fn run(args: &Args) -> ExitCode {
             environment: Vec::new(),
             vars: Vec::new(),
         };
-        let made = catch_unwind(AssertUnwindSafe(|| make(&file, &options, &args.normal, &taken)));
+        let made = catch_unwind(AssertUnwindSafe(|| generate_tree(&file, &options, &args.normal, &taken)));
         match made.unwrap_or_else(|_| Err("internal error in woodward".to_owned())) {
             Ok(names) => taken.extend(names),
             Err(why) => {
-                tell(&format!("cannot generate units for {}: {why}", file.display()));
+                log_message(&format!("cannot generate units for {}: {why}", file.display()));
                 code = Code::Failed;
             }
         }
@@ -87,7 +87,12 @@ pub fn run(args: &Args) -> ExitCode {
 }
 
 /// Writes either all units of one tree or none, and returns their names.
-fn make(tree: &Path, options: &Options, dir: &Path, taken: &BTreeSet<String>) -> Result<Vec<String>, String> {
+fn generate_tree(
+    tree: &Path,
+    options: &Options,
+    dir: &Path,
+    taken: &BTreeSet<String>,
+) -> Result<Vec<String>, String> {
     let here = tree::Options::of_this_process();
     let reading = tree::Options { host: here.host, ..tree::Options::default() };
     let (plan, _) = tree::load(tree, &reading).map_err(|wrong| {
@@ -100,7 +105,7 @@ fn make(tree: &Path, options: &Options, dir: &Path, taken: &BTreeSet<String>) ->
     let rendering = units::generate(&plan, options).map_err(|error| error.to_string())?;
     let files = manifest::files(&plan, options, &rendering);
     let names = files.iter().map(|file| file.name.as_str());
-    let taken_by_others = shadowed(options.scope, Path::new("/"), dir, &plan.tree.id, names);
+    let taken_by_others = shadowed_units(options.scope, Path::new("/"), dir, &plan.tree.id, names);
     if let Some(path) = taken_by_others.first() {
         return Err(format!(
             "a unit with this name already exists, {}; give the tree another id",
@@ -110,7 +115,7 @@ fn make(tree: &Path, options: &Options, dir: &Path, taken: &BTreeSet<String>) ->
     if let Some(twice) = files.iter().find(|file| taken.contains(&file.name)) {
         return Err(format!("another tree already has the unit {}", twice.name));
     }
-    files.iter().try_for_each(|file| write(dir, file)).and_then(|()| link(dir, &rendering)).map_err(
+    files.iter().try_for_each(|file| write(dir, file)).and_then(|()| enable_units(dir, &rendering)).map_err(
         |error| {
             files.iter().for_each(|file| drop(fs::remove_file(dir.join(&file.name))));
             error.to_string()
@@ -127,7 +132,7 @@ fn write(dir: &Path, file: &File) -> io::Result<()> {
 }
 
 /// Creates the `.wants` links that `systemctl enable` would create.
-fn link(dir: &Path, rendering: &Rendering) -> io::Result<()> {
+fn enable_units(dir: &Path, rendering: &Rendering) -> io::Result<()> {
     for unit in &rendering.units {
         for target in unit.values(Section::Install, "WantedBy") {
             let wants = dir.join(format!("{target}.wants"));
@@ -146,8 +151,8 @@ fn is_enabled(unit: &str) -> bool {
 }
 
 /// Logs to standard error and to the kernel log, which is available before any other log.
-fn tell(text: &str) {
-    say(text);
+fn log_message(text: &str) {
+    print_stderr(text);
     if let Ok(mut log) = fs::OpenOptions::new().write(true).open("/dev/kmsg") {
         // There is nowhere left to report a failure to log.
         drop(writeln!(log, "<3>{NAME}[{}]: {text}", std::process::id()));

@@ -9,10 +9,10 @@ pub mod directories;
 pub mod exec;
 pub mod generator;
 pub mod package;
-pub mod place;
 pub mod ready;
 pub mod search_path;
 pub mod systemctl;
+pub mod unit_dir;
 
 use crate::diagnostic::Diagnostic;
 use crate::plan::Plan;

@@ -21,15 +21,15 @@ use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
 use super::Rendered;
-use super::systemctl::loaded;
 use super::systemctl::slices_of;
+use super::systemctl::unit_patterns;
 use crate::plan::container::OWN;
 use crate::plan::{WorkerPlan, programs};
-use crate::report::{Code, Failure, say};
+use crate::report::{Code, Failure, print_stderr};
 use crate::units::manifest;
 
-const PACK: &str = include_str!("../../units/package/pack");
-const SCRIPTS: [(&str, &str); 4] = [
+const PACK_SCRIPT: &str = include_str!("../../units/package/pack");
+const MAINTAINER_SCRIPTS: [(&str, &str); 4] = [
     ("preinst", include_str!("../../units/package/tree/preinst")),
     ("postinst", include_str!("../../units/package/tree/postinst")),
     ("prerm", include_str!("../../units/package/tree/prerm")),
@@ -37,7 +37,7 @@ const SCRIPTS: [(&str, &str); 4] = [
 ];
 /// The path at which woodward's own packages install the binary.
 pub(crate) const PROGRAM: &str = "/usr/bin/woodward";
-const UNITS: &str = "usr/lib/systemd/system";
+const UNIT_DIR: &str = "usr/lib/systemd/system";
 
 /// The description of a package to build.
 pub struct Package {
@@ -59,26 +59,29 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
     let Package { kind, name, version, maintainer, dependencies, source, install_directory: there } = package;
     let here = source.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")).to_owned();
     let units = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
-    let mut files = read_from(&here, source.file_name().map(PathBuf::from).unwrap_or_default());
-    files.extend(units.iter().flat_map(|unit| named(&unit.text, &there, &here)));
-    inside(&files, &source)?;
+    let mut files = collect_tree_files(&here, source.file_name().map(PathBuf::from).unwrap_or_default());
+    files.extend(units.iter().flat_map(|unit| referenced_paths(&unit.text, &there, &here)));
+    check_inside_tree_dir(&files, &source)?;
 
-    let work = Work::new()?;
+    let work = StagingDir::new()?;
     let (root, about) = (work.0.join("root"), work.0.join("about"));
     let cannot =
         |error: std::io::Error| Failure::new(Code::Failed, format!("cannot assemble the package: {error}"));
     let own = Path::new("usr/share").join(&name);
-    [Path::new(UNITS), &own].into_iter().try_for_each(|path| directories(&root, path)).map_err(cannot)?;
+    [Path::new(UNIT_DIR), &own]
+        .into_iter()
+        .try_for_each(|path| create_public_dirs(&root, path))
+        .map_err(cannot)?;
     fs::create_dir_all(&about).map_err(cannot)?;
     for unit in &units {
-        let file = root.join(UNITS).join(&unit.name);
+        let file = root.join(UNIT_DIR).join(&unit.name);
         fs::write(&file, &unit.text).map_err(cannot)?;
         fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(unit.mode))
             .map_err(cannot)?;
     }
     copy(&here, &files, &root.join(own))?;
 
-    let version = version.unwrap_or_else(|| changed(&here, &files));
+    let version = version.unwrap_or_else(|| version_from_mtime(&here, &files));
     let own = rendered.options.program == Path::new(PROGRAM);
     let own = own.then_some(env!("CARGO_PKG_VERSION"));
     let list = |lines: Vec<String>| lines.iter().map(|line| format!("{line}\n")).collect::<String>();
@@ -98,12 +101,13 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
         ),
         ("depends", needs(own.map(|version| format!("woodward (>= {version})")))),
         ("requires", needs(own.map(|version| format!("woodward >= {version}")))),
-        ("programs", list(executed(rendered, &there))),
+        ("programs", list(external_programs(rendered, &there))),
     ];
     if !has_machine_code(&root) {
         said.push(("arch", "all".to_owned()));
     }
-    let scripts = SCRIPTS.map(|(file, text)| (file, filled(text, &name, rendered, &units)));
+    let scripts =
+        MAINTAINER_SCRIPTS.map(|(file, text)| (file, fill_placeholders(text, &name, rendered, &units)));
     for (file, text) in said.into_iter().chain(scripts) {
         fs::write(about.join(file), text).map_err(cannot)?;
     }
@@ -111,7 +115,7 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
 }
 
 /// Creates the directories of `below` with mode 0755, regardless of the caller's umask.
-fn directories(root: &Path, below: &Path) -> std::io::Result<()> {
+fn create_public_dirs(root: &Path, below: &Path) -> std::io::Result<()> {
     fs::create_dir_all(root.join(below))?;
     below.ancestors().try_for_each(|path| {
         fs::set_permissions(root.join(path), std::os::unix::fs::PermissionsExt::from_mode(0o755))
@@ -121,7 +125,7 @@ fn directories(root: &Path, below: &Path) -> std::io::Result<()> {
 /// Runs the packaging script. Returns the exit code and the names of the package files.
 fn pack(kind: &str, root: &Path, about: &Path, output: &Path) -> Result<(Code, String), Failure> {
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", PACK, "pack", kind]).args([root, about, output]).stdout(Stdio::piped());
+    command.args(["-c", PACK_SCRIPT, "pack", kind]).args([root, about, output]).stdout(Stdio::piped());
     let out = command.spawn().and_then(std::process::Child::wait_with_output);
     let out = out.map_err(|error| Failure::new(Code::Failed, format!("cannot start /bin/sh: {error}")))?;
     // The script has already printed any error.
@@ -135,16 +139,15 @@ pub(crate) fn default_name(tree: &str) -> Result<String, Failure> {
         tree.to_lowercase().chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
     let id = plain.trim_matches('-');
     if id.is_empty() {
-        return Err(
-            Failure::usage(format!("cannot name a package after the tree \"{tree}\"")).hint("use --name NAME")
-        );
+        return Err(Failure::usage(format!("cannot name a package after the tree \"{tree}\""))
+            .hint("use --name NAME"));
     }
     Ok(format!("woodward-tree-{id}"))
 }
 
 /// Collects the tree file, its layers, and the files that they refer to by relative path: included trees,
 /// lists and environment files.
-fn read_from(here: &Path, tree: PathBuf) -> BTreeSet<PathBuf> {
+fn collect_tree_files(here: &Path, tree: PathBuf) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     let mut open = vec![tree];
     while let Some(file) = open.pop() {
@@ -152,11 +155,17 @@ fn read_from(here: &Path, tree: PathBuf) -> BTreeSet<PathBuf> {
             let text = fs::read_to_string(here.join(&file)).unwrap_or_default();
             let dir = file.parent().unwrap_or(Path::new(""));
             let named = text.split(['"', '\'']).filter(|word| !word.is_empty() && !word.starts_with('/'));
-            open.extend(named.map(|word| plain(&dir.join(word))).filter(|path| is_new(here, path, &found)));
+            open.extend(
+                named
+                    .map(|word| normalize(&dir.join(word)))
+                    .filter(|path| is_uncollected_file(here, path, &found)),
+            );
             let layers = file.with_extension("d");
             let there = fs::read_dir(here.join(&layers)).into_iter().flatten().flatten();
             open.extend(
-                there.map(|entry| layers.join(entry.file_name())).filter(|path| is_new(here, path, &found)),
+                there
+                    .map(|entry| layers.join(entry.file_name()))
+                    .filter(|path| is_uncollected_file(here, path, &found)),
             );
         }
         found.insert(file);
@@ -164,12 +173,12 @@ fn read_from(here: &Path, tree: PathBuf) -> BTreeSet<PathBuf> {
     found
 }
 
-fn is_new(here: &Path, path: &Path, found: &BTreeSet<PathBuf>) -> bool {
+fn is_uncollected_file(here: &Path, path: &Path, found: &BTreeSet<PathBuf>) -> bool {
     here.join(path).is_file() && !found.contains(path)
 }
 
 /// Removes `.` and `x/..` from a path without accessing the file system.
-fn plain(path: &Path) -> PathBuf {
+fn normalize(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {
         match part {
@@ -183,7 +192,7 @@ fn plain(path: &Path) -> PathBuf {
 
 /// Returns the paths in a unit's text that are below the install directory `there` and exist below the source
 /// directory `here`. The results are relative.
-fn named(text: &str, there: &Path, here: &Path) -> Vec<PathBuf> {
+fn referenced_paths(text: &str, there: &Path, here: &Path) -> Vec<PathBuf> {
     let prefix = format!("{}/", there.display());
     let mut found = Vec::new();
     for line in text.lines().filter(|line| !line.starts_with(['#', '['])) {
@@ -205,7 +214,7 @@ fn named(text: &str, there: &Path, here: &Path) -> Vec<PathBuf> {
 
 /// Fails if a file is outside the tree's directory, because it would be installed in a directory that the
 /// package does not own.
-fn inside(files: &BTreeSet<PathBuf>, tree: &Path) -> Result<(), Failure> {
+fn check_inside_tree_dir(files: &BTreeSet<PathBuf>, tree: &Path) -> Result<(), Failure> {
     let below = |path: &&PathBuf| {
         path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
     };
@@ -244,26 +253,26 @@ fn copy(from: &Path, files: &BTreeSet<PathBuf>, to: &Path) -> Result<(), Failure
 
 /// Returns a version that increases with every change: the latest modification time of a file or a layer
 /// directory. The latter also covers the removal of a layer.
-fn changed(here: &Path, files: &BTreeSet<PathBuf>) -> String {
+fn version_from_mtime(here: &Path, files: &BTreeSet<PathBuf>) -> String {
     let trees = files.iter().filter(|file| file.extension().is_some_and(|end| end == "toml"));
     let layers = trees.map(|file| here.join(file.with_extension("d")));
     let written =
-        files.iter().map(|file| here.join(file)).chain(layers).filter_map(|path| newest(&path)).max();
+        files.iter().map(|file| here.join(file)).chain(layers).filter_map(|path| latest_mtime(&path)).max();
     let time = humantime::format_rfc3339_seconds(written.unwrap_or(SystemTime::UNIX_EPOCH)).to_string();
     let digits: String = time.chars().filter(char::is_ascii_digit).collect();
     format!("{}.{}", &digits[..8], &digits[8..])
 }
 
 /// Returns the latest modification time of a file, or of a directory and its contents.
-fn newest(path: &Path) -> Option<SystemTime> {
+fn latest_mtime(path: &Path) -> Option<SystemTime> {
     let own = path.metadata().ok()?.modified().ok();
     // Do not follow symbolic links, which may form a cycle.
     let below = fs::read_dir(path).into_iter().flatten().flatten().filter(|_| !path.is_symlink());
-    below.filter_map(|entry| newest(&entry.path())).chain(own).max()
+    below.filter_map(|entry| latest_mtime(&entry.path())).chain(own).max()
 }
 
 /// Returns the programs that the services execute and that are not part of the package.
-fn executed(rendered: &Rendered, there: &Path) -> Vec<String> {
+fn external_programs(rendered: &Rendered, there: &Path) -> Vec<String> {
     let mut found = BTreeSet::new();
     for worker in &rendered.plan.workers {
         let path = worker.environment.iter().find(|(name, _)| name == "PATH");
@@ -275,7 +284,7 @@ fn executed(rendered: &Rendered, there: &Path) -> Vec<String> {
                 _ if Path::new(program).starts_with(there) => {}
                 _ if program.contains('/') => drop(found.insert(program.to_owned())),
                 Ok(file) => drop(found.insert(file.display().to_string())),
-                Err(_) => say(format_args!(
+                Err(_) => print_stderr(format_args!(
                     "warning: {}: {program} is not on this host, so its package is unknown",
                     worker.path
                 )),
@@ -308,7 +317,7 @@ fn has_machine_code(dir: &Path) -> bool {
 }
 
 /// Fills in the `@NAME@`-style placeholders of a maintainer script.
-fn filled(text: &str, name: &str, rendered: &Rendered, units: &[manifest::File]) -> String {
+fn fill_placeholders(text: &str, name: &str, rendered: &Rendered, units: &[manifest::File]) -> String {
     let entries: Vec<&str> = units
         .iter()
         .filter(|unit| unit.text.contains("\n[Install]\n"))
@@ -321,12 +330,12 @@ fn filled(text: &str, name: &str, rendered: &Rendered, units: &[manifest::File])
         .replace("@PROGRAM@", &crate::units::escape::shell(&rendered.options.program.display().to_string()))
         .replace("@UNITS@", &all.join(" "))
         .replace("@ENTRIES@", &started.join(" "))
-        .replace("@RUNNING@", &loaded(&entries).join(" "))
+        .replace("@RUNNING@", &unit_patterns(&entries).join(" "))
         .replace("@SLICES@", &slices.join(" "))
 }
 
 /// Validates a package name against the rules of both deb and RPM.
-pub(crate) fn name(text: &str) -> Result<String, String> {
+pub(crate) fn parse_package_name(text: &str) -> Result<String, String> {
     let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "+-.".contains(c);
     let fits =
         text.len() > 1 && text.chars().all(fits) && text.starts_with(|c: char| c.is_ascii_alphanumeric());
@@ -338,7 +347,7 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
 }
 
 /// Validates a package version against the rules of both deb and RPM.
-pub(crate) fn version(text: &str) -> Result<String, String> {
+pub(crate) fn parse_package_version(text: &str) -> Result<String, String> {
     let fits = |c: char| c.is_ascii_alphanumeric() || "+.~".contains(c);
     let fits = text.chars().all(fits) && text.starts_with(|c: char| c.is_ascii_digit());
     if fits {
@@ -350,18 +359,18 @@ pub(crate) fn version(text: &str) -> Result<String, String> {
 
 /// A temporary directory that is removed on drop. It is private, because its files may contain secrets before
 /// their permissions are set.
-struct Work(PathBuf);
+struct StagingDir(PathBuf);
 
-impl Work {
-    fn new() -> Result<Work, Failure> {
+impl StagingDir {
+    fn new() -> Result<StagingDir, Failure> {
         let dir = std::env::temp_dir().join(format!("woodward-package-{}", std::process::id()));
         let made = std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700).create(&dir);
-        made.map(|()| Work(dir.clone()))
+        made.map(|()| StagingDir(dir.clone()))
             .map_err(|error| Failure::new(Code::Failed, format!("cannot create {}: {error}", dir.display())))
     }
 }
 
-impl Drop for Work {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         // A failure is harmless: anything left over is in the temporary directory.
         let _ = fs::remove_dir_all(&self.0);
@@ -373,7 +382,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_unit_names_below_the_directory_of_the_tree_is_found() {
+    fn paths_that_a_unit_uses_below_the_tree_directory_are_found() {
         let here = tempfile::tempdir().unwrap();
         for file in ["run", "my file", "conf/a", "50%"] {
             fs::create_dir_all(here.path().join(file).parent().unwrap()).unwrap();
@@ -382,7 +391,7 @@ mod tests {
         let there = Path::new("/usr/share/t");
         let check = |line: &str, expected: &[&str]| {
             let expected: Vec<PathBuf> = expected.iter().map(PathBuf::from).collect();
-            assert_eq!(named(line, there, here.path()), expected, "{line}");
+            assert_eq!(referenced_paths(line, there, here.path()), expected, "{line}");
         };
         check("ExecStart=/usr/share/t/run --conf=/usr/share/t/conf/ -v", &["run", "conf"]);
         check("ExecStart=/usr/share/t/run \"/usr/share/t/my file\"", &["run", "my file"]);
@@ -391,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_of_a_tree_are_its_layers_and_what_these_name() {
+    fn layers_and_referenced_files_are_collected_with_the_tree() {
         let here = tempfile::tempdir().unwrap();
         fs::create_dir(here.path().join("site.d")).unwrap();
         for (file, text) in [
@@ -404,10 +413,10 @@ mod tests {
         ] {
             fs::write(here.path().join(file), text).unwrap();
         }
-        let found = read_from(here.path(), "site.toml".into());
+        let found = collect_tree_files(here.path(), "site.toml".into());
         let found: Vec<_> = found.iter().map(|path| path.display().to_string()).collect();
         assert_eq!(found, ["list.toml", "other.toml", "site.d/local.toml", "site.env", "site.toml"]);
-        assert_eq!(plain(Path::new("../a/./b/..")), Path::new("../a"));
+        assert_eq!(normalize(Path::new("../a/./b/..")), Path::new("../a"));
     }
 
     #[test]
@@ -424,7 +433,7 @@ mod tests {
         };
         ["site.toml", "bin/deep/run", "bin/deep", "bin", "site.d"].iter().for_each(|path| touch(path, 0));
         let files = BTreeSet::from(["site.toml".into(), "bin".into()]);
-        let version = || changed(here.path(), &files);
+        let version = || version_from_mtime(here.path(), &files);
         assert_eq!(version(), "20010909.014640");
         touch("bin/deep/run", 1);
         assert_eq!(version(), "20010909.014641", "a file in a directory that the tree names");
@@ -433,14 +442,14 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_strict_umask_makes_packages_too() {
+    fn packaging_works_with_a_strict_umask() {
         let dir = tempfile::tempdir().unwrap();
         let [root, about, out] = ["root", "about", "out"].map(|name| dir.path().join(name));
         let mode = |path: &Path| std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o777;
         let closed = root.join("usr");
         fs::create_dir_all(&closed).unwrap();
         fs::set_permissions(&closed, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
-        directories(&root, Path::new("usr/share/t")).unwrap();
+        create_public_dirs(&root, Path::new("usr/share/t")).unwrap();
         assert_eq!(mode(&closed), 0o755);
         fs::create_dir(&about).unwrap();
         let said = [("name", "t"), ("version", "1"), ("arch", "all"), ("maintainer", "a <a@b>")];
@@ -448,14 +457,14 @@ mod tests {
             fs::write(about.join(file), text).unwrap();
         }
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", &format!("umask 077\n{PACK}"), "pack", "deb"]).args([&root, &about, &out]);
+        command.args(["-c", &format!("umask 077\n{PACK_SCRIPT}"), "pack", "deb"]).args([&root, &about, &out]);
         let made = command.env("COMPRESS", "none").output().unwrap();
         assert!(made.status.success(), "{made:?}");
         assert_eq!(mode(&root.join("usr/share/doc/t/copyright")), 0o644);
     }
 
     #[test]
-    fn a_package_that_could_not_be_written_whole_is_not_there() {
+    fn a_partly_written_package_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let [root, about, out, bin] = ["root", "about", "out", "bin"].map(|name| dir.path().join(name));
         [&root, &about, &out, &bin].iter().for_each(|path| fs::create_dir(path).unwrap());
@@ -468,16 +477,20 @@ mod tests {
         let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         fs::set_permissions(bin.join("dpkg-deb"), executable).unwrap();
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", &format!("PATH={}:$PATH\n{PACK}", bin.display()), "pack", "deb"]);
+        command.args(["-c", &format!("PATH={}:$PATH\n{PACK_SCRIPT}", bin.display()), "pack", "deb"]);
         let made = command.args([&root, &about, &out]).output().unwrap();
         assert_eq!(made.status.code(), Some(2), "{made:?}");
         assert_eq!(fs::read_dir(&out).unwrap().count(), 0);
     }
 
     #[test]
-    fn names_and_versions_are_those_that_both_kinds_take() {
+    fn names_and_versions_must_be_valid_for_deb_and_rpm() {
         assert_eq!(default_name("ACS_2").unwrap(), "woodward-tree-acs-2");
-        assert!(default_name("_").is_err() && name("a b").is_err() && name("acs-site").is_ok());
-        assert!(version("1.0-2").is_err() && version("1.0+site").is_ok());
+        assert!(
+            default_name("_").is_err()
+                && parse_package_name("a b").is_err()
+                && parse_package_name("acs-site").is_ok()
+        );
+        assert!(parse_package_version("1.0-2").is_err() && parse_package_version("1.0+site").is_ok());
     }
 }

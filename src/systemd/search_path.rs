@@ -5,7 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::place::cannot;
+use super::unit_dir::file_error;
 use crate::input::{self, limits};
 use crate::report::{Code, Failure};
 use crate::units::manifest;
@@ -17,7 +17,7 @@ use crate::units::read::{SearchPath, UnitGraph};
 use crate::units::{Release, Scope};
 
 /// The system manager's unit search path, highest priority first.
-const SYSTEM: &[&str] = &[
+const SYSTEM_UNIT_DIRS: &[&str] = &[
     "/etc/systemd/system.control",
     "/run/systemd/system.control",
     "/run/systemd/transient",
@@ -31,7 +31,7 @@ const SYSTEM: &[&str] = &[
 ];
 
 /// The search path of `systemctl --user`, without the per-user directories.
-const USER: &[&str] = &[
+const USER_UNIT_DIRS: &[&str] = &[
     "/etc/systemd/user",
     "/run/systemd/user",
     "/usr/local/share/systemd/user",
@@ -41,9 +41,9 @@ const USER: &[&str] = &[
 ];
 
 /// Returns the unit search path for a scope, highest priority first. `set` looks up an environment variable.
-fn directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<PathBuf> {
+fn unit_directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<PathBuf> {
     if scope == Scope::System {
-        return SYSTEM.iter().map(PathBuf::from).collect();
+        return SYSTEM_UNIT_DIRS.iter().map(PathBuf::from).collect();
     }
     let home = |variable: &str, default: &str| set(variable).or_else(|| Some(set("HOME")?.join(default)));
     let (config, data) = (home("XDG_CONFIG_HOME", ".config"), home("XDG_DATA_HOME", ".local/share"));
@@ -58,7 +58,7 @@ fn directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<PathB
         below(&config, "user"),
     ];
     let between = [below(&run, "user"), below(&run, "generator"), below(&data, "user")];
-    let (local, others) = USER.split_at(1);
+    let (local, others) = USER_UNIT_DIRS.split_at(1);
     let of_host = |paths: &'static [&str]| paths.iter().map(|path| Some(PathBuf::from(path)));
     let all = before.into_iter().chain(of_host(local)).chain(between).chain(of_host(others));
     all.chain([below(&run, "generator.late")]).flatten().collect()
@@ -66,7 +66,7 @@ fn directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<PathB
 
 /// The units to read, and the systemd instance that they are meant for.
 #[derive(clap::Args)]
-pub struct Named {
+pub struct UnitSelection {
     /// Unit files, directories, or names of units on this host
     #[arg(value_name = "UNIT")]
     units: Vec<PathBuf>,
@@ -81,10 +81,10 @@ pub struct Named {
     literal: bool,
 }
 
-impl Named {
+impl UnitSelection {
     /// Selects one unit, by name or by file, to be read verbatim.
-    pub fn one(unit: &Path, user_scope: bool) -> Named {
-        Named { units: vec![unit.to_path_buf()], systemd: None, user_scope, literal: true }
+    pub fn single(unit: &Path, user_scope: bool) -> UnitSelection {
+        UnitSelection { units: vec![unit.to_path_buf()], systemd: None, user_scope, literal: true }
     }
 
     /// Returns whether the units are for the system manager or a user manager.
@@ -96,7 +96,7 @@ impl Named {
     /// units come first.
     pub fn read(&self) -> Result<UnitGraph, Failure> {
         let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        let mut directories = directories(self.scope(), set);
+        let mut directories = unit_directories(self.scope(), set);
         directories.retain(|path| path.is_dir());
         if self.units.is_empty() {
             return Err(Failure::usage("cannot read units: none were given")
@@ -107,11 +107,11 @@ impl Named {
             let metadata = fs::metadata(unit);
             let text = unit.display().to_string();
             if metadata.as_ref().is_ok_and(fs::Metadata::is_dir) {
-                let at = self.directory(&mut search_path, &mut seen, unit)?;
+                let at = self.add_directory(&mut search_path, &mut seen, unit)?;
                 let names: Vec<String> =
                     at.map(|at| search_path.units(at).map(str::to_owned).collect()).unwrap_or_default();
                 if names.is_empty() {
-                    return Err(failure(&text, "the directory contains no unit files"));
+                    return Err(read_error(&text, "the directory contains no unit files"));
                 }
                 asked.extend(names);
             } else if text.contains('/') || metadata.is_ok() {
@@ -120,15 +120,15 @@ impl Named {
                 // An instance needs no file of its own if its template exists.
                 let template = Name::of(&name).template().map(|template| unit.with_file_name(template));
                 if !template.is_some_and(|template| template.is_file()) {
-                    metadata.map_err(|error| failure(&text, error))?;
+                    metadata.map_err(|error| read_error(&text, error))?;
                 }
                 if !keys::is_kind(&Name::of(&name).kind) {
-                    return Err(failure(&text, "its name has no unit suffix").hint(
+                    return Err(read_error(&text, "its name has no unit suffix").hint(
                         "use a suffix such as `.service`, `.socket`, `.target`, `.timer`, `.path`, `.mount` or `.slice`",
                     ));
                 }
                 let parent = unit.parent().filter(|parent| !parent.as_os_str().is_empty());
-                self.directory(&mut search_path, &mut seen, parent.unwrap_or(Path::new(".")))?;
+                self.add_directory(&mut search_path, &mut seen, parent.unwrap_or(Path::new(".")))?;
                 asked.push(name);
             } else {
                 let known = keys::is_kind(&Name::of(&text).kind);
@@ -137,7 +137,7 @@ impl Named {
         }
         for path in &directories {
             // Ignore errors: a generator's directory disappears at each reload, and others may be unreadable.
-            drop(self.directory(&mut search_path, &mut seen, path));
+            drop(self.add_directory(&mut search_path, &mut seen, path));
         }
         let missing = asked.iter().find(|name| search_path.load(name).is_none());
         if let Some(name) = missing {
@@ -147,17 +147,17 @@ impl Named {
                 if let Some(error) =
                     input::read(&file).err().filter(|error| error.kind() != ErrorKind::NotFound)
                 {
-                    return Err(cannot("read", &file, &error));
+                    return Err(file_error("read", &file, &error));
                 }
             }
             let places: Vec<String> = directories.iter().map(|path| path.display().to_string()).collect();
-            return Err(failure(name, format!("no such unit in {}", places.join(", "))));
+            return Err(read_error(name, format!("no such unit in {}", places.join(", "))));
         }
-        Ok(UnitGraph::new(&search_path, &asked, self.systemd.unwrap_or_else(super::systemctl::release)))
+        Ok(UnitGraph::new(&search_path, &asked, self.systemd.unwrap_or_else(super::systemctl::host_release)))
     }
 
     /// Adds a directory to the search path and returns its index, or `None` if it was already added.
-    fn directory(
+    fn add_directory(
         &self,
         search_path: &mut SearchPath,
         seen: &mut BTreeSet<PathBuf>,
@@ -168,10 +168,10 @@ impl Named {
             return Ok(None);
         }
         let at = search_path.directory(path.display().to_string().trim_end_matches('/'));
-        files(search_path, at, path, "", &mut 0)
-            .map_err(|error| failure(&path.display().to_string(), error))?;
+        load_files(search_path, at, path, "", &mut 0)
+            .map_err(|error| read_error(&path.display().to_string(), error))?;
         if !self.literal {
-            spell_out(search_path, at, path);
+            expand_generated_units(search_path, at, path);
         }
         Ok(Some(at))
     }
@@ -180,14 +180,14 @@ impl Named {
 /// Returns the existing unit files that the tree's units in `own` would hide, because systemd uses the first
 /// file that it finds with each name. Files of the same tree do not count. The search path is taken below
 /// `root`.
-pub fn shadowed<'n>(
+pub fn shadowed_units<'n>(
     scope: Scope,
     root: &Path,
     own: &Path,
     tree: &str,
     names: impl Iterator<Item = &'n str> + Clone,
 ) -> Vec<PathBuf> {
-    let directories = if scope == Scope::User { USER } else { SYSTEM }.iter();
+    let directories = if scope == Scope::User { USER_UNIT_DIRS } else { SYSTEM_UNIT_DIRS }.iter();
     let directories: Vec<PathBuf> = directories.map(|path| root.join(path.trim_start_matches('/'))).collect();
     // A user's own directory precedes all listed ones. Any other directory is not on the search path.
     let behind = match directories.iter().position(|path| path == own) {
@@ -202,7 +202,7 @@ pub fn shadowed<'n>(
     behind.iter().flat_map(|path| names.clone().map(move |name| path.join(name))).filter(of_others).collect()
 }
 
-fn failure(what: &str, why: impl std::fmt::Display) -> Failure {
+fn read_error(what: &str, why: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Config, format!("cannot read {what}: {why}"))
 }
 
@@ -210,7 +210,7 @@ fn failure(what: &str, why: impl std::fmt::Display) -> Failure {
 /// similar subdirectories.
 ///
 /// A file over the size limit is an error, but the others are still read. `total` counts the bytes.
-fn files(
+fn load_files(
     search_path: &mut SearchPath,
     at: usize,
     path: &Path,
@@ -227,7 +227,7 @@ fn files(
             {
                 // Skip an unreadable subdirectory like an unreadable file, so that it does not hide the other
                 // units.
-                match files(search_path, at, &entry.path(), &format!("{name}/"), total) {
+                match load_files(search_path, at, &entry.path(), &format!("{name}/"), total) {
                     Err(error) if error.kind() == ErrorKind::FileTooLarge => result = Err(error),
                     _ => {}
                 }
@@ -239,7 +239,7 @@ fn files(
         if !unit && !drop_in {
             continue;
         }
-        let found = match link(&entry.path(), &name, kind.is_symlink() && !drop_in) {
+        let found = match alias_or_mask_target(&entry.path(), &name, kind.is_symlink() && !drop_in) {
             Some(link) => Entry::Link(link),
             None if !below.is_empty() && !drop_in => Entry::Link(name.clone()),
             None => match input::read(&entry.path()) {
@@ -261,7 +261,7 @@ fn files(
 
 /// Expands the calls of woodward in generated units into the helper units that the importer understands. The
 /// helpers go into a separate, unnamed directory.
-fn spell_out(search_path: &mut SearchPath, at: usize, path: &Path) {
+fn expand_generated_units(search_path: &mut SearchPath, at: usize, path: &Path) {
     let beside = search_path.directory("");
     let names: Vec<String> = search_path.units(at).map(str::to_owned).collect();
     for name in names {
@@ -283,7 +283,7 @@ fn spell_out(search_path: &mut SearchPath, at: usize, path: &Path) {
 }
 
 /// Returns the target of a link that is an alias (another unit's name) or a mask (`/dev/null`).
-fn link(path: &Path, name: &str, is_link: bool) -> Option<String> {
+fn alias_or_mask_target(path: &Path, name: &str, is_link: bool) -> Option<String> {
     let target = fs::read_link(path).ok().filter(|_| is_link)?;
     let last = target.file_name()?.to_string_lossy().into_owned();
     if target == Path::new("/dev/null") {
@@ -297,22 +297,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units_of_a_user_are_looked_for_where_install_puts_them() {
+    fn user_units_are_searched_where_install_puts_them() {
         let set = |name: &str| match name {
             "HOME" => Some(PathBuf::from("/home/a")),
             "XDG_RUNTIME_DIR" => Some(PathBuf::from("/run/user/1")),
             _ => None,
         };
-        let found = directories(Scope::User, set);
+        let found = unit_directories(Scope::User, set);
         let place = |path: &str| found.iter().position(|found| found == Path::new(path));
         assert!(place("/home/a/.config/systemd/user").is_some());
         assert!(place("/home/a/.config/systemd/user") < place("/etc/systemd/user"));
         assert!(place("/etc/systemd/user") < place("/run/user/1/systemd/generator"));
-        assert_eq!(directories(Scope::User, |_| None).len(), USER.len());
+        assert_eq!(unit_directories(Scope::User, |_| None).len(), USER_UNIT_DIRS.len());
     }
 
     #[test]
-    fn drop_ins_that_are_not_for_everybody_hide_no_other_unit() {
+    fn an_unreadable_drop_in_directory_does_not_hide_other_units() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let closed = dir.path().join("b.service.d");
@@ -327,7 +327,8 @@ mod tests {
             nix::unistd::setfsuid(nix::unistd::Uid::from_raw(65534));
             let mut search_path = SearchPath::default();
             let at = search_path.directory("units");
-            files(&mut search_path, at, &path, "", &mut 0).map(|()| search_path.load("a.service").is_some())
+            load_files(&mut search_path, at, &path, "", &mut 0)
+                .map(|()| search_path.load("a.service").is_some())
         });
         let read = read.join().unwrap();
         mode(&closed, 0o700);
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_of_the_same_tree_is_nobody_elses_however_it_was_made() {
+    fn a_unit_of_the_same_tree_is_not_a_conflict() {
         let root = tempfile::tempdir().unwrap();
         let packaged = root.path().join("usr/lib/systemd/system");
         fs::create_dir_all(&packaged).unwrap();
@@ -343,7 +344,7 @@ mod tests {
         let check = |marks: &str, taken: bool| {
             let text = format!("[Unit]\nDescription=t\n\n[X-Woodward]\n{marks}Path=t\nHash=0\n");
             fs::write(packaged.join("t.service"), text).unwrap();
-            let found = shadowed(Scope::System, root.path(), &own, "t", ["t.service"].into_iter());
+            let found = shadowed_units(Scope::System, root.path(), &own, "t", ["t.service"].into_iter());
             assert_eq!(!found.is_empty(), taken, "{marks}");
         };
         check("Tree=t\n", false);

@@ -22,7 +22,7 @@ impl Manager {
     }
 
     /// Returns whether the manager is running and can be contacted.
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         let private = match self.scope {
             Scope::System => Some(PathBuf::from("/run/systemd/private")),
             Scope::User => {
@@ -33,7 +33,7 @@ impl Manager {
     }
 
     /// Returns the directory for the administrator's units, or for the user's.
-    pub fn directory(&self) -> Result<PathBuf, Failure> {
+    pub fn unit_directory(&self) -> Result<PathBuf, Failure> {
         let below = |path: &str| self.root.as_deref().unwrap_or(Path::new("/")).join(path);
         match (self.scope, &self.root) {
             (Scope::System, _) => Ok(below("etc/systemd/system")),
@@ -51,7 +51,7 @@ impl Manager {
 
     /// Runs `systemctl WORDS -- UNITS`, waits for it and returns its output. With a root directory, only
     /// commands that operate on files work.
-    pub fn tell<'a>(
+    pub fn systemctl<'a>(
         &self,
         words: &[&str],
         units: impl IntoIterator<Item = &'a str>,
@@ -75,16 +75,16 @@ impl Manager {
     /// Disables these units. Their files must still exist, because they tell systemctl where the links are.
     pub fn disable<'a>(&self, units: impl IntoIterator<Item = &'a str>) -> Result<(), Failure> {
         let units: Vec<&str> = units.into_iter().collect();
-        let words: &[&str] = if self.runs() { &["disable", "--no-reload"] } else { &["disable"] };
-        if units.is_empty() { Ok(()) } else { self.tell(words, units).map(drop) }
+        let words: &[&str] = if self.is_running() { &["disable", "--no-reload"] } else { &["disable"] };
+        if units.is_empty() { Ok(()) } else { self.systemctl(words, units).map(drop) }
     }
 
     /// Waits until systemd has no jobs left for these units. Fails after a minute, because a failing unit can be restarted for ever.
-    pub fn settled(&self, units: &[&str]) -> Result<(), Failure> {
+    pub fn wait_for_jobs(&self, units: &[&str]) -> Result<(), Failure> {
         let list = ["list-jobs", "--plain", "--full", "--no-legend", "--no-pager"];
         let is_one = |line: &str| line.split_whitespace().nth(1).is_some_and(|name| units.contains(&name));
         for _ in 0..600 {
-            if !self.tell(&list, units.iter().copied())?.lines().any(is_one) {
+            if !self.systemctl(&list, units.iter().copied())?.lines().any(is_one) {
                 return Ok(());
             }
             std::thread::sleep(Duration::from_millis(100));
@@ -94,25 +94,25 @@ impl Manager {
     }
 
     /// Runs `daemon-reload` if the manager is running.
-    pub fn reload(&self) -> Result<(), Failure> {
-        if self.runs() { self.tell(&["daemon-reload"], []).map(drop) } else { Ok(()) }
+    pub fn daemon_reload(&self) -> Result<(), Failure> {
+        if self.is_running() { self.systemctl(&["daemon-reload"], []).map(drop) } else { Ok(()) }
     }
 }
 
 /// Turns unit names into systemctl patterns, in which a template matches all its instances.
-pub fn loaded(names: &[&str]) -> Vec<String> {
+pub fn unit_patterns(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| name.replace("@.", "@*.")).collect()
 }
 
 /// Returns this host's systemd release, or the oldest supported release if there is none.
-pub fn release() -> Release {
+pub fn host_release() -> Release {
     let out = Command::new("systemctl").arg("--version").output();
     let text = out.map(|out| String::from_utf8_lossy(&out.stdout).into_owned()).unwrap_or_default();
-    release_in(&text).unwrap_or_default()
+    parse_release(&text).unwrap_or_default()
 }
 
 /// Parses a version line such as `systemd 252 (252.39-1~deb12u1)` or `systemd 257~rc1`.
-fn release_in(version: &str) -> Option<Release> {
+fn parse_release(version: &str) -> Option<Release> {
     let number = version.strip_prefix("systemd ")?;
     number.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
@@ -138,9 +138,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_release_of_the_host_is_the_first_number() {
-        let check =
-            |text: &str, release: Option<u32>| assert_eq!(release_in(text), release.map(Release), "{text}");
+    fn the_release_is_the_first_number_of_the_version_line() {
+        let check = |text: &str, release: Option<u32>| {
+            assert_eq!(parse_release(text), release.map(Release), "{text}")
+        };
         check("systemd 252 (252.39-1~deb12u1)\n+PAM", Some(252));
         check("systemd 257~rc1 (257~rc1-4)", Some(257));
         check("systemd 249 (249.11)", None);

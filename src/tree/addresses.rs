@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_asked_as_it_is_meant_or_refused_with_the_right_one() {
+    fn an_address_is_normalized_or_rejected_with_a_suggestion() {
         for (text, expected) in [
             ("127.0.0.1:80", "127.0.0.1:80"),
             ("gas-01.site:8080", "gas-01.site:8080"),

@@ -8,9 +8,9 @@ use std::time::Duration;
 use nix::sys::stat::FileStat;
 use woodward_engine::spec::{self, Exhausted, Kind, Order, Restart, Shutdown, Strategy};
 
+use super::decoded::{DecodedTable, TypedValue};
 use super::environment;
-use super::expand::{Level, Made};
-use super::settings::{Settings, Typed};
+use super::expand::{Level, PlannedChild};
 use super::value::{Table, Value};
 use super::variables::Mode;
 use super::worker::find_program;
@@ -30,15 +30,15 @@ use crate::values::durations;
 pub fn supervisor(
     report: &mut Report,
     written: &Table,
-    settings: &Settings,
+    settings: &DecodedTable,
     spec: &spec::Supervisor,
-    made: &[Made],
+    made: &[PlannedChild],
     level: &Level,
 ) {
     let path = &level.path;
-    let mut alike: BTreeMap<String, (&Made, usize)> = BTreeMap::new();
+    let mut alike: BTreeMap<String, (&PlannedChild, usize)> = BTreeMap::new();
     for made in made.iter().filter(|made| matches!(made.child.kind, Kind::Worker(_))) {
-        if let Some(what) = limit(spec, made, level.otp) {
+        if let Some(what) = restart_limit_warning(spec, made, level.otp) {
             alike.entry(what).and_modify(|(_, more)| *more += 1).or_insert((made, 0));
         }
     }
@@ -72,10 +72,10 @@ pub fn supervisor(
         );
     }
     let own = match settings.get("shutdown") {
-        Some(Typed::Duration(own)) => Some(*own),
+        Some(TypedValue::Duration(own)) => Some(*own),
         _ => None,
     };
-    let sum: Duration = made.iter().filter_map(|made| time(made.child.shutdown)).sum();
+    let sum: Duration = made.iter().filter_map(|made| shutdown_timeout(made.child.shutdown)).sum();
     if let (Some(own), Some(span)) = (own, settings.span("shutdown"))
         && sum > own
         && spec.order == Order::Listed
@@ -87,15 +87,15 @@ pub fn supervisor(
         );
         report.warning(span, message);
     }
-    environment_names(report, written);
+    warn_about_inline_secrets(report, written);
 }
 
-fn time(shutdown: Shutdown) -> Option<Duration> {
+fn shutdown_timeout(shutdown: Shutdown) -> Option<Duration> {
     if let Shutdown::Time(time) = shutdown { Some(time) } else { None }
 }
 
 /// Returns a warning if the child's restart limit can never be exceeded, or is exceeded almost immediately.
-fn limit(spec: &spec::Supervisor, made: &Made, otp: bool) -> Option<String> {
+fn restart_limit_warning(spec: &spec::Supervisor, made: &PlannedChild, otp: bool) -> Option<String> {
     let patience = patience::of(spec, &made.child)?;
     let parks = match &made.child.kind {
         Kind::Worker(spec::Worker { limit: Some(limit), .. }) => limit.exhausted == Exhausted::Park,
@@ -114,8 +114,8 @@ fn limit(spec: &spec::Supervisor, made: &Made, otp: bool) -> Option<String> {
 }
 
 /// Warns about a service.
-pub fn worker(report: &mut Report, own: &Table, settings: &Settings, plan: &WorkerPlan, mode: Mode) {
-    environment_names(report, own);
+pub fn worker(report: &mut Report, own: &Table, settings: &DecodedTable, plan: &WorkerPlan, mode: Mode) {
+    warn_about_inline_secrets(report, own);
     let span = settings.span("command").unwrap_or(own.span);
     let program = plan.command.first().map_or("", String::as_str);
     let shell = command_line::is_shell(program);
@@ -133,7 +133,7 @@ pub fn worker(report: &mut Report, own: &Table, settings: &Settings, plan: &Work
         }
     }
     let listed = own.get("command").and_then(Value::list).unwrap_or_default();
-    let dollar = |value: &&Value| value.text().is_some_and(names_a_variable);
+    let dollar = |value: &&Value| value.text().is_some_and(has_shell_variable);
     let written = listed.first().and_then(Value::text).unwrap_or_default();
     let shell = shell || plan.container.is_some() && command_line::is_shell(written);
     if let Some(element) = listed.iter().find(dollar).filter(|_| !shell) {
@@ -153,17 +153,17 @@ pub fn worker(report: &mut Report, own: &Table, settings: &Settings, plan: &Work
     resources::advise(report, settings, plan);
     sandbox::advise(report, settings, plan, mode == Mode::Template);
     if mode != Mode::Template {
-        host(report, settings, plan);
+        check_host(report, settings, plan);
     }
 }
 
 /// Returns whether `text` contains a `$NAME` that a shell would expand.
-fn names_a_variable(text: &str) -> bool {
+fn has_shell_variable(text: &str) -> bool {
     text.match_indices('$')
         .any(|(at, _)| text[at + 1..].starts_with(|c: char| c.is_ascii_alphabetic() || c == '_'))
 }
 
-fn environment_names(report: &mut Report, table: &Table) {
+fn warn_about_inline_secrets(report: &mut Report, table: &Table) {
     let entries = table.get("environment").and_then(Value::table).map(|table| &table.entries);
     for entry in entries.into_iter().flatten().filter(|entry| environment::is_secret_name(&entry.key)) {
         report
@@ -173,44 +173,44 @@ fn environment_names(report: &mut Report, table: &Table) {
 }
 
 /// Reports the programs, users, groups and directories that the service needs and this host lacks.
-fn host(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
+fn check_host(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     let commands =
         [("command", Some(&plan.command)), ("command_on_restart", plan.command_on_restart.as_ref())];
     for (key, command) in commands {
         let Some(span) = settings.span(key) else { continue };
         let Some(program) = command.and_then(|command| command.first()) else { continue };
         if lacks_program(report, span, plan, program) {
-            report.host(span, format!("program {program} was not found on this host"));
+            report.host_problem(span, format!("program {program} was not found on this host"));
         }
     }
     if let (Some(user), Some(span)) = (&plan.identity.user, settings.span("user"))
         && user.parse::<u32>().is_err()
         && !matches!(accounts::user(user), Ok(Some(_)))
     {
-        report.host(span, format!("user {user} does not exist on this host"));
+        report.host_problem(span, format!("user {user} does not exist on this host"));
     }
     if let (Some(group), Some(span)) = (&plan.identity.group, settings.span("group"))
         && group.parse::<u32>().is_err()
         && !matches!(accounts::group(group), Ok(Some(_)))
     {
-        report.host(span, format!("group {group} does not exist on this host"));
+        report.host_problem(span, format!("group {group} does not exist on this host"));
     }
     if let (Some(dir), Some(span)) = (&plan.working_directory, settings.span("working_directory")) {
         let made = plan.directories.iter().any(|made| Path::new(made).starts_with(dir));
         if !made && lacks(report, span, dir, hang::is_directory) {
-            report.host(span, format!("directory {} does not exist on this host", dir.display()));
+            report.host_problem(span, format!("directory {} does not exist on this host", dir.display()));
         }
     }
     if let Some(span) = settings.span("directories") {
-        plan.directories.iter().for_each(|directory| directory_owner(report, span, plan, directory));
+        plan.directories.iter().for_each(|directory| check_directory_owner(report, span, plan, directory));
     }
 }
 
 /// Warns about an existing directory that the service cannot write to: a start never changes its owner.
-fn directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, directory: &Path) {
+fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, directory: &Path) {
     let stat = match hang::stat(directory) {
         Ok(stat) => stat,
-        Err(error) if hang::is_unanswered(&error) => return unanswered(report, span, directory),
+        Err(error) if hang::is_unanswered(&error) => return report_unresponsive(report, span, directory),
         Err(_) => return,
     };
     // Without `user`, the service runs as the daemon's user, who need not be the one who checks the file.
@@ -223,7 +223,7 @@ fn directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, directory
         let name = |uid: u32| accounts::user_numbered(uid).ok().flatten().map_or(uid.to_string(), |u| u.name);
         let (directory, owner, user) = (directory.display(), name(stat.st_uid), name(user.uid));
         report
-            .host(
+            .host_problem(
                 span,
                 format!("directory {directory} belongs to {owner}, and user {user} cannot write to it"),
             )
@@ -235,7 +235,7 @@ fn directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, directory
 pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -> bool) -> bool {
     match hang::stat(path) {
         Err(error) if hang::is_unanswered(&error) => {
-            unanswered(report, span, path);
+            report_unresponsive(report, span, path);
             false
         }
         found => !found.is_ok_and(|stat| fits(&stat)),
@@ -244,9 +244,9 @@ pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -
 
 /// Like [`lacks`], for a program of a service.
 pub fn lacks_program(report: &mut Report, span: Span, plan: &WorkerPlan, program: &str) -> bool {
-    find_program(plan, program).map_err(|path| unanswered(report, span, &path)) == Ok(None)
+    find_program(plan, program).map_err(|path| report_unresponsive(report, span, &path)) == Ok(None)
 }
 
-fn unanswered(report: &mut Report, span: Span, path: &Path) {
-    report.host(span, format!("cannot check {}: the file system does not respond", path.display()));
+fn report_unresponsive(report: &mut Report, span: Span, path: &Path) {
+    report.host_problem(span, format!("cannot check {}: the file system does not respond", path.display()));
 }

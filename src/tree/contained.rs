@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::advice::{lacks, lacks_program};
-use super::environment::{self, Environment, From};
+use super::decoded::{DecodedTable, TypedValue};
+use super::environment::{self, EnvSource, Environment};
 use super::expand::Reader;
-use super::settings::{Settings, Typed};
 use super::value::Table;
 use super::variables::Variables;
 use crate::diagnostic::Report;
@@ -23,12 +23,12 @@ use crate::plan::programs::{self, DEFAULT_PATH};
 /// The service keys that Docker does not support.
 const NOT_FOR_DOCKER: &[&str] = &["umask", "nice", "listen"];
 /// The `container` keys that crun and runc do not support.
-const NOT_FOR_RUNTIMES: &[&str] = &["ports", "options"];
+const NOT_FOR_OCI_RUNTIMES: &[&str] = &["ports", "options"];
 
 /// Returns the service's container and the environment of its runtime, or `None` if there is no complete
 /// `container` table. `own` is woodward's environment.
 pub fn read(
-    settings: &Settings,
+    settings: &DecodedTable,
     own: &BTreeMap<String, String>,
     environment: &Environment,
 ) -> Option<(Container, Environment)> {
@@ -36,14 +36,16 @@ pub fn read(
     let text = |key| table.text(key);
     let root = text("image").map(Root::Image).or(text("rootfs").map(Root::Directory))?;
     let list = |key| table.strings(key).unwrap_or_default();
-    let named = matches!(settings.get("pass_environment"), Some(Typed::Strings(_)));
+    let named = matches!(settings.get("pass_environment"), Some(TypedValue::Strings(_)));
     let mut engines: Environment = own
         .iter()
         .filter(|(name, _)| !environment::is_private(name))
-        .map(|(name, value)| (name.clone(), (value.clone(), From::Own)))
+        .map(|(name, value)| (name.clone(), (value.clone(), EnvSource::Inherited)))
         .collect();
     let mut variables = Vec::new();
-    for (name, (value, from)) in environment.iter().filter(|(_, (_, from))| named || *from != From::Own) {
+    for (name, (value, from)) in
+        environment.iter().filter(|(_, (_, from))| named || *from != EnvSource::Inherited)
+    {
         // Values are passed through the environment where possible, to keep them out of process listings.
         if is_engines(name) {
             variables.push(format!("{name}={value}"));
@@ -52,10 +54,10 @@ pub fn read(
             engines.insert(name.clone(), (value.clone(), *from));
         }
     }
-    let engine = engine(settings, table, own);
+    let engine = choose_runtime(settings, table, own);
     let mut options = list("options");
     let signal = settings.table("stop").and_then(|stop| stop.get("signal"));
-    if let Some(Typed::Signal(signal)) = signal.filter(|_| !engine.is_runtime()) {
+    if let Some(TypedValue::Signal(signal)) = signal.filter(|_| !engine.is_runtime()) {
         // Without this option, the runtime would use the image's stop signal.
         options.insert(0, format!("--stop-signal={signal}"));
     }
@@ -75,7 +77,7 @@ pub fn read(
 }
 
 /// Returns the configured runtime, or else the first installed one that supports the service's keys.
-fn engine(settings: &Settings, table: &Settings, own: &BTreeMap<String, String>) -> Engine {
+fn choose_runtime(settings: &DecodedTable, table: &DecodedTable, own: &BTreeMap<String, String>) -> Engine {
     let path = own.get("PATH").map_or(DEFAULT_PATH, String::as_str);
     let here = |engine: &Engine| programs::search(engine.name(), path, Path::new(""), None).is_ok();
     let fits = |engine: &Engine| match engine {
@@ -84,16 +86,16 @@ fn engine(settings: &Settings, table: &Settings, own: &BTreeMap<String, String>)
             table.get("rootfs").is_none() && NOT_FOR_DOCKER.iter().all(|key| settings.get(key).is_none())
         }
         Engine::Crun | Engine::Runc => {
-            table.get("image").is_none() && NOT_FOR_RUNTIMES.iter().all(|key| table.get(key).is_none())
+            table.get("image").is_none() && NOT_FOR_OCI_RUNTIMES.iter().all(|key| table.get(key).is_none())
         }
     };
-    let written = table.word("engine").and_then(Engine::of);
+    let written = table.keyword("engine").and_then(Engine::of);
     written.or_else(|| Engine::ALL.into_iter().filter(fits).find(here)).unwrap_or(Engine::Podman)
 }
 
 /// Checks the keys of a service that runs in a container. `own` is the service's table without inherited
 /// keys.
-pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str) {
+pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let (Some(table), Some(span)) = (settings.table("container"), settings.span("container")) else { return };
     let mut refuse = |span: Span, message: &str, hint: &str| {
         vars.report.error(span, format!("{path}: {message}")).hint(hint.to_owned());
@@ -101,7 +103,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
     if let Some(entry) = own.entry("unit") {
         refuse(entry.key_span, "both `container` and `unit` are set", "remove one of the two");
     }
-    let written = table.word("engine").and_then(Engine::of);
+    let written = table.keyword("engine").and_then(Engine::of);
     let at = |key: &str| table.span(key).unwrap_or(span);
     match (table.get("image"), table.get("rootfs")) {
         (None, None) => refuse(
@@ -134,7 +136,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
                 let hint = "set rootfs = \"DIRECTORY\" for a directory with a root file system, or engine = \"podman\" or \"docker\"";
                 refuse(at("image"), &format!("{name} does not support images"), hint);
             }
-            for key in NOT_FOR_RUNTIMES.iter().filter(|key| table.get(key).is_some()) {
+            for key in NOT_FOR_OCI_RUNTIMES.iter().filter(|key| table.get(key).is_some()) {
                 refuse(at(key), &format!("{name} does not support `{key}`"), hint);
             }
             if table.get("network").is_some() && host_network.is_none() {
@@ -178,7 +180,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
             "use ready = { notify = true }, or another probe",
         );
     }
-    let kill = settings.table("stop").and_then(|table| table.word("kill"));
+    let kill = settings.table("stop").and_then(|table| table.keyword("kill"));
     if let (Some(span), Some("group" | "process")) = (inner("stop", "kill"), kill) {
         let hint = "leave it out: the signal goes to the container's first process, and the others are killed when it exits";
         refuse(span, "`stop.kill` of a container must be \"mixed\"", hint);
@@ -194,7 +196,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
 
 /// Rejects Docker containers in a failover group. A node that loses the group kills its processes, but a
 /// Docker container's processes belong to the Docker daemon.
-pub fn stays_on_its_node(reader: &mut Reader, tree: &Table) {
+pub fn reject_docker_in_failover(reader: &mut Reader, tree: &Table) {
     let Some(entry) = tree.entry("failover") else { return };
     let by_docker = |worker: &&WorkerPlan| {
         worker.container.as_ref().is_some_and(|container| container.engine == Engine::Docker)
@@ -210,33 +212,36 @@ pub fn stays_on_its_node(reader: &mut Reader, tree: &Table) {
 
 /// Warns about what the container needs and this host lacks, and about a memory limit that is too low for the
 /// runtime.
-pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
+pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     /// The lowest `memory_max` without a warning. Podman needs about 40 MB while it starts a container.
-    const ENGINES: u64 = 64 << 20;
+    const RUNTIME_MEMORY: u64 = 64 << 20;
     let (Some(container), Some(table)) = (&plan.container, settings.table("container")) else { return };
     let Some(span) = settings.span("container") else { return };
     let at = |key: &str| table.span(key).unwrap_or(span);
     let engine = container.engine.name();
     if lacks_program(report, at("engine"), plan, engine) {
         let message = format!("program {engine} was not found on this host");
-        report.host(at("engine"), message).hint("install it, or choose another `engine`");
+        report.host_problem(at("engine"), message).hint("install it, or choose another `engine`");
     }
     if let Root::Directory(directory) = &container.root
         && lacks(report, at("rootfs"), Path::new(directory), hang::is_directory)
     {
-        report.host(at("rootfs"), format!("directory {directory} does not exist on this host"));
+        report.host_problem(at("rootfs"), format!("directory {directory} does not exist on this host"));
     }
     let sources = container.mounts.iter().filter_map(|mount| mount.split(':').next());
     for source in sources.filter(|source| source.starts_with('/') && plan.before_start.is_empty()) {
         let made = plan.directories.iter().any(|made| made.starts_with(source));
         if !made && lacks(report, at("mounts"), Path::new(source), |_| true) {
-            report.host(at("mounts"), format!("{source} does not exist on this host"));
+            report.host_problem(at("mounts"), format!("{source} does not exist on this host"));
         }
     }
     if let (Some(max), Some(span)) = (plan.resources.memory_max, settings.span("memory_max"))
-        && max < ENGINES
+        && max < RUNTIME_MEMORY
         && !container.engine.is_runtime()
     {
-        report.warning(span, format!("{engine} itself may need more memory than `memory_max` to start the container"));
+        report.warning(
+            span,
+            format!("{engine} itself may need more memory than `memory_max` to start the container"),
+        );
     }
 }

@@ -34,7 +34,7 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
     } else if taken {
         vars.report.error(entry.key_span, format!("the variable `{}` already exists", entry.key));
     }
-    if table.text("id").is_some_and(|id| !uses(id, &entry.key)) {
+    if table.text("id").is_some_and(|id| !uses_variable(id, &entry.key)) {
         let span = table.get("id").map_or(each.span, |id| id.span);
         let id = table.text("id").unwrap_or_default();
         vars.report
@@ -47,7 +47,7 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
     let enclosing = level.items.iter().map(Item::size).sum();
     for (index, (datum, fields)) in item_values(vars, &entry.key, &entry.value, level).into_iter().enumerate()
     {
-        if !vars.produce(each.span, enclosing) {
+        if !vars.count_expanded(each.span, enclosing) {
             break;
         }
         let mut items = level.items.clone();
@@ -58,40 +58,40 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
 }
 
 fn item_values(vars: &mut Variables, name: &str, value: &Value, level: &Level) -> Vec<Row> {
-    let context = Context { items: &level.items, me: None, mode: Mode::Replace };
+    let context = Context { items: &level.items, id_and_path: None, mode: Mode::Replace };
     let plain = |datum| (Some(datum), BTreeMap::new());
     match &value.data {
         Data::List(list) if list.iter().all(|element| element.table().is_some()) => {
             let tables: Vec<&Table> = list.iter().filter_map(Value::table).collect();
-            rows(vars, &tables, &context)
+            table_rows(vars, &tables, &context)
         }
         Data::List(list) => {
-            let list = vars.list(list, &context).unwrap_or_default();
+            let list = vars.expand_list(list, &context).unwrap_or_default();
             list.into_iter().map(|text| plain(Datum::Text(text))).collect()
         }
-        Data::Integer(count) => numbers(vars, *count, value.span),
-        Data::Text(text) => match vars.replace(value.span, text, &context) {
+        Data::Integer(count) => numbered_rows(vars, *count, value.span),
+        Data::Text(text) => match vars.expand(value.span, text, &context) {
             Some(Datum::List(list)) => list.into_iter().map(|text| plain(Datum::Text(text))).collect(),
             Some(Datum::Text(file)) if file.ends_with(".toml") => {
-                inventory(vars, name, &file, value.span, &context)
+                read_inventory(vars, name, &file, value.span, &context)
             }
             Some(datum) => match datum.integer() {
-                Some(count) => numbers(vars, count, value.span),
-                None => no_items(vars, value.span),
+                Some(count) => numbered_rows(vars, count, value.span),
+                None => report_invalid_items(vars, value.span),
             },
             None => Vec::new(),
         },
-        _ => no_items(vars, value.span),
+        _ => report_invalid_items(vars, value.span),
     }
 }
 
-fn no_items(vars: &mut Variables, span: Span) -> Vec<Row> {
+fn report_invalid_items(vars: &mut Variables, span: Span) -> Vec<Row> {
     let allowed = "a list of strings, a list of tables, an integer, \"file.toml\"";
     vars.report.error(span, "`each` cannot repeat over this value").allowed(allowed);
     Vec::new()
 }
 
-fn numbers(vars: &mut Variables, count: i64, span: Span) -> Vec<Row> {
+fn numbered_rows(vars: &mut Variables, count: i64, span: Span) -> Vec<Row> {
     match usize::try_from(count).map(|count| CHILDREN.check(count)) {
         Ok(Ok(())) => return (0..count).map(|n| (Some(Datum::Integer(n)), BTreeMap::new())).collect(),
         Ok(Err(exceeded)) => vars.report.exceeded(Some(span), exceeded),
@@ -103,7 +103,7 @@ fn numbers(vars: &mut Variables, count: i64, span: Span) -> Vec<Row> {
     Vec::new()
 }
 
-fn rows(vars: &mut Variables, tables: &[&Table], context: &Context<'_>) -> Vec<Row> {
+fn table_rows(vars: &mut Variables, tables: &[&Table], context: &Context<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for table in tables {
         let mut fields = BTreeMap::new();
@@ -112,7 +112,7 @@ fn rows(vars: &mut Variables, tables: &[&Table], context: &Context<'_>) -> Vec<R
                 let message = format!("`{}` cannot be the name of a field", entry.key);
                 vars.report.error(entry.key_span, message).allowed("a-z, 0-9, _; not `index`");
             }
-            if let Some(datum) = vars.datum_in(&entry.value, context) {
+            if let Some(datum) = vars.evaluate_in(&entry.value, context) {
                 fields.insert(entry.key.clone(), datum);
             }
         }
@@ -122,27 +122,37 @@ fn rows(vars: &mut Variables, tables: &[&Table], context: &Context<'_>) -> Vec<R
 }
 
 /// Reads the `[[x]]` entries of the file in `each.x = "file.toml"`.
-fn inventory(vars: &mut Variables, name: &str, file: &str, span: Span, context: &Context<'_>) -> Vec<Row> {
+fn read_inventory(
+    vars: &mut Variables,
+    name: &str,
+    file: &str,
+    span: Span,
+    context: &Context<'_>,
+) -> Vec<Row> {
     let source = vars.report.sources.file(span.file);
     let (path, scope) = (relative(&source.dir.join(encoding::to_path(file))), source.scope);
     let Some(table) = layers::read_file(vars, &path, scope, Some(span)) else {
         return Vec::new();
     };
     for entry in table.entries.iter().filter(|entry| entry.key != name) {
-        vars.report
-            .error(entry.key_span, format!("unknown key `{}`: a file for `each` may contain only [[{name}]] entries", entry.key));
+        vars.report.error(
+            entry.key_span,
+            format!("unknown key `{}`: a file for `each` may contain only [[{name}]] entries", entry.key),
+        );
     }
     if !table.has(name) {
         vars.report.error(span, format!("{file} has no [[{name}]]"));
     }
     let tables: Vec<&Table> = table.tables(name).collect();
-    rows(vars, &tables, context)
+    table_rows(vars, &tables, context)
 }
 
 /// Checks that a variable name matches `[a-z][a-z0-9_]*` and is not reserved.
 pub fn check_name(name: &str) -> Result<(), String> {
     if ["tree", "host", "dir", "id", "path", "arg", "env"].contains(&name) {
-        return Err(format!("`{name}` is reserved in ${{}}: it is a built-in variable, so choose another name"));
+        return Err(format!(
+            "`{name}` is reserved in ${{}}: it is a built-in variable, so choose another name"
+        ));
     }
     if is_name(name) { Ok(()) } else { Err(format!("`{name}` cannot be the name of a variable")) }
 }
@@ -154,7 +164,7 @@ fn is_name(name: &str) -> bool {
 }
 
 /// Returns whether `id` refers to the variable `name`.
-fn uses(id: &str, name: &str) -> bool {
+fn uses_variable(id: &str, name: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     id.match_indices(name).any(|(at, _)| {
         id[..at].contains("${") && !id[..at].ends_with(word) && !id[at + name.len()..].starts_with(word)

@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::decode::{self, At};
+use super::decode::{self, Section};
+use super::decoded::TypedValue;
 use super::environment_file;
 use super::keys;
 use super::layers;
-use super::settings::Typed;
 use super::value::{Table, Value};
 use super::variables::{Context, Variables};
 use crate::diagnostic::source::Span;
@@ -26,9 +26,9 @@ use crate::values::encoding;
 
 /// The source of an environment variable.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum From {
+pub enum EnvSource {
     /// The environment of woodward.
-    Own,
+    Inherited,
     /// An `environment` table.
     Table(Span),
     /// An `environment_file`. Its values are never shown.
@@ -36,19 +36,22 @@ pub enum From {
 }
 
 /// The value and source of each variable in an environment, by name.
-pub type Environment = BTreeMap<String, (String, From)>;
+pub type Environment = BTreeMap<String, (String, EnvSource)>;
 
 /// The `environment_file` and `environment` keys of one supervisor or service.
 #[derive(Clone, Debug, Default)]
-pub struct Says {
+pub struct EnvironmentKeys {
     file: Option<Value>,
     table: Option<Value>,
 }
 
-impl Says {
+impl EnvironmentKeys {
     /// Extracts the two keys from the table of a root, supervisor or service.
-    pub fn of(table: &Table) -> Says {
-        Says { file: table.get("environment_file").cloned(), table: table.get("environment").cloned() }
+    pub fn from_table(table: &Table) -> EnvironmentKeys {
+        EnvironmentKeys {
+            file: table.get("environment_file").cloned(),
+            table: table.get("environment").cloned(),
+        }
     }
 }
 
@@ -64,7 +67,7 @@ pub struct Environments {
 #[derive(Debug, Default)]
 struct Contents {
     pairs: Vec<(String, String)>,
-    there: bool,
+    exists: bool,
     plain: bool,
 }
 
@@ -86,49 +89,55 @@ pub fn is_private(name: &str) -> bool {
 
 /// Returns whether a variable describes the user who started woodward. A service with a `user` gets that
 /// user's values instead, at each start.
-pub fn is_of_a_login(name: &str) -> bool {
+pub fn is_login_variable(name: &str) -> bool {
     matches!(name, "HOME" | "USER" | "LOGNAME" | "SHELL")
 }
 
 /// Returns whether a variable names a resource of the session in which woodward was started. Other users must
 /// not use these.
-pub fn is_of_a_session(name: &str) -> bool {
+pub fn is_session_variable(name: &str) -> bool {
     matches!(name, "MAIL" | "DBUS_SESSION_BUS_ADDRESS" | "XDG_RUNTIME_DIR")
         || name.starts_with("XDG_SESSION_")
 }
 
 impl Environments {
     /// Adds the variables that the keys of one supervisor or service define.
-    pub fn add(&mut self, to: &mut Environment, vars: &mut Variables, says: &Says, context: &Context<'_>) {
-        for (name, value, span) in self.of_files(vars, says, context) {
-            to.insert(name, (value, From::File(span)));
+    pub fn add(
+        &mut self,
+        to: &mut Environment,
+        vars: &mut Variables,
+        env_keys: &EnvironmentKeys,
+        context: &Context<'_>,
+    ) {
+        for (name, value, span) in self.variables_from_files(vars, env_keys, context) {
+            to.insert(name, (value, EnvSource::File(span)));
         }
-        let Some(value) = &says.table else { return };
-        let at = At { keys: &[], name: "", around: None };
+        let Some(value) = &env_keys.table else { return };
+        let at = Section { keys: &[], name: "", parent_keys: None };
         let pairs = keys::find(keys::AT_WORKER, "environment")
             .and_then(|key| decode::value(vars, key, value, at, context));
-        if let (Some(Typed::Pairs(pairs)), Some(table)) = (pairs, value.table()) {
+        if let (Some(TypedValue::Pairs(pairs)), Some(table)) = (pairs, value.table()) {
             for (name, value) in pairs {
                 let span = table.get(&name).map_or(table.span, |value| value.span);
-                to.insert(name, (value, From::Table(span)));
+                to.insert(name, (value, EnvSource::Table(span)));
             }
         }
     }
 
     /// Returns the variables from the files in `environment_file`, in order.
-    pub fn of_files(
+    pub fn variables_from_files(
         &mut self,
         vars: &mut Variables,
-        says: &Says,
+        env_keys: &EnvironmentKeys,
         context: &Context<'_>,
     ) -> Vec<(String, String, Span)> {
-        let Some(value) = &says.file else { return Vec::new() };
+        let Some(value) = &env_keys.file else { return Vec::new() };
         let elements = value.list().unwrap_or(std::slice::from_ref(value));
         let mut all = Vec::new();
         for element in elements {
-            for file in vars.list(std::slice::from_ref(element), context).unwrap_or_default() {
-                let contents = self.file(vars, &file, element.span);
-                if !vars.produce(element.span, size(&contents.pairs)) {
+            for file in vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default() {
+                let contents = self.load_file(vars, &file, element.span);
+                if !vars.count_expanded(element.span, size(&contents.pairs)) {
                     return all;
                 }
                 let pairs = contents.pairs.iter();
@@ -140,29 +149,30 @@ impl Environments {
 
     /// Returns the environment files of these levels, each with the variables that another source overrides
     /// in `environment`.
-    pub fn files<'s>(
+    pub fn describe_files<'s>(
         &mut self,
         vars: &mut Variables,
-        levels: impl Iterator<Item = &'s Says>,
+        levels: impl Iterator<Item = &'s EnvironmentKeys>,
         context: &Context<'_>,
         environment: &Environment,
     ) -> Vec<EnvironmentFile> {
         let mut all = Vec::new();
         for value in levels.filter_map(|says| says.file.as_ref()) {
             for element in value.list().unwrap_or(std::slice::from_ref(value)) {
-                for file in vars.list(std::slice::from_ref(element), context).unwrap_or_default() {
-                    let contents = self.file(vars, &file, element.span);
-                    let (name, may_miss) = optional(&file);
+                for file in vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default() {
+                    let contents = self.load_file(vars, &file, element.span);
+                    let (name, may_miss) = split_optional(&file);
                     let dir = &vars.report.sources.file(element.span.file).dir;
-                    let dir = vars.moved.as_ref().map_or_else(|| dir.clone(), |moved| moved.then(dir));
+                    let dir =
+                        vars.relocation.as_ref().map_or_else(|| dir.clone(), |moved| moved.destination(dir));
                     let elsewhere = |(name, _): &&(String, String)| {
-                        environment.get(name).is_some_and(|(_, from)| !matches!(from, From::File(_)))
+                        environment.get(name).is_some_and(|(_, from)| !matches!(from, EnvSource::File(_)))
                     };
                     let overridden = contents.pairs.iter().filter(elsewhere).map(|(name, _)| name.clone());
                     all.push(EnvironmentFile {
                         path: dir.join(encoding::to_path(name)),
                         may_miss,
-                        there: contents.there,
+                        there: contents.exists,
                         plain: contents.plain,
                         overridden: overridden.collect(),
                     });
@@ -184,37 +194,37 @@ impl Environments {
         if !same {
             let pairs = environment.iter().map(|(name, (value, _))| (name.clone(), value.clone()));
             self.last = Arc::new(pairs.collect());
-            vars.produce(span, size(&self.last));
+            vars.count_expanded(span, size(&self.last));
         }
         Arc::clone(&self.last)
     }
 
-    fn file(&mut self, vars: &mut Variables, written: &str, span: Span) -> Rc<Contents> {
-        let (name, may_miss) = optional(written);
+    fn load_file(&mut self, vars: &mut Variables, written: &str, span: Span) -> Rc<Contents> {
+        let (name, may_miss) = split_optional(written);
         let path = vars.report.sources.file(span.file).dir.join(encoding::to_path(name));
-        let path = vars.moved.as_ref().map_or_else(|| path.clone(), |moved| moved.now(&path));
+        let path = vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(&path));
         if let Some(contents) = self.files.get(&path) {
             return Rc::clone(contents);
         }
-        let mut there = true;
+        let mut exists = true;
         let bytes = match vars.read(&path) {
             Ok(bytes) => bytes,
             Err(error) if may_miss && error.kind() == std::io::ErrorKind::NotFound => {
-                there = false;
+                exists = false;
                 Rc::default()
             }
             Err(error) => {
                 let is_missing = error.kind() == std::io::ErrorKind::NotFound;
                 let hint =
                     is_missing.then(|| "put `-` in front of the path if the file is optional".to_owned());
-                let message = format!("cannot read {name}: {}", layers::plain(&error));
+                let message = format!("cannot read {name}: {}", layers::describe_io_error(&error));
                 vars.report.error(span, message).maybe_hint(hint);
                 Rc::default()
             }
         };
-        let pairs = read(vars, &bytes, name, span);
-        warn_if_everybody_may_read(vars, &path, name, &pairs, span);
-        let contents = Rc::new(Contents { pairs, there, plain: is_plain(&bytes) });
+        let pairs = parse_file(vars, &bytes, name, span);
+        warn_if_world_readable(vars, &path, name, &pairs, span);
+        let contents = Rc::new(Contents { pairs, exists, plain: is_plain(&bytes) });
         self.files.insert(path, Rc::clone(&contents));
         contents
     }
@@ -226,7 +236,7 @@ fn size(pairs: &[(String, String)]) -> usize {
 }
 
 /// Splits an `environment_file` entry into its path and whether the file is optional.
-fn optional(written: &str) -> (&str, bool) {
+fn split_optional(written: &str) -> (&str, bool) {
     written.strip_prefix('-').map_or((written, false), |name| (name, true))
 }
 
@@ -256,7 +266,7 @@ pub fn is_secret_name(name: &str) -> bool {
         || crate::secrets::names_a_secret(&name)
 }
 
-fn warn_if_everybody_may_read(
+fn warn_if_world_readable(
     vars: &mut Variables,
     path: &Path,
     name: &str,
@@ -271,7 +281,7 @@ fn warn_if_everybody_may_read(
 }
 
 /// Parses an environment file, and reports its errors and ambiguities. Messages never contain a value.
-fn read(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec<(String, String)> {
+fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec<(String, String)> {
     let own = |name: String, value: Option<String>, vars: &Variables| {
         let value = value.or_else(|| vars.environment.get(&name).cloned())?;
         Some((name, value))
@@ -283,15 +293,15 @@ fn read(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec<(Stri
         },
         Ok(text) => {
             let parsed = environment_file::parse(&text);
-            for (what, lines) in parsed.doubts {
+            for (what, lines) in parsed.ambiguities {
                 let numbers: Vec<String> = lines.iter().map(usize::to_string).collect();
                 let lines = if lines.len() > 1 { "lines" } else { "line" };
                 vars.report.warning(span, format!("{name}, {lines} {}: {what}", numbers.join(", ")));
             }
-            if parsed.wrong.is_empty() {
+            if parsed.errors.is_empty() {
                 return parsed.pairs.into_iter().filter_map(|(name, value)| own(name, value, vars)).collect();
             }
-            parsed.wrong
+            parsed.errors
         }
         Err(wrong) => vec![wrong.to_owned()],
     };
@@ -321,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_everybody_reads_alike_is_plain() {
+    fn a_file_without_ambiguous_syntax_is_plain() {
         for text in ["", "A=1\n# c'\n\nB=x y #z\nC='a \"b'\nD=\"e f\"\n"] {
             assert!(is_plain(text.as_bytes()), "{text}");
         }
@@ -331,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_env_writes_with_zeros_is_read() {
+    fn nul_separated_output_of_env_is_parsed() {
         let expected = vec![pair("A", "1"), pair("B", "x\ny")];
         assert_eq!(nul_separated("A=1\0B=x\ny\0"), Ok(expected));
     }

@@ -12,28 +12,28 @@ pub struct Parsed {
     /// The variables in order. A value of `None` means the value from woodward's own environment.
     pub pairs: Vec<(String, Option<String>)>,
     /// The errors on all lines.
-    pub wrong: Vec<String>,
+    pub errors: Vec<String>,
     /// Warnings about syntax that other parsers read differently, each with its line numbers.
-    pub doubts: BTreeMap<&'static str, Vec<usize>>,
+    pub ambiguities: BTreeMap<&'static str, Vec<usize>>,
 }
 
 const HASH: &str = "` #` is part of the value, as in docker and systemd; compose starts a comment there. Quote the value to make all agree";
 const DOLLAR: &str = "`$` is kept, as in docker and systemd; compose substitutes a variable. Use single quotes to make systemd and compose agree";
 const BACKSLASH: &str = "backslashes are kept, as in docker and compose; systemd removes them. Use single quotes to make systemd and compose agree";
 const ESCAPE: &str = "`\\n` and `\\t` in double quotes become a line break and a tab, as in compose; systemd keeps them unchanged";
-const GOES_ON: &str =
+const CONTINUATION: &str =
     "the trailing backslash is kept, because the next line sets a variable; systemd would join the lines";
-const BEHIND: &str = "text after the closing quote is ignored; systemd includes it";
+const TRAILING_TEXT: &str = "text after the closing quote is ignored; systemd includes it";
 const NO_VARIABLE: &str = "the line has no `=` and is ignored, as in docker and systemd";
-const INNER: &str = "only the outer quotes are removed; systemd also removes the inner ones";
+const INNER_QUOTES: &str = "only the outer quotes are removed; systemd also removes the inner ones";
 
 /// Parses the text of an environment file.
 pub fn parse(text: &str) -> Parsed {
-    let mut reader = Reader { text, at: 0, parsed: Parsed::default(), counted: (0, 1) };
+    let mut reader = Parser { text, at: 0, parsed: Parsed::default(), counted: (0, 1) };
     while reader.at < text.len() {
-        if let Err(wrong) = reader.entry() {
-            reader.parsed.wrong.push(wrong);
-            if ERRORS.check(reader.parsed.wrong.len()).is_err() {
+        if let Err(wrong) = reader.parse_entry() {
+            reader.parsed.errors.push(wrong);
+            if ERRORS.check(reader.parsed.errors.len()).is_err() {
                 break;
             }
         }
@@ -41,7 +41,7 @@ pub fn parse(text: &str) -> Parsed {
     reader.parsed
 }
 
-struct Reader<'t> {
+struct Parser<'t> {
     text: &'t str,
     at: usize,
     parsed: Parsed,
@@ -49,13 +49,13 @@ struct Reader<'t> {
     counted: (usize, usize),
 }
 
-impl<'t> Reader<'t> {
+impl<'t> Parser<'t> {
     /// Parses the next entry, which spans several lines if it has an open quote or a trailing backslash.
-    fn entry(&mut self) -> Result<(), String> {
+    fn parse_entry(&mut self) -> Result<(), String> {
         let number = self.counted.1 + self.text[self.counted.0..self.at].matches('\n').count();
         self.counted = (self.at, number);
         let wrong = |what: &str| Err(format!("line {number}: {what}"));
-        let line = self.line();
+        let line = self.next_line();
         let Some(assignment) = assignment(line) else { return Ok(()) };
         let Some((name, value)) = assignment.split_once('=') else {
             if !is_name(assignment) {
@@ -64,7 +64,7 @@ impl<'t> Reader<'t> {
             if is_plain_name(assignment) {
                 self.parsed.pairs.push((assignment.to_owned(), None));
             } else {
-                self.doubt(NO_VARIABLE, number);
+                self.note_ambiguity(NO_VARIABLE, number);
             }
             return Ok(());
         };
@@ -75,33 +75,33 @@ impl<'t> Reader<'t> {
         let value = value.trim_start();
         let from = value.as_ptr() as usize - self.text.as_ptr() as usize;
         let value = match value.chars().next() {
-            Some(quote @ ('"' | '\'')) => match self.quoted(number, from, quote) {
+            Some(quote @ ('"' | '\'')) => match self.parse_quoted(number, from, quote) {
                 Ok(value) => value,
                 Err(what) => return wrong(what),
             },
-            _ => self.bare(number, value.trim_end()),
+            _ => self.parse_unquoted(number, value.trim_end()),
         };
         self.parsed.pairs.push((name.to_owned(), Some(value)));
         Ok(())
     }
 
     /// Consumes the next line and returns it without its line ending.
-    fn line(&mut self) -> &'t str {
+    fn next_line(&mut self) -> &'t str {
         let rest = &self.text[self.at..];
         let end = rest.find('\n').unwrap_or(rest.len());
         self.at = (self.at + end + 1).min(self.text.len());
         rest[..end].trim_end_matches('\r')
     }
 
-    fn doubt(&mut self, what: &'static str, line: usize) {
-        let lines = self.parsed.doubts.entry(what).or_default();
+    fn note_ambiguity(&mut self, what: &'static str, line: usize) {
+        let lines = self.parsed.ambiguities.entry(what).or_default();
         if lines.last() != Some(&line) {
             lines.push(line);
         }
     }
 
     /// Parses an unquoted value, starting with its `first` line.
-    fn bare(&mut self, number: usize, first: &str) -> String {
+    fn parse_unquoted(&mut self, number: usize, first: &str) -> String {
         let mut value = first.to_owned();
         while value.ends_with('\\') && !value.ends_with("\\\\") && self.at < self.text.len() {
             let next = &self.text[self.at..];
@@ -109,29 +109,29 @@ impl<'t> Reader<'t> {
             if assignment(next)
                 .is_none_or(|next| next.split_once('=').is_some_and(|(name, _)| is_plain_name(name.trim())))
             {
-                self.doubt(GOES_ON, number);
+                self.note_ambiguity(CONTINUATION, number);
                 break;
             }
             value.pop();
-            value += self.line().trim_end();
+            value += self.next_line().trim_end();
         }
         if value.contains(" #") || value.contains("\t#") {
-            self.doubt(HASH, number);
+            self.note_ambiguity(HASH, number);
         }
         if value.trim_end_matches('\\').contains('\\') {
-            self.doubt(BACKSLASH, number);
+            self.note_ambiguity(BACKSLASH, number);
         }
         if has_variable(&value) {
-            self.doubt(DOLLAR, number);
+            self.note_ambiguity(DOLLAR, number);
         }
         value
     }
 
     /// Parses a value whose opening quote is at offset `from`.
-    fn quoted(&mut self, number: usize, from: usize, quote: char) -> Result<String, &'static str> {
+    fn parse_quoted(&mut self, number: usize, from: usize, quote: char) -> Result<String, &'static str> {
         const OPEN: &str = "a quote is never closed";
         let (value, end) = match quote {
-            '"' => self.double(number, from + 1).ok_or(OPEN)?,
+            '"' => self.parse_double_quoted(number, from + 1).ok_or(OPEN)?,
             _ => {
                 let inner = &self.text[from + 1..];
                 let end = inner.find('\'').ok_or(OPEN)?;
@@ -146,25 +146,25 @@ impl<'t> Reader<'t> {
                 return Err("a quote that opens here closes on a later line, with more text after it");
             }
             if let Some(inner) = behind.strip_suffix('\'').filter(|_| quote == '\'') {
-                self.doubt(INNER, number);
+                self.note_ambiguity(INNER_QUOTES, number);
                 return Ok(format!("{value}'{inner}"));
             }
-            self.doubt(BEHIND, number);
+            self.note_ambiguity(TRAILING_TEXT, number);
         }
         self.at = end;
-        self.line();
+        self.next_line();
         Ok(value)
     }
 
     /// Parses the text inside double quotes, and returns it with the offset after the closing quote.
-    fn double(&mut self, number: usize, from: usize) -> Option<(String, usize)> {
+    fn parse_double_quoted(&mut self, number: usize, from: usize) -> Option<(String, usize)> {
         let mut out = String::new();
         let mut chars = self.text[from..].char_indices().peekable();
         while let Some((at, c)) = chars.next() {
             match c {
                 '"' => {
                     if has_variable(&self.text[from..from + at]) {
-                        self.doubt(DOLLAR, number);
+                        self.note_ambiguity(DOLLAR, number);
                     }
                     return Some((out, from + at + 1));
                 }
@@ -177,7 +177,7 @@ impl<'t> Reader<'t> {
                             [('n', '\n'), ('t', '\t'), ('r', '\r')].iter().find(|(letter, _)| *letter == c);
                         match meant {
                             Some((_, meant)) => {
-                                self.doubt(ESCAPE, number);
+                                self.note_ambiguity(ESCAPE, number);
                                 out.push(*meant);
                             }
                             None => out.extend(['\\', c]),
@@ -223,12 +223,12 @@ mod tests {
 
     fn pairs(text: &str) -> Vec<(String, String)> {
         let parsed = parse(text);
-        assert_eq!(parsed.wrong, [""; 0], "{text}");
+        assert_eq!(parsed.errors, [""; 0], "{text}");
         parsed.pairs.into_iter().map(|(name, value)| (name, value.unwrap_or("(own)".to_owned()))).collect()
     }
 
     #[test]
-    fn a_file_is_read_as_most_read_it() {
+    fn common_environment_file_syntax_is_parsed() {
         for (text, expected) in [
             ("# c\n; c\n\nA=1\r\nB = x y \n", &[("A", "1"), ("B", "x y")][..]),
             (" export A=\"x y\\n\"\nC='$D'\nE=\n", &[("A", "x y\n"), ("C", "$D"), ("E", "")]),
@@ -255,16 +255,16 @@ mod tests {
     }
 
     #[test]
-    fn everything_wrong_is_said_without_a_value() {
+    fn every_error_is_reported_without_revealing_a_value() {
         let parsed = parse("A=secret\nno sense\n- B=1\nC=\"x");
         let expected =
             ["line 2: no `=`", "line 3: no variable name before `=`", "line 4: a quote is never closed"];
-        assert_eq!(parsed.wrong, expected);
+        assert_eq!(parsed.errors, expected);
     }
 
     #[test]
-    fn what_others_read_differently_is_a_doubt() {
-        let doubts = |text: &str| parse(text).doubts.into_keys().collect::<Vec<_>>();
+    fn syntax_that_other_parsers_read_differently_produces_a_warning() {
+        let doubts = |text: &str| parse(text).ambiguities.into_keys().collect::<Vec<_>>();
         assert_eq!(doubts("A=1\nB='$C #\\'\nC=\"x #\"\nD=a#b\nE=5$\n"), [""; 0]);
         for (text, doubt) in [
             ("A=b #c", HASH),
@@ -272,13 +272,13 @@ mod tests {
             ("A=\"${B}\"", DOLLAR),
             ("A=a\\b", BACKSLASH),
             ("A=\"a\\nb\"", ESCAPE),
-            ("A=a\\\nB=1", GOES_ON),
-            ("A=\"a\" b", BEHIND),
-            ("A='a'b'", INNER),
+            ("A=a\\\nB=1", CONTINUATION),
+            ("A=\"a\" b", TRAILING_TEXT),
+            ("A='a'b'", INNER_QUOTES),
             ("A=-a \\\\\n-b", NO_VARIABLE),
         ] {
             assert_eq!(doubts(text), [doubt], "{text}");
         }
-        assert_eq!(parse("A=$B\n\nC=$D").doubts[DOLLAR], [1, 3]);
+        assert_eq!(parse("A=$B\n\nC=$D").ambiguities[DOLLAR], [1, 3]);
     }
 }

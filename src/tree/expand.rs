@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use woodward_engine::event::Key;
 use woodward_engine::spec::{self, Children, Kind};
 
-use super::decode::{self, At};
-use super::environment::{Environments, Says};
+use super::decode::{self, Section};
+use super::decoded::{DecodedTable, TypedValue};
+use super::environment::{EnvironmentKeys, Environments};
 use super::keys;
 use super::layers;
-use super::settings::{Settings, Typed};
 use super::value::{Data, Table, Value};
 use super::variables::{Context, Datum, Item, Mode, Origin, Variable, Variables};
 use super::written_keys::{self, WrittenKey};
@@ -57,13 +57,13 @@ pub struct Level {
     /// The merged `[defaults]` for services.
     pub defaults: Table,
     /// The environment keys of each supervisor, from the root down.
-    pub environments: Vec<Says>,
+    pub environments: Vec<EnvironmentKeys>,
     /// Whether `semantics = "otp"` is in effect.
     pub otp: bool,
 }
 
 /// A planned child, with the positions that diagnostics about siblings need.
-pub struct Made {
+pub struct PlannedChild {
     /// The engine's specification of the child.
     pub child: spec::Child,
     /// The full path.
@@ -112,24 +112,24 @@ impl Reader {
     /// it has used much time or memory. If a limit is exceeded, the report is stopped.
     pub fn check_size(&mut self, root: &Table, level: &Level) {
         let mut trial = Reader::new(self.vars.clone(), BTreeMap::new());
-        trial.walk(root, level);
+        trial.count_children(root, level);
         if trial.vars.report.is_stopped() {
             self.vars = trial.vars;
         }
     }
 
-    fn walk(&mut self, written: &Table, level: &Level) {
+    fn count_children(&mut self, written: &Table, level: &Level) {
         for occurrence in self.all_occurrences(written, level) {
             if self.vars.report.is_stopped() {
                 return;
             }
             let path = format!("{}/{}", level.path, occurrence.id);
-            if rules::is_worker(&occurrence.table) || self.left_out(&occurrence, &path).is_some() {
+            if rules::is_worker(&occurrence.table) || self.exclusion_reason(&occurrence, &path).is_some() {
                 continue;
             }
             let level = Level { path, items: occurrence.items, ..level.clone() };
-            let Some(table) = self.included(occurrence.table, &level) else { continue };
-            self.walk(&table, &level);
+            let Some(table) = self.resolve_include(occurrence.table, &level) else { continue };
+            self.count_children(&table, &level);
             if table.has("include") {
                 self.including.pop();
             }
@@ -137,13 +137,18 @@ impl Reader {
     }
 
     /// Plans a supervisor and everything below it. Any `include` must already be merged into `written`.
-    pub fn supervisor(&mut self, written: &Table, settings: &Settings, level: &Level) -> spec::Supervisor {
+    pub fn supervisor(
+        &mut self,
+        written: &Table,
+        settings: &DecodedTable,
+        level: &Level,
+    ) -> spec::Supervisor {
         let mut inner = level.clone();
         if let Some(defaults) = written.get("defaults").and_then(Value::table) {
             layers::merge(&mut inner.defaults, defaults.clone());
         }
-        inner.environments.push(Says::of(written));
-        inner.otp = settings.word("semantics").map_or(level.otp, |word| word == "otp");
+        inner.environments.push(EnvironmentKeys::from_table(written));
+        inner.otp = settings.keyword("semantics").map_or(level.otp, |word| word == "otp");
         let path = level.path.clone();
         self.supervisors
             .push(SupervisorPlan { path: path.clone(), description: settings.text("description") });
@@ -157,8 +162,8 @@ impl Reader {
             return spec;
         }
         let before = self.left_out.len();
-        let mut made = self.children(written, &inner);
-        rules::siblings(self, &spec, &path, &mut made, before);
+        let mut made = self.plan_children(written, &inner);
+        rules::check_siblings(self, &spec, &path, &mut made, before);
         advice::supervisor(&mut self.vars.report, written, settings, &spec, &made, &inner);
         let mut children: Vec<_> = made.into_iter().map(|made| made.child).collect();
         children.shrink_to_fit();
@@ -167,8 +172,8 @@ impl Reader {
     }
 
     fn template(&mut self, table: &Table, level: &Level) -> Option<spec::Child> {
-        let context = Context { items: &level.items, me: None, mode: Mode::Replace };
-        let (id, _) = self.id_of(table, &context, &level.path)?;
+        let context = Context { items: &level.items, id_and_path: None, mode: Mode::Replace };
+        let (id, _) = self.child_id(table, &context, &level.path)?;
         Some(worker::worker(self, table, &id, level, Mode::Template).0)
     }
 
@@ -199,7 +204,7 @@ impl Reader {
     }
 
     /// Plans the children of a supervisor.
-    fn children(&mut self, written: &Table, level: &Level) -> Vec<Made> {
+    fn plan_children(&mut self, written: &Table, level: &Level) -> Vec<PlannedChild> {
         let mut ids = BTreeMap::new();
         let mut made = Vec::new();
         for occurrence in self.all_occurrences(written, level) {
@@ -209,8 +214,9 @@ impl Reader {
             let path = format!("{}/{}", level.path, occurrence.id);
             if let Some(first) = ids.insert(occurrence.id.clone(), occurrence.id_span) {
                 let line = self.report().sources.place(first).line;
-                let hint =
-                    (first == occurrence.id_span).then(|| "make the items of `each` distinct, so that each child gets its own id".to_owned());
+                let hint = (first == occurrence.id_span).then(|| {
+                    "make the items of `each` distinct, so that each child gets its own id".to_owned()
+                });
                 self.report()
                     .error(
                         occurrence.id_span,
@@ -219,19 +225,19 @@ impl Reader {
                     .maybe_hint(hint);
                 continue;
             }
-            if let Some(reason) = self.left_out(&occurrence, &path) {
+            if let Some(reason) = self.exclusion_reason(&occurrence, &path) {
                 self.left_out.push(LeftOut { path, reason });
                 continue;
             }
-            made.extend(self.child(occurrence, path, level));
+            made.extend(self.plan_child(occurrence, path, level));
         }
         made
     }
 
-    fn child(&mut self, occurrence: Occurrence, path: String, level: &Level) -> Option<Made> {
+    fn plan_child(&mut self, occurrence: Occurrence, path: String, level: &Level) -> Option<PlannedChild> {
         let mut level = Level { items: occurrence.items, ..level.clone() };
         let id = occurrence.id;
-        let made = |child, after| Made { child, path: path.clone(), span: occurrence.id_span, after };
+        let made = |child, after| PlannedChild { child, path: path.clone(), span: occurrence.id_span, after };
         if rules::is_worker(&occurrence.table) {
             let (mut child, after) = worker::worker(self, &occurrence.table, &id, &level, Mode::Replace);
             if let Kind::Worker(worker) = &mut child.kind {
@@ -240,13 +246,13 @@ impl Reader {
             return Some(made(child, after));
         }
         level.path = path.clone();
-        let table = self.included(occurrence.table, &level)?;
-        let context = Context { items: &level.items, me: Some((&id, &path)), mode: Mode::Replace };
-        let at = At { keys: keys::AT_INNER, name: &path, around: None };
+        let table = self.resolve_include(occurrence.table, &level)?;
+        let context = Context { items: &level.items, id_and_path: Some((&id, &path)), mode: Mode::Replace };
+        let at = Section { keys: keys::AT_INNER, name: &path, parent_keys: None };
         let settings = decode::table(&mut self.vars, &table, at, &context);
-        written_keys::say(self, &path, &settings, keys::AT_INNER, level.otp);
+        written_keys::record_keys(self, &path, &settings, keys::AT_INNER, level.otp);
         let mut child = supervisor::child(&id, &settings);
-        let after = worker::after_of(&mut self.vars, &table, &context);
+        let after = worker::read_after(&mut self.vars, &table, &context);
         child.kind = Kind::Supervisor(self.supervisor(&table, &settings, &level));
         if table.has("include") {
             self.including.pop();
@@ -256,23 +262,23 @@ impl Reader {
 
     /// Loads the file that `include` names, and merges the keys of `written` over it. A table without
     /// `include` is returned unchanged.
-    fn included(&mut self, written: Table, level: &Level) -> Option<Table> {
+    fn resolve_include(&mut self, written: Table, level: &Level) -> Option<Table> {
         let Some(include) = written.get("include").cloned() else { return Some(written) };
-        let context = Context { items: &level.items, me: None, mode: Mode::Replace };
+        let context = Context { items: &level.items, id_and_path: None, mode: Mode::Replace };
         let Data::Text(name) = &include.data else { return None };
-        let name = self.vars.text(include.span, name, &context)?;
+        let name = self.vars.expand_to_string(include.span, name, &context)?;
         let path = self.vars.report.sources.file(include.span.file).dir.join(encoding::to_path(&name));
-        let path = self.vars.moved.as_ref().map_or_else(|| path.clone(), |moved| moved.now(&path));
+        let path = self.vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(&path));
         let path = self.vars.files.itself(&path);
         if self.including.contains(&path) {
             self.report().error(include.span, format!("{name} includes itself"));
             return None;
         }
-        let scope = self.vars.scope();
+        let scope = self.vars.new_scope();
         let shown = relative(&path);
         let mut tree = layers::read_tree(&mut self.vars, &shown, scope, Some(include.span))?;
         self.including.push(path);
-        rules::shape(&mut self.vars, &tree, keys::AT_ROOT, &level.path);
+        rules::check_as_written(&mut self.vars, &tree, keys::AT_ROOT, &level.path);
         self.declare(scope, &tree);
         for entry in
             written.get("vars").and_then(Value::table).map(|vars| &vars.entries).into_iter().flatten()
@@ -284,12 +290,12 @@ impl Reader {
                 let message = format!("{name} has no variable `{}`", entry.key);
                 self.report().error(entry.key_span, message).maybe_hint(hint);
             }
-            if let Some(datum) = self.vars.datum_in(&entry.value, &context) {
+            if let Some(datum) = self.vars.evaluate_in(&entry.value, &context) {
                 let origin = Origin::File(entry.value.span);
                 self.vars.set(scope, &entry.key, Variable { datum, origin });
             }
         }
-        self.vars.compute(scope);
+        self.vars.evaluate_scope(scope);
         for gone in ["id", "exhausted", "failover", "vars"] {
             tree.take(gone);
         }
@@ -302,7 +308,7 @@ impl Reader {
     /// Declares the `[vars]` of a file in that file's scope.
     pub fn declare(&mut self, scope: usize, tree: &Table) {
         let Some(table) = tree.get("vars").and_then(Value::table) else { return };
-        decode::below_a_table(&mut self.vars, table, keys::AT_ROOT);
+        decode::report_misplaced_keys(&mut self.vars, table, keys::AT_ROOT);
         for entry in &table.entries {
             if let Err(message) = each::check_name(&entry.key) {
                 self.report().error(entry.key_span, message).allowed("a-z, 0-9, _; starting with a letter");
@@ -333,39 +339,39 @@ impl Reader {
         if let Err(exceeded) = CHILDREN.add(&mut self.children, items.len()) {
             self.report().exceeded(Some(table.span), exceeded);
         }
-        if !self.vars.produce(table.span, table.size().saturating_mul(items.len())) {
+        if !self.vars.count_expanded(table.span, table.size().saturating_mul(items.len())) {
             return occurrences;
         }
         for items in items {
-            let context = Context { items: &items, me: None, mode: Mode::Replace };
-            if let Some((id, id_span)) = self.id_of(table, &context, &level.path) {
+            let context = Context { items: &items, id_and_path: None, mode: Mode::Replace };
+            if let Some((id, id_span)) = self.child_id(table, &context, &level.path) {
                 occurrences.push(Occurrence { table: table.clone(), items, id, id_span, pool });
             }
         }
         occurrences
     }
 
-    fn id_of(&mut self, table: &Table, context: &Context<'_>, parent: &str) -> Option<(String, Span)> {
+    fn child_id(&mut self, table: &Table, context: &Context<'_>, parent: &str) -> Option<(String, Span)> {
         let Some(value) = table.get("id") else {
             self.report().error(table.span, format!("a child of {parent} has no `id`"));
             return None;
         };
         let key = keys::find(keys::AT_WORKER, "id")?;
-        let at = At { keys: keys::AT_WORKER, name: parent, around: None };
+        let at = Section { keys: keys::AT_WORKER, name: parent, parent_keys: None };
         match decode::value(&mut self.vars, key, value, at, context)? {
-            Typed::Text(id) => Some((id, value.span)),
+            TypedValue::Text(id) => Some((id, value.span)),
             _ => None,
         }
     }
 
     /// Returns why `enabled` or `only` excludes a child, or `None` if it is included.
-    fn left_out(&mut self, occurrence: &Occurrence, path: &str) -> Option<String> {
-        let me = Some((occurrence.id.as_str(), path));
-        let context = Context { items: &occurrence.items, me, mode: Mode::Replace };
+    fn exclusion_reason(&mut self, occurrence: &Occurrence, path: &str) -> Option<String> {
+        let id_and_path = Some((occurrence.id.as_str(), path));
+        let context = Context { items: &occurrence.items, id_and_path, mode: Mode::Replace };
         if let Some(value) = occurrence.table.get("enabled") {
-            let at = At { keys: keys::AT_WORKER, name: path, around: None };
+            let at = Section { keys: keys::AT_WORKER, name: path, parent_keys: None };
             let key = keys::find(keys::AT_WORKER, "enabled")?;
-            if decode::value(&mut self.vars, key, value, at, &context) == Some(Typed::Boolean(false)) {
+            if decode::value(&mut self.vars, key, value, at, &context) == Some(TypedValue::Boolean(false)) {
                 return Some("enabled = false".to_owned());
             }
         }
@@ -376,15 +382,23 @@ impl Reader {
         };
         rules::conditions(table, "")
             .into_iter()
-            .find_map(|(name, span, wanted)| self.differs(&name, span, wanted, &context))
+            .find_map(|(name, span, wanted)| self.unmet_condition(&name, span, wanted, &context))
     }
 
     /// Returns `name = value` if the variable has none of the wanted values.
-    fn differs(&mut self, name: &str, span: Span, wanted: &Value, context: &Context<'_>) -> Option<String> {
-        let actual = self.vars.replace(span, &format!("${{{name}}}"), context)?;
+    fn unmet_condition(
+        &mut self,
+        name: &str,
+        span: Span,
+        wanted: &Value,
+        context: &Context<'_>,
+    ) -> Option<String> {
+        let actual = self.vars.expand(span, &format!("${{{name}}}"), context)?;
         let wanted: Vec<Datum> = match &wanted.data {
-            Data::List(list) => list.iter().filter_map(|value| self.vars.datum_in(value, context)).collect(),
-            _ => self.vars.datum_in(wanted, context).into_iter().collect(),
+            Data::List(list) => {
+                list.iter().filter_map(|value| self.vars.evaluate_in(value, context)).collect()
+            }
+            _ => self.vars.evaluate_in(wanted, context).into_iter().collect(),
         };
         let fits = wanted.iter().any(|wanted| wanted.to_string() == actual.to_string());
         (!fits).then(|| format!("{name} = {actual:#}"))

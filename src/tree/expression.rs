@@ -21,7 +21,7 @@ pub enum Expression {
 
 /// A syntax error in an expression.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Wrong {
+pub struct SyntaxError {
     /// The byte range of the error in the text.
     pub range: Range<usize>,
     /// The error message.
@@ -29,12 +29,12 @@ pub struct Wrong {
 }
 
 /// Parses the text between the braces.
-pub fn parse(text: &str) -> Result<Expression, Wrong> {
+pub fn parse(text: &str) -> Result<Expression, SyntaxError> {
     let mut parser = Parser { text, at: 0, operands: 0 };
     let expression = parser.sum()?;
     match parser.peek() {
         None => Ok(expression),
-        Some(c) => Err(parser.wrong(format!("`{c}` is not expected here"))),
+        Some(c) => Err(parser.error(format!("`{c}` is not expected here"))),
     }
 }
 
@@ -61,8 +61,8 @@ struct Parser<'t> {
 }
 
 impl Parser<'_> {
-    fn sum(&mut self) -> Result<Expression, Wrong> {
-        let start = self.skip();
+    fn sum(&mut self) -> Result<Expression, SyntaxError> {
+        let start = self.skip_whitespace();
         let mut left = self.product()?;
         while let Some(operator @ ('+' | '-')) = self.peek() {
             self.at += 1;
@@ -72,8 +72,8 @@ impl Parser<'_> {
         Ok(left)
     }
 
-    fn product(&mut self) -> Result<Expression, Wrong> {
-        let start = self.skip();
+    fn product(&mut self) -> Result<Expression, SyntaxError> {
+        let start = self.skip_whitespace();
         let mut left = self.atom()?;
         while let Some(operator @ ('*' | '/' | '%')) = self.peek() {
             self.at += 1;
@@ -83,64 +83,63 @@ impl Parser<'_> {
         Ok(left)
     }
 
-    fn atom(&mut self) -> Result<Expression, Wrong> {
-        NESTING.add(&mut self.operands, 1).map_err(|exceeded| self.wrong(exceeded))?;
-        let atom =
-            match self.peek() {
-                None => return Err(self.wrong("a name or a number is missing")),
-                Some('-') => {
-                    self.at += 1;
-                    Expression::Minus(Box::new(self.atom()?))
+    fn atom(&mut self) -> Result<Expression, SyntaxError> {
+        NESTING.add(&mut self.operands, 1).map_err(|exceeded| self.error(exceeded))?;
+        let atom = match self.peek() {
+            None => return Err(self.error("a name or a number is missing")),
+            Some('-') => {
+                self.at += 1;
+                Expression::Minus(Box::new(self.atom()?))
+            }
+            Some('(') => {
+                self.at += 1;
+                let inner = self.sum()?;
+                if self.peek() != Some(')') {
+                    return Err(self.error("a `)` is missing"));
                 }
-                Some('(') => {
-                    self.at += 1;
-                    let inner = self.sum()?;
-                    if self.peek() != Some(')') {
-                        return Err(self.wrong("a `)` is missing"));
-                    }
-                    self.at += 1;
-                    inner
-                }
-                Some(c) if c.is_ascii_digit() => {
-                    let range = self.while_(|c| c.is_ascii_alphanumeric() || c == '_');
-                    let digits = &self.text[range.clone()];
-                    let number = digits.parse();
-                    Expression::Number(number.map_err(|_| Wrong {
-                        message: format!("`{digits}` is not a 64-bit integer"),
-                        range,
-                    })?)
-                }
-                Some(c) if c.is_ascii_alphabetic() || c == '_' => {
-                    let range = self.while_(|c| c.is_ascii_alphanumeric() || c == '_' || c == '.');
-                    Expression::Name(self.text[range.clone()].to_owned(), range)
-                }
-                Some(c) => return Err(self.wrong(format!("`{c}` is not expected here"))),
-            };
+                self.at += 1;
+                inner
+            }
+            Some(c) if c.is_ascii_digit() => {
+                let range = self.take_while(|c| c.is_ascii_alphanumeric() || c == '_');
+                let digits = &self.text[range.clone()];
+                let number = digits.parse();
+                Expression::Number(number.map_err(|_| SyntaxError {
+                    message: format!("`{digits}` is not a 64-bit integer"),
+                    range,
+                })?)
+            }
+            Some(c) if c.is_ascii_alphabetic() || c == '_' => {
+                let range = self.take_while(|c| c.is_ascii_alphanumeric() || c == '_' || c == '.');
+                Expression::Name(self.text[range.clone()].to_owned(), range)
+            }
+            Some(c) => return Err(self.error(format!("`{c}` is not expected here"))),
+        };
         Ok(atom)
     }
 
     /// Skips whitespace and returns the offset of the next token.
-    fn skip(&mut self) -> usize {
+    fn skip_whitespace(&mut self) -> usize {
         let rest = &self.text[self.at..];
         self.at += rest.len() - rest.trim_start().len();
         self.at
     }
 
     fn peek(&mut self) -> Option<char> {
-        self.skip();
+        self.skip_whitespace();
         self.text[self.at..].chars().next()
     }
 
-    fn while_(&mut self, fits: impl Fn(char) -> bool) -> Range<usize> {
+    fn take_while(&mut self, fits: impl Fn(char) -> bool) -> Range<usize> {
         let start = self.at;
         let rest = &self.text[start..];
         self.at += rest.find(|c| !fits(c)).unwrap_or(rest.len());
         start..self.at
     }
 
-    fn wrong(&self, message: impl Into<String>) -> Wrong {
+    fn error(&self, message: impl Into<String>) -> SyntaxError {
         let width = self.text[self.at..].chars().next().map_or(0, char::len_utf8);
-        Wrong { range: self.at..self.at + width, message: message.into() }
+        SyntaxError { range: self.at..self.at + width, message: message.into() }
     }
 }
 
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn integers_names_and_operators() {
+    fn arithmetic_is_evaluated_and_malformed_expressions_are_rejected() {
         assert_eq!(value("3000 + 100 * instance + 5"), Ok(3205));
         assert_eq!(value("(1 + 2) * -3 % 4"), Ok(-1));
         assert_eq!(value(" 10 - 2 - 3 "), Ok(5));

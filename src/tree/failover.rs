@@ -7,20 +7,25 @@ use woodward_engine::cluster::group::{Earned, Failback, Fencing};
 use woodward_engine::cluster::{self, Name, Timing};
 
 use super::decode::check_id;
+use super::decoded::{DecodedTable, TypedValue};
 use super::hints;
 use super::keys;
-use super::settings::{Settings, Typed};
-use super::value::{Entry, Table, Value};
+use super::value::{Table, TableEntry, Value};
 use super::variables::Variables;
 use crate::diagnostic::source::Span;
 pub use crate::plan::failover::*;
 use crate::values::encoding;
 
 /// The keys that apply only to woodward's own cluster, not to Pacemaker.
-const WITHOUT_PACEMAKER: &[&str] = &["timing", "gate", "isolate", "policy"];
+const ETCD_ONLY_KEYS: &[&str] = &["timing", "gate", "isolate", "policy"];
 
 /// Reads the root's `[failover]` table, if it has one, and reports all problems in it.
-pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: &str) -> Option<Failover> {
+pub(super) fn read(
+    vars: &mut Variables,
+    tree: &Table,
+    settings: &DecodedTable,
+    id: &str,
+) -> Option<Failover> {
     let Some(entry) = tree.entry("failover") else {
         if let Some(span) = settings.span("before_move") {
             let message = format!("`before_move` is never run: {id} has no [failover], so it does not move");
@@ -35,8 +40,8 @@ pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: 
         vars.report.error(entry.key_span, message).hint("use the full build of woodward");
         return None;
     }
-    let pacemaker = failover.word("engine") == Some("pacemaker");
-    for key in WITHOUT_PACEMAKER.iter().filter(|_| pacemaker) {
+    let pacemaker = failover.keyword("engine") == Some("pacemaker");
+    for key in ETCD_ONLY_KEYS.iter().filter(|_| pacemaker) {
         if let Some(span) = failover.span(key) {
             let message =
                 format!("`{key}` has no effect with `engine = \"pacemaker\"`: Pacemaker controls this");
@@ -49,23 +54,23 @@ pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: 
         let message = "`before_move` is never run with `engine = \"pacemaker\"`: Pacemaker moves the tree";
         vars.report.warning(span, message);
     }
-    exhausted(vars, tree, settings, id);
-    let mut reading = Reading { vars, written, settings: failover };
+    check_exhausted(vars, tree, settings, id);
+    let mut reading = FailoverReader { vars, written, settings: failover };
     let nodes = reading.names("nodes", "a node");
     match failover.span("nodes") {
         Some(span) if nodes.is_empty() => {
             reading.vars.report.error(span, "`nodes` is empty: no node may run the tree");
         }
-        None if !written.entries.iter().any(means_nodes) && !written.has("nodes") => {
+        None if !written.entries.iter().any(is_alias_of_nodes) && !written.has("nodes") => {
             let report = &mut reading.vars.report;
             let hint = "set nodes = [\"gas01\", \"gas02\"], in order of preference";
             report.error(entry.key_span, "`failover` needs `nodes`").hint(hint);
         }
         _ => {}
     }
-    let (with, apart) = (reading.others("with", id), reading.others("apart", id));
+    let (with, apart) = (reading.other_groups("with", id), reading.other_groups("apart", id));
     if let Some((n, name)) = apart.iter().enumerate().find(|(_, name)| with.contains(name)) {
-        let span = reading.element("apart", n, apart.len());
+        let span = reading.element_span("apart", n, apart.len());
         reading.vars.report.error(span, format!("{id} lists {name} in both `with` and `apart`"));
     }
     let (fencing, agents) = reading.fencing(&nodes);
@@ -74,8 +79,8 @@ pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: 
     Some(Failover {
         timing: reading.timing(),
         addresses: reading.addresses(),
-        gate: !matches!(failover.get("gate"), Some(Typed::Boolean(false))),
-        isolate: failover.word("isolate").is_some(),
+        gate: !matches!(failover.get("gate"), Some(TypedValue::Boolean(false))),
+        isolate: failover.keyword("isolate").is_some(),
         strict: reading.strict(),
         agents,
         pacemaker,
@@ -98,15 +103,15 @@ pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: 
 
 /// Returns whether an unknown key is another tool's name for `nodes`, which has already been reported with a
 /// hint.
-fn means_nodes(entry: &Entry) -> bool {
+fn is_alias_of_nodes(entry: &TableEntry) -> bool {
     keys::find(&[keys::FAILOVER], &entry.key).is_none()
-        && hints::key(&entry.key, ["nodes"].into_iter()).is_some()
+        && hints::suggest_key(&entry.key, ["nodes"].into_iter()).is_some()
 }
 
 /// Warns if `exhausted` is set to anything but `failover`.
-fn exhausted(vars: &mut Variables, tree: &Table, settings: &Settings, id: &str) {
+fn check_exhausted(vars: &mut Variables, tree: &Table, settings: &DecodedTable, id: &str) {
     let Some(entry) = tree.entry("exhausted") else { return };
-    if let Some(word) = settings.word("exhausted").filter(|word| *word != "failover") {
+    if let Some(word) = settings.keyword("exhausted").filter(|word| *word != "failover") {
         let message = format!(
             "{id} stays on the node where it gave up: with `exhausted = \"{word}\"` no other node takes over"
         );
@@ -114,18 +119,18 @@ fn exhausted(vars: &mut Variables, tree: &Table, settings: &Settings, id: &str) 
     }
 }
 
-struct Reading<'r> {
+struct FailoverReader<'r> {
     vars: &'r mut Variables,
     written: &'r Table,
-    settings: &'r Settings,
+    settings: &'r DecodedTable,
 }
 
-impl Reading<'_> {
+impl FailoverReader<'_> {
     /// Returns the span of element `n` of a list that has `len` elements. If variables changed the list's
     /// length, returns the span of the whole value.
-    fn element(&self, key: &str, n: usize, of: usize) -> Span {
+    fn element_span(&self, key: &str, n: usize, len: usize) -> Span {
         let value = self.written.get(key);
-        let list = value.and_then(Value::list).filter(|list| list.len() == of);
+        let list = value.and_then(Value::list).filter(|list| list.len() == len);
         let element = list.and_then(|list| list.get(n)).or(value);
         element.map_or(self.written.span, |value| value.span)
     }
@@ -134,7 +139,7 @@ impl Reading<'_> {
     fn names(&mut self, key: &str, what: &str) -> Vec<Name> {
         let list = self.settings.strings(key).unwrap_or_default();
         for (n, name) in list.iter().enumerate() {
-            let span = self.element(key, n, list.len());
+            let span = self.element_span(key, n, list.len());
             if list[..n].contains(name) {
                 self.vars.report.error(span, format!("{name} is in `{key}` twice"));
             }
@@ -147,10 +152,10 @@ impl Reading<'_> {
     }
 
     /// Reads a list of other failover groups.
-    fn others(&mut self, key: &str, id: &str) -> Vec<Name> {
+    fn other_groups(&mut self, key: &str, id: &str) -> Vec<Name> {
         let names = self.names(key, "a group");
         if let Some(n) = names.iter().position(|name| **name == *id) {
-            let span = self.element(key, n, names.len());
+            let span = self.element_span(key, n, names.len());
             self.vars.report.error(span, format!("{id} names itself in `{key}`"));
         }
         names
@@ -158,7 +163,7 @@ impl Reading<'_> {
 
     fn timing(&mut self) -> Timing {
         let Some(table) = self.settings.table("timing") else {
-            return match self.settings.word("timing") {
+            return match self.settings.keyword("timing") {
                 Some("fast") => Timing::FAST,
                 Some("calm") => Timing::CALM,
                 _ => Timing::NORMAL,
@@ -170,7 +175,7 @@ impl Reading<'_> {
             hold: time("hold", Timing::NORMAL.hold),
             wait: time("wait", Timing::NORMAL.wait),
         };
-        let complete = table.all.len() == self.written.get("timing").map_or(0, entries);
+        let complete = table.entries.len() == self.written.get("timing").map_or(0, entry_count);
         if let (Err(why), true, Some(span)) = (timing.check(), complete, self.settings.span("timing")) {
             let hint = "compare with the presets (beat, hold, wait): fast is 200ms, 1200ms, 1500ms; normal is 500ms, 2500ms, 3s; calm is 2s, 20s, 25s";
             self.vars.report.error(span, format!("two nodes could run the tree at once: {why}")).hint(hint);
@@ -182,8 +187,8 @@ impl Reading<'_> {
         let list = self.settings.strings("address").unwrap_or_default();
         let mut addresses: Vec<Address> = Vec::new();
         for (n, text) in list.iter().enumerate() {
-            let span = self.element("address", n, list.len());
-            match address(text) {
+            let span = self.element_span("address", n, list.len());
+            match parse_address(text) {
                 Ok(address) if addresses.iter().any(|other| other.ip == address.ip) => {
                     self.vars.report.error(span, format!("{} is in `address` twice", address.ip));
                 }
@@ -199,10 +204,10 @@ impl Reading<'_> {
 
     /// Reads the failback policy, and the probe that must succeed before a failback.
     fn failback(&mut self) -> (Failback, Option<Vec<String>>) {
-        let empty = Settings::default();
+        let empty = DecodedTable::default();
         let table = self.settings.table("failback").unwrap_or(&empty);
-        let mode = self.settings.word("failback").or(table.word("mode")).unwrap_or("earned");
-        for setting in table.all.iter().filter(|setting| setting.key != "mode" && mode != "earned") {
+        let mode = self.settings.keyword("failback").or(table.keyword("mode")).unwrap_or("earned");
+        for setting in table.entries.iter().filter(|setting| setting.key != "mode" && mode != "earned") {
             let message = format!("`{}` has no effect when failback is {mode}", setting.key);
             self.vars.report.error(setting.span, message).hint("remove it, or set mode = \"earned\"");
         }
@@ -230,7 +235,7 @@ impl Reading<'_> {
         let mut agents = Vec::new();
         let mut policies: Vec<&str> = Vec::new();
         for table in tables {
-            policies.extend(table.word("policy").filter(|word| !policies.contains(word)));
+            policies.extend(table.keyword("policy").filter(|word| !policies.contains(word)));
             let Some(command) = table.strings("command") else {
                 if table.get("command").is_none() {
                     self.vars
@@ -243,14 +248,17 @@ impl Reading<'_> {
             let named = table.strings("nodes").unwrap_or_default();
             if let Some(stranger) = named.iter().find(|name| !nodes.iter().any(|node| **node == **name)) {
                 let at = table.span("nodes").unwrap_or(span);
-                self.vars.report.error(at, format!("a fence agent lists the node {stranger}, which is not in the tree's `nodes`"));
+                self.vars.report.error(
+                    at,
+                    format!("a fence agent lists the node {stranger}, which is not in the tree's `nodes`"),
+                );
             }
             let options_file = table.text("options_file").map(|path| {
                 let dir = self.vars.report.sources.file(span.file).dir.clone();
                 self.vars
-                    .moved
+                    .relocation
                     .as_ref()
-                    .map_or(dir.clone(), |moved| moved.then(&dir))
+                    .map_or(dir.clone(), |moved| moved.destination(&dir))
                     .join(encoding::to_path(&path))
             });
             agents.push(Agent {
@@ -259,7 +267,7 @@ impl Reading<'_> {
                 within: table.duration("within").unwrap_or(Duration::from_secs(30)),
                 nodes: named.iter().map(|name| name.as_str().into()).collect(),
                 level: table.integer("level"),
-                reboot: table.word("action") == Some("reboot"),
+                reboot: table.keyword("action") == Some("reboot"),
             });
         }
         if policies.len() > 1 {
@@ -283,17 +291,17 @@ impl Reading<'_> {
     /// any node.
     fn strict(&mut self) -> bool {
         let Some(span) =
-            self.settings.span("policy").filter(|_| self.settings.word("policy") == Some("strict"))
+            self.settings.span("policy").filter(|_| self.settings.keyword("policy") == Some("strict"))
         else {
             return false;
         };
-        if let (Some(Typed::Boolean(false)), Some(at)) =
+        if let (Some(TypedValue::Boolean(false)), Some(at)) =
             (self.settings.get("gate"), self.settings.span("gate"))
         {
             let message = "the strict policy needs `gate = true`: otherwise a frozen node that resumes can send packets before its lease is checked";
             self.vars.report.error(at, message);
         }
-        if self.settings.word("isolate").is_none() {
+        if self.settings.keyword("isolate").is_none() {
             let message = "the strict policy needs `isolate = \"pid\"`: otherwise a process that detaches from a service survives when the keeper is killed";
             self.vars.report.error(span, message);
         }
@@ -301,12 +309,12 @@ impl Reading<'_> {
     }
 }
 
-fn entries(value: &Value) -> usize {
+fn entry_count(value: &Value) -> usize {
     value.table().map_or(0, |table| table.entries.len())
 }
 
 /// Parses a virtual IP address in the syntax of `ip address add`: `10.0.0.50/24 dev eth0`.
-fn address(text: &str) -> Result<Address, String> {
+fn parse_address(text: &str) -> Result<Address, String> {
     let words: Vec<&str> = text.split_ascii_whitespace().collect();
     let [network, "dev", device] = words[..] else {
         return Err("expected ADDRESS/PREFIX dev DEVICE".to_owned());
@@ -332,7 +340,7 @@ mod tests {
 
     #[test]
     fn an_address_has_a_prefix_and_a_device() {
-        let good = |text: &str| address(text).unwrap_or_else(|why| panic!("{text}: {why}"));
+        let good = |text: &str| parse_address(text).unwrap_or_else(|why| panic!("{text}: {why}"));
         assert_eq!(good("10.0.0.50/24 dev eth0").prefix, 24);
         assert_eq!(good("fd00::50/64  dev  bond0.7").device, "bond0.7");
         for bad in [
@@ -345,7 +353,7 @@ mod tests {
             "10.0.0.50/24 dev a-name-that-is-too-long",
             "10.0.0.50/24 dev eth0 label x",
         ] {
-            assert!(address(bad).is_err(), "{bad}");
+            assert!(parse_address(bad).is_err(), "{bad}");
         }
     }
 }

@@ -17,11 +17,11 @@ use crate::values::encoding::{from_path, to_path};
 /// A source of tree files that records what is read from it. Clones share the record.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
-    seen: Arc<Mutex<Seen>>,
+    snapshot: Arc<Mutex<Seen>>,
     /// Whether to read only from the snapshot, never from the disk.
-    only: bool,
+    snapshot_only: bool,
     /// In-memory layers, by tree file. Each has a path and its text, and is applied last.
-    over: Arc<BTreeMap<PathBuf, (PathBuf, String)>>,
+    memory_layers: Arc<BTreeMap<PathBuf, (PathBuf, String)>>,
 }
 
 /// A snapshot of the files that were read, by absolute path. The paths are encoded as strings, because a path
@@ -43,7 +43,7 @@ enum Content {
 impl Files {
     /// Returns a source that reads only from a snapshot. Any file that is not in it does not exist.
     pub fn as_seen(seen: Seen) -> Files {
-        Files { seen: Arc::new(Mutex::new(seen)), only: true, ..Files::default() }
+        Files { snapshot: Arc::new(Mutex::new(seen)), snapshot_only: true, ..Files::default() }
     }
 
     /// Returns a source that has only one file, with this text.
@@ -55,12 +55,12 @@ impl Files {
 
     /// Adds in-memory layers. `over` maps the path of a tree file to the path and text of its layer.
     pub fn with(self, over: BTreeMap<PathBuf, (PathBuf, String)>) -> Files {
-        Files { over: Arc::new(over), ..self }
+        Files { memory_layers: Arc::new(over), ..self }
     }
 
     /// Returns the text of the in-memory layer at `path`, if there is one.
-    fn over(&self, path: &Path) -> Option<&str> {
-        self.over.values().find(|(layer, _)| layer == path).map(|(_, text)| text.as_str())
+    fn memory_layer(&self, path: &Path) -> Option<&str> {
+        self.memory_layers.values().find(|(layer, _)| layer == path).map(|(_, text)| text.as_str())
     }
 
     /// Returns a snapshot of everything that has been read so far.
@@ -71,11 +71,11 @@ impl Files {
     /// Returns the contents of a file.
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let key = absolute(path);
-        if let Some(text) = self.over(&key) {
+        if let Some(text) = self.memory_layer(&key) {
             self.lock().files.insert(from_path(&key), Content::Text(text.to_owned()));
             return Ok(text.to_owned().into_bytes());
         }
-        if self.only {
+        if self.snapshot_only {
             return match self.lock().files.get(&from_path(&key)) {
                 Some(Content::Text(text)) => Ok(text.clone().into_bytes()),
                 Some(Content::Bytes(bytes)) => Ok(bytes.clone()),
@@ -94,14 +94,14 @@ impl Files {
     /// Returns the layers of `NAME.toml`, which are `NAME.d/*.toml` in name order.
     pub fn layers(&self, path: &Path) -> Vec<PathBuf> {
         let key = absolute(path);
-        let own = self.over.get(&key).map(|(layer, _)| layer.clone());
+        let own = self.memory_layers.get(&key).map(|(layer, _)| layer.clone());
         let whole = |mut layers: Vec<PathBuf>| {
             layers.extend(own.filter(|own| !layers.contains(own)));
             let texts = layers.iter().map(|layer| from_path(layer)).collect();
             self.lock().layers.insert(from_path(&key), texts);
             layers
         };
-        if self.only {
+        if self.snapshot_only {
             let seen = self.lock().layers.get(&from_path(&key)).cloned().unwrap_or_default();
             return whole(seen.iter().map(|layer| to_path(layer)).collect());
         }
@@ -123,7 +123,7 @@ impl Files {
     /// Returns `path` with its symbolic links resolved, or unchanged if the file does not exist.
     pub fn itself(&self, path: &Path) -> PathBuf {
         let key = absolute(path);
-        if self.only {
+        if self.snapshot_only {
             return self.lock().links.get(&from_path(&key)).map_or(key, |itself| to_path(itself));
         }
         let itself = input::resolved(path);
@@ -133,11 +133,11 @@ impl Files {
 
     /// Returns whether the file is readable by every user on this host.
     pub fn is_open_to_all(&self, path: &Path) -> bool {
-        !self.only && hang::stat(path).is_ok_and(|file| file.st_mode & 0o004 != 0)
+        !self.snapshot_only && hang::stat(path).is_ok_and(|file| file.st_mode & 0o004 != 0)
     }
 
     fn lock(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_seen_is_seen_again_whatever_lies_on_the_disk() {
+    fn a_snapshot_is_unaffected_by_later_changes_on_disk() {
         let above = tempfile::tempdir().expect("a temporary directory");
         let dir = above.path().join(to_path("gr\u{10fefc}n"));
         let file = dir.join("t.toml");
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn no_tree_is_read_without_layers_that_cannot_be_read() {
+    fn an_unreadable_layer_directory_is_an_error() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("t.toml");
         std::fs::write(&file, "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"true\"\n").expect("a file");

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use woodward_engine::spec::Shutdown;
 
+use super::decoded::{DecodedTable, TypedValue};
 use super::keys;
-use super::settings::{Settings, Typed};
 use super::supervisor;
 use super::value::{Data, Table, Value};
 use super::variables::Variables;
@@ -29,8 +29,8 @@ const CLASSES: &[(&str, Duration)] = &[
 
 /// Returns the health check of a service. `ready` is its readiness probe, `probe` is the probe in `health`,
 /// and `at` resolves a path.
-pub fn health(
-    settings: &Settings,
+pub fn read_health(
+    settings: &DecodedTable,
     ready: Option<&Probe>,
     probe: Option<Probe>,
     at: impl Fn(&str) -> PathBuf,
@@ -41,7 +41,7 @@ pub fn health(
     let file = file.map(|(path, max_age)| Check::Fresh { path: at(&path), max_age });
     let again = || ready.filter(|probe| probe.repeats()).cloned().map(Check::Probe);
     let check = watchdog.or(file).or_else(|| probe.map(Check::Probe)).or_else(again)?;
-    let class = CLASSES.iter().find(|(name, _)| Some(*name) == table.word("class"));
+    let class = CLASSES.iter().find(|(name, _)| Some(*name) == table.keyword("class"));
     let every = table.duration("every").or(class.map(|(_, every)| *every));
     Some(Health {
         check,
@@ -53,26 +53,27 @@ pub fn health(
 }
 
 /// Returns the stop timeout for an unhealthy service, if it overrides the service's `shutdown`.
-pub fn shutdown(settings: &Settings) -> Option<Shutdown> {
+pub fn shutdown(settings: &DecodedTable) -> Option<Shutdown> {
     let written = settings.table("health")?.get("shutdown")?;
     Some(supervisor::shutdown(Some(written), Shutdown::Infinity))
 }
 
 /// Returns how the service reloads its configuration.
-pub fn reload(settings: &Settings) -> Option<Reload> {
+pub fn reload(settings: &DecodedTable) -> Option<Reload> {
     let table = settings.table("reload")?;
     match table.get("signal") {
-        Some(Typed::Signal(number)) => Some(Reload::Signal(*number)),
+        Some(TypedValue::Signal(number)) => Some(Reload::Signal(*number)),
         _ => table.strings("command").map(Reload::Command),
     }
 }
 
 /// Checks the rules that relate the keys of a `health` table. `whole` is set if the table includes its
 /// inherited keys.
-pub fn rules(vars: &mut Variables, written: &Table, settings: &Settings, whole: bool) {
+pub fn check_health_table(vars: &mut Variables, written: &Table, settings: &DecodedTable, whole: bool) {
     let report = &mut vars.report;
     if let (Some(_), Some(class)) = (written.entry("every"), written.entry("class")) {
-        report.error(class.key_span, "`class` and `every` cannot both be set: `class` is a preset for `every`");
+        report
+            .error(class.key_span, "`class` and `every` cannot both be set: `class` is a preset for `every`");
     }
     for key in ["every", "timeout", "max_age", "watchdog"] {
         if let (Some(Duration::ZERO), Some(span)) = (settings.duration(key), settings.span(key)) {
@@ -87,7 +88,7 @@ pub fn rules(vars: &mut Variables, written: &Table, settings: &Settings, whole: 
 }
 
 /// Checks that a `reload` table has exactly one of `signal` and `command`.
-pub fn reload_rules(vars: &mut Variables, value: &Value, written: &Table) {
+pub fn check_reload_table(vars: &mut Variables, value: &Value, written: &Table) {
     match (written.entry("signal"), written.entry("command")) {
         (Some(_), Some(command)) => {
             vars.report.error(command.key_span, "`reload` takes either `signal` or `command`, not both");
@@ -100,7 +101,7 @@ pub fn reload_rules(vars: &mut Variables, value: &Value, written: &Table) {
 }
 
 /// Checks `health` against the other keys of a service. `own` is the service's table without inherited keys.
-pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: bool, path: &str) {
+pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, oneshot: bool, path: &str) {
     let Some(entry) = own.entry("health").filter(|entry| !matches!(entry.value.data, Data::Boolean(false)))
     else {
         return;
@@ -112,14 +113,17 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
     let Some(table) = settings.table("health") else { return };
     let asked = |key: &&str| table.get(key).is_some();
     let ready = settings.table("ready");
-    let again = ready.is_some_and(|ready| keys::REPEATED.iter().any(|key| ready.get(key).is_some()));
+    let again = ready.is_some_and(|ready| keys::REPEATABLE_PROBES.iter().any(|key| ready.get(key).is_some()));
     if !again && !keys::PROBES.iter().any(asked) {
         vars.report
             .error(
                 entry.key_span,
                 format!("{path}: `health` has no probe, and `ready` has no probe that can be repeated"),
             )
-            .hint(format!("add a probe to `health`: {}, file with max_age, or watchdog", keys::REPEATED.join(", ")));
+            .hint(format!(
+                "add a probe to `health`: {}, file with max_age, or watchdog",
+                keys::REPEATABLE_PROBES.join(", ")
+            ));
     }
     if let (Some(_), Some(written)) = (table.get("watchdog"), entry.value.table()) {
         for key in ["every", "class", "timeout", "misses"] {

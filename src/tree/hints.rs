@@ -3,7 +3,7 @@
 use crate::values::nearest;
 
 /// The keys of other tools, each with woodward's equivalent.
-const KEYS: &[(&str, &str)] = &[
+const KEY_ALIASES: &[(&str, &str)] = &[
     ("name", "id"),
     ("cmd", "command"),
     ("exec", "command"),
@@ -171,7 +171,7 @@ const NEEDLESS: &[(&str, &str)] = &[
 
 /// The values of other tools, each with woodward's equivalent for `restart`, `kind`, `output`, `stop.kill` or
 /// `harden`.
-const WORDS: &[(&str, &str)] = &[
+const VALUE_ALIASES: &[(&str, &str)] = &[
     ("always", "permanent"),
     ("unless-stopped", "permanent"),
     ("unless_stopped", "permanent"),
@@ -207,7 +207,7 @@ const WORDS: &[(&str, &str)] = &[
 
 /// Suggests one of `keys` for an unknown key. It tries a different spelling (such as `-` for `_`), then
 /// another tool's name, then a typo. Another tool's name is used only if its equivalent is in `keys`.
-pub fn key<'k>(written: &str, keys: impl Iterator<Item = &'k str> + Clone) -> Option<String> {
+pub fn suggest_key<'k>(written: &str, keys: impl Iterator<Item = &'k str> + Clone) -> Option<String> {
     let plain = written.replace('-', "_").to_lowercase();
     let known = |name: &str| keys.clone().any(|key| key == name.split('.').next().unwrap_or(name));
     if known(&plain) {
@@ -218,21 +218,22 @@ pub fn key<'k>(written: &str, keys: impl Iterator<Item = &'k str> + Clone) -> Op
     if let Some(name) = keys.clone().find(|name| name.replace('_', "") == joined) {
         return Some(name.to_owned());
     }
-    let other = KEYS.iter().find(|(theirs, ours)| (*theirs == plain || *theirs == joined) && known(ours));
+    let other =
+        KEY_ALIASES.iter().find(|(theirs, ours)| (*theirs == plain || *theirs == joined) && known(ours));
     other.map(|(_, ours)| (*ours).to_owned()).or_else(|| nearest(&plain, keys).map(str::to_owned))
 }
 
 /// Returns why another tool's key is not needed in woodward.
-pub fn needless(written: &str) -> Option<&'static str> {
+pub fn why_unnecessary(written: &str) -> Option<&'static str> {
     let plain = written.replace('-', "_").to_lowercase();
     NEEDLESS.iter().find(|(theirs, _)| *theirs == plain).map(|(_, why)| *why)
 }
 
 /// Suggests one of the `allowed` values for an unknown value.
-pub fn word(written: &str, allowed: &[&'static str]) -> Option<&'static str> {
+pub fn suggest_value(written: &str, allowed: &[&'static str]) -> Option<&'static str> {
     let plain = written.replace('-', "_").to_lowercase();
     let lower = written.to_lowercase();
-    let other = WORDS.iter().find(|(theirs, ours)| *theirs == lower && allowed.contains(ours));
+    let other = VALUE_ALIASES.iter().find(|(theirs, ours)| *theirs == lower && allowed.contains(ours));
     other
         .map(|(_, ours)| *ours)
         .or_else(|| allowed.iter().copied().find(|word| *word == plain))
@@ -244,9 +245,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_word_is_near_enough_to_be_meant() {
+    fn suggestions_cover_typos_and_the_terms_of_other_tools() {
         let check = |written, expected| {
-            assert_eq!(key(written, ["command", "after", "id"].into_iter()).as_deref(), expected)
+            assert_eq!(suggest_key(written, ["command", "after", "id"].into_iter()).as_deref(), expected)
         };
         check("comand", Some("command"));
         check("commnad", Some("command"));
@@ -254,7 +255,8 @@ mod tests {
         check("depends-on", Some("after"));
         check("name", Some("id"));
         check("colour", None);
-        let of_worker = |written| key(written, super::super::keys::names(super::super::keys::AT_WORKER));
+        let of_worker =
+            |written| suggest_key(written, super::super::keys::names(super::super::keys::AT_WORKER));
         for (written, expected) in [
             ("autorestart", "restart"),
             ("SuccessExitStatus", "success_exit_status"),
@@ -264,7 +266,7 @@ mod tests {
         ] {
             assert_eq!(of_worker(written).as_deref(), Some(expected));
         }
-        assert_eq!(word("unless-stopped", &["permanent", "transient"]), Some("permanent"));
-        assert_eq!(word("one-for-one", &["one_for_one"]), Some("one_for_one"));
+        assert_eq!(suggest_value("unless-stopped", &["permanent", "transient"]), Some("permanent"));
+        assert_eq!(suggest_value("one-for-one", &["one_for_one"]), Some("one_for_one"));
     }
 }

@@ -22,7 +22,7 @@ pub enum Support {
     /// The key is implemented.
     Yes,
     /// The name is reserved, and using it is an error.
-    Later,
+    Reserved,
 }
 
 /// The type of a key's value.
@@ -89,9 +89,9 @@ pub enum Kind {
     /// A table of tree variables.
     Vars,
     /// A boolean or a list of variable names.
-    Pass,
+    BooleanOrNames,
     /// A flag that can only be `true`.
-    Yes,
+    OnlyTrue,
     /// A table with these keys, or `false` to remove an inherited table.
     Table(Keys),
     /// A list of tables with these keys.
@@ -118,7 +118,7 @@ const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'sta
     Key { name, kind, default, support: Support::Yes, about }
 }
 
-const fn coming(name: &'static str, support: Support, about: &'static str) -> Key {
+const fn reserved(name: &'static str, support: Support, about: &'static str) -> Key {
     Key { name, kind: Kind::Unread, default: "", support, about }
 }
 
@@ -288,9 +288,9 @@ pub const WORKER: &[Key] = &[
         "",
         "Files of environment variables. A leading - marks a file as optional.",
     ),
-    coming("console", Support::Later, "A persistent terminal."),
-    coming("schedule", Support::Later, "The schedule of a one-shot."),
-    coming("credentials", Support::Later, "Secrets passed as files."),
+    reserved("console", Support::Reserved, "A persistent terminal."),
+    reserved("schedule", Support::Reserved, "The schedule of a one-shot."),
+    reserved("credentials", Support::Reserved, "Secrets passed as files."),
 ];
 
 /// The keys that control how a service runs. `[defaults]` allows exactly these.
@@ -352,7 +352,12 @@ pub const INHERITED: &[Key] = &[
         "OOM score adjustment: a higher value makes the kernel more likely to kill the service when memory runs out.",
     ),
     key("limits", Kind::Table(&[LIMITS]), "", "Per-process resource limits, as in setrlimit(2)."),
-    key("working_directory", Kind::Path, "", "The working directory of the service. Default: that of woodward."),
+    key(
+        "working_directory",
+        Kind::Path,
+        "",
+        "The working directory of the service. Default: that of woodward.",
+    ),
     key(
         "directories",
         Kind::Strings,
@@ -367,7 +372,7 @@ pub const INHERITED: &[Key] = &[
     ),
     key(
         "pass_environment",
-        Kind::Pass,
+        Kind::BooleanOrNames,
         "true",
         "Whether to pass woodward's own environment to the service, or a list of the variables to pass.",
     ),
@@ -507,7 +512,12 @@ pub const CONTAINER: &[Key] = &[
 pub const BACKOFF: &[Key] = &[
     key("immediate", Kind::Integer(0, 1_000_000), "1", "The number of restarts without a delay."),
     key("first", Kind::Duration, "2s", "The first delay."),
-    key("factor", Kind::Number(1.0, 1000.0), "2", "The factor by which each delay is longer than the previous one."),
+    key(
+        "factor",
+        Kind::Number(1.0, 1000.0),
+        "2",
+        "The factor by which each delay is longer than the previous one.",
+    ),
     key("max", Kind::Duration, "30s", "The longest delay."),
     key("jitter", Kind::Share, "10%", "The random variation of each delay, in either direction."),
     key(
@@ -588,7 +598,7 @@ pub const RATE: &[Key] = &[
 
 /// Keys of `ready`.
 pub const READY: &[Key] = &[
-    key("notify", Kind::Yes, "", "Ready when the service sends READY=1 to NOTIFY_SOCKET."),
+    key("notify", Kind::OnlyTrue, "", "Ready when the service sends READY=1 to NOTIFY_SOCKET."),
     key("fd", Kind::Integer(3, 1023), "", "Ready when the service writes a newline to this file descriptor."),
     key("tcp", Kind::TcpAddress, "", "Ready when host:port accepts a connection."),
     key("unix", Kind::Path, "", "Ready when this Unix socket accepts a connection."),
@@ -625,7 +635,7 @@ pub const PROBES: &[&str] =
     &["notify", "fd", "tcp", "unix", "http", "exec", "log", "file", "corbaloc", "watchdog"];
 
 /// The probes of `ready` that `health` can repeat. See [`Probe::repeats`](crate::plan::Probe::repeats).
-pub const REPEATED: &[&str] = &["tcp", "unix", "http", "exec", "corbaloc"];
+pub const REPEATABLE_PROBES: &[&str] = &["tcp", "unix", "http", "exec", "corbaloc"];
 
 /// The keys that apply only to one probe, each with that probe's key.
 pub const PROBE_DETAILS: &[(&str, &str)] = &[("status", "http"), ("contains", "file"), ("max_age", "file")];

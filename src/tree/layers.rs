@@ -24,15 +24,15 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
         let message = format!("cannot read {}: {why}", path.display());
         match named {
             Some(span) => vars.report.error(span, message),
-            None => vars.report.placeless(Severity::Error, message),
+            None => vars.report.without_span(Severity::Error, message),
         };
     };
-    let moved = vars.moved.as_ref().map(|moved| moved.now(path));
+    let moved = vars.relocation.as_ref().map(|moved| moved.origin(path));
     let path = moved.as_deref().unwrap_or(path);
     let bytes = match vars.read(path) {
         Ok(bytes) => bytes,
         Err(error) => {
-            wrong(vars, plain(&error));
+            wrong(vars, describe_io_error(&error));
             return None;
         }
     };
@@ -86,7 +86,7 @@ pub fn merge(base: &mut Table, over: Table) {
             (Value { data: Data::Table(below), .. }, Value { data: Data::Table(over), .. }) => {
                 match entry.key.as_str() {
                     "ready" | "health" => replace_probe(below, &over),
-                    "reload" => replace_rival(below, &over, ["signal", "command"]),
+                    "reload" => replace_alternative(below, &over, ["signal", "command"]),
                     _ => {}
                 }
                 merge(below, over);
@@ -140,7 +140,7 @@ fn merge_children(base: &mut Table, over: Vec<Table>) {
 /// each other in the same way.
 fn replace_probe(below: &mut Table, over: &Table) {
     let is_probe = |key: &str| keys::PROBES.contains(&key);
-    replace_rival(below, over, ["every", "class"]);
+    replace_alternative(below, over, ["every", "class"]);
     if over.entries.iter().any(|entry| is_probe(&entry.key)) {
         let detail = |key: &str| keys::PROBE_DETAILS.iter().any(|(detail, _)| *detail == key);
         below.entries.retain(|entry| !is_probe(&entry.key) && !detail(&entry.key));
@@ -148,7 +148,7 @@ fn replace_probe(below: &mut Table, over: &Table) {
 }
 
 /// Given two mutually exclusive keys, removes each from `below` if `over` has the other.
-fn replace_rival(below: &mut Table, over: &Table, [one, other]: [&str; 2]) {
+fn replace_alternative(below: &mut Table, over: &Table, [one, other]: [&str; 2]) {
     for (stays, goes) in [(one, other), (other, one)] {
         if over.has(stays) {
             below.entries.retain(|entry| entry.key != goes);
@@ -157,7 +157,7 @@ fn replace_rival(below: &mut Table, over: &Table, [one, other]: [&str; 2]) {
 }
 
 /// Returns the message of an I/O error without its error number.
-pub fn plain(error: &std::io::Error) -> String {
+pub fn describe_io_error(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::NotFound => "no such file".to_owned(),
         std::io::ErrorKind::PermissionDenied => "permission denied".to_owned(),

@@ -18,6 +18,7 @@ mod addresses;
 mod advice;
 mod contained;
 mod decode;
+mod decoded;
 mod each;
 mod environment;
 mod environment_file;
@@ -35,10 +36,9 @@ pub mod resources;
 mod rules;
 pub mod sandbox;
 pub mod schema;
-mod settings;
+mod shorthand;
 pub mod sockets;
 mod supervisor;
-mod tables;
 pub mod unit;
 #[doc(hidden)]
 pub mod units;
@@ -55,14 +55,14 @@ use std::path::{Path, PathBuf};
 
 use woodward_engine::spec;
 
-use crate::diagnostic::source::Moved;
+use crate::diagnostic::source::Relocation;
 pub use crate::diagnostic::{Diagnostic, Place, Severity};
 pub use crate::plan::{accounts, background, cut, diff, failing, outline, patience, programs, together, *};
 pub use crate::values::{encoding, moments, quantities};
 pub use expand::relative;
 pub use files::Files;
 #[cfg(feature = "full")]
-pub(crate) use layers::plain;
+pub(crate) use layers::describe_io_error;
 pub use written_keys::WrittenKey;
 /// The name of [`WrittenKey`] in version 0.1.
 #[doc(hidden)]
@@ -72,8 +72,8 @@ pub use written_keys::WrittenKey as Said;
 pub(crate) use environment::is_secret_name;
 
 use crate::secrets::{hide, hide_known, names_a_secret};
-use decode::At;
-use environment::Says;
+use decode::Section;
+use environment::EnvironmentKeys;
 use expand::{Level, Reader};
 use value::{Data, Table, Value};
 use variables::{Context, Datum, Mode, Origin, Variable, Variables};
@@ -152,7 +152,7 @@ pub struct Known {
 /// Reads a tree file with its layers and includes. Returns the plan with its warnings, or on failure all
 /// errors and warnings.
 pub fn load(path: &Path, options: &Options) -> Result<(Plan, Vec<Diagnostic>), Vec<Diagnostic>> {
-    let reading = reading(path, options, false);
+    let reading = read_without_tasks(path, options, false);
     match reading.plan {
         Some(plan) => Ok((plan, reading.diagnostics)),
         None => Err(reading.diagnostics),
@@ -161,39 +161,39 @@ pub fn load(path: &Path, options: &Options) -> Result<(Plan, Vec<Diagnostic>), V
 
 /// Like [`load`], but also returns the keys and variables that `woodward plan` shows.
 pub fn read(path: &Path, options: &Options) -> Reading {
-    reading(path, options, true)
+    read_without_tasks(path, options, true)
 }
 
 /// Reads a tree for a program that embeds woodward, so that the tree may contain tasks.
 pub(crate) fn read_with_tasks(path: &Path, options: &Options) -> Reading {
     let mut vars = Variables::default();
     vars.has_tasks = true;
-    read_into(vars, path, options, false)
+    read_with(vars, path, options, false)
 }
 
-fn reading(path: &Path, options: &Options, tell: bool) -> Reading {
-    read_into(Variables::default(), path, options, tell)
+fn read_without_tasks(path: &Path, options: &Options, record_keys: bool) -> Reading {
+    read_with(Variables::default(), path, options, record_keys)
 }
 
-fn read_into(mut vars: Variables, path: &Path, options: &Options, tell: bool) -> Reading {
+fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: bool) -> Reading {
     vars.host.clone_from(&options.host);
     vars.files = options.files.clone();
     vars.report.strict = options.strict;
-    vars.moved = options.dir.as_ref().map(|dir| Moved::new(path, dir));
+    vars.relocation = options.dir.as_ref().map(|dir| Relocation::new(path, dir));
     vars.environment.clone_from(&options.environment);
-    let scope = vars.scope();
+    let scope = vars.new_scope();
     let tree = layers::read_tree(&mut vars, path, scope, None);
     let mut reader = Reader::new(vars, options.environment.clone());
-    reader.written = tell.then(Vec::new);
+    reader.written = record_keys.then(Vec::new);
     let mut known = Vec::new();
     let tree = tree.and_then(|tree| {
-        rules::shape(&mut reader.vars, &tree, keys::AT_ROOT, tree.text("id").unwrap_or_default());
-        declare(&mut reader, scope, &tree, options);
-        let id = id_of(&mut reader, &tree);
-        known = variables_of(&mut reader.vars, scope);
-        root(&mut reader, &tree, id, options)
+        rules::check_as_written(&mut reader.vars, &tree, keys::AT_ROOT, tree.text("id").unwrap_or_default());
+        declare_root_variables(&mut reader, scope, &tree, options);
+        let id = read_root_id(&mut reader, &tree);
+        known = root_variables(&mut reader.vars, scope);
+        plan_root(&mut reader, &tree, id, options)
     });
-    rules::unknown_siblings(&mut reader);
+    rules::report_unknown_siblings(&mut reader);
     sockets::twice(&mut reader);
     let failed = reader.report().errors() > 0;
     let Reader { mut vars, mut workers, supervisors, left_out, written, .. } = reader;
@@ -212,8 +212,8 @@ fn read_into(mut vars: Variables, path: &Path, options: &Options, tell: bool) ->
         at: None,
         version,
     });
-    let mut plan = plan.and_then(|plan| cut_out(plan, options.at.as_deref(), &mut vars));
-    plan.iter_mut().for_each(Plan::bind);
+    let mut plan = plan.and_then(|plan| select_subtree(plan, options.at.as_deref(), &mut vars));
+    plan.iter_mut().for_each(Plan::bind_to_keeper);
     let mut written = written.unwrap_or_default();
     let (_, mut diagnostics) = std::mem::take(&mut vars.report).finish();
     let mut secrets = vars.used_secrets();
@@ -234,12 +234,12 @@ fn read_into(mut vars: Variables, path: &Path, options: &Options, tell: bool) ->
 }
 
 /// Restricts the plan to the subtree at `at`, if one is requested.
-fn cut_out(plan: Plan, at: Option<&str>, vars: &mut Variables) -> Option<Plan> {
+fn select_subtree(plan: Plan, at: Option<&str>, vars: &mut Variables) -> Option<Plan> {
     let Some(at) = at else { return Some(plan) };
     cut::at(&plan, at)
         .map_err(|error| {
             let hint = error.instead.as_ref().map(|instead| format!("try --at {instead}"));
-            vars.report.placeless(Severity::Error, error.to_string()).maybe_hint(hint);
+            vars.report.without_span(Severity::Error, error.to_string()).maybe_hint(hint);
         })
         .ok()
 }
@@ -248,35 +248,39 @@ fn cut_out(plan: Plan, at: Option<&str>, vars: &mut Variables) -> Option<Plan> {
 ///
 /// The root's environment files affect `${env.NAME}`, but their paths may themselves contain variables. The
 /// variables are therefore declared twice, before and after those files are read.
-fn declare(reader: &mut Reader, scope: usize, tree: &Table, options: &Options) {
-    given(reader, scope, tree, options);
+fn declare_root_variables(reader: &mut Reader, scope: usize, tree: &Table, options: &Options) {
+    declare_with_overrides(reader, scope, tree, options);
     let context = Context::default();
-    for (name, value, _) in reader.environments.of_files(&mut reader.vars, &Says::of(tree), &context) {
+    for (name, value, _) in reader.environments.variables_from_files(
+        &mut reader.vars,
+        &EnvironmentKeys::from_table(tree),
+        &context,
+    ) {
         reader.vars.secrets.insert(name.clone());
         reader.vars.environment.insert(name, value);
     }
-    given(reader, scope, tree, options);
+    declare_with_overrides(reader, scope, tree, options);
 }
 
-fn given(reader: &mut Reader, scope: usize, tree: &Table, options: &Options) {
+fn declare_with_overrides(reader: &mut Reader, scope: usize, tree: &Table, options: &Options) {
     reader.declare(scope, tree);
     let vars = &mut reader.vars;
     for (name, text) in &options.environment {
         let Some(short) = name.strip_prefix("WOODWARD_VAR_") else { continue };
-        give(vars, scope, tree, (&short.to_lowercase(), text), Origin::Environment, name);
+        override_variable(vars, scope, tree, (&short.to_lowercase(), text), Origin::Environment, name);
     }
     for (name, text) in &options.vars {
         if name == "host" {
             vars.host.clone_from(text);
         } else {
-            give(vars, scope, tree, (name, text), Origin::Flag, &format!("--var {name}"));
+            override_variable(vars, scope, tree, (name, text), Origin::Flag, &format!("--var {name}"));
         }
     }
 }
 
 /// Overrides a variable with a value from a flag or the environment. Reports an unknown variable or a value
 /// of the wrong type.
-fn give(
+fn override_variable(
     vars: &mut Variables,
     scope: usize,
     tree: &Table,
@@ -290,7 +294,7 @@ fn give(
         let hint = nearest(name, names.iter().map(String::as_str).chain(["host"]));
         let hint = hint.map(|name| format!("did you mean `{name}`?"));
         vars.report
-            .placeless(severity, format!("{from}: the tree has no variable `{name}`"))
+            .without_span(severity, format!("{from}: the tree has no variable `{name}`"))
             .maybe_hint(hint);
         return;
     }
@@ -305,21 +309,24 @@ fn give(
         Some(Data::List(_)) => Datum::List(Vec::new()),
         _ => Datum::Text(String::new()),
     };
-    match like.like(text) {
+    match like.parse_same_type(text) {
         Some(datum) => vars.set(scope, name, Variable { datum, origin }),
         None => {
             let what = if let Datum::Integer(_) = like { "an integer" } else { "true or false" };
-            vars.report.placeless(Severity::Error, format!("{from}: `{name}` is {what}, not \"{text}\""));
+            vars.report.without_span(Severity::Error, format!("{from}: `{name}` is {what}, not \"{text}\""));
         }
     }
 }
 
-fn variables_of(vars: &mut Variables, scope: usize) -> Vec<Known> {
+fn root_variables(vars: &mut Variables, scope: usize) -> Vec<Known> {
     let written = |value: &Value| value.text().is_none_or(|text| !text.contains("${"));
-    let literal: Vec<String> =
-        vars.names(scope).into_iter().filter(|name| vars.written(scope, name).is_some_and(written)).collect();
+    let literal: Vec<String> = vars
+        .names(scope)
+        .into_iter()
+        .filter(|name| vars.unevaluated(scope, name).is_some_and(written))
+        .collect();
     let mut known = Vec::new();
-    for (name, variable) in vars.compute(scope) {
+    for (name, variable) in vars.evaluate_scope(scope) {
         let origin = match variable.origin {
             Origin::File(span) => {
                 let place = vars.report.sources.place(span);
@@ -336,9 +343,11 @@ fn variables_of(vars: &mut Variables, scope: usize) -> Vec<Known> {
 }
 
 /// Returns the ID of the root, and makes it available as `${tree}`.
-fn id_of(reader: &mut Reader, tree: &Table) -> String {
+fn read_root_id(reader: &mut Reader, tree: &Table) -> String {
     let id = match tree.get("id") {
-        Some(value) => value.text().and_then(|text| reader.vars.text(value.span, text, &Context::default())),
+        Some(value) => {
+            value.text().and_then(|text| reader.vars.expand_to_string(value.span, text, &Context::default()))
+        }
         None => {
             reader
                 .report()
@@ -353,17 +362,21 @@ fn id_of(reader: &mut Reader, tree: &Table) -> String {
 }
 
 /// Plans the root and everything below it. Also returns its failover settings and `before_apply` commands.
-fn root(
+fn plan_root(
     reader: &mut Reader,
     tree: &Table,
     id: String,
     options: &Options,
 ) -> Option<(spec::Tree, Option<failover::Failover>, Vec<Vec<String>>)> {
-    let context = Context { items: &[], me: Some((&id, &id)), mode: Mode::Replace };
-    let settings =
-        decode::table(&mut reader.vars, tree, At { keys: keys::AT_ROOT, name: &id, around: None }, &context);
-    let otp = settings.word("semantics") == Some("otp");
-    written_keys::say(reader, &id, &settings, keys::AT_ROOT, otp);
+    let context = Context { items: &[], id_and_path: Some((&id, &id)), mode: Mode::Replace };
+    let settings = decode::table(
+        &mut reader.vars,
+        tree,
+        Section { keys: keys::AT_ROOT, name: &id, parent_keys: None },
+        &context,
+    );
+    let otp = settings.keyword("semantics") == Some("otp");
+    written_keys::record_keys(reader, &id, &settings, keys::AT_ROOT, otp);
     let level = Level {
         path: id.clone(),
         items: Vec::new(),
@@ -384,16 +397,16 @@ fn root(
     }
     let failover = failover::read(&mut reader.vars, tree, &settings, &id);
     if failover.is_some() {
-        contained::stays_on_its_node(reader, tree);
+        contained::reject_docker_in_failover(reader, tree);
     }
-    let seed = seed(&[&id, &options.host]);
+    let seed = jitter_seed(&[&id, &options.host]);
     let tree = spec::Tree { id: id.into(), root, shutdown: settings.duration("shutdown"), seed };
     Some((tree, failover, settings.commands("before_apply")))
 }
 
 /// Returns an FNV-1a hash as the seed for jitter, so that jitter differs between trees and hosts but not
 /// between starts.
-fn seed(parts: &[&str]) -> u64 {
+fn jitter_seed(parts: &[&str]) -> u64 {
     let bytes = parts.iter().flat_map(|part| part.bytes().chain([0]));
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }

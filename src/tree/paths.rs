@@ -6,7 +6,7 @@
 //! * All other paths are relative to the service's `working_directory`.
 //! * `~` and `$NAME` are not expanded.
 
-use super::settings::{Settings, Typed};
+use super::decoded::{DecodedTable, TypedValue};
 use super::value::{Data, Table, Value};
 use super::variables::Variables;
 use crate::diagnostic::source::Span;
@@ -39,7 +39,7 @@ const COMMANDS: &[&str] = &[
 ];
 
 /// The keys whose paths refer to the inside of a container rather than to this host.
-const INSIDE: &[&str] = &[
+const INSIDE_CONTAINER: &[&str] = &[
     "working_directory",
     "command",
     "command_on_restart",
@@ -50,13 +50,13 @@ const INSIDE: &[&str] = &[
 ];
 
 /// Warns about the paths and the environment values of a service.
-pub fn advise(vars: &mut Variables, own: &Table, settings: &Settings, plan: &WorkerPlan) {
+pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: &WorkerPlan) {
     let floating = plan.working_directory.as_ref().is_none_or(|dir| dir.is_relative());
     for key in PATHS.iter().chain(COMMANDS) {
         let is_command = COMMANDS.contains(key);
-        let inside = plan.container.is_some() && INSIDE.contains(key);
-        for (span, path) in texts(settings, key, is_command) {
-            literal(vars, plan, span, &path, is_command);
+        let inside = plan.container.is_some() && INSIDE_CONTAINER.contains(key);
+        for (span, path) in paths_in_key(settings, key, is_command) {
+            warn_unexpanded(vars, plan, span, &path, is_command);
             let relative = !path.is_empty() && !path.starts_with(['/', '~', '$', '@']);
             let first = plan.working_directory.is_none() || *key == "working_directory";
             if floating && !inside && relative && first && (!is_command || path.contains('/')) {
@@ -78,18 +78,18 @@ pub fn advise(vars: &mut Variables, own: &Table, settings: &Settings, plan: &Wor
     let entries = own.get("environment").and_then(Value::table).map(|table| &table.entries);
     for entry in entries.into_iter().flatten() {
         if let Data::Text(text) = &entry.value.data {
-            literal(vars, plan, entry.value.span, text, false);
+            warn_unexpanded(vars, plan, entry.value.span, text, false);
         }
     }
 }
 
 /// Returns the paths or programs in a key, each with the position of its value.
-fn texts(settings: &Settings, key: &str, is_command: bool) -> Vec<(Span, String)> {
+fn paths_in_key(settings: &DecodedTable, key: &str, is_command: bool) -> Vec<(Span, String)> {
     let (outer, inner) = key.split_once('.').map_or((key, None), |(outer, inner)| (outer, Some(inner)));
-    let tables: Vec<&Settings> = match (inner, settings.get(outer)) {
+    let tables: Vec<&DecodedTable> = match (inner, settings.get(outer)) {
         (None, _) => vec![settings],
-        (Some(_), Some(Typed::Table(table))) => vec![table],
-        (Some(_), Some(Typed::Tables(tables))) => tables.iter().collect(),
+        (Some(_), Some(TypedValue::Table(table))) => vec![table],
+        (Some(_), Some(TypedValue::Tables(tables))) => tables.iter().collect(),
         (Some(_), _) => Vec::new(),
     };
     let mut all = Vec::new();
@@ -97,12 +97,12 @@ fn texts(settings: &Settings, key: &str, is_command: bool) -> Vec<(Span, String)
         let name = inner.unwrap_or(outer);
         let Some(span) = table.span(name) else { continue };
         match table.get(name) {
-            Some(Typed::Text(text)) => all.push((span, text.clone())),
-            Some(Typed::Strings(words)) if is_command => {
+            Some(TypedValue::Text(text)) => all.push((span, text.clone())),
+            Some(TypedValue::Strings(words)) if is_command => {
                 all.extend(words.first().map(|word| (span, word.clone())))
             }
-            Some(Typed::Strings(paths)) => all.extend(paths.iter().map(|path| (span, path.clone()))),
-            Some(Typed::Commands(commands)) => {
+            Some(TypedValue::Strings(paths)) => all.extend(paths.iter().map(|path| (span, path.clone()))),
+            Some(TypedValue::Commands(commands)) => {
                 all.extend(
                     commands.iter().filter_map(|words| words.first()).map(|word| (span, word.clone())),
                 );
@@ -114,9 +114,9 @@ fn texts(settings: &Settings, key: &str, is_command: bool) -> Vec<(Span, String)
 }
 
 /// Warns about a `~` or `$NAME` that will not be expanded.
-fn literal(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &str, is_command: bool) {
+fn warn_unexpanded(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &str, is_command: bool) {
     if text == "~" || text.starts_with("~/") {
-        let home = home(plan).unwrap_or_else(|| "${env.HOME}".to_owned());
+        let home = home_directory(plan).unwrap_or_else(|| "${env.HOME}".to_owned());
         vars.report
             .warning(span, format!("{text} is used literally: `~` is not expanded to a home directory"))
             .hint(format!("write {home}{}", &text[1..]));
@@ -136,7 +136,7 @@ fn literal(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &str, is_c
 }
 
 /// Returns the home directory of the service's `user`.
-fn home(plan: &WorkerPlan) -> Option<String> {
+fn home_directory(plan: &WorkerPlan) -> Option<String> {
     let text = plan.identity.user.as_deref()?;
     let number: Option<u32> = text.parse().ok();
     let user = number.map_or_else(|| accounts::user(text), accounts::user_numbered).ok().flatten()?;

@@ -1,6 +1,6 @@
 //! Reads the resource limits of a service, and reports those that this host cannot enforce.
 
-use super::settings::{Settings, Typed};
+use super::decoded::{DecodedTable, TypedValue};
 use crate::diagnostic::Report;
 use crate::plan::WorkerPlan;
 pub use crate::plan::resources::*;
@@ -10,10 +10,10 @@ pub use super::released::SELF;
 
 impl Resources {
     /// Reads the limits from a service's decoded table.
-    pub fn of(settings: &Settings) -> Resources {
+    pub fn of(settings: &DecodedTable) -> Resources {
         let number = |key| match settings.get(key)? {
-            Typed::Size(number) | Typed::Percent(number) => Some(*number),
-            Typed::Integer(number) => u64::try_from(*number).ok(),
+            TypedValue::Size(number) | TypedValue::Percent(number) => Some(*number),
+            TypedValue::Integer(number) => u64::try_from(*number).ok(),
             _ => None,
         };
         Resources {
@@ -28,10 +28,10 @@ impl Resources {
 }
 
 /// Reports each limit that this host cannot enforce, and what applies instead.
-pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
+pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     let mut say = |key: &str, message: &str| {
-        if let Some(span) = settings.span(key).filter(|_| settings.get(key) != Some(&Typed::Infinity)) {
-            report.host(span, format!("`{key}`: {message}"));
+        if let Some(span) = settings.span(key).filter(|_| settings.get(key) != Some(&TypedValue::Infinity)) {
+            report.host_problem(span, format!("`{key}`: {message}"));
         }
     };
     match Controller::Memory.home() {
@@ -54,7 +54,7 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
         say("cpu_quota", "the cpu controller is not available: the limit is not enforced");
     }
     if *Controller::Pids.home() == Home::Nowhere {
-        let instead = if has_a_user(plan) {
+        let instead = if has_non_root_user(plan) {
             "RLIMIT_NPROC applies instead, to all processes of the service's user"
         } else {
             "the limit is not enforced; give the service its own `user` to apply RLIMIT_NPROC"
@@ -65,7 +65,7 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
         say("io_weight", "the io controller is not available: the limit is not enforced");
     }
     for limit in LIMITS.iter().filter(|limit| limit.is_missing()) {
-        let (name, needs) = (limit.controller.name(), limit.needs);
+        let (name, needs) = (limit.controller.name(), limit.missing_file_advice);
         say(
             limit.key,
             &format!(

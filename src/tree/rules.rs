@@ -7,12 +7,12 @@ use std::rc::Rc;
 use woodward_engine::spec::{self, AutoShutdown, Kind, Order};
 
 use super::contained;
-use super::decode::{self, At};
-use super::expand::{Made, Reader};
+use super::decode::{self, Section};
+use super::decoded::DecodedTable;
+use super::expand::{PlannedChild, Reader};
 use super::health;
 use super::hints;
 use super::keys::{self, Keys};
-use super::settings::Settings;
 use super::unit;
 use super::value::{Data, Table, Value};
 use super::variables::{Context, Mode, Variables};
@@ -36,21 +36,21 @@ pub struct UnknownSibling {
 pub fn is_worker(table: &Table) -> bool {
     let only_supervisor =
         |key: &str| keys::find(keys::AT_INNER, key).is_some() && keys::find(keys::AT_WORKER, key).is_none();
-    says_what_runs(table) || !table.entries.iter().any(|entry| only_supervisor(&entry.key))
+    has_program_key(table) || !table.entries.iter().any(|entry| only_supervisor(&entry.key))
 }
 
 /// The keys that define what a service runs. A service needs at least one of them.
-pub const RUNS: [&str; 3] = ["command", "unit", "container"];
+pub const PROGRAM_KEYS: [&str; 3] = ["command", "unit", "container"];
 
-fn says_what_runs(table: &Table) -> bool {
-    RUNS.iter().any(|key| table.has(key))
+fn has_program_key(table: &Table) -> bool {
+    PROGRAM_KEYS.iter().any(|key| table.has(key))
 }
 
 /// Checks a supervisor and everything below it as written, before expansion. This includes the children that
 /// will be left out.
-pub fn shape(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
+pub fn check_as_written(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
     let context = Context { mode: Mode::Literal, ..Context::default() };
-    decode::table(vars, table, At { keys, name: path, around: None }, &context);
+    decode::table(vars, table, Section { keys, name: path, parent_keys: None }, &context);
     if let Some(defaults) = table.get("defaults") {
         let name = format!("[defaults] of {path}");
         match defaults.table() {
@@ -58,16 +58,16 @@ pub fn shape(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
                 decode::table(
                     vars,
                     defaults,
-                    At { keys: keys::AT_DEFAULTS, name: &name, around: Some(keys) },
+                    Section { keys: keys::AT_DEFAULTS, name: &name, parent_keys: Some(keys) },
                     &context,
                 );
             }
-            None => not_a_table(vars, defaults, "defaults"),
+            None => report_not_a_table(vars, defaults, "defaults"),
         }
     }
     for key in ["vars", "template", "each", "only"] {
         if let Some(value) = table.get(key).filter(|value| value.table().is_none()) {
-            not_a_table(vars, value, key);
+            report_not_a_table(vars, value, key);
         }
     }
     if let Some(template) = table.get("template").and_then(Value::table) {
@@ -75,7 +75,7 @@ pub fn shape(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
         decode::table(
             vars,
             template,
-            At { keys: keys::AT_TEMPLATE, name: &path, around: Some(keys) },
+            Section { keys: keys::AT_TEMPLATE, name: &path, parent_keys: Some(keys) },
             &context,
         );
     }
@@ -87,33 +87,33 @@ pub fn shape(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
     for child in table.tables("child").chain(&table.overlays) {
         let path = format!("{path}/{}", child.text("id").unwrap_or("?"));
         if !is_worker(child) {
-            shape(vars, child, keys::AT_INNER, &path);
+            check_as_written(vars, child, keys::AT_INNER, &path);
             continue;
         }
-        mixed(vars, child, &path);
+        report_supervisor_keys(vars, child, &path);
         decode::table(
             vars,
             &without_supervisor_keys(child),
-            At { keys: keys::AT_WORKER, name: &path, around: None },
+            Section { keys: keys::AT_WORKER, name: &path, parent_keys: None },
             &context,
         );
         for key in ["each", "only"] {
             if let Some(value) = child.get(key).filter(|value| value.table().is_none()) {
-                not_a_table(vars, value, key);
+                report_not_a_table(vars, value, key);
             }
         }
     }
 }
 
-fn not_a_table(vars: &mut Variables, value: &Value, key: &str) {
-    let kind = value.kind();
+fn report_not_a_table(vars: &mut Variables, value: &Value, key: &str) {
+    let kind = value.type_name();
     vars.report.error(value.span, format!("`{key}` expects a table, not {kind}"));
 }
 
 /// Reports supervisor keys in a child that has a command.
-fn mixed(vars: &mut Variables, child: &Table, path: &str) {
-    let Some(command) = RUNS.iter().find_map(|key| child.entry(key)) else { return };
-    for entry in child.entries.iter().filter(|entry| is_supervisors_only(&entry.key)) {
+fn report_supervisor_keys(vars: &mut Variables, child: &Table, path: &str) {
+    let Some(command) = PROGRAM_KEYS.iter().find_map(|key| child.entry(key)) else { return };
+    for entry in child.entries.iter().filter(|entry| is_supervisor_only(&entry.key)) {
         let span = match &entry.value.data {
             Data::List(list) if entry.key == "child" => {
                 list.first().map_or(entry.key_span, |first| first.span)
@@ -127,26 +127,26 @@ fn mixed(vars: &mut Variables, child: &Table, path: &str) {
     }
 }
 
-fn is_supervisors_only(key: &str) -> bool {
+fn is_supervisor_only(key: &str) -> bool {
     keys::find(keys::AT_INNER, key).is_some() && keys::find(keys::AT_WORKER, key).is_none()
 }
 
 /// Returns a service's table without the keys that [`report_supervisor_keys`] has reported.
 pub fn without_supervisor_keys(table: &Table) -> Table {
     let mut table = table.clone();
-    if says_what_runs(&table) {
-        table.entries.retain(|entry| !is_supervisors_only(&entry.key));
+    if has_program_key(&table) {
+        table.entries.retain(|entry| !is_supervisor_only(&entry.key));
     }
     table
 }
 
 /// Checks the rules that relate the keys of a service. `own` is the service's table without inherited keys.
-pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: bool, path: &str) {
+pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, oneshot: bool, path: &str) {
     let explained = |entry: &str| {
-        hints::key(entry, keys::names(keys::AT_WORKER)).is_some_and(|key| key == "command")
+        hints::suggest_key(entry, keys::names(keys::AT_WORKER)).is_some_and(|key| key == "command")
             && keys::find(keys::AT_WORKER, entry).is_none()
     };
-    if !says_what_runs(own) && !own.entries.iter().any(|entry| explained(&entry.key)) {
+    if !has_program_key(own) && !own.entries.iter().any(|entry| explained(&entry.key)) {
         let message = format!("{path} has neither `command` nor children");
         vars.report
             .error(own.span, message)
@@ -159,7 +159,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
     };
     if oneshot {
         refuse("ready", "`ready` does not apply to a one-shot: it is ready when it exits successfully");
-        if settings.word("restart") == Some("permanent") {
+        if settings.keyword("restart") == Some("permanent") {
             refuse("restart", "a one-shot cannot be permanent: it is meant to exit");
         }
     } else {
@@ -168,11 +168,11 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
     }
     if settings.boolean("significant")
         && !oneshot
-        && settings.word("restart").is_none_or(|word| word == "permanent")
+        && settings.keyword("restart").is_none_or(|word| word == "permanent")
     {
         refuse("significant", "a permanent child cannot be significant: it is always restarted");
     }
-    if settings.word("restart") == Some("temporary") {
+    if settings.keyword("restart") == Some("temporary") {
         refuse("restart_force_exit_status", "a temporary child is never restarted");
     }
     health::worker(vars, own, settings, oneshot, path);
@@ -181,7 +181,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
 }
 
 /// The keys that a task may have. All other keys concern processes.
-const OF_TASKS: &[&str] = &[
+const TASK_KEYS: &[&str] = &[
     "id",
     "description",
     "kind",
@@ -201,7 +201,7 @@ const OF_TASKS: &[&str] = &[
 ];
 
 /// Checks the keys of a task, which runs inside a program that embeds the tree.
-pub fn task(vars: &mut Variables, own: &Table, path: &str) {
+pub fn check_task(vars: &mut Variables, own: &Table, path: &str) {
     if !vars.has_tasks {
         let span = own.entry("kind").map_or(own.span, |entry| entry.value.span);
         vars.report
@@ -209,7 +209,7 @@ pub fn task(vars: &mut Variables, own: &Table, path: &str) {
             .hint("load the file with woodward::embed::Builder::read, or use kind = \"service\" or \"oneshot\" for a separate process");
     }
     for entry in own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some()) {
-        if !OF_TASKS.contains(&&*entry.key) {
+        if !TASK_KEYS.contains(&&*entry.key) {
             vars.report.error(entry.key_span, format!("{path}: `{}` does not apply to a task", entry.key));
         }
     }
@@ -230,11 +230,11 @@ pub fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t 
 
 /// Checks the rules between siblings (`significant`, `after` and cycles), and fills in `after` in each
 /// child's specification. The first `before` entries of `reader.left_out` belong to other supervisors.
-pub fn siblings(
+pub fn check_siblings(
     reader: &mut Reader,
     spec: &spec::Supervisor,
     parent: &str,
-    made: &mut [Made],
+    made: &mut [PlannedChild],
     before: usize,
 ) {
     let ids: Rc<BTreeSet<String>> = Rc::new(made.iter().map(|made| made.child.id.to_string()).collect());
@@ -245,7 +245,10 @@ pub fn siblings(
     for made in made.iter_mut() {
         if made.child.significant && spec.auto_shutdown == AutoShutdown::Never {
             let message = format!("{} is significant, but {parent} has auto_shutdown = \"never\"", made.path);
-            reader.report().error(made.span, message).hint("set auto_shutdown = \"any_significant\" on the supervisor");
+            reader
+                .report()
+                .error(made.span, message)
+                .hint("set auto_shutdown = \"any_significant\" on the supervisor");
         }
         if made.child.significant
             && matches!(made.child.kind, Kind::Supervisor(_))
@@ -278,11 +281,11 @@ pub fn siblings(
             }
         }
     }
-    cycles(reader, made);
+    report_cycles(reader, made);
 }
 
 /// Reports each cycle of `after` among siblings, and removes one edge to break it.
-fn cycles(reader: &mut Reader, made: &mut [Made]) {
+fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
     let place: BTreeMap<&str, usize> =
         made.iter().enumerate().map(|(at, made)| (&*made.child.id, at)).collect();
     let next = |at: usize| {
@@ -326,10 +329,10 @@ fn cycles(reader: &mut Reader, made: &mut [Made]) {
 }
 
 /// The maximum number of unknown names for which a suggestion is computed.
-const MAX_MEANT: usize = 100;
+const MAX_SUGGESTIONS: usize = 100;
 
 /// Reports each name in `after` that is not a sibling. The hint gives its real path or a similar sibling.
-pub fn unknown_siblings(reader: &mut Reader) {
+pub fn report_unknown_siblings(reader: &mut Reader) {
     let unknown = std::mem::take(&mut reader.unknown_siblings);
     if unknown.is_empty() {
         return;
@@ -348,9 +351,9 @@ pub fn unknown_siblings(reader: &mut Reader) {
         let mut others = paths.get(&leaf(&name)).into_iter().flatten();
         let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
         let hint = match others.find(|other| **other == name || other.ends_with(&below)) {
-            Some(other) => elsewhere(&path, other),
+            Some(other) => other_branch_hint(&path, other),
             None => {
-                let few = meant.len() < MAX_MEANT;
+                let few = meant.len() < MAX_SUGGESTIONS;
                 let near = || few.then(|| nearest(&name, siblings.iter().map(String::as_str))).flatten();
                 let near = || near().map(str::to_owned);
                 let near = meant.entry((parent.to_owned(), name.clone())).or_insert_with(near);
@@ -363,14 +366,17 @@ pub fn unknown_siblings(reader: &mut Reader) {
 
 /// Returns a hint for a dependency on `other` in another branch. It names the two ancestors that are
 /// siblings, if there are any.
-fn elsewhere(path: &str, other: &str) -> Option<String> {
+fn other_branch_hint(path: &str, other: &str) -> Option<String> {
     let (mine, theirs): (Vec<&str>, Vec<&str>) = (path.split('/').collect(), other.split('/').collect());
     let same = mine.iter().zip(&theirs).take_while(|(a, b)| a == b).count();
     let (a, b) = (mine.get(same), theirs.get(same));
     match (a, b) {
-        (Some(_), Some(b)) => {
-            Some(format!("`after` can only name siblings; to wait for {other}, set after = [\"{b}\"] on {}", mine[..=same].join("/")))
-        }
-        _ => Some(format!("`after` can only name siblings, and {other} is an ancestor or descendant of {path}")),
+        (Some(_), Some(b)) => Some(format!(
+            "`after` can only name siblings; to wait for {other}, set after = [\"{b}\"] on {}",
+            mine[..=same].join("/")
+        )),
+        _ => Some(format!(
+            "`after` can only name siblings, and {other} is an ancestor or descendant of {path}"
+        )),
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{getegid, geteuid};
 use woodward_keeper::rights::{Mounting, capable, mounting};
 
-use super::settings::{Settings, Typed};
+use super::decoded::{DecodedTable, TypedValue};
 use crate::diagnostic::Report;
 pub use crate::plan::sandbox::*;
 use crate::plan::{Identity, WorkerPlan, accounts};
@@ -23,10 +23,10 @@ const SETPCAP: u8 = 8;
 impl Sandbox {
     /// Reads the sandbox from a service's decoded table. The service's `directories` stay writable under
     /// `harden = "strict"`, and `at` resolves a path.
-    pub fn of(settings: &Settings, directories: &[PathBuf], at: impl Fn(&str) -> PathBuf) -> Sandbox {
-        let strict = settings.word("harden") == Some("strict");
+    pub fn of(settings: &DecodedTable, directories: &[PathBuf], at: impl Fn(&str) -> PathBuf) -> Sandbox {
+        let strict = settings.keyword("harden") == Some("strict");
         let set = |key| match settings.get(key) {
-            Some(Typed::Boolean(boolean)) => *boolean,
+            Some(TypedValue::Boolean(boolean)) => *boolean,
             _ => strict,
         };
         let number = |name: &String| {
@@ -50,8 +50,8 @@ impl Sandbox {
 
 /// Reports unknown capabilities, missing paths, and restrictions that woodward cannot apply on this host or
 /// as this user.
-pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan, template: bool) {
-    if let (Some(Typed::Strings(names)), Some(span)) =
+pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, template: bool) {
+    if let (Some(TypedValue::Strings(names)), Some(span)) =
         (settings.get("capabilities"), settings.span("capabilities"))
     {
         for name in names.iter().filter(|name| !CAPABILITIES.contains(&name.as_str())) {
@@ -83,7 +83,10 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan, templ
         }
         for path in sandbox.read_only_paths.iter().filter(|path| path.is_absolute()) {
             if super::advice::lacks(report, span, path, |_| true) {
-                report.host(span, format!("read-only path {} does not exist on this host", path.display()));
+                report.host_problem(
+                    span,
+                    format!("read-only path {} does not exist on this host", path.display()),
+                );
             }
         }
     }
@@ -99,10 +102,10 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan, templ
     }
     let mut say = |key: &str, message: &str| {
         if let Some(span) = settings.span(key) {
-            report.host(span, format!("`{key}`: {message}"));
+            report.host_problem(span, format!("`{key}`: {message}"));
         }
     };
-    rights(&mut say, plan);
+    check_privileges(&mut say, plan);
     let number = plan.identity.user.as_deref().and_then(|user| user.parse().ok()).filter(|&uid| uid != 0);
     if let (Some(uid), None) = (number, &plan.identity.group)
         && matches!(accounts::user_numbered(uid), Ok(None))
@@ -115,7 +118,7 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan, templ
 }
 
 /// Returns whether the identity needs a user or groups other than those of this process.
-fn is_another(identity: &Identity) -> bool {
+fn changes_identity(identity: &Identity) -> bool {
     let own = (geteuid().as_raw(), getegid().as_raw());
     let number = |text: &str, found: io::Result<Option<u32>>| text.parse().ok().or(found.ok().flatten());
     let user = identity
@@ -129,7 +132,7 @@ fn is_another(identity: &Identity) -> bool {
 }
 
 /// Returns whether this kernel's Landlock can restrict truncation, which needs Linux 6.2.
-fn landlock_is_whole() -> bool {
+fn landlock_restricts_truncation() -> bool {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut numbers = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
     (numbers.next(), numbers.next()) >= (Some(6), Some(2))
@@ -137,7 +140,7 @@ fn landlock_is_whole() -> bool {
 
 /// Reports the restrictions that work differently here, or that prevent the service from starting. Even root
 /// may lack privileges in a container.
-fn rights(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
+fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     let sandbox = &plan.sandbox;
     let mounting = if sandbox.needs_mounts() || !sandbox.read_only_paths.is_empty() {
         mounting()
@@ -166,7 +169,7 @@ fn rights(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
         }
         None => {}
     }
-    let changes_user = is_another(&plan.identity);
+    let changes_user = changes_identity(&plan.identity);
     if changes_user && !(capable(SETUID) && capable(SETGID)) {
         let keys = ["user", "group", "supplementary_groups"];
         keys.iter().for_each(|key| {
@@ -188,7 +191,7 @@ fn rights(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
             say(key, message);
         }
         Mounting::InUserNamespace
-            if !sandbox.needs_mounts() && !landlock_is_whole() && !geteuid().is_root() =>
+            if !sandbox.needs_mounts() && !landlock_restricts_truncation() && !geteuid().is_root() =>
         {
             let message = "without root this is enforced by mounts in a user namespace: no_new_privileges also applies, and files of other users appear to belong to nobody";
             say("read_only_paths", message);
@@ -196,7 +199,10 @@ fn rights(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
         _ if !sandbox.needs_mounts() => {
             let message = "without root this is enforced by Landlock: no_new_privileges also applies, and files created next to these paths later are read-only too";
             let more = "; before Linux 6.2, files can still be truncated";
-            say("read_only_paths", &format!("{message}{}", if landlock_is_whole() { "" } else { more }));
+            say(
+                "read_only_paths",
+                &format!("{message}{}", if landlock_restricts_truncation() { "" } else { more }),
+            );
         }
         _ => {}
     }

@@ -4,7 +4,7 @@
 use serde_json::{Map, Value, json};
 
 use super::keys::{self, Key, Keys, Kind, Support};
-use super::rules::RUNS;
+use super::rules::PROGRAM_KEYS;
 
 /// Returns the schema in the form in which it is committed, with a final newline.
 pub fn schema() -> String {
@@ -16,11 +16,11 @@ pub fn schema() -> String {
         ("template", keys::AT_TEMPLATE, &["id"]),
     ];
     for (name, keys, required) in places {
-        definitions.insert(name.to_owned(), table(keys, required));
+        definitions.insert(name.to_owned(), table_schema(keys, required));
     }
     // Services and supervisors share many keys, so an editor can only tell them apart by the keys that define
     // what runs.
-    let mut runs: Vec<Value> = RUNS.iter().map(|key| json!({ "required": [key] })).collect();
+    let mut runs: Vec<Value> = PROGRAM_KEYS.iter().map(|key| json!({ "required": [key] })).collect();
     runs.push(json!({ "required": ["kind"], "properties": { "kind": { "const": "task" } } }));
     for name in ["worker", "template"] {
         definitions[name]["anyOf"] = json!(runs);
@@ -31,7 +31,7 @@ pub fn schema() -> String {
         "else": { "$ref": "#/definitions/supervisor" },
     });
     definitions.insert("child".to_owned(), child);
-    let mut root = table(keys::AT_ROOT, &["id"]);
+    let mut root = table_schema(keys::AT_ROOT, &["id"]);
     if let Some(root) = root.as_object_mut() {
         root.insert("$schema".to_owned(), json!("http://json-schema.org/draft-07/schema#"));
         root.insert("title".to_owned(), json!("A woodward tree file"));
@@ -41,18 +41,18 @@ pub fn schema() -> String {
     serde_json::to_string_pretty(&root).unwrap_or_default() + "\n"
 }
 
-fn table(keys: Keys, required: &[&str]) -> Value {
+fn table_schema(keys: Keys, required: &[&str]) -> Value {
     let mut properties = Map::new();
     for key in keys.iter().flat_map(|group| group.iter()) {
         if key.support == Support::Yes {
-            properties.entry(key.name).or_insert_with(|| property(key));
+            properties.entry(key.name).or_insert_with(|| key_schema(key));
         }
     }
     json!({ "type": "object", "additionalProperties": false, "required": required, "properties": properties })
 }
 
-fn property(key: &Key) -> Value {
-    let mut value = kind(key.kind);
+fn key_schema(key: &Key) -> Value {
+    let mut value = kind_schema(key.kind);
     if let Some(value) = value.as_object_mut() {
         let default =
             if key.default.is_empty() { String::new() } else { format!(" Default: {}.", key.default) };
@@ -61,7 +61,7 @@ fn property(key: &Key) -> Value {
     value
 }
 
-fn kind(kind: Kind) -> Value {
+fn kind_schema(kind: Kind) -> Value {
     let text = || json!({ "type": "string" });
     let variable = || json!({ "type": "string", "pattern": r"^\$\{.*\}$" });
     let strings = || json!({ "type": "array", "items": { "type": "string" } });
@@ -76,7 +76,7 @@ fn kind(kind: Kind) -> Value {
         Kind::HttpAddress => pattern("^http://"),
         Kind::Corbaloc => pattern("^corbaloc:"),
         Kind::Boolean => any(vec![json!({ "type": "boolean" }), variable()]),
-        Kind::Yes => json!({ "const": true }),
+        Kind::OnlyTrue => json!({ "const": true }),
         Kind::Integer(least, most) => {
             any(vec![json!({ "type": "integer", "minimum": least, "maximum": most }), variable()])
         }
@@ -115,13 +115,13 @@ fn kind(kind: Kind) -> Value {
                 any(vec![text(), json!({ "type": "integer" }), json!({ "type": "boolean" }), strings()]);
             json!({ "type": "object", "additionalProperties": value })
         }
-        Kind::Pass => any(vec![json!({ "type": "boolean" }), strings()]),
-        Kind::Table(keys) => any(vec![table(keys, &[]), json!({ "const": false })]),
-        Kind::Tables(keys) => json!({ "type": "array", "items": table(keys, &[]) }),
+        Kind::BooleanOrNames => any(vec![json!({ "type": "boolean" }), strings()]),
+        Kind::Table(keys) => any(vec![table_schema(keys, &[]), json!({ "const": false })]),
+        Kind::Tables(keys) => json!({ "type": "array", "items": table_schema(keys, &[]) }),
         Kind::TableOrTables(keys) => {
-            any(vec![table(keys, &[]), json!({ "type": "array", "items": table(keys, &[]) })])
+            any(vec![table_schema(keys, &[]), json!({ "type": "array", "items": table_schema(keys, &[]) })])
         }
-        Kind::ChoiceOrTable(words, keys) => any(vec![json!({ "enum": words }), table(keys, &[])]),
+        Kind::ChoiceOrTable(words, keys) => any(vec![json!({ "enum": words }), table_schema(keys, &[])]),
         Kind::Each => json!({ "type": "object", "minProperties": 1, "maxProperties": 1 }),
         Kind::Only | Kind::Unread => json!({ "type": "object" }),
         Kind::Children => json!({ "type": "array", "items": { "$ref": "#/definitions/child" } }),

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use super::decoded::{DecodedTable, TypedValue};
 use super::expand::Reader;
-use super::settings::{Settings, Typed};
 use super::value::Table;
 use super::variables::Mode;
 use crate::diagnostic::Report;
@@ -22,13 +22,13 @@ pub struct Taken {
 }
 
 /// Returns whether any of the service's sockets is lazy, which makes the whole service lazy.
-pub fn is_lazy(settings: &Settings) -> bool {
+pub fn is_lazy(settings: &DecodedTable) -> bool {
     settings.tables("listen").iter().any(|table| table.boolean("lazy"))
 }
 
 /// Returns the sockets of the service `id`. `at` resolves a path.
-pub fn listen(settings: &Settings, id: &str, at: impl Fn(&str) -> PathBuf) -> Vec<Listen> {
-    let one = |table: &Settings| {
+pub fn listen(settings: &DecodedTable, id: &str, at: impl Fn(&str) -> PathBuf) -> Vec<Listen> {
+    let one = |table: &DecodedTable| {
         let address = None
             .or(table.text("stream").map(Address::Stream))
             .or(table.text("datagram").map(Address::Datagram))
@@ -36,7 +36,7 @@ pub fn listen(settings: &Settings, id: &str, at: impl Fn(&str) -> PathBuf) -> Ve
         Some(Listen {
             name: table.text("name").unwrap_or_else(|| id.to_owned()),
             address,
-            mode: if let Some(Typed::Mask(mode)) = table.get("mode") { *mode } else { 0o666 },
+            mode: if let Some(TypedValue::Mask(mode)) = table.get("mode") { *mode } else { 0o666 },
             user: table.text("user"),
             group: table.text("group"),
             backlog: table.integer("backlog").unwrap_or(4096),
@@ -72,7 +72,7 @@ pub fn shape(report: &mut Report, written: &Table) {
 
 /// Checks `listen` against the other keys of a service, and records its addresses. `own` is the service's
 /// table without inherited keys.
-pub fn worker(reader: &mut Reader, own: &Table, settings: &Settings, plan: &WorkerPlan, mode: Mode) {
+pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &WorkerPlan, mode: Mode) {
     let Some(span) = settings.span("listen") else { return };
     let path = &plan.path;
     let tables = settings.tables("listen");
@@ -84,7 +84,9 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &Settings, plan: &Work
         let span = tables.get(n).and_then(|table| table.span("name")).unwrap_or(span);
         if listen.name.is_empty() || listen.name.contains([':', '\0', '\n']) {
             let message = format!("{path}: \"{}\" cannot be the name of a socket", listen.name);
-            report.error(span, message).hint("use a name without colons, because they separate the names in LISTEN_FDNAMES");
+            report
+                .error(span, message)
+                .hint("use a name without colons, because they separate the names in LISTEN_FDNAMES");
         }
         if plan.listen[..n].iter().any(|other| other.name == listen.name) {
             let message = format!("{path}: two sockets are called \"{}\"", listen.name);
@@ -154,7 +156,7 @@ pub fn twice(reader: &mut Reader) {
         let port = second.address.map(|(_, address)| address.port());
         let file = if port.is_none() { second.key.as_str() } else { "" };
         let before = alike.entry((port, file)).or_default();
-        let first = before.iter().find(|first| clash(first, second)).copied();
+        let first = before.iter().find(|first| conflicts(first, second)).copied();
         before.push(second);
         if let Some(first) = first {
             let line = reader.report().sources.place(first.span).line;
@@ -165,7 +167,7 @@ pub fn twice(reader: &mut Reader) {
     }
 }
 
-fn clash(a: &Taken, b: &Taken) -> bool {
+fn conflicts(a: &Taken, b: &Taken) -> bool {
     match (a.address, b.address) {
         (Some((a_stream, a)), Some((b_stream, b))) => {
             let all = a.ip().is_unspecified() || b.ip().is_unspecified();

@@ -6,7 +6,7 @@ use woodward_engine::spec::{
     self, AutoShutdown, Exhausted, InitialStart, Order, Restart, Shutdown, Strategy,
 };
 
-use super::settings::{Settings, Typed};
+use super::decoded::{DecodedTable, TypedValue};
 use super::value::Table;
 use super::variables::Variables;
 
@@ -20,14 +20,14 @@ pub fn limit_defaults(otp: bool) -> (u32, u32) {
 pub fn spec(
     vars: &mut Variables,
     written: &Table,
-    settings: &Settings,
+    settings: &DecodedTable,
     otp: bool,
     path: &str,
 ) -> spec::Supervisor {
-    let strategy = settings.word("strategy").and_then(Strategy::named).unwrap_or(Strategy::OneForOne);
-    children_fit_strategy(vars, written, strategy, path);
+    let strategy = settings.keyword("strategy").and_then(Strategy::named).unwrap_or(Strategy::OneForOne);
+    check_children_match_strategy(vars, written, strategy, path);
     let (intensity, period) = limit_defaults(otp);
-    let initial_start = match settings.word("initial_start") {
+    let initial_start = match settings.keyword("initial_start") {
         Some("fail") => InitialStart::Fail,
         Some(_) => InitialStart::Retry,
         None if otp => InitialStart::Fail,
@@ -35,7 +35,7 @@ pub fn spec(
     };
     let root = !path.contains('/');
     let group = root && settings.table("failover").is_some();
-    let exhausted = match settings.word("exhausted") {
+    let exhausted = match settings.keyword("exhausted") {
         Some("park") => Exhausted::Park,
         Some("reboot") => Exhausted::Reboot,
         Some("failover") => {
@@ -57,12 +57,12 @@ pub fn spec(
         strategy,
         intensity: settings.integer("intensity").unwrap_or(intensity),
         period: settings.duration("period").map_or(period, seconds),
-        auto_shutdown: match settings.word("auto_shutdown") {
+        auto_shutdown: match settings.keyword("auto_shutdown") {
             Some("any_significant") => AutoShutdown::AnySignificant,
             Some("all_significant") => AutoShutdown::AllSignificant,
             _ => AutoShutdown::Never,
         },
-        order: if settings.word("order") == Some("dependencies") {
+        order: if settings.keyword("order") == Some("dependencies") {
             Order::Dependencies
         } else {
             Order::Listed
@@ -70,17 +70,17 @@ pub fn spec(
         initial_start,
         exhausted,
         retry_after,
-        manual: settings.get("autostart") == Some(&Typed::Boolean(false)),
+        manual: settings.get("autostart") == Some(&TypedValue::Boolean(false)),
         children: spec::Children::List(Vec::new()),
     }
 }
 
 /// Returns the specification of a supervisor as a child of its parent. The caller fills in `kind` and
 /// `after`.
-pub fn child(id: &str, settings: &Settings) -> spec::Child {
+pub fn child(id: &str, settings: &DecodedTable) -> spec::Child {
     spec::Child {
         id: id.into(),
-        restart: restart(settings.word("restart"), Restart::Permanent),
+        restart: restart(settings.keyword("restart"), Restart::Permanent),
         significant: settings.boolean("significant"),
         shutdown: shutdown(settings.get("shutdown"), Shutdown::Infinity),
         after: Vec::new(),
@@ -100,28 +100,28 @@ pub fn restart(word: Option<&str>, default: Restart) -> Restart {
 }
 
 /// Converts the value of `shutdown`.
-pub fn shutdown(typed: Option<&Typed>, default: Shutdown) -> Shutdown {
+pub fn shutdown(typed: Option<&TypedValue>, default: Shutdown) -> Shutdown {
     match typed {
-        Some(Typed::Duration(time)) => Shutdown::Time(*time),
-        Some(Typed::Infinity) => Shutdown::Infinity,
-        Some(Typed::BrutalKill) => Shutdown::BrutalKill,
+        Some(TypedValue::Duration(time)) => Shutdown::Time(*time),
+        Some(TypedValue::Infinity) => Shutdown::Infinity,
+        Some(TypedValue::BrutalKill) => Shutdown::BrutalKill,
         _ => default,
     }
 }
 
 /// Converts a `backoff` table, using the default for each missing key.
-pub fn backoff(settings: &Settings) -> spec::Backoff {
+pub fn backoff(settings: &DecodedTable) -> spec::Backoff {
     let max = settings.duration("max").unwrap_or(Duration::from_secs(30));
     spec::Backoff {
         immediate: settings.integer("immediate").unwrap_or(1),
         first: settings.duration("first").unwrap_or(Duration::from_secs(2)).min(max),
         factor: match settings.get("factor") {
-            Some(Typed::Number(factor)) => *factor,
+            Some(TypedValue::Number(factor)) => *factor,
             _ => 2.0,
         },
         max,
         jitter_percent: match settings.get("jitter") {
-            Some(Typed::Share(share)) => *share,
+            Some(TypedValue::Share(share)) => *share,
             _ => 10,
         },
         reset_after: settings.duration("reset_after").unwrap_or(max),
@@ -133,7 +133,7 @@ pub fn seconds(duration: Duration) -> u32 {
     u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
 }
 
-fn children_fit_strategy(vars: &mut Variables, written: &Table, strategy: Strategy, path: &str) {
+fn check_children_match_strategy(vars: &mut Variables, written: &Table, strategy: Strategy, path: &str) {
     let (child, template) = (written.entry("child"), written.entry("template"));
     if strategy != Strategy::SimpleOneForOne {
         if let Some(template) = template {

@@ -46,7 +46,7 @@ mod cut {
     }
 
     /// Asserts that each service's key refers to the plan with that service's path.
-    fn keys_fit(plan: &Plan) {
+    fn assert_keys_match_paths(plan: &Plan) {
         fn go(plan: &Plan, supervisor: &Supervisor, path: &str) {
             for child in crate::plan::outline::children(supervisor) {
                 let path = format!("{path}/{}", child.id);
@@ -60,20 +60,20 @@ mod cut {
     }
 
     #[test]
-    fn a_subtree_keeps_its_paths_and_what_it_inherits() {
+    fn a_subtree_keeps_its_paths_and_inherited_values() {
         let cut = at(&plan(), "t/s").unwrap();
         assert_eq!(workers(&cut), ["t/s/b", "t/s/inner/c"]);
-        keys_fit(&cut);
+        assert_keys_match_paths(&cut);
         assert!(cut.workers[0].environment.contains(&("FROM".to_owned(), "above".to_owned())));
         let paths: Vec<&str> = cut.supervisors.iter().map(|supervisor| supervisor.path.as_str()).collect();
         assert_eq!(paths, ["t", "t/s", "t/s/inner"]);
         let inner = at(&plan(), "t/s/inner").unwrap();
         assert_eq!(workers(&inner), ["t/s/inner/c"]);
-        keys_fit(&inner);
+        assert_keys_match_paths(&inner);
     }
 
     #[test]
-    fn above_a_subtree_nothing_is_decided() {
+    fn the_ancestors_of_a_subtree_only_escalate() {
         let cut = at(&plan(), "t/s").unwrap();
         let Children::List(children) = &cut.tree.root.children else { panic!("a list") };
         assert_eq!((children.len(), cut.tree.root.intensity), (1, 0));
@@ -89,13 +89,13 @@ mod cut {
     }
 
     #[test]
-    fn the_root_is_the_whole_tree() {
+    fn selecting_the_root_returns_the_whole_tree() {
         let plan = plan();
         assert_eq!(at(&plan, "t").unwrap().tree, plan.tree);
     }
 
     #[test]
-    fn what_cannot_be_cut_is_said_with_what_can() {
+    fn an_invalid_subtree_path_is_rejected_with_a_suggestion() {
         let error = at(&plan(), "t/s/b").unwrap_err();
         assert_eq!((error.why, error.instead.as_deref()), ("it is not a supervisor", Some("t/s")));
         let error = at(&plan(), "t/x").unwrap_err();
@@ -104,7 +104,7 @@ mod cut {
     }
 
     #[test]
-    fn a_worker_stands_in_for_a_supervisor() {
+    fn a_service_can_replace_a_supervisor() {
         let plan = plan();
         let mut asked = Vec::new();
         let other = stand_in(&plan, &mut |path| {
@@ -114,7 +114,7 @@ mod cut {
         });
         assert_eq!(asked, ["t/s"]);
         assert_eq!(workers(&other), ["t/a", "t/s", "t/z"]);
-        keys_fit(&other);
+        assert_keys_match_paths(&other);
         let paths: Vec<&str> = other.supervisors.iter().map(|supervisor| supervisor.path.as_str()).collect();
         assert_eq!(paths, ["t"]);
     }
@@ -137,7 +137,7 @@ mod failing {
         [[child]]\nid = \"workers\"\n[[child.child]]\nid = \"w${n}\"\neach.n = 4\ncommand = \"w\"\n";
 
     #[test]
-    fn services_that_fail_together_use_their_account_up_together() {
+    fn services_that_crash_together_exhaust_their_shared_restart_budget_sooner() {
         let plan = plan(SHOP);
         let accounts = accounts(&plan.tree);
         assert_eq!(accounts.len(), 1, "{accounts:?}");
@@ -151,7 +151,7 @@ mod failing {
     }
 
     #[test]
-    fn services_that_park_end_nothing() {
+    fn services_with_their_own_limit_do_not_stop_the_tree() {
         let plan =
             plan(&SHOP.replace("[[child]]\nid = \"db\"", "[defaults]\nlimit = {}\n[[child]]\nid = \"db\""));
         let all: Vec<String> = (0..4).map(|n| format!("shop/workers/w{n}")).collect();
@@ -166,7 +166,7 @@ mod paths {
     use crate::tree::{Options, load};
 
     #[test]
-    fn a_tree_may_lie_in_a_directory_whose_name_is_not_utf8() {
+    fn a_tree_can_be_in_a_directory_whose_name_is_not_utf8() {
         let above = tempfile::tempdir().expect("a temporary directory");
         let dir = above.path().join(std::ffi::OsStr::from_bytes(b"gr\xfcn"));
         std::fs::create_dir(&dir).expect("a directory");

@@ -5,7 +5,7 @@
 //! process does. The engine and the keeper therefore see an ordinary service. The unit's user, environment
 //! and directory are set in its unit file.
 
-use super::settings::Settings;
+use super::decoded::DecodedTable;
 use super::value::Table;
 use super::variables::Variables;
 
@@ -25,7 +25,7 @@ pub fn end(unit: &str) -> Vec<String> {
 }
 
 /// The keys that control how a process is started. For a unit, they belong in the unit file.
-const IN_ITS_FILE: &[&str] = &[
+const UNIT_FILE_KEYS: &[&str] = &[
     "command_on_restart",
     "user",
     "group",
@@ -59,17 +59,17 @@ const IN_ITS_FILE: &[&str] = &[
 ];
 
 /// Checks the keys of a service that is a unit. `own` is the service's table without inherited keys.
-pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str) {
+pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let Some(entry) = own.entry("unit") else { return };
     if let Some(command) = own.entry("command") {
         let message = format!("{path} has both `command` and `unit`");
         vars.report.error(command.key_span, message).hint("remove `command`: the unit file defines it");
     }
-    if let Some(why) = settings.text("unit").and_then(|unit| wrong(&unit)) {
+    if let Some(why) = settings.text("unit").and_then(|unit| unit_name_error(&unit)) {
         let hint = "use the full name of a service, such as \"nginx.service\" or \"getty@tty1.service\"";
         vars.report.error(entry.value.span, format!("{path}: {why}")).hint(hint);
     }
-    for key in IN_ITS_FILE {
+    for key in UNIT_FILE_KEYS {
         if let Some(entry) = own.entry(key) {
             let message = format!("{path}: `{key}` does not apply to a unit");
             vars.report.error(entry.key_span, message).hint("set it in the unit file instead");
@@ -86,7 +86,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
 }
 
 /// Returns why `unit` is not the name of a service that can run, if it is not. See systemd.unit(5).
-fn wrong(unit: &str) -> Option<String> {
+fn unit_name_error(unit: &str) -> Option<String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
     let Some(stem) = unit.strip_suffix(".service").filter(|stem| !stem.is_empty()) else {
         return Some(format!("{unit:?} is not a service unit"));
@@ -105,12 +105,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_of_services() {
+    fn only_service_unit_names_are_accepted() {
         for good in ["nginx.service", "getty@tty1.service", "a\\x2db.service"] {
-            assert_eq!(wrong(good), None, "{good}");
+            assert_eq!(unit_name_error(good), None, "{good}");
         }
         for bad in ["nginx", ".service", "a b.service", "x.target", "getty@.service", "a/b.service"] {
-            assert!(wrong(bad).is_some(), "{bad}");
+            assert!(unit_name_error(bad).is_some(), "{bad}");
         }
     }
 }

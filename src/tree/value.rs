@@ -45,7 +45,7 @@ pub struct Table {
     /// The position of the table's header, or of the whole table if it is inline.
     pub span: Span,
     /// The entries, in the order in which they are written.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<TableEntry>,
     /// Children from layers that match no child in the base file yet. Each is either an item of an `each` or
     /// a new child.
     pub overlays: Vec<Table>,
@@ -53,7 +53,7 @@ pub struct Table {
 
 /// A key and its value.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct TableEntry {
     /// The name of the key.
     pub key: String,
     /// The position of the key.
@@ -75,7 +75,7 @@ impl Table {
     }
 
     /// Returns the entry for a key.
-    pub fn entry(&self, key: &str) -> Option<&Entry> {
+    pub fn entry(&self, key: &str) -> Option<&TableEntry> {
         self.entries.iter().find(|entry| entry.key == key)
     }
 
@@ -90,7 +90,7 @@ impl Table {
     }
 
     /// Removes the entry for a key and returns it.
-    pub fn take(&mut self, key: &str) -> Option<Entry> {
+    pub fn take(&mut self, key: &str) -> Option<TableEntry> {
         let at = self.entries.iter().position(|entry| entry.key == key)?;
         Some(self.entries.remove(at))
     }
@@ -133,7 +133,7 @@ impl Value {
     }
 
     /// Returns the name of the value's type for messages, such as "an integer".
-    pub fn kind(&self) -> &'static str {
+    pub fn type_name(&self) -> &'static str {
         match self.data {
             Data::Text(_) => "a string",
             Data::Integer(_) => "an integer",
@@ -160,12 +160,12 @@ pub fn parse(report: &mut Report, file: FileId) -> Table {
             // This error is reported with a hint when the number is converted.
             continue;
         }
-        let twice = if message == "duplicate key" { first_one(&text, &range) } else { None };
+        let twice = if message == "duplicate key" { first_definition_line(&text, &range) } else { None };
         let message =
             message + &twice.map(|line| format!("; the first one is on line {line}")).unwrap_or_default();
-        report.error(span(file, &range), message).maybe_hint(remedy(&text, &range));
+        report.error(span(file, &range), message).maybe_hint(syntax_hint(&text, &range));
     }
-    let mut convert = Convert { report, file, text: &text };
+    let mut convert = Converter { report, file, text: &text };
     let range = table.span();
     convert.table(table.into_inner(), &range)
 }
@@ -176,7 +176,7 @@ fn span(file: FileId, range: &std::ops::Range<usize>) -> Span {
 }
 
 /// Returns the line on which a duplicate key first appears in the same table.
-fn first_one(text: &str, range: &std::ops::Range<usize>) -> Option<usize> {
+fn first_definition_line(text: &str, range: &std::ops::Range<usize>) -> Option<usize> {
     let key = text.get(range.clone())?;
     let lines: Vec<&str> = text.get(..range.start)?.lines().map(str::trim_start).collect();
     let same = lines.iter().enumerate().rev().take_while(|(_, line)| !line.starts_with('['));
@@ -186,7 +186,7 @@ fn first_one(text: &str, range: &std::ops::Range<usize>) -> Option<usize> {
 }
 
 /// Returns a hint for a syntax error that comes from a word processor, from YAML, or from missing quotes.
-fn remedy(text: &str, range: &std::ops::Range<usize>) -> Option<String> {
+fn syntax_hint(text: &str, range: &std::ops::Range<usize>) -> Option<String> {
     let rest = text.get(range.start..)?;
     let line = rest.lines().next().unwrap_or_default();
     let first = line.chars().next()?;
@@ -231,22 +231,22 @@ fn is_octal(digits: &str) -> bool {
     digits.len() > 1 && digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit())
 }
 
-struct Convert<'r> {
+struct Converter<'r> {
     report: &'r mut Report,
     file: FileId,
     text: &'r str,
 }
 
-impl Convert<'_> {
+impl Converter<'_> {
     fn table(&mut self, table: DeTable<'_>, range: &std::ops::Range<usize>) -> Table {
-        let mut entries: Vec<Entry> = table
+        let mut entries: Vec<TableEntry> = table
             .into_iter()
             .map(|(key, value)| {
                 let key_span = span(self.file, &key.span());
                 // A non-breaking space has already been reported as a syntax error.
                 let key = key.into_inner().trim_matches('\u{a0}').to_owned();
-                self.utf8(key_span, &key);
-                Entry { key_span, key, value: self.value(value) }
+                self.check_utf8(key_span, &key);
+                TableEntry { key_span, key, value: self.value(value) }
             })
             .collect();
         entries.sort_by_key(|entry| entry.key_span.start);
@@ -258,7 +258,7 @@ impl Convert<'_> {
         let at = span(self.file, &range);
         let data = match value.into_inner() {
             DeValue::String(text) => {
-                self.utf8(at, &text);
+                self.check_utf8(at, &text);
                 let typographic = self.text[range.clone()].starts_with(is_typographic_quote);
                 let text = if typographic { text.trim_matches(is_typographic_quote) } else { &text };
                 Data::Text(text.to_owned())
@@ -282,7 +282,7 @@ impl Convert<'_> {
             DeValue::Array(list) => Data::List(list.into_iter().map(|value| self.value(value)).collect()),
             DeValue::Table(table) => {
                 let table = self.table(table, &range);
-                self.one_line(&table);
+                self.check_inline_table(&table);
                 Data::Table(table)
             }
         };
@@ -291,7 +291,7 @@ impl Convert<'_> {
 
     /// Reports bytes that are not UTF-8. They are allowed in comments, but in a key or value they would
     /// change its meaning.
-    fn utf8(&mut self, at: Span, text: &str) {
+    fn check_utf8(&mut self, at: Span, text: &str) {
         if let Some(byte) = text.chars().find_map(encoding::raw_byte) {
             let message = format!("the byte 0x{byte:02X} here is not UTF-8: the file may be in Latin-1");
             self.report.error(at, message).hint("save the file as UTF-8");
@@ -299,7 +299,7 @@ impl Convert<'_> {
     }
 
     /// Enforces the TOML 1.0 rules for inline tables: no line breaks between entries, and no trailing comma.
-    fn one_line(&mut self, table: &Table) {
+    fn check_inline_table(&mut self, table: &Table) {
         let text = self.report.sources.text(table.span);
         if !(text.starts_with('{') && text.ends_with('}')) {
             return;
@@ -307,11 +307,11 @@ impl Convert<'_> {
         let mut at = table.span.start as usize + 1;
         let mut broken = false;
         for entry in &table.entries {
-            broken |= self.breaks(at, entry.key_span.start as usize);
-            broken |= self.breaks(entry.key_span.end as usize, entry.value.span.start as usize);
+            broken |= self.has_line_break(at, entry.key_span.start as usize);
+            broken |= self.has_line_break(entry.key_span.end as usize, entry.value.span.start as usize);
             at = entry.value.span.end as usize;
         }
-        broken |= self.breaks(at, table.span.end as usize);
+        broken |= self.has_line_break(at, table.span.end as usize);
         if broken {
             self.report
                 .error(table.span, "an inline table over several lines is not TOML 1.0")
@@ -321,7 +321,7 @@ impl Convert<'_> {
         }
     }
 
-    fn breaks(&self, from: usize, to: usize) -> bool {
+    fn has_line_break(&self, from: usize, to: usize) -> bool {
         self.text.get(from..to).is_some_and(|gap| gap.contains('\n'))
     }
 }

@@ -17,10 +17,10 @@ use std::rc::Rc;
 use super::environment::is_secret_name;
 use super::expression::{self, Expression};
 use super::files::Files;
-use super::layers::plain;
+use super::layers::describe_io_error;
 use super::value::{Data, Value};
 use crate::diagnostic::Report;
-use crate::diagnostic::source::{Moved, Span};
+use crate::diagnostic::source::{Relocation, Span};
 use crate::input::limits::{self, Exceeded};
 use crate::plan::command_line;
 
@@ -58,7 +58,7 @@ pub struct Context<'a> {
     /// The items of the enclosing `each` keys, with the innermost last.
     pub items: &'a [Item],
     /// The values of `${id}` and `${path}`, if the value belongs to a child.
-    pub me: Option<(&'a str, &'a str)>,
+    pub id_and_path: Option<(&'a str, &'a str)>,
     /// How variables are treated.
     pub mode: Mode,
 }
@@ -110,17 +110,17 @@ pub struct Variables {
     /// Whether the tree is read by a program that embeds woodward and can run tasks.
     pub has_tasks: bool,
     /// The mapping of paths, if the tree will run from another directory.
-    pub moved: Option<Moved>,
+    pub relocation: Option<Relocation>,
     /// The values of `${env.NAME}`.
     pub environment: BTreeMap<String, String>,
     /// The names in `environment` that come from an environment file. Their values are never shown.
     pub secrets: BTreeSet<String>,
     used_secrets: BTreeSet<String>,
-    scopes: Vec<BTreeMap<String, State>>,
+    scopes: Vec<BTreeMap<String, VariableState>>,
     /// The variables that are being computed, outermost first.
-    chain: Vec<String>,
+    computing: Vec<String>,
     /// How many `${env.NAME:-...}` enclose the text that is being expanded.
-    defaults: usize,
+    default_depth: usize,
     /// The bytes that the expansion has produced so far.
     pub expanded: usize,
     /// The bytes of the files that were used so far; a file that is included twice counts twice.
@@ -132,17 +132,17 @@ pub struct Variables {
 type Contents = BTreeMap<PathBuf, Result<Rc<[u8]>, (io::ErrorKind, String)>>;
 
 #[derive(Clone, Debug)]
-enum State {
-    Written(Value),
-    Busy,
-    Known(Variable),
-    Broken,
+enum VariableState {
+    Unevaluated(Value),
+    Evaluating,
+    Evaluated(Variable),
+    Failed,
 }
 
 /// The reason why a `${...}` has no value.
-enum Fault {
+enum ExpandError {
     /// An error to report at this range of the string.
-    Here { range: Range<usize>, message: String, hint: Option<String> },
+    At { range: Range<usize>, message: String, hint: Option<String> },
     /// The error has already been reported, or the value is skipped in this mode.
     Silent,
 }
@@ -151,7 +151,8 @@ impl Variables {
     /// Returns the contents of a file of this tree.
     pub fn read(&mut self, path: &Path) -> io::Result<Rc<[u8]>> {
         limits::TOTAL_FILE_SIZE.check(self.file_bytes)?;
-        let read = || self.files.read(path).map(Rc::from).map_err(|error| (error.kind(), plain(&error)));
+        let read =
+            || self.files.read(path).map(Rc::from).map_err(|error| (error.kind(), describe_io_error(&error)));
         let contents = self.contents.borrow_mut().entry(path.to_owned()).or_insert_with(read).clone();
         let bytes = contents.map_err(|(kind, message)| io::Error::new(kind, message))?;
         limits::TOTAL_FILE_SIZE.add(&mut self.file_bytes, bytes.len())?;
@@ -159,32 +160,32 @@ impl Variables {
     }
 
     /// Counts bytes that the expansion produces. Returns false if the reading has to stop.
-    pub fn produce(&mut self, span: Span, bytes: usize) -> bool {
+    pub fn count_expanded(&mut self, span: Span, bytes: usize) -> bool {
         if let Err(exceeded) = limits::EXPANDED_SIZE.add(&mut self.expanded, bytes) {
             self.report.exceeded(Some(span), exceeded);
         }
         !self.report.is_stopped()
     }
 
-    fn exceeded(&mut self, span: Span, exceeded: Exceeded) -> Fault {
+    fn exceeded(&mut self, span: Span, exceeded: Exceeded) -> ExpandError {
         self.report.exceeded(Some(span), exceeded);
-        Fault::Silent
+        ExpandError::Silent
     }
 
     /// Creates an empty scope and returns its index.
-    pub fn scope(&mut self) -> usize {
+    pub fn new_scope(&mut self) -> usize {
         self.scopes.push(BTreeMap::new());
         self.scopes.len() - 1
     }
 
     /// Declares a variable with its unevaluated value from a file.
     pub fn declare(&mut self, scope: usize, name: &str, value: Value) {
-        self.scopes[scope].insert(name.to_owned(), State::Written(value));
+        self.scopes[scope].insert(name.to_owned(), VariableState::Unevaluated(value));
     }
 
     /// Overrides a variable with a value from outside its file.
     pub fn set(&mut self, scope: usize, name: &str, variable: Variable) {
-        self.scopes[scope].insert(name.to_owned(), State::Known(variable));
+        self.scopes[scope].insert(name.to_owned(), VariableState::Evaluated(variable));
     }
 
     /// Returns the names that are declared in a scope.
@@ -193,16 +194,16 @@ impl Variables {
     }
 
     /// Returns a variable's value as it is written, if it has not been evaluated yet.
-    pub fn written(&self, scope: usize, name: &str) -> Option<&Value> {
+    pub fn unevaluated(&self, scope: usize, name: &str) -> Option<&Value> {
         match self.scopes[scope].get(name) {
-            Some(State::Written(value)) => Some(value),
+            Some(VariableState::Unevaluated(value)) => Some(value),
             _ => None,
         }
     }
 
     /// Evaluates all variables of a scope and returns the valid ones. A variable that was declared again is
     /// evaluated again.
-    pub fn compute(&mut self, scope: usize) -> Vec<(String, Variable)> {
+    pub fn evaluate_scope(&mut self, scope: usize) -> Vec<(String, Variable)> {
         let mut all = Vec::new();
         for name in self.names(scope) {
             if let Ok(Some(variable)) = self.variable(scope, &name) {
@@ -214,15 +215,15 @@ impl Variables {
 
     /// Substitutes the variables in a string. Returns `None` if an error was reported, or if the value is
     /// skipped in this mode.
-    pub fn replace(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<Datum> {
+    pub fn expand(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<Datum> {
         if self.report.is_stopped() {
             return None;
         }
-        match self.pieces(span, text, context) {
-            Ok(datum) => self.produce(span, datum.size()).then_some(datum),
-            Err(Fault::Silent) => None,
-            Err(Fault::Here { range, message, hint }) => {
-                let at = self.inside(span, text, &range);
+        match self.substitute(span, text, context) {
+            Ok(datum) => self.count_expanded(span, datum.size()).then_some(datum),
+            Err(ExpandError::Silent) => None,
+            Err(ExpandError::At { range, message, hint }) => {
+                let at = self.subspan(span, text, &range);
                 self.report.error(at, message).maybe_hint(hint);
                 None
             }
@@ -230,8 +231,8 @@ impl Variables {
     }
 
     /// Like [`Variables::expand`], but the result must not be a list.
-    pub fn text(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<String> {
-        match self.replace(span, text, context)? {
+    pub fn expand_to_string(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<String> {
+        match self.expand(span, text, context)? {
             Datum::List(_) => {
                 self.report.error(span, "expected one string, found a list of strings");
                 None
@@ -242,7 +243,7 @@ impl Variables {
 
     /// Returns the span of `range` within a string value. If the string differs from its source text, for
     /// example because of escapes, returns the whole `span`.
-    pub fn inside(&self, span: Span, text: &str, range: &Range<usize>) -> Span {
+    pub fn subspan(&self, span: Span, text: &str, range: &Range<usize>) -> Span {
         let written = self.report.sources.text(span);
         let quotes = match written {
             _ if written == text => Some(0),
@@ -261,7 +262,7 @@ impl Variables {
         }
     }
 
-    fn pieces(&mut self, span: Span, text: &str, context: &Context<'_>) -> Result<Datum, Fault> {
+    fn substitute(&mut self, span: Span, text: &str, context: &Context<'_>) -> Result<Datum, ExpandError> {
         let mut out = String::new();
         let mut at = 0;
         while let Some(dollar) = text[at..].find('$').map(|n| at + n) {
@@ -278,20 +279,20 @@ impl Variables {
                 continue;
             }
             if context.mode == Mode::Literal {
-                return Err(Fault::Silent);
+                return Err(ExpandError::Silent);
             }
             let end = command_line::end_of_variable(text, dollar)
-                .ok_or_else(|| here(dollar..text.len(), "`${` is never closed"))?;
+                .ok_or_else(|| error_at(dollar..text.len(), "`${` is never closed"))?;
             let datum = self
-                .one(span, &text[dollar + 2..end - 1], context)
-                .map_err(|fault| fault.moved(dollar + 2).whole(&(dollar..end)))?;
+                .evaluate_braces(span, &text[dollar + 2..end - 1], context)
+                .map_err(|fault| fault.shifted(dollar + 2).widen_for_hint(&(dollar..end)))?;
             if dollar == 0 && end == text.len() {
                 return Ok(escape(datum, context.mode));
             }
             if let Datum::List(_) = datum {
                 let message =
                     "a list can only be used as a whole element or argument, not as part of a string";
-                return Err(here(dollar..end, message));
+                return Err(error_at(dollar..end, message));
             }
             out.push_str(&escape(datum, context.mode).to_string());
             limits::VALUE_SIZE.check(out.len()).map_err(|over| self.exceeded(span, over))?;
@@ -303,7 +304,12 @@ impl Variables {
     }
 
     /// Evaluates the text between the braces of one `${...}`.
-    fn one(&mut self, span: Span, inner: &str, context: &Context<'_>) -> Result<Datum, Fault> {
+    fn evaluate_braces(
+        &mut self,
+        span: Span,
+        inner: &str,
+        context: &Context<'_>,
+    ) -> Result<Datum, ExpandError> {
         if let Some(rest) = inner.trim_start().strip_prefix("env.") {
             let name =
                 &rest[..rest.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(rest.len())];
@@ -315,29 +321,29 @@ impl Variables {
             if let Some(default) = tail.strip_prefix(":-") {
                 return set
                     .map_or_else(|| self.default_value(span, default, context), Ok)
-                    .map_err(|fault| fault.all(inner));
+                    .map_err(|fault| fault.widen_to(inner));
             }
             if let Some(message) = tail.strip_prefix(":?") {
-                return set.ok_or_else(|| here(0..inner.len(), format!("{name} {missing}: {message}")));
+                return set.ok_or_else(|| error_at(0..inner.len(), format!("{name} {missing}: {message}")));
             }
         }
-        let expression = expression::parse(inner).map_err(|wrong| Fault::Here {
+        let expression = expression::parse(inner).map_err(|wrong| ExpandError::At {
             range: wrong.range,
             message: wrong.message,
-            hint: for_a_shell(inner),
+            hint: shell_syntax_hint(inner),
         })?;
         match expression {
-            Expression::Name(name, range) => self.name(span, &name, range, context),
-            expression => self.integer(span, &expression, context).map(Datum::Integer),
+            Expression::Name(name, range) => self.look_up(span, &name, range, context),
+            expression => self.evaluate_integer(span, &expression, context).map(Datum::Integer),
         }
     }
 
     /// Expands the default of a `${env.NAME:-...}`.
-    fn default_value(&mut self, span: Span, text: &str, context: &Context<'_>) -> Result<Datum, Fault> {
-        limits::NESTING.check(self.defaults + 1).map_err(|over| self.exceeded(span, over))?;
-        self.defaults += 1;
-        let datum = self.pieces(span, text, context);
-        self.defaults -= 1;
+    fn default_value(&mut self, span: Span, text: &str, context: &Context<'_>) -> Result<Datum, ExpandError> {
+        limits::NESTING.check(self.default_depth + 1).map_err(|over| self.exceeded(span, over))?;
+        self.default_depth += 1;
+        let datum = self.substitute(span, text, context);
+        self.default_depth -= 1;
         datum
     }
 
@@ -355,86 +361,100 @@ impl Variables {
         values.filter(|value| !value.is_empty()).cloned().collect()
     }
 
-    fn integer(&mut self, span: Span, expression: &Expression, context: &Context<'_>) -> Result<i64, Fault> {
+    fn evaluate_integer(
+        &mut self,
+        span: Span,
+        expression: &Expression,
+        context: &Context<'_>,
+    ) -> Result<i64, ExpandError> {
         match expression {
             Expression::Number(number) => Ok(*number),
             Expression::Minus(inner) => {
-                let inner = self.integer(span, inner, context)?;
-                inner.checked_neg().ok_or_else(|| here(0..1, format!("-({inner}) does not fit into 64 bits")))
+                let inner = self.evaluate_integer(span, inner, context)?;
+                inner
+                    .checked_neg()
+                    .ok_or_else(|| error_at(0..1, format!("-({inner}) does not fit into 64 bits")))
             }
             Expression::Operation(left, operator, right, range) => {
-                let left = self.integer(span, left, context)?;
-                let right = self.integer(span, right, context)?;
-                expression::compute(left, *operator, right).map_err(|message| here(range.clone(), message))
+                let left = self.evaluate_integer(span, left, context)?;
+                let right = self.evaluate_integer(span, right, context)?;
+                expression::compute(left, *operator, right)
+                    .map_err(|message| error_at(range.clone(), message))
             }
             Expression::Name(name, range) => {
                 if name.starts_with("arg.") && context.mode == Mode::Template {
-                    return Err(here(
+                    return Err(error_at(
                         range.clone(),
                         format!("`{name}` is a string and cannot be used in arithmetic"),
                     ));
                 }
-                let datum = self.name(span, name, range.clone(), context)?;
+                let datum = self.look_up(span, name, range.clone(), context)?;
                 datum
                     .integer()
-                    .ok_or_else(|| here(range.clone(), format!("`{name}` is {datum:#}, not an integer")))
+                    .ok_or_else(|| error_at(range.clone(), format!("`{name}` is {datum:#}, not an integer")))
             }
         }
     }
 
     /// Returns the value of a name: an `each` item, a built-in variable, or a variable of the file's scope.
-    fn name(
+    fn look_up(
         &mut self,
         span: Span,
         name: &str,
         range: Range<usize>,
         context: &Context<'_>,
-    ) -> Result<Datum, Fault> {
+    ) -> Result<Datum, ExpandError> {
         let scope = self.report.sources.file(span.file).scope;
         let (first, rest) = name.split_once('.').map_or((name, None), |(first, rest)| (first, Some(rest)));
         if let Some(item) = context.items.iter().rev().find(|item| item.name == first && item.scope == scope)
         {
-            return item.get(rest).ok_or_else(|| item.unknown(rest, range));
+            return item.get(rest).ok_or_else(|| item.unknown_field(rest, range));
         }
         let text = |text: &str| Ok(Datum::Text(text.to_owned()));
         match (first, rest) {
             ("env", Some(variable)) => match self.env(variable) {
                 Some(value) => text(&value),
-                None => Err(Fault::Here {
+                None => Err(ExpandError::At {
                     range,
                     message: format!("{variable} is not set in woodward's environment"),
                     hint: Some(format!("give it a default: ${{env.{variable}:-...}}")),
                 }),
             },
             ("arg", Some(_)) if context.mode == Mode::Template => Ok(Datum::Text(format!("${{{name}}}"))),
-            ("arg", Some(_)) => Err(here(range, format!("`{name}` is available only in a template"))),
+            ("arg", Some(_)) => Err(error_at(range, format!("`{name}` is available only in a template"))),
             ("tree", None) => match &self.tree {
                 Some(tree) => text(tree),
-                None => Err(here(range, "`tree` is the id of the root and is not available here")),
+                None => Err(error_at(range, "`tree` is the id of the root and is not available here")),
             },
             ("host", None) => text(&self.host),
             ("dir", None) => {
                 let dir = &self.report.sources.file(span.file).dir;
-                let then = self.moved.as_ref().map(|moved| moved.then(dir));
+                let then = self.relocation.as_ref().map(|moved| moved.destination(dir));
                 text(&encoding::from_path(then.as_ref().unwrap_or(dir)))
             }
-            ("id" | "path", None) => match context.me {
+            ("id" | "path", None) => match context.id_and_path {
                 Some((id, path)) => text(if first == "id" { id } else { path }),
-                None => Err(here(
+                None => Err(error_at(
                     range,
                     format!(
                         "`{first}` refers to the service that uses the value, and there is no service here"
                     ),
                 )),
             },
-            _ => match self.variable(scope, name).map_err(|fault| fault.moved(range.start))? {
+            _ => match self.variable(scope, name).map_err(|fault| fault.shifted(range.start))? {
                 Some(variable) => Ok(variable.datum),
-                None => Err(self.unknown(scope, name, range, context)),
+                None => Err(self.unknown_variable(scope, name, range, context)),
             },
         }
     }
 
-    fn unknown(&self, scope: usize, name: &str, range: Range<usize>, context: &Context<'_>) -> Fault {
+    fn unknown_variable(
+        &self,
+        scope: usize,
+        name: &str,
+        range: Range<usize>,
+        context: &Context<'_>,
+    ) -> ExpandError {
         let items = context.items.iter().filter(|item| item.scope == scope).map(|item| item.name.as_str());
         let known = self.scopes[scope]
             .keys()
@@ -451,59 +471,59 @@ impl Variables {
             }
             false => None,
         };
-        Fault::Here { range, message: format!("unknown variable `{name}`"), hint: hint.or(environment) }
+        ExpandError::At { range, message: format!("unknown variable `{name}`"), hint: hint.or(environment) }
     }
 
     /// Returns a variable of `[vars]`, evaluating it if necessary, or `None` if it is not declared.
-    fn variable(&mut self, scope: usize, name: &str) -> Result<Option<Variable>, Fault> {
+    fn variable(&mut self, scope: usize, name: &str) -> Result<Option<Variable>, ExpandError> {
         let Some(state) = self.scopes[scope].get_mut(name) else { return Ok(None) };
-        let value = match std::mem::replace(state, State::Busy) {
-            State::Known(variable) => {
-                *state = State::Known(variable.clone());
+        let value = match std::mem::replace(state, VariableState::Evaluating) {
+            VariableState::Evaluated(variable) => {
+                *state = VariableState::Evaluated(variable.clone());
                 return Ok(Some(variable));
             }
-            State::Broken => {
-                *state = State::Broken;
-                return Err(Fault::Silent);
+            VariableState::Failed => {
+                *state = VariableState::Failed;
+                return Err(ExpandError::Silent);
             }
-            State::Busy => {
-                let from = self.chain.iter().position(|link| link == name).unwrap_or(0);
-                let chain = self.chain[from..].join(" -> ");
-                return Err(here(
+            VariableState::Evaluating => {
+                let from = self.computing.iter().position(|link| link == name).unwrap_or(0);
+                let chain = self.computing[from..].join(" -> ");
+                return Err(error_at(
                     0..name.len(),
                     format!("variable `{name}` refers to itself: {chain} -> {name}"),
                 ));
             }
-            State::Written(value) => value,
+            VariableState::Unevaluated(value) => value,
         };
-        self.chain.push(name.to_owned());
-        let datum = if let Err(exceeded) = limits::NESTING.check(self.chain.len()) {
+        self.computing.push(name.to_owned());
+        let datum = if let Err(exceeded) = limits::NESTING.check(self.computing.len()) {
             self.report.exceeded(Some(value.span), exceeded);
             None
         } else {
-            self.datum(&value)
+            self.evaluate(&value)
         };
-        self.chain.pop();
+        self.computing.pop();
         let variable = datum.map(|datum| Variable { datum, origin: Origin::File(value.span) });
-        let state = variable.clone().map_or(State::Broken, State::Known);
+        let state = variable.clone().map_or(VariableState::Failed, VariableState::Evaluated);
         self.scopes[scope].insert(name.to_owned(), state);
-        variable.map(Some).ok_or(Fault::Silent)
+        variable.map(Some).ok_or(ExpandError::Silent)
     }
 
     /// Evaluates the value of a variable outside any child or `each`.
-    pub fn datum(&mut self, value: &Value) -> Option<Datum> {
-        self.datum_in(value, &Context::default())
+    pub fn evaluate(&mut self, value: &Value) -> Option<Datum> {
+        self.evaluate_in(value, &Context::default())
     }
 
     /// Evaluates a string, integer, boolean or list of strings, substituting its variables.
-    pub fn datum_in(&mut self, value: &Value, context: &Context<'_>) -> Option<Datum> {
+    pub fn evaluate_in(&mut self, value: &Value, context: &Context<'_>) -> Option<Datum> {
         match &value.data {
-            Data::Text(text) => self.replace(value.span, text, context),
+            Data::Text(text) => self.expand(value.span, text, context),
             Data::Integer(number) => Some(Datum::Integer(*number)),
             Data::Boolean(boolean) => Some(Datum::Boolean(*boolean)),
-            Data::List(list) => self.list(list, context).map(Datum::List),
+            Data::List(list) => self.expand_list(list, context).map(Datum::List),
             _ => {
-                let kind = value.kind();
+                let kind = value.type_name();
                 self.report
                     .error(value.span, format!("{kind} cannot be the value of a variable"))
                     .allowed("a string, an integer, a boolean, a list of strings");
@@ -513,14 +533,14 @@ impl Variables {
     }
 
     /// Expands a list of strings. An element that expands to a list is spliced in.
-    pub fn list(&mut self, list: &[Value], context: &Context<'_>) -> Option<Vec<String>> {
+    pub fn expand_list(&mut self, list: &[Value], context: &Context<'_>) -> Option<Vec<String>> {
         let mut all = Some(Vec::new());
         let mut spliced = 0;
         for element in list {
             let datum = match &element.data {
-                Data::Text(text) => self.replace(element.span, text, context),
+                Data::Text(text) => self.expand(element.span, text, context),
                 _ => {
-                    let kind = element.kind();
+                    let kind = element.type_name();
                     self.report.error(element.span, format!("expected a string in this list, found {kind}"));
                     None
                 }
@@ -581,7 +601,7 @@ impl Datum {
     }
 
     /// Parses `text` as a value of the same type as this one.
-    pub fn like(&self, text: &str) -> Option<Datum> {
+    pub fn parse_same_type(&self, text: &str) -> Option<Datum> {
         match self {
             Datum::Text(_) => Some(Datum::Text(text.to_owned())),
             Datum::Integer(_) => text.parse().ok().map(Datum::Integer),
@@ -637,7 +657,7 @@ impl Item {
         }
     }
 
-    fn unknown(&self, field: Option<&str>, range: Range<usize>) -> Fault {
+    fn unknown_field(&self, field: Option<&str>, range: Range<usize>) -> ExpandError {
         let name = &self.name;
         let fields = || self.fields.keys().map(String::as_str).chain(["index"]);
         let (message, hint) = match field {
@@ -650,12 +670,12 @@ impl Item {
                 nearest(field, fields()).map(|field| format!("did you mean `{name}.{field}`?")),
             ),
         };
-        Fault::Here { range, message, hint }
+        ExpandError::At { range, message, hint }
     }
 }
 
 /// Returns a hint for the contents of a `${...}` that look like shell syntax.
-fn for_a_shell(inner: &str) -> Option<String> {
+fn shell_syntax_hint(inner: &str) -> Option<String> {
     let begins = inner.starts_with(|c: char| c.is_ascii_alphabetic() || "_#!@*?".contains(c));
     let name = inner.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(inner.len());
     let rest = &inner[name..];
@@ -665,8 +685,8 @@ fn for_a_shell(inner: &str) -> Option<String> {
     (begins && !inner.contains(' ')).then(|| format!("write $${{{inner}}} for a shell to expand it"))
 }
 
-fn here(range: Range<usize>, message: impl Into<String>) -> Fault {
-    Fault::Here { range, message: message.into(), hint: None }
+fn error_at(range: Range<usize>, message: impl Into<String>) -> ExpandError {
+    ExpandError::At { range, message: message.into(), hint: None }
 }
 
 /// Escapes `${` in a template, so that the value of a variable is not expanded again when an instance starts.
@@ -679,32 +699,32 @@ fn escape(datum: Datum, mode: Mode) -> Datum {
     }
 }
 
-impl Fault {
+impl ExpandError {
     /// Shifts the error's range by `by` bytes, for an enclosing text that starts that much earlier.
-    fn moved(self, by: usize) -> Fault {
+    fn shifted(self, by: usize) -> ExpandError {
         match self {
-            Fault::Here { range, message, hint } => {
-                Fault::Here { range: range.start + by..range.end + by, message, hint }
+            ExpandError::At { range, message, hint } => {
+                ExpandError::At { range: range.start + by..range.end + by, message, hint }
             }
-            Fault::Silent => Fault::Silent,
+            ExpandError::Silent => ExpandError::Silent,
         }
     }
 
     /// Widens the error's range to the whole `${...}` if its hint is a replacement for all of it.
-    fn whole(self, variable: &Range<usize>) -> Fault {
+    fn widen_for_hint(self, variable: &Range<usize>) -> ExpandError {
         match self {
-            Fault::Here { message, hint: Some(hint), .. } if hint.starts_with("write $") => {
-                Fault::Here { range: variable.clone(), message, hint: Some(hint) }
+            ExpandError::At { message, hint: Some(hint), .. } if hint.starts_with("write $") => {
+                ExpandError::At { range: variable.clone(), message, hint: Some(hint) }
             }
             fault => fault,
         }
     }
 
     /// Widens the error's range to all of `text`.
-    fn all(self, text: &str) -> Fault {
+    fn widen_to(self, text: &str) -> ExpandError {
         match self {
-            Fault::Here { message, hint, .. } => Fault::Here { range: 0..text.len(), message, hint },
-            Fault::Silent => Fault::Silent,
+            ExpandError::At { message, hint, .. } => ExpandError::At { range: 0..text.len(), message, hint },
+            ExpandError::Silent => ExpandError::Silent,
         }
     }
 }

@@ -7,8 +7,9 @@ use woodward_engine::spec::{self, Restart, Shutdown, Status};
 
 use super::advice;
 use super::contained;
-use super::decode::{self, At};
-use super::environment::{self, Environment, From, Says};
+use super::decode::{self, Section};
+use super::decoded::{DecodedTable, TypedValue};
+use super::environment::{self, EnvSource, Environment, EnvironmentKeys};
 use super::expand::{Level, Reader};
 use super::health;
 use super::keys;
@@ -17,7 +18,6 @@ use super::paths;
 use super::resources::{self, Resources};
 use super::rules;
 use super::sandbox::Sandbox;
-use super::settings::{Settings, Typed};
 use super::sockets;
 use super::supervisor;
 use super::value::Table;
@@ -41,34 +41,34 @@ pub fn worker(
     mode: Mode,
 ) -> (spec::Child, Vec<(String, Span)>) {
     let path = format!("{}/{id}", level.path);
-    let context = Context { items: &level.items, me: Some((id, &path)), mode };
+    let context = Context { items: &level.items, id_and_path: Some((id, &path)), mode };
     let mut merged = level.defaults.clone();
     merged.span = own.span;
     let own = &rules::without_supervisor_keys(own);
     layers::merge(&mut merged, own.clone());
 
-    let at = At {
+    let at = Section {
         keys: if mode == Mode::Template { keys::AT_TEMPLATE } else { keys::AT_WORKER },
         name: &path,
-        around: None,
+        parent_keys: None,
     };
     let settings = decode::table(&mut reader.vars, &merged, at, &context);
     // Workers share equal environments, so an environment counts only where a copy of it is kept.
     let expanded = reader.vars.expanded;
-    let environment = environment_of(reader, own, &settings, level, &context);
+    let environment = build_environment(reader, own, &settings, level, &context);
     reader.vars.expanded = expanded;
-    written_keys::say(reader, &path, &settings, at.keys, level.otp);
-    written_keys::environment(reader, &path, &environment);
-    let oneshot = settings.word("kind") == Some("oneshot");
-    let task = settings.word("kind") == Some("task");
+    written_keys::record_keys(reader, &path, &settings, at.keys, level.otp);
+    written_keys::record_environment(reader, &path, &environment);
+    let oneshot = settings.keyword("kind") == Some("oneshot");
+    let task = settings.keyword("kind") == Some("task");
     match task {
-        true => rules::task(&mut reader.vars, own, &path),
+        true => rules::check_task(&mut reader.vars, own, &path),
         false => rules::worker(&mut reader.vars, own, &settings, oneshot, &path),
     }
 
     let contained = contained::read(&settings, &reader.own_environment, &environment);
     let engines = contained.as_ref().map_or(&environment, |(_, engines)| engines);
-    let mut plan = plan(reader, &settings, path.clone(), oneshot, engines, own.span);
+    let mut plan = build_plan(reader, &settings, path.clone(), oneshot, engines, own.span);
     if let Some((container, _)) = &contained {
         container.enclose(&mut plan);
         if mode != Mode::Template {
@@ -86,14 +86,15 @@ pub fn worker(
             ..WorkerPlan::default()
         };
     }
-    let own_says = Says::of(own);
+    let own_says = EnvironmentKeys::from_table(own);
     let says = level.environments.iter().chain([&own_says]);
-    plan.environment_files = reader.environments.files(&mut reader.vars, says, &context, &environment);
+    plan.environment_files =
+        reader.environments.describe_files(&mut reader.vars, says, &context, &environment);
     sockets::worker(reader, own, &settings, &plan, mode);
     plan.identity.limits.extend(resources::substitutes(&plan));
     advice::worker(&mut reader.vars.report, own, &settings, &plan, mode);
     paths::advise(&mut reader.vars, own, &settings, &plan);
-    let after = after_of(&mut reader.vars, own, &context);
+    let after = read_after(&mut reader.vars, own, &context);
     let stop_signal = plan.stop.signal;
     // The `after_ready` hooks are part of readiness, so the engine must wait until the worker reports that
     // they are done.
@@ -102,7 +103,7 @@ pub fn worker(
 
     let restart = match (oneshot, own.has("restart")) {
         (true, false) => Restart::Transient,
-        _ => supervisor::restart(settings.word("restart"), Restart::Permanent),
+        _ => supervisor::restart(settings.keyword("restart"), Restart::Permanent),
     };
     let child = spec::Child {
         id: id.into(),
@@ -111,9 +112,9 @@ pub fn worker(
         shutdown: supervisor::shutdown(settings.get("shutdown"), Shutdown::Time(Duration::from_secs(5))),
         after: Vec::new(),
         backoff: match settings.get("backoff") {
-            Some(Typed::Table(table)) => Some(supervisor::backoff(table)),
+            Some(TypedValue::Table(table)) => Some(supervisor::backoff(table)),
             Some(_) => None,
-            None => (!level.otp).then(|| supervisor::backoff(&Settings::default())),
+            None => (!level.otp).then(|| supervisor::backoff(&DecodedTable::default())),
         },
         kind: spec::Kind::Worker(spec::Worker {
             key,
@@ -129,7 +130,7 @@ pub fn worker(
             essential: settings.boolean("essential"),
             runtime_max: settings.duration("runtime_max").filter(|_| oneshot),
             shutdown_if_sick: health::shutdown(&settings),
-            manual: settings.get("autostart") == Some(&Typed::Boolean(false)),
+            manual: settings.get("autostart") == Some(&TypedValue::Boolean(false)),
             pool: 0,
         }),
     };
@@ -137,52 +138,52 @@ pub fn worker(
 }
 
 /// Returns the names in a child's `after`, with their positions.
-pub fn after_of(vars: &mut Variables, table: &Table, context: &Context<'_>) -> Vec<(String, Span)> {
+pub fn read_after(vars: &mut Variables, table: &Table, context: &Context<'_>) -> Vec<(String, Span)> {
     let Some(value) = table.get("after") else { return Vec::new() };
     let mut after = Vec::new();
     for element in value.list().unwrap_or_default() {
-        let names = vars.list(std::slice::from_ref(element), context).unwrap_or_default();
+        let names = vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default();
         after.extend(names.into_iter().map(|name| (name, element.span)));
     }
     if let Some(text) = value.text().filter(|text| decode::is_one_variable(text)) {
-        let names = vars.replace(value.span, text, context).map(|datum| datum.elements());
+        let names = vars.expand(value.span, text, context).map(|datum| datum.elements());
         after.extend(names.unwrap_or_default().into_iter().map(|name| (name, value.span)));
     }
     after
 }
 
-fn environment_of(
+fn build_environment(
     reader: &mut Reader,
     own: &Table,
-    settings: &Settings,
+    settings: &DecodedTable,
     level: &Level,
     context: &Context<'_>,
 ) -> Environment {
     let passes = |name: &str| match settings.get("pass_environment") {
-        Some(Typed::Boolean(pass)) => *pass,
-        Some(Typed::Strings(names)) => names.iter().any(|passed| passed == name),
+        Some(TypedValue::Boolean(pass)) => *pass,
+        Some(TypedValue::Strings(names)) => names.iter().any(|passed| passed == name),
         _ => true,
     };
-    let named = matches!(settings.get("pass_environment"), Some(Typed::Strings(_)));
+    let named = matches!(settings.get("pass_environment"), Some(TypedValue::Strings(_)));
     let has_user = settings.get("user").is_some() && !named;
     let oneself = settings.text("user").is_some_and(|user| reader.own_environment.get("USER") == Some(&user));
     let mut environment: Environment = reader
         .own_environment
         .iter()
         .filter(|(name, _)| !environment::is_private(name) && passes(name))
-        .filter(|(name, _)| !(has_user && environment::is_of_a_login(name)))
-        .filter(|(name, _)| !(has_user && !oneself && environment::is_of_a_session(name)))
-        .map(|(name, value)| (name.clone(), (value.clone(), From::Own)))
+        .filter(|(name, _)| !(has_user && environment::is_login_variable(name)))
+        .filter(|(name, _)| !(has_user && !oneself && environment::is_session_variable(name)))
+        .map(|(name, value)| (name.clone(), (value.clone(), EnvSource::Inherited)))
         .collect();
-    for says in level.environments.iter().chain([&Says::of(own)]) {
+    for says in level.environments.iter().chain([&EnvironmentKeys::from_table(own)]) {
         reader.environments.add(&mut environment, &mut reader.vars, says, context);
     }
     environment
 }
 
-fn plan(
+fn build_plan(
     reader: &mut Reader,
-    settings: &Settings,
+    settings: &DecodedTable,
     path: String,
     oneshot: bool,
     environment: &Environment,
@@ -197,8 +198,9 @@ fn plan(
         let path = encoding::to_path(path);
         base.map_or_else(|| path.clone(), |dir| dir.join(&path))
     };
-    let secret =
-        |(name, (_, from)): (&String, &(String, From))| matches!(from, From::File(_)).then(|| name.clone());
+    let secret = |(name, (_, from)): (&String, &(String, EnvSource))| {
+        matches!(from, EnvSource::File(_)).then(|| name.clone())
+    };
     let ready = settings.table("ready").filter(|_| !oneshot && !lazy).and_then(|table| probe(table, at));
     let health_probe = settings.table("health").and_then(|table| probe(table, at));
     let unit = settings.text("unit");
@@ -221,7 +223,7 @@ fn plan(
         identity: identity(settings),
         sandbox: Sandbox::of(settings, &directories, at),
         directories,
-        stdin: match settings.word("stdin") {
+        stdin: match settings.keyword("stdin") {
             Some("open") => Stdin::Open,
             Some("inherit") => Stdin::Inherit,
             _ => Stdin::Null,
@@ -233,7 +235,7 @@ fn plan(
         unit,
         container: None,
         output: output(settings, at),
-        separate_errors: settings.word("stderr") == Some("separate")
+        separate_errors: settings.keyword("stderr") == Some("separate")
             || settings.table("output").is_some_and(|table| log_file(table).stamp.has_stream()),
         log_file: settings.table("output").map(log_file).unwrap_or_default(),
         log_rate_limit: settings.table("log_rate_limit").map(|table| RateLimit {
@@ -245,28 +247,28 @@ fn plan(
         resources: Resources::of(settings),
         listen: sockets::listen(settings, &id, at),
         stop: stop(settings.table("stop")),
-        health: health::health(settings, ready.as_ref(), health_probe, at).filter(|_| !oneshot),
+        health: health::read_health(settings, ready.as_ref(), health_probe, at).filter(|_| !oneshot),
         reload: health::reload(settings),
         ready,
         secret_names: environment.iter().filter_map(secret).collect(),
         environment_files: Vec::new(),
         bound: Bound::No,
         passes: match settings.get("pass_environment") {
-            Some(Typed::Boolean(false)) => Passes::None,
-            Some(Typed::Strings(names)) => Passes::Names(names.clone()),
+            Some(TypedValue::Boolean(false)) => Passes::None,
+            Some(TypedValue::Strings(names)) => Passes::Names(names.clone()),
             _ => Passes::All,
         },
         working_directory: working_directory.clone(),
     }
 }
 
-fn after_stop(settings: &Settings, unit: Option<&str>) -> Vec<Vec<String>> {
+fn after_stop(settings: &DecodedTable, unit: Option<&str>) -> Vec<Vec<String>> {
     unit.map(super::unit::end).into_iter().chain(settings.commands("after_stop")).collect()
 }
 
-fn identity(settings: &Settings) -> Identity {
+fn identity(settings: &DecodedTable) -> Identity {
     let limit = |(name, resource): &(&str, Resource)| match settings.table("limits")?.get(name)? {
-        Typed::Rlimit(soft, hard) => Some((*resource, *soft, *hard)),
+        TypedValue::Rlimit(soft, hard) => Some((*resource, *soft, *hard)),
         _ => None,
     };
     // `user` may also name a group, as in `www-data:adm` for Docker and chown.
@@ -279,7 +281,7 @@ fn identity(settings: &Settings) -> Identity {
         group: settings.text("group").or(own_group),
         supplementary_groups: settings.strings("supplementary_groups").unwrap_or_default(),
         umask: match settings.get("umask") {
-            Some(Typed::Mask(mask)) => Some(*mask),
+            Some(TypedValue::Mask(mask)) => Some(*mask),
             _ => None,
         },
         nice: settings.integer("nice"),
@@ -307,18 +309,18 @@ const RESOURCES: &[(&str, Resource)] = &[
     ("stack", Resource::Stack),
 ];
 
-fn output(settings: &Settings, at: impl Fn(&str) -> PathBuf) -> Output {
+fn output(settings: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> Output {
     if let Some(table) = settings.table("output") {
         return Output::File {
             file: at(&table.text("file").unwrap_or_default()),
             max_size: match table.get("max_size") {
-                Some(Typed::Size(bytes)) => Some(*bytes),
+                Some(TypedValue::Size(bytes)) => Some(*bytes),
                 _ => None,
             },
             keep: table.integer("keep").unwrap_or(5),
         };
     }
-    match settings.word("output") {
+    match settings.keyword("output") {
         Some("journal") => Output::Journal,
         Some("inherit") => Output::Inherit,
         Some("null") => Output::Null,
@@ -326,15 +328,15 @@ fn output(settings: &Settings, at: impl Fn(&str) -> PathBuf) -> Output {
     }
 }
 
-fn log_file(table: &Settings) -> LogFile {
+fn log_file(table: &DecodedTable) -> LogFile {
     LogFile {
         user: table.text("user"),
         group: table.text("group"),
         mode: match table.get("mode") {
-            Some(Typed::Mask(mode)) => Some(*mode),
+            Some(TypedValue::Mask(mode)) => Some(*mode),
             _ => None,
         },
-        stamp: match table.word("stamp") {
+        stamp: match table.keyword("stamp") {
             Some("time") => Stamp::Time,
             Some("stream") => Stamp::Stream,
             Some("both") => Stamp::Both,
@@ -343,7 +345,7 @@ fn log_file(table: &Settings) -> LogFile {
     }
 }
 
-fn probe(table: &Settings, at: impl Fn(&str) -> PathBuf) -> Option<Probe> {
+fn probe(table: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> Option<Probe> {
     let text = |key| table.text(key);
     None.or(table.boolean("notify").then_some(Probe::Notify))
         .or(table.integer("fd").map(Probe::Fd))
@@ -356,15 +358,15 @@ fn probe(table: &Settings, at: impl Fn(&str) -> PathBuf) -> Option<Probe> {
         .or(text("corbaloc").map(Probe::Corbaloc))
 }
 
-fn stop(table: Option<&Settings>) -> Stop {
+fn stop(table: Option<&DecodedTable>) -> Stop {
     let Some(table) = table else { return Stop::default() };
     Stop {
         command: table.strings("command"),
         signal: match table.get("signal") {
-            Some(Typed::Signal(number)) => *number,
+            Some(TypedValue::Signal(number)) => *number,
             _ => Stop::default().signal,
         },
-        kill: match table.word("kill") {
+        kill: match table.keyword("kill") {
             Some("group") => KillMode::Group,
             Some("process") => KillMode::Process,
             _ => KillMode::Mixed,
@@ -372,10 +374,10 @@ fn stop(table: Option<&Settings>) -> Stop {
     }
 }
 
-fn ready(settings: &Settings, probe: bool) -> spec::Ready {
+fn ready(settings: &DecodedTable, probe: bool) -> spec::Ready {
     let table = settings.table("ready");
     let within = match table.and_then(|table| table.get("within")) {
-        Some(Typed::Duration(time)) => Some(*time),
+        Some(TypedValue::Duration(time)) => Some(*time),
         Some(_) => None,
         None => Some(Duration::from_secs(60)),
     };
@@ -383,12 +385,12 @@ fn ready(settings: &Settings, probe: bool) -> spec::Ready {
     spec::Ready { probe, within, settle }
 }
 
-fn limit(table: &Settings, otp: bool) -> spec::Limit {
+fn limit(table: &DecodedTable, otp: bool) -> spec::Limit {
     let (intensity, period) = supervisor::limit_defaults(otp);
     spec::Limit {
         intensity: table.integer("intensity").unwrap_or(intensity),
         period: table.duration("period").map_or(period, supervisor::seconds),
-        exhausted: match table.word("exhausted") {
+        exhausted: match table.keyword("exhausted") {
             Some("escalate") => spec::Exhausted::Escalate,
             _ => spec::Exhausted::Park,
         },
@@ -396,9 +398,9 @@ fn limit(table: &Settings, otp: bool) -> spec::Limit {
     }
 }
 
-fn statuses(settings: &Settings, key: &str) -> Vec<Status> {
+fn statuses(settings: &DecodedTable, key: &str) -> Vec<Status> {
     match settings.get(key) {
-        Some(Typed::Statuses(statuses)) => statuses.clone(),
+        Some(TypedValue::Statuses(statuses)) => statuses.clone(),
         _ => Vec::new(),
     }
 }

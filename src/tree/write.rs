@@ -55,15 +55,15 @@ impl Node {
     }
 
     /// Returns the text of the tree file that has this node as its root.
-    pub fn root(&self) -> String {
+    pub fn to_toml(&self) -> String {
         let mut out = String::new();
-        comments(&mut out, "", &self.comments);
-        self.own(&mut out, "");
-        self.children.iter().for_each(|child| child.child(&mut out, "child", ""));
+        write_comments(&mut out, "", &self.comments);
+        self.write_keys(&mut out, "");
+        self.children.iter().for_each(|child| child.write_as_child(&mut out, "child", ""));
         out
     }
 
-    fn own(&self, out: &mut String, indent: &str) {
+    fn write_keys(&self, out: &mut String, indent: &str) {
         let mut lines = vec![("id", string(&self.id))];
         if !self.after.is_empty() {
             lines.push(("after", list(&self.after)));
@@ -74,17 +74,17 @@ impl Node {
         }
     }
 
-    fn child(&self, out: &mut String, header: &str, indent: &str) {
+    fn write_as_child(&self, out: &mut String, header: &str, indent: &str) {
         out.push('\n');
-        comments(out, indent, &self.comments);
+        write_comments(out, indent, &self.comments);
         writeln!(out, "{indent}[[{header}]]").expect("a string takes everything");
-        self.own(out, indent);
+        self.write_keys(out, indent);
         let deeper = format!("{indent}  ");
-        self.children.iter().for_each(|child| child.child(out, &format!("{header}.child"), &deeper));
+        self.children.iter().for_each(|child| child.write_as_child(out, &format!("{header}.child"), &deeper));
     }
 }
 
-fn comments(out: &mut String, indent: &str, comments: &[String]) {
+fn write_comments(out: &mut String, indent: &str, comments: &[String]) {
     for line in comments.iter().flat_map(|comment| comment.lines()) {
         writeln!(out, "{indent}# {line}").expect("a string takes everything");
     }

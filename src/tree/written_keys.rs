@@ -1,9 +1,9 @@
 //! Records the value and position of each key of each child, for the output of `plan FILE PATH`.
 
-use super::environment::{Environment, From};
+use super::decoded::{DecodedTable, TypedValue};
+use super::environment::{EnvSource, Environment};
 use super::expand::Reader;
 use super::keys::{self, Key, Keys, Kind, Support};
-use super::settings::{Settings, Typed};
 use super::variables::quoted;
 use crate::diagnostic::source::{Place, Sources};
 
@@ -21,28 +21,28 @@ pub struct WrittenKey {
 }
 
 /// The tables whose defaults apply even if the table is not written.
-const ALWAYS: &[&str] = &["backoff", "ready", "stop"];
+const IMPLICIT_TABLES: &[&str] = &["backoff", "ready", "stop"];
 
 /// Records the keys that are set for a child, and the defaults of those that are not.
-pub fn say(reader: &mut Reader, path: &str, settings: &Settings, at: Keys, otp: bool) {
+pub fn record_keys(reader: &mut Reader, path: &str, settings: &DecodedTable, at: Keys, otp: bool) {
     let Some(list) = &mut reader.written else { return };
-    written(list, &reader.vars.report.sources, path, settings, "");
+    push_written(list, &reader.vars.report.sources, path, settings, "");
     let worker = keys::find(at, "command").is_some();
-    let oneshot = settings.word("kind") == Some("oneshot");
+    let oneshot = settings.keyword("kind") == Some("oneshot");
     let group = settings.table("failover").is_some();
     let mut unwritten = Vec::new();
     for key in at.iter().flat_map(|group| group.iter()).filter(|key| key.support == Support::Yes) {
         let none = (oneshot && matches!(key.name, "ready" | "restart")) || (otp && key.name == "backoff");
         match key.kind {
             Kind::Table(inner) => match settings.get(key.name) {
-                Some(Typed::Table(table)) => defaults(&mut unwritten, table, inner, key.name),
-                None if worker && ALWAYS.contains(&key.name) && !none => {
-                    defaults(&mut unwritten, &Settings::default(), inner, key.name);
+                Some(TypedValue::Table(table)) => push_defaults(&mut unwritten, table, inner, key.name),
+                None if worker && IMPLICIT_TABLES.contains(&key.name) && !none => {
+                    push_defaults(&mut unwritten, &DecodedTable::default(), inner, key.name);
                 }
                 _ => {}
             },
             _ if !none && settings.get(key.name).is_none() && !key.default.is_empty() => {
-                unwritten.push((key.name.to_owned(), default(key, otp)));
+                unwritten.push((key.name.to_owned(), default_text(key, otp)));
                 if let ("exhausted", true, Some(last)) = (key.name, group, unwritten.last_mut()) {
                     last.1 = "\"failover\"".to_owned();
                 }
@@ -58,25 +58,31 @@ pub fn say(reader: &mut Reader, path: &str, settings: &Settings, at: Keys, otp: 
 }
 
 /// Records the source of each environment variable, except those that are inherited from woodward.
-pub fn environment(reader: &mut Reader, path: &str, environment: &Environment) {
+pub fn record_environment(reader: &mut Reader, path: &str, environment: &Environment) {
     let Some(list) = &mut reader.written else { return };
     for (name, (value, from)) in environment {
         let (value, span) = match from {
-            From::Own => continue,
-            From::Table(span) => (quoted(value), *span),
-            From::File(span) => ("(not shown)".to_owned(), *span),
+            EnvSource::Inherited => continue,
+            EnvSource::Table(span) => (quoted(value), *span),
+            EnvSource::File(span) => ("(not shown)".to_owned(), *span),
         };
         let place = Some(reader.vars.report.sources.place(span));
         list.push(WrittenKey { path: path.to_owned(), key: format!("environment.{name}"), value, place });
     }
 }
 
-fn written(list: &mut Vec<WrittenKey>, sources: &Sources, path: &str, settings: &Settings, prefix: &str) {
-    for setting in &settings.all {
+fn push_written(
+    list: &mut Vec<WrittenKey>,
+    sources: &Sources,
+    path: &str,
+    settings: &DecodedTable,
+    prefix: &str,
+) {
+    for setting in &settings.entries {
         let key = format!("{prefix}{}", setting.key);
         match &setting.typed {
-            Typed::Pairs(_) => {}
-            Typed::Table(table) => written(list, sources, path, table, &format!("{key}.")),
+            TypedValue::Pairs(_) => {}
+            TypedValue::Table(table) => push_written(list, sources, path, table, &format!("{key}.")),
             typed => {
                 let (value, place) = (typed.to_string(), Some(sources.place(setting.span)));
                 list.push(WrittenKey { path: path.to_owned(), key, value, place });
@@ -85,14 +91,14 @@ fn written(list: &mut Vec<WrittenKey>, sources: &Sources, path: &str, settings: 
     }
 }
 
-fn defaults(into: &mut Vec<(String, String)>, table: &Settings, inner: Keys, name: &str) {
+fn push_defaults(into: &mut Vec<(String, String)>, table: &DecodedTable, inner: Keys, name: &str) {
     let keys = inner.iter().flat_map(|group| group.iter());
     let left = keys.filter(|key| table.get(key.name).is_none() && !key.default.is_empty());
-    into.extend(left.map(|key| (format!("{name}.{}", key.name), default(key, false))));
+    into.extend(left.map(|key| (format!("{name}.{}", key.name), default_text(key, false))));
 }
 
 /// Returns the default of a key in TOML syntax.
-fn default(key: &Key, otp: bool) -> String {
+fn default_text(key: &Key, otp: bool) -> String {
     let text = match (key.name, otp) {
         ("intensity", true) => "1",
         ("period", true) => "5s",
@@ -100,7 +106,7 @@ fn default(key: &Key, otp: bool) -> String {
         _ => key.default,
     };
     match key.kind {
-        Kind::Boolean | Kind::Integer(..) | Kind::Number(..) | Kind::Pass => text.to_owned(),
+        Kind::Boolean | Kind::Integer(..) | Kind::Number(..) | Kind::BooleanOrNames => text.to_owned(),
         _ => format!("\"{text}\""),
     }
 }

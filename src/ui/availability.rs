@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::style::{Style, WIDTH, wrap};
 use crate::record::availability::{Availability, Figures, Goal, Share};
 use crate::record::format::{about, clock as time_of_day, day, is_within, leaf};
-use crate::values::durations::lasted;
+use crate::values::durations::compact;
 
 /// Causes shown.
-const CAUSES: usize = 8;
+const MAX_CAUSES: usize = 8;
 
 /// Formats one page for each tree, or for the requested child.
 ///
@@ -27,28 +27,28 @@ pub fn pages(found: &Availability, zone: i32, style: Style) -> Vec<String> {
 
 fn page(found: &Availability, rows: &[Figures], zone: i32, style: Style) -> String {
     let Some(top) = rows.first() else { return String::new() };
-    let mut out = head(found, top, zone);
+    let mut out = format_heading(found, top, zone);
     out.push_str(&format!(
         "\n{:<29}{:>9}{:>7}{:>9}{:>9}{:>9}\n",
         "", "up", "times", "repair", "between", "planned"
     ));
     for row in rows {
-        out.push_str(&line(row, &top.path, style));
+        out.push_str(&format_row(row, &top.path, style));
     }
-    out.push_str(&goals(&top.goals, style));
-    out.push_str(&shares("down because of", &top.causes, style));
-    out.push_str(&shares("planned", &top.planned, style));
+    out.push_str(&format_goals(&top.goals, style));
+    out.push_str(&format_downtime_shares("down because of", &top.causes, style));
+    out.push_str(&format_downtime_shares("planned", &top.planned, style));
     out
 }
 
 /// Formats the heading, such as `acs: 99.988% up since 2026-11-21 03:12:40, 2d 4h ago`.
-fn head(found: &Availability, top: &Figures, zone: i32) -> String {
+fn format_heading(found: &Availability, top: &Figures, zone: i32) -> String {
     let begin = match found.since == found.records_since {
         true => "since records begin, ",
         false => "since ",
     };
     let from = format!("{} {}", day(found.since, zone), time_of_day(found.since, zone));
-    let time = lasted(found.until.saturating_sub(found.since));
+    let time = compact(found.until.saturating_sub(found.since));
     let mut out = format!("{}: {} up {begin}{from}, {time} ago\n", top.path, percent(top.ratio));
     if top.unknown_ms > 0 {
         let unknown = about(Duration::from_millis(top.unknown_ms));
@@ -57,12 +57,13 @@ fn head(found: &Availability, top: &Figures, zone: i32) -> String {
     out
 }
 
-fn line(row: &Figures, top: &str, style: Style) -> String {
+fn format_row(row: &Figures, top: &str, style: Style) -> String {
     let depth = row.path[top.len().min(row.path.len())..].matches('/').count();
     let name = if depth == 0 { row.path.as_str() } else { leaf(&row.path) };
-    let mut name: String = format!("{}{}", "  ".repeat(depth.min(6)), style.text(name));
+    let mut name: String = format!("{}{}", "  ".repeat(depth.min(6)), style.for_locale(name));
     if name.chars().count() > 28 {
-        name = name.chars().take(28 - style.dots().chars().count()).collect::<String>() + style.dots();
+        name =
+            name.chars().take(28 - style.ellipsis().chars().count()).collect::<String>() + style.ellipsis();
     }
     let time = |ms: Option<u64>| ms.map_or("-".to_owned(), |ms| about(Duration::from_millis(ms)));
     let planned = Some(row.planned_ms).filter(|ms| *ms > 0);
@@ -85,7 +86,7 @@ fn percent(ratio: Option<f64>) -> String {
     }
 }
 
-fn goals(goals: &[Goal], style: Style) -> String {
+fn format_goals(goals: &[Goal], style: Style) -> String {
     let mut out =
         format!("\n{:<12}{:>9}{:>7}{:>7}{:>8}{:>9}\n", "goal met", "up", "99%", "99.9%", "99.99%", "99.999%");
     let (yes, no) = if style.unicode { ("✓", "·") } else { ("yes", "no") };
@@ -96,7 +97,7 @@ fn goals(goals: &[Goal], style: Style) -> String {
             Some(_) => no,
         };
         let short = match goal.recorded_ms < goal.of_ms {
-            true => format!("  of which {} are recorded", lasted(goal.recorded_ms)),
+            true => format!("  of which {} are recorded", compact(goal.recorded_ms)),
             false => String::new(),
         };
         out.push_str(&format!(
@@ -112,23 +113,23 @@ fn goals(goals: &[Goal], style: Style) -> String {
     out
 }
 
-fn shares(title: &str, shares: &[Share], style: Style) -> String {
+fn format_downtime_shares(title: &str, shares: &[Share], style: Style) -> String {
     if shares.is_empty() {
         return String::new();
     }
     let mut out = format!("\n{:>5}{:>9}  {title}\n", "times", "together");
-    for share in shares.iter().take(CAUSES) {
+    for share in shares.iter().take(MAX_CAUSES) {
         let what = match share.path.as_str() {
             "" => share.text.clone(),
             path => format!("{path}: {}", share.text),
         };
         let time = about(Duration::from_millis(share.ms));
-        let mut lines = wrap(&style.text(&what), WIDTH - 16).into_iter();
+        let mut lines = wrap(&style.for_locale(&what), WIDTH - 16).into_iter();
         out.push_str(&format!("{:>5}{time:>9}  {}\n", share.times, lines.next().unwrap_or_default()));
         lines.for_each(|line| out.push_str(&format!("{:>16}{line}\n", "")));
     }
-    if shares.len() > CAUSES {
-        out.push_str(&format!("{:>16}and {} more; --json lists all\n", "", shares.len() - CAUSES));
+    if shares.len() > MAX_CAUSES {
+        out.push_str(&format!("{:>16}and {} more; --json lists all\n", "", shares.len() - MAX_CAUSES));
     }
     out
 }
@@ -140,7 +141,7 @@ mod tests {
     use crate::record::fact::FactLine;
 
     #[test]
-    fn a_page_fits_and_says_what_was_met() {
+    fn the_page_fits_the_width_and_shows_the_goals_met() {
         let fact =
             |at: u64, path: &str, kind: &str| FactLine::note(at * 1000, at + 1, path, 1, kind, String::new());
         let long = "t/a_rather_long_name_for_a_child_of_a_tree";
@@ -177,7 +178,7 @@ times together  planned
     }
 
     #[test]
-    fn what_is_not_all_is_never_100_percent() {
+    fn partial_availability_is_never_shown_as_100_percent() {
         assert_eq!(
             (percent(Some(0.999_999_9)), percent(Some(1.0)), percent(None)),
             ("99.999%".into(), "100%".into(), "-".into())

@@ -7,11 +7,11 @@ use crate::record::Line;
 use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{self, leaf};
 use crate::runtime::view::{Kind, Row, State};
-use crate::values::durations::lasted;
+use crate::values::durations::compact;
 
 /// The current time and the terminal's properties, which the formatting depends on.
 #[derive(Clone, Copy, Debug)]
-pub struct Looks {
+pub struct RenderContext {
     /// The current time, in milliseconds since the Unix epoch.
     pub now: u64,
     /// Returns the UTC offset in seconds at a given time.
@@ -23,20 +23,24 @@ pub struct Looks {
 }
 
 /// The column at which the values begin.
-const VALUE: usize = 14;
+const VALUE_COLUMN: usize = 14;
 
 /// Formats the details of a child. `subtree` is the status page of a supervisor, and is empty for a service.
-pub fn detail(shown: &Shown, verdict: &Verdict, subtree: &str, looks: Looks) -> String {
+pub fn format_detail(shown: &Shown, verdict: &Verdict, subtree: &str, looks: RenderContext) -> String {
     let Some(row) = shown.rows.first() else {
         return format!("{}: not present; a temporary service is removed once it has finished\n", shown.path);
     };
-    let mut out =
-        if subtree.is_empty() { head(Status { row, verdict }, looks) } else { format!("{subtree}\n") };
+    let mut out = if subtree.is_empty() {
+        format_heading(Status { row, verdict }, looks)
+    } else {
+        format!("{subtree}\n")
+    };
     let style = looks.style;
     let mut key = |name: &str, value: &str| {
-        for (at, line) in wrap(&style.text(value), looks.columns - 1 - VALUE).iter().enumerate() {
+        for (at, line) in wrap(&style.for_locale(value), looks.columns - 1 - VALUE_COLUMN).iter().enumerate()
+        {
             let name = if at == 0 { name } else { "" };
-            out.push_str(&format!("  {name:<width$}{line}\n", width = VALUE - 2));
+            out.push_str(&format!("  {name:<width$}{line}\n", width = VALUE_COLUMN - 2));
         }
     };
     match verdict.condition {
@@ -50,7 +54,7 @@ pub fn detail(shown: &Shown, verdict: &Verdict, subtree: &str, looks: Looks) -> 
         key("pid", &format!("{pid}, generation {}", row.generation));
     }
     if !shown.command.is_empty() {
-        key("command", &quoted(&shown.command));
+        key("command", &shell_quote(&shown.command));
     }
     for (name, value) in &shown.settings {
         key(name, value);
@@ -60,35 +64,35 @@ pub fn detail(shown: &Shown, verdict: &Verdict, subtree: &str, looks: Looks) -> 
     }
     if let Some(memory) = shown.memory {
         let of = if memory.group { "whole cgroup" } else { "all processes (PSS)" };
-        key("memory", &format!("{}, {of}", size(memory.bytes)));
+        key("memory", &format!("{}, {of}", format_size(memory.bytes)));
     }
     if let Some(text) = &row.status_text {
         key("status", &format!("\"{text}\""));
     }
     if row.kind != Kind::Supervisor {
         key("restarts", &row.restarts.to_string());
-        out.push_str(&runs(&shown.runs, looks));
+        out.push_str(&format_runs(&shown.runs, looks));
     }
-    out.push_str(&lines(row, &shown.lines, looks));
+    out.push_str(&format_log_lines(row, &shown.lines, looks));
     out
 }
 
 /// Formats the heading, such as `! acs/manager: parked, retry in 3m: exit 1, 4 times in 10m; for 12m`.
-fn head(status: Status<'_>, looks: Looks) -> String {
+fn format_heading(status: Status<'_>, looks: RenderContext) -> String {
     let row = status.row;
     let since = format::from_rfc3339(&row.since).unwrap_or(looks.now);
-    let time = lasted(looks.now.saturating_sub(since));
+    let time = compact(looks.now.saturating_sub(since));
     let reason = page::reason(row, looks.now, (looks.zone)(looks.now));
     let text = match row.state {
-        State::Up => plus(format!("up for {time}"), &reason),
-        State::Done => plus(format!("done, {time} ago"), &reason),
-        State::Stopped => plus(format!("stopped for {time}"), &reason),
+        State::Up => append_reason(format!("up for {time}"), &reason),
+        State::Done => append_reason(format!("done, {time} ago"), &reason),
+        State::Stopped => append_reason(format!("stopped for {time}"), &reason),
         State::Waiting | State::Starting | State::Backoff | State::Stopping | State::Parked => {
             format!("{reason}; for {time}")
         }
     };
-    let (mark, colour) = page::marked(status, looks.style);
-    let text = looks.style.text(&format!("{}: {text}", row.path));
+    let (mark, colour) = page::styled_mark(status, looks.style);
+    let text = looks.style.for_locale(&format!("{}: {text}", row.path));
     let mut out = String::new();
     for (at, line) in wrap(&text, looks.columns - 3).iter().enumerate() {
         let front = if at == 0 { looks.style.paint(colour, mark) } else { " ".to_owned() };
@@ -98,12 +102,12 @@ fn head(status: Status<'_>, looks: Looks) -> String {
     out
 }
 
-fn plus(state: String, reason: &str) -> String {
+fn append_reason(state: String, reason: &str) -> String {
     if reason.is_empty() { state } else { format!("{state}; {reason}") }
 }
 
 /// Formats a size in the notation of tree files, such as `12.3M`.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     let units = [(1u64 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
     match units.into_iter().find(|(unit, _)| bytes >= *unit) {
         Some((unit, name)) => format!("{:.1}{name}", bytes as f64 / unit as f64),
@@ -112,7 +116,7 @@ fn size(bytes: u64) -> String {
 }
 
 /// Quotes a command so that it can be pasted into a shell.
-fn quoted(command: &[String]) -> String {
+fn shell_quote(command: &[String]) -> String {
     let plain = |word: &str| {
         !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=@,+%".contains(c))
     };
@@ -124,7 +128,7 @@ fn quoted(command: &[String]) -> String {
 }
 
 /// Formats the last runs, each with its start time, duration and exit status.
-fn runs(runs: &[Run], looks: Looks) -> String {
+fn format_runs(runs: &[Run], looks: RenderContext) -> String {
     if runs.is_empty() {
         return String::new();
     }
@@ -132,13 +136,15 @@ fn runs(runs: &[Run], looks: Looks) -> String {
     for run in runs {
         let zone = (looks.zone)(run.started);
         let (day, started) = (format::day(run.started, zone), format::clock(run.started, zone));
-        let time = lasted(run.ended.unwrap_or(looks.now).saturating_sub(run.started));
+        let time = compact(run.ended.unwrap_or(looks.now).saturating_sub(run.started));
         let how = match (&run.how, run.ended) {
             (Some(how), _) => how.as_str(),
             (None, Some(_)) => "exited",
             (None, None) => "running",
         };
-        for (at, line) in wrap(&looks.style.text(how), (looks.columns - 1 - 33).max(16)).iter().enumerate() {
+        for (at, line) in
+            wrap(&looks.style.for_locale(how), (looks.columns - 1 - 33).max(16)).iter().enumerate()
+        {
             match at {
                 0 => out.push_str(&format!("  {day} {started}  {time:>8}  {line}\n")),
                 _ => out.push_str(&format!("{}{line}\n", blanks(33))),
@@ -149,7 +155,7 @@ fn runs(runs: &[Run], looks: Looks) -> String {
 }
 
 /// Formats the last lines of output. For a supervisor, each line is prefixed with the name of the child.
-fn lines(row: &Row, lines: &[Line], looks: Looks) -> String {
+fn format_log_lines(row: &Row, lines: &[Line], looks: RenderContext) -> String {
     if lines.is_empty() {
         return String::new();
     }
@@ -163,7 +169,7 @@ fn lines(row: &Row, lines: &[Line], looks: Looks) -> String {
 }
 
 /// Makes a line of a service's output safe to print on a terminal.
-pub fn shown(text: &str, _: Style) -> String {
+pub fn printable_line(text: &str, _: Style) -> String {
     format::printable(text).into_owned()
 }
 
@@ -176,7 +182,7 @@ mod tests {
 
     const NOW: u64 = 1_795_230_800_000;
 
-    fn shown_manager() -> Shown {
+    fn manager_details() -> Shown {
         let line = |seq, text: &str| Line {
             seq,
             at: NOW - 2000 + seq,
@@ -246,9 +252,9 @@ mod tests {
     }
 
     #[test]
-    fn a_child_in_full() {
-        let looks = Looks { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
-        insta::assert_snapshot!(detail(&shown_manager(), &Verdict::new(Condition::Starting, "It is starting."), "", looks), @r#"
+    fn the_details_show_state_settings_runs_and_output() {
+        let looks = RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
+        insta::assert_snapshot!(format_detail(&manager_details(), &Verdict::new(Condition::Starting, "It is starting."), "", looks), @r#"
     ~ acs/manager: starting, 2 of 50s: "Manager Application initialized"; for 2s
 
       condition   starting: it is starting
@@ -275,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_can_be_pasted() {
-        assert_eq!(quoted(&["sh", "-c", "echo it's"].map(str::to_owned)), "sh -c 'echo it'\\''s'");
+    fn a_quoted_command_can_be_pasted_into_a_shell() {
+        assert_eq!(shell_quote(&["sh", "-c", "echo it's"].map(str::to_owned)), "sh -c 'echo it'\\''s'");
     }
 }

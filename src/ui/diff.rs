@@ -6,7 +6,7 @@ use super::style::{Colour, Style};
 use crate::secrets::hide;
 
 /// The number of unchanged lines shown around a change.
-const AROUND: usize = 3;
+const CONTEXT_LINES: usize = 3;
 
 /// Returns a unified diff, or an empty string if the texts are equal.
 pub(crate) fn unified(from: &str, to: &str, old: &str, new: &str, style: Style) -> String {
@@ -17,7 +17,7 @@ pub(crate) fn unified(from: &str, to: &str, old: &str, new: &str, style: Style) 
 /// Returns a unified diff without the `---` and `+++` header lines. Secrets are masked.
 pub(crate) fn hunks(old: &str, new: &str, style: Style) -> String {
     let mut out = String::new();
-    for hunk in TextDiff::from_lines(old, new).unified_diff().context_radius(AROUND).iter_hunks() {
+    for hunk in TextDiff::from_lines(old, new).unified_diff().context_radius(CONTEXT_LINES).iter_hunks() {
         out += &format!("{}\n", style.paint(Colour::Cyan, &hunk.header().to_string()));
         for change in hunk.iter_changes() {
             let line = hide(&[], change.value().trim_end_matches('\n'));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use woodward_engine::spec::{Child, Exhausted, Kind, Restart, Strategy, Supervisor};
 
-use super::style::lines;
+use super::style::wrap_indented;
 use super::style::{Style, WIDTH, blanks, width};
 use crate::plan::failing;
 use crate::plan::outline;
@@ -17,44 +17,45 @@ use crate::tree::Known;
 use crate::values::durations::show;
 
 /// The width of the `wave` column, which precedes the IDs.
-const FRONT: usize = 6;
+const WAVE_WIDTH: usize = 6;
 /// The width of the `ready when` column.
-const READY: usize = 21;
+const READY_WIDTH: usize = 21;
 /// The width of the `within` column.
 const WITHIN: usize = 6;
 /// The maximum number of supervisors for which the plan shows what happens if all their services fail.
-const MAX_ACCOUNTS: usize = 16;
+const MAX_BUDGETS_SHOWN: usize = 16;
 
-struct Drawing<'a> {
+struct PlanFormatter<'a> {
     plan: &'a Plan,
     style: Style,
     /// The width of the `child` column.
-    child: usize,
+    child_width: usize,
     text: String,
     /// The paths of the services, grouped by how long their crashes are tolerated.
-    patience: BTreeMap<Patience, Vec<String>>,
+    by_crash_tolerance: BTreeMap<Patience, Vec<String>>,
 }
 
 /// Formats the plan of a whole tree.
 pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
-    let child = widest(&plan.tree.root, 0).clamp(20, 30);
-    let mut drawing = Drawing { plan, style, child, text: String::new(), patience: BTreeMap::new() };
-    drawing.head(variables);
-    drawing.row(["wave", "child", "ready when", "within", "a crash restarts"], 0);
-    drawing.children(&plan.tree.root, &plan.tree.id, 0);
-    drawing.patience();
-    drawing.together();
-    drawing.stop();
+    let child_width = id_column_width(&plan.tree.root, 0).clamp(20, 30);
+    let mut drawing =
+        PlanFormatter { plan, style, child_width, text: String::new(), by_crash_tolerance: BTreeMap::new() };
+    drawing.write_heading(variables);
+    drawing.write_row(["wave", "child", "ready when", "within", "a crash restarts"], 0);
+    drawing.write_children(&plan.tree.root, &plan.tree.id, 0);
+    drawing.write_restart_limits();
+    drawing.write_shared_failures();
+    drawing.write_stop_time();
     drawing.text
 }
 
 /// Returns the width of the longest ID, including its indentation.
-fn widest(supervisor: &Supervisor, depth: usize) -> usize {
+fn id_column_width(supervisor: &Supervisor, depth: usize) -> usize {
     let front = |wave: usize| if depth == 0 { 0 } else { 2 * (depth - 1) + wave.to_string().len() + 1 };
     let children = outline::children(supervisor).iter().zip(outline::waves(supervisor));
     let one = |(child, wave): (&Child, usize)| {
         let below = match &child.kind {
-            Kind::Supervisor(inner) => widest(inner, depth + 1),
+            Kind::Supervisor(inner) => id_column_width(inner, depth + 1),
             Kind::Worker(_) => 0,
         };
         (front(wave) + width(&child.id)).max(below)
@@ -62,11 +63,11 @@ fn widest(supervisor: &Supervisor, depth: usize) -> usize {
     children.map(one).max().unwrap_or(0)
 }
 
-impl Drawing<'_> {
-    fn head(&mut self, variables: &[Known]) {
+impl PlanFormatter<'_> {
+    fn write_heading(&mut self, variables: &[Known]) {
         let root = &self.plan.tree.root;
-        let limit = flags(root).replacen(", ", ", restart limit ", 1);
-        let left = format!("{}: {limit}, then {}", self.plan.tree.id, then(root.exhausted));
+        let limit = strategy_and_limit(root).replacen(", ", ", restart limit ", 1);
+        let left = format!("{}: {limit}, then {}", self.plan.tree.id, exhausted_label(root.exhausted));
         let shown = |known: &&Known| !known.in_file || (known.literal && known.value.parse::<i64>().is_ok());
         let origin = |known: &Known| if known.in_file { "file".to_owned() } else { known.origin.clone() };
         let right = variables.iter().filter(shown).map(|known| {
@@ -79,23 +80,23 @@ impl Drawing<'_> {
         } else if gap >= 2 {
             self.text = format!("{left}{}{right}\n", blanks(gap));
         } else {
-            self.text = format!("{left}\n") + &lines(&format!("  {right}"), 2);
+            self.text = format!("{left}\n") + &wrap_indented(&format!("  {right}"), 2);
         }
     }
 
     /// Writes one row of the table. `depth` determines the indentation of the ID.
-    fn row(&mut self, [wave, child, ready, within, restarts]: [&str; 5], depth: usize) {
+    fn write_row(&mut self, [wave, child, ready, within, restarts]: [&str; 5], depth: usize) {
         let label = match depth {
             0 => format!("{wave:>4}  {child}"),
-            _ => format!("{}{wave} {child}", blanks(FRONT + 2 * (depth - 1))),
+            _ => format!("{}{wave} {child}", blanks(WAVE_WIDTH + 2 * (depth - 1))),
         };
         let pad =
             |text: &str, columns: usize| format!("{text}{}  ", blanks(columns.saturating_sub(width(text))));
-        let mut line = pad(&label, FRONT + self.child);
+        let mut line = pad(&label, WAVE_WIDTH + self.child_width);
         if within.is_empty() {
-            line += &pad(&shorten(ready, READY + 2 + WITHIN, self.style), READY + 2 + WITHIN);
+            line += &pad(&shorten(ready, READY_WIDTH + 2 + WITHIN, self.style), READY_WIDTH + 2 + WITHIN);
         } else {
-            line += &pad(&shorten(ready, READY, self.style), READY);
+            line += &pad(&shorten(ready, READY_WIDTH, self.style), READY_WIDTH);
             line += &pad(&format!("{within:>WITHIN$}"), WITHIN);
         }
         let room = WIDTH.saturating_sub(width(&line)).max(10);
@@ -107,7 +108,7 @@ impl Drawing<'_> {
         }
     }
 
-    fn children(&mut self, supervisor: &Supervisor, path: &str, depth: usize) {
+    fn write_children(&mut self, supervisor: &Supervisor, path: &str, depth: usize) {
         let children = outline::children(supervisor);
         let (waves, groups) = (outline::waves(supervisor), outline::groups(supervisor));
         let mut order: Vec<usize> = (0..children.len()).collect();
@@ -120,24 +121,28 @@ impl Drawing<'_> {
             } else {
                 waves[at].to_string()
             };
-            let drags = drags(supervisor, &groups[at], at, path);
+            let drags = describe_crash_effect(supervisor, &groups[at], at, path);
             match &child.kind {
                 Kind::Worker(_) => {
                     let worker = self.worker(child);
-                    let (ready, within) = (ready_when(worker, child, &self.plan.secrets), within(child));
-                    self.row([&wave, &child.id, &ready, &within, &drags], depth);
+                    let (ready, within) =
+                        (ready_when(worker, child, &self.plan.secrets), ready_timeout_label(child));
+                    self.write_row([&wave, &child.id, &ready, &within, &drags], depth);
                     if let Some(patience) = patience::of(supervisor, child) {
-                        self.patience.entry(patience).or_default().push(child_path);
+                        self.by_crash_tolerance.entry(patience).or_default().push(child_path);
                     }
                 }
                 Kind::Supervisor(inner) => {
                     let then = match inner.exhausted {
                         Exhausted::Park => "then parks".to_owned(),
                         _ if child.restart == Restart::Temporary => "then stays down".to_owned(),
-                        _ => format!("then {path} restarts {}", self.it(&groups[at], at, supervisor)),
+                        _ => format!(
+                            "then {path} restarts {}",
+                            self.restarted_with_supervisor(&groups[at], at, supervisor)
+                        ),
                     };
-                    self.row([&wave, &child.id, &flags(inner), "", &then], depth);
-                    self.children(inner, &child_path, depth + 1);
+                    self.write_row([&wave, &child.id, &strategy_and_limit(inner), "", &then], depth);
+                    self.write_children(inner, &child_path, depth + 1);
                 }
             }
         }
@@ -152,13 +157,13 @@ impl Drawing<'_> {
             .map(|left| (left.path.clone(), left.reason.clone()))
             .collect();
         for (path, reason) in left_out {
-            self.row(["-", format::leaf(&path), &format!("left out: {reason}"), "", ""], depth);
+            self.write_row(["-", format::leaf(&path), &format!("left out: {reason}"), "", ""], depth);
         }
     }
 
     /// Names the children that restart when the supervisor at index `at` gives up: `it`, followed by any
     /// siblings.
-    fn it(&self, group: &[usize], at: usize, supervisor: &Supervisor) -> String {
+    fn restarted_with_supervisor(&self, group: &[usize], at: usize, supervisor: &Supervisor) -> String {
         let others = group
             .iter()
             .filter(|other| **other != at)
@@ -176,9 +181,9 @@ impl Drawing<'_> {
 
     /// Writes how long crashes are tolerated, with one line for each group of services that have the same
     /// tolerance.
-    fn patience(&mut self) {
-        let all = self.patience.len() == 1;
-        for (patience, paths) in std::mem::take(&mut self.patience) {
+    fn write_restart_limits(&mut self) {
+        let all = self.by_crash_tolerance.len() == 1;
+        for (patience, paths) in std::mem::take(&mut self.by_crash_tolerance) {
             let names: Vec<&str> = paths.iter().map(|path| format::leaf(path)).collect();
             let whom = if all { "any child".to_owned() } else { names.join(", ") };
             let limit = if patience.never() {
@@ -196,15 +201,17 @@ impl Drawing<'_> {
                     format::span(patience.slowest)
                 ),
             };
-            self.text += &lines(&format!("restart limit for {whom}: {limit}{slow}"), 2);
+            self.text += &wrap_indented(&format!("restart limit for {whom}: {limit}{slow}"), 2);
         }
     }
 
     /// Writes what happens if all services of a supervisor crash at the same time, as they would from a
     /// common cause.
-    fn together(&mut self) {
+    fn write_shared_failures(&mut self) {
         let accounts = failing::accounts(&self.plan.tree);
-        for (above, paths) in accounts.into_iter().filter(|(_, paths)| paths.len() > 1).take(MAX_ACCOUNTS) {
+        for (above, paths) in
+            accounts.into_iter().filter(|(_, paths)| paths.len() > 1).take(MAX_BUDGETS_SHOWN)
+        {
             let Some(outcome) = failing::outcome(&self.plan.tree, &paths) else { continue };
             let Some(first) = outcome.gave_up.get(&above) else { continue };
             let when = |time: Duration| match time {
@@ -223,11 +230,11 @@ impl Drawing<'_> {
                 Some(_) => text += ", and the tree stops",
                 None => {}
             }
-            self.text += &lines(&text, 2);
+            self.text += &wrap_indented(&text, 2);
         }
     }
 
-    fn stop(&mut self) {
+    fn write_stop_time(&mut self) {
         let root = &self.plan.tree.root;
         let chain = outline::slowest_stop(root);
         let most = longest_stop(self.plan);
@@ -237,7 +244,7 @@ impl Drawing<'_> {
             format!("{} {time}", outline::children(root)[*at].id)
         };
         let chain: Vec<String> = chain.iter().map(one).collect();
-        self.text += &lines(&format!("stop: in reverse order, {most} ({})", chain.join(", ")), 6);
+        self.text += &wrap_indented(&format!("stop: in reverse order, {most} ({})", chain.join(", ")), 6);
     }
 }
 
@@ -250,12 +257,12 @@ pub(crate) fn longest_stop(plan: &Plan) -> Option<Duration> {
 }
 
 /// Formats a supervisor's strategy and restart limit, such as `rest_for_one, 5 in 1m`.
-fn flags(supervisor: &Supervisor) -> String {
+fn strategy_and_limit(supervisor: &Supervisor) -> String {
     let period = format::span(Duration::from_secs(supervisor.period.into()));
     format!("{}, {} in {}", supervisor.strategy.name(), supervisor.intensity, period.replace(' ', ""))
 }
 
-fn then(exhausted: Exhausted) -> &'static str {
+fn exhausted_label(exhausted: Exhausted) -> &'static str {
     match exhausted {
         Exhausted::Escalate | Exhausted::Exit => "exit",
         Exhausted::Park => "park",
@@ -265,7 +272,7 @@ fn then(exhausted: Exhausted) -> &'static str {
 }
 
 /// Describes what a crash of a service restarts, and what happens when it exceeds its own restart limit.
-fn drags(supervisor: &Supervisor, group: &[usize], at: usize, path: &str) -> String {
+fn describe_crash_effect(supervisor: &Supervisor, group: &[usize], at: usize, path: &str) -> String {
     let children = outline::children(supervisor);
     let child = &children[at];
     // A temporary sibling is stopped with its restart group and is not started again.
@@ -324,7 +331,7 @@ fn port(address: &str) -> String {
     address.rsplit_once(':').map_or_else(|| address.to_owned(), |(_, port)| format!("…:{port}"))
 }
 
-fn within(child: &Child) -> String {
+fn ready_timeout_label(child: &Child) -> String {
     match &child.kind {
         Kind::Worker(worker) if worker.oneshot => worker.runtime_max.map(show).unwrap_or_default(),
         Kind::Worker(worker) if worker.ready.probe => worker.ready.within.map(show).unwrap_or_default(),
@@ -337,7 +344,7 @@ fn shorten(text: &str, columns: usize, style: Style) -> String {
     if width(text) <= columns || text.starts_with("left out") {
         return text.to_owned();
     }
-    let tail = format!("{}{}", style.dots(), if text.ends_with('"') { "\"" } else { "" });
+    let tail = format!("{}{}", style.ellipsis(), if text.ends_with('"') { "\"" } else { "" });
     let head: String = text.chars().take(columns - width(&tail)).collect();
     format!("{head}{tail}")
 }

@@ -44,7 +44,7 @@ pub fn part(group: &str, node: Option<&str>, epoch: u64, phase: Option<&str>, ag
 
 /// Returns a cluster in trouble: gas01 has lost power, acs was taken over, grid is starting, and no node can
 /// run integral.
-pub fn night() -> Sheet {
+pub fn degraded_cluster() -> Sheet {
     let candidate = |node: &str, why_not: &[&str]| Candidate {
         node: node.to_owned(),
         why_not: why_not.iter().map(|why| (*why).to_owned()).collect(),

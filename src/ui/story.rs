@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::control::offline::{self, Folded};
+use crate::control::offline::{self, RowBuilder};
 use crate::control::places::Kept;
 use crate::control::target;
 use crate::record::fact::FactLine;
@@ -19,14 +19,14 @@ use crate::runtime::view::State;
 
 /// Reads the events of a history directory, or of the tree with that name. Returns `None` if `what` is
 /// neither.
-pub fn find(what: &Path, state: Option<&Path>) -> Result<Option<Vec<FactLine>>, Failure> {
+pub fn read_history(what: &Path, state: Option<&Path>) -> Result<Option<Vec<FactLine>>, Failure> {
     let kept = match what.is_dir() {
         true => Some(Kept { history: Some(what.to_owned()), run: None }),
         false if what.exists() => None,
         false => what.to_str().and_then(|id| target::host().kept(state).remove(id)),
     };
     let Some(kept) = kept else { return Ok(None) };
-    match offline::facts(&kept) {
+    match offline::read_events(&kept) {
         Some(facts) if !facts.is_empty() => Ok(Some(facts)),
         _ => {
             let message = format!("cannot replay {}: it contains no history", what.display());
@@ -36,17 +36,17 @@ pub fn find(what: &Path, state: Option<&Path>) -> Result<Option<Vec<FactLine>>, 
 }
 
 /// Replays a history, and keeps the status rows as of the latest event.
-pub struct Story {
+pub struct HistoryReplay {
     zone: fn(u64) -> i32,
     day: String,
     steps: usize,
-    rows: BTreeMap<String, Folded>,
+    rows: BTreeMap<String, RowBuilder>,
 }
 
-impl Story {
+impl HistoryReplay {
     /// Creates an empty replay. `zone` returns the UTC offset in seconds at a given time.
-    pub fn new(zone: fn(u64) -> i32) -> Story {
-        Story { zone, day: String::new(), steps: 0, rows: BTreeMap::new() }
+    pub fn new(zone: fn(u64) -> i32) -> HistoryReplay {
+        HistoryReplay { zone, day: String::new(), steps: 0, rows: BTreeMap::new() }
     }
 
     /// Applies one event, and returns it as text with the state change that it causes. `all` is the total
@@ -70,10 +70,10 @@ impl Story {
         if fact.path.is_empty() {
             return text;
         }
-        let row = self.rows.entry(fact.path.clone()).or_insert_with(|| Folded::new(&fact.path));
-        let now = |folded: &Folded| (folded.row.state, folded.row.generation);
+        let row = self.rows.entry(fact.path.clone()).or_insert_with(|| RowBuilder::new(&fact.path));
+        let now = |folded: &RowBuilder| (folded.row.state, folded.row.generation);
         let before = Some(now(row)).filter(|(_, generation)| *generation > 0);
-        row.fold(fact);
+        row.apply_event(fact);
         let after = now(row);
         if before != Some(after) && after.1 > 0 {
             let _ =
@@ -83,9 +83,9 @@ impl Story {
     }
 
     /// Returns the final state of every child.
-    pub fn end(&self) -> String {
+    pub fn summary(&self) -> String {
         let mut text = format!("end after {} events\n", self.steps);
-        for Folded { row, .. } in self.rows.values() {
+        for RowBuilder { row, .. } in self.rows.values() {
             let _ = writeln!(text, "    {}: {}", row.path, state_text(Some((row.state, row.generation))));
         }
         text
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_history_is_gone_through_fact_by_fact() {
+    fn a_history_is_replayed_event_by_event() {
         let mut at = 1_795_230_800_000;
         let mut fact = |path: &str, generation, kind: &str, text: &str| {
             at += 1000;
@@ -117,9 +117,9 @@ mod tests {
             fact("t/a", 2, "ready", "ready"),
             fact("t/a", 2, "ended", "ended: exit 1"),
         ];
-        let mut story = Story::new(|_| 0);
+        let mut story = HistoryReplay::new(|_| 0);
         let mut text: String = facts.iter().map(|fact| story.step(fact, facts.len())).collect();
-        text.push_str(&story.end());
+        text.push_str(&story.summary());
         insta::assert_snapshot!(text, @r"
         2026-11-21
         1/4  03:13:21.000  woodward  daemon started

@@ -11,7 +11,7 @@ use crate::report::{self, Failure};
 pub const WIDTH: usize = 80;
 
 /// The non-ASCII characters that woodward prints, each with its ASCII replacement.
-const DRAWN: [(char, &str); 12] = [
+const ASCII_FALLBACKS: [(char, &str); 12] = [
     ('…', "..."),
     ('·', "."),
     ('–', "-"),
@@ -55,7 +55,7 @@ pub enum Colour {
 impl Style {
     /// Returns the style for standard output. Colors are used on a terminal unless `NO_COLOR` is set, and
     /// Unicode if the locale is UTF-8.
-    pub fn here() -> Style {
+    pub fn for_stdout() -> Style {
         let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let locale = ["LC_ALL", "LC_CTYPE", "LANG"].iter().find_map(|name| set(name)).unwrap_or_default();
         let locale = locale.to_ascii_lowercase();
@@ -90,12 +90,12 @@ impl Style {
     }
 
     /// Returns the vertical line that connects a supervisor to its children.
-    pub fn line(self) -> &'static str {
+    pub fn vertical_line(self) -> &'static str {
         if self.unicode { "│" } else { "|" }
     }
 
     /// Returns an ellipsis.
-    pub fn dots(self) -> &'static str {
+    pub fn ellipsis(self) -> &'static str {
         if self.unicode { "…" } else { "..." }
     }
 
@@ -103,13 +103,13 @@ impl Style {
     ///
     /// Other characters are kept, because output is usually UTF-8 even without a locale, as in containers,
     /// cron jobs and units.
-    pub fn text(self, text: &str) -> String {
+    pub fn for_locale(self, text: &str) -> String {
         if self.unicode || text.is_ascii() {
             return text.to_owned();
         }
         let mut out = String::with_capacity(text.len());
         for c in text.chars() {
-            match DRAWN.iter().find(|(drawn, _)| *drawn == c) {
+            match ASCII_FALLBACKS.iter().find(|(drawn, _)| *drawn == c) {
                 Some((_, ascii)) => out.push_str(ascii),
                 None => out.push(c),
             }
@@ -120,7 +120,7 @@ impl Style {
 
 /// Prints the result of `show` every second, until the program is interrupted.
 pub fn watch(show: impl Fn() -> Result<String, Failure>) -> ! {
-    let style = Style::here();
+    let style = Style::for_stdout();
     loop {
         let text = show().unwrap_or_else(|failure| format!("{failure}\n"));
         // Move the cursor home, overwrite the text and clear the rest, which avoids flicker.
@@ -174,7 +174,7 @@ pub fn blanks(n: usize) -> String {
 }
 
 /// Wraps `text`, and indents all lines except the first by `indent`.
-pub(crate) fn lines(text: &str, indent: usize) -> String {
+pub(crate) fn wrap_indented(text: &str, indent: usize) -> String {
     let first = text.len() - text.trim_start().len();
     let mut out = String::new();
     for (n, line) in wrap(text, WIDTH - indent).into_iter().enumerate() {
@@ -188,20 +188,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_broken_at_blanks_or_anywhere() {
+    fn text_wraps_at_spaces_or_inside_long_words() {
         assert_eq!(wrap("parked, again in 3m: exit 1", 20), ["parked, again in 3m:", "exit 1"]);
         assert_eq!(wrap("abcdefgh ij", 3), ["abc", "def", "gh", "ij"]);
         assert_eq!(wrap("", 3), [""; 0]);
     }
 
     #[test]
-    fn words_of_others_cannot_steer_the_terminal() {
+    fn escape_sequences_in_wrapped_text_are_neutralized() {
         assert_eq!(wrap("\"\x1b[31mred \x1b[0m \x1b]0;title\x07\n up\"", 20), ["\"red ?]0;title? up\""]);
     }
 
     #[test]
-    fn without_a_locale_only_what_is_drawn_becomes_ascii() {
-        assert_eq!(Style::plain(false).text("│ Größe … 5 €"), "| Größe ... 5 €");
-        assert_eq!(Style::plain(true).text("│ Größe … 5 €"), "│ Größe … 5 €");
+    fn without_a_locale_only_our_own_symbols_become_ascii() {
+        assert_eq!(Style::plain(false).for_locale("│ Größe … 5 €"), "| Größe ... 5 €");
+        assert_eq!(Style::plain(true).for_locale("│ Größe … 5 €"), "│ Größe … 5 €");
     }
 }

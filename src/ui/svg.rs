@@ -11,11 +11,11 @@ use crate::record::kinds::FactKind;
 use crate::record::why::Why;
 
 /// The height of a line, in pixels.
-const LINE: usize = 22;
+const LINE_HEIGHT: usize = 22;
 /// The font size, in pixels.
 const FONT: usize = 13;
 /// The approximate width of a character, in pixels.
-const LETTER: f64 = 7.9;
+const CHAR_WIDTH: f64 = 7.9;
 
 struct Picture {
     body: String,
@@ -25,16 +25,16 @@ struct Picture {
 
 impl Picture {
     fn new() -> Picture {
-        Picture { body: String::new(), width: 0.0, height: LINE }
+        Picture { body: String::new(), width: 0.0, height: LINE_HEIGHT }
     }
 
     fn text(&mut self, x: f64, y: usize, class: &str, text: &str) {
         let _ =
             writeln!(self.body, "<text x=\"{x:.0}\" y=\"{y}\" class=\"{class}\">{}</text>", escaped(text));
-        self.width = self.width.max(x + text.chars().count() as f64 * LETTER);
+        self.width = self.width.max(x + text.chars().count() as f64 * CHAR_WIDTH);
     }
 
-    fn end(self, title: &str) -> String {
+    fn finish(self, title: &str) -> String {
         let (width, height) = (self.width + 20.0, self.height + 10);
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height}\" width=\"{width:.0}\" \
@@ -52,33 +52,36 @@ impl Picture {
 /// Draws a tree: its hierarchy, the start wave of each child, and what a crash of each child restarts.
 pub fn plan(plan: &Plan) -> String {
     let mut picture = Picture::new();
-    let depth = widest(&plan.tree.root, 1).max(plan.tree.id.chars().count()) as f64 * LETTER + 40.0;
-    picture.text(10.0, LINE - 6, "", &plan.tree.id);
-    picture.text(depth, LINE - 6, "dim", "starts in wave");
-    picture.text(depth + 190.0, LINE - 6, "dim", "a crash restarts");
-    below(&mut picture, &plan.tree.root, 1, depth);
-    picture.end(&format!("the tree {}", plan.tree.id))
+    let depth =
+        id_column_width(&plan.tree.root, 1).max(plan.tree.id.chars().count()) as f64 * CHAR_WIDTH + 40.0;
+    picture.text(10.0, LINE_HEIGHT - 6, "", &plan.tree.id);
+    picture.text(depth, LINE_HEIGHT - 6, "dim", "starts in wave");
+    picture.text(depth + 190.0, LINE_HEIGHT - 6, "dim", "a crash restarts");
+    draw_children(&mut picture, &plan.tree.root, 1, depth);
+    picture.finish(&format!("the tree {}", plan.tree.id))
 }
 
 /// Returns the width of the longest ID in characters, including its indentation.
-fn widest(supervisor: &Supervisor, depth: usize) -> usize {
+fn id_column_width(supervisor: &Supervisor, depth: usize) -> usize {
     let one = |child: &woodward_engine::spec::Child| match &child.kind {
-        Kind::Supervisor(inner) => widest(inner, depth + 1).max(2 * depth + child.id.chars().count()),
+        Kind::Supervisor(inner) => {
+            id_column_width(inner, depth + 1).max(2 * depth + child.id.chars().count())
+        }
         Kind::Worker(_) => 2 * depth + child.id.chars().count(),
     };
     outline::children(supervisor).iter().map(one).max().unwrap_or(0)
 }
 
-fn below(picture: &mut Picture, supervisor: &Supervisor, depth: usize, column: f64) {
+fn draw_children(picture: &mut Picture, supervisor: &Supervisor, depth: usize, column: f64) {
     let children = outline::children(supervisor);
     let (waves, groups) = (outline::waves(supervisor), outline::groups(supervisor));
     let mut order: Vec<usize> = (0..children.len()).collect();
     order.sort_by_key(|at| waves[*at]);
-    let x = 10.0 + depth as f64 * 2.0 * LETTER;
+    let x = 10.0 + depth as f64 * 2.0 * CHAR_WIDTH;
     let top = picture.height;
     for at in order {
-        let y = picture.height + LINE - 6;
-        picture.height += LINE;
+        let y = picture.height + LINE_HEIGHT - 6;
+        picture.height += LINE_HEIGHT;
         let _ = writeln!(picture.body, "<path class=\"line\" d=\"M{:.0} {top}V{}h8\"/>", x - 10.0, y - 4);
         picture.text(x, y, "", &children[at].id);
         let wave = 14.0 * (waves[at] - 1).min(10) as f64;
@@ -98,7 +101,7 @@ fn below(picture: &mut Picture, supervisor: &Supervisor, depth: usize, column: f
         };
         picture.text(column + 190.0, y, if others.is_empty() { "dim" } else { "" }, &with);
         if let Kind::Supervisor(inner) = &children[at].kind {
-            below(picture, inner, depth + 1, column);
+            draw_children(picture, inner, depth + 1, column);
         }
     }
 }
@@ -107,29 +110,29 @@ fn below(picture: &mut Picture, supervisor: &Supervisor, depth: usize, column: f
 /// compressed.
 pub fn why(why: &Why) -> String {
     let mut picture = Picture::new();
-    picture.text(10.0, LINE - 6, "", &why.answer);
-    picture.height += LINE / 2;
+    picture.text(10.0, LINE_HEIGHT - 6, "", &why.answer);
+    picture.height += LINE_HEIGHT / 2;
     let mut who: Vec<&str> = Vec::new();
     for step in &why.facts {
         if !who.contains(&step.who.as_str()) {
             who.push(&step.who);
         }
     }
-    let names = who.iter().map(|path| leaf(path).chars().count()).max().unwrap_or(0) as f64 * LETTER;
+    let names = who.iter().map(|path| leaf(path).chars().count()).max().unwrap_or(0) as f64 * CHAR_WIDTH;
     // Each step gets room for its text, and the gaps between steps are on a logarithmic scale.
     let (mut x, mut last) = (names + 30.0, 0);
     let top = picture.height;
     let rows = |path: &str| who.iter().position(|known| *known == path).unwrap_or(0);
     for (n, path) in who.iter().enumerate() {
-        let y = top + (n + 1) * LINE * 2;
+        let y = top + (n + 1) * LINE_HEIGHT * 2;
         picture.text(10.0, y, "", leaf(path));
     }
-    let height = top + (who.len() + 1) * LINE * 2;
+    let height = top + (who.len() + 1) * LINE_HEIGHT * 2;
     for step in &why.facts {
         let pause = step.after.saturating_sub(last);
         last = step.after;
         x += 14.0 + 9.0 * (pause as f64 + 1.0).log10();
-        let y = top + (rows(&step.who) + 1) * LINE * 2;
+        let y = top + (rows(&step.who) + 1) * LINE_HEIGHT * 2;
         let class = match step.fact.kind() {
             FactKind::Ended
             | FactKind::StartFailed
@@ -148,16 +151,16 @@ pub fn why(why: &Why) -> String {
             "dim",
             &format!("+{}", crate::record::format::about(std::time::Duration::from_millis(step.after))),
         );
-        x += step.text.chars().count() as f64 * LETTER;
+        x += step.text.chars().count() as f64 * CHAR_WIDTH;
     }
     picture.height = height;
     for (name, text) in [("now", &why.now), ("next", &why.next)] {
         if let Some(text) = text {
-            picture.height += LINE;
+            picture.height += LINE_HEIGHT;
             picture.text(10.0, picture.height - 6, "dim", &format!("{name}  {text}"));
         }
     }
-    picture.end(&why.answer)
+    picture.finish(&why.answer)
 }
 
 /// Escapes text for XML.

@@ -13,7 +13,7 @@ use hyper::Method;
 
 use crate::control::client;
 use crate::control::message::Problem;
-use crate::control::waiting::{Cause, Rows, is_moving, next_change};
+use crate::control::waiting::{Blocker, RowIndex, is_in_transition, next_change};
 use crate::record::format::{is_within, parent, printable, span};
 use crate::report::{self, Code, Failure};
 use crate::runtime::view::{Row, State};
@@ -48,53 +48,53 @@ enum Subject {
 }
 
 /// Enforces the timeout of a command and reports what it is waiting for, until this value is dropped.
-pub(crate) struct Wait {
+pub(crate) struct WaitMonitor {
     subject: Arc<Mutex<Option<Subject>>>,
     /// The threads exit when their channels are closed.
     _threads: Vec<Sender<()>>,
 }
 
-impl Wait {
+impl WaitMonitor {
     /// Starts watching. `action` completes the words "cannot …", as in `restart web`.
-    pub(crate) fn start(action: &str, timeout: &Timeout) -> Wait {
+    pub(crate) fn start(action: &str, timeout: &Timeout) -> WaitMonitor {
         let hint = "the operation is not cancelled; check its progress with woodward status";
-        Wait::start_with_hint(action, timeout, hint)
+        WaitMonitor::start_with_hint(action, timeout, hint)
     }
 
     /// Starts watching a command that waits for `systemctl`.
-    pub(crate) fn for_systemd(action: &str, timeout: &Timeout) -> Wait {
+    pub(crate) fn for_systemd(action: &str, timeout: &Timeout) -> WaitMonitor {
         let hint = "systemctl list-jobs shows what systemd is still doing; then run the command again";
-        let wait = Wait::start_with_hint(action, timeout, hint);
-        wait.for_text("systemd");
+        let wait = WaitMonitor::start_with_hint(action, timeout, hint);
+        wait.waiting_for("systemd");
         wait
     }
 
-    /// Like [`Wait::start`], with another hint for the timeout.
-    pub(crate) fn start_with_hint(action: &str, timeout: &Timeout, hint: &'static str) -> Wait {
+    /// Like [`WaitMonitor::start`], with another hint for the timeout.
+    pub(crate) fn start_with_hint(action: &str, timeout: &Timeout, hint: &'static str) -> WaitMonitor {
         let subject = Arc::new(Mutex::new(Some(Subject::Text(NO_ANSWER.to_owned()))));
         let watcher = Watcher { action: action.to_owned(), hint, subject: subject.clone() };
         let mut threads = Vec::new();
         if let Some(timeout) = timeout.timeout {
             let watcher = watcher.clone();
-            threads.push(after(timeout, move || watcher.time_out(timeout)));
+            threads.push(repeat_after(timeout, move || watcher.time_out(timeout)));
         }
         let mut reported = Vec::new();
-        threads.push(after(QUIET_TIME, move || watcher.report(&mut reported)));
-        Wait { subject, _threads: threads }
+        threads.push(repeat_after(QUIET_TIME, move || watcher.report(&mut reported)));
+        WaitMonitor { subject, _threads: threads }
     }
 
     /// The command now waits for the children at and below `paths`, or for all children if `paths` is empty.
-    pub(crate) fn for_paths(&self, socket: &Path, paths: Vec<String>) {
+    pub(crate) fn waiting_for_paths(&self, socket: &Path, paths: Vec<String>) {
         *lock(&self.subject) = Some(Subject::Paths(socket.to_owned(), paths));
     }
 
     /// The command now waits for `text`, which completes the words "waiting for …".
-    pub(crate) fn for_text(&self, text: impl Into<String>) {
+    pub(crate) fn waiting_for(&self, text: impl Into<String>) {
         *lock(&self.subject) = Some(Subject::Text(text.into()));
     }
 }
 
-impl Drop for Wait {
+impl Drop for WaitMonitor {
     fn drop(&mut self) {
         *lock(&self.subject) = None;
     }
@@ -111,7 +111,7 @@ pub(crate) fn print(text: &str) {
 }
 
 /// Calls `action` after `delay` and then at every poll interval, until the returned sender is dropped.
-fn after(mut delay: Duration, mut action: impl FnMut() + Send + 'static) -> Sender<()> {
+fn repeat_after(mut delay: Duration, mut action: impl FnMut() + Send + 'static) -> Sender<()> {
     let (sender, receiver) = mpsc::channel();
     let spawned = thread::Builder::new().spawn(move || {
         while receiver.recv_timeout(delay) == Err(RecvTimeoutError::Timeout) {
@@ -121,7 +121,7 @@ fn after(mut delay: Duration, mut action: impl FnMut() + Send + 'static) -> Send
     });
     // An operator must be able to stop services on a host that has run out of threads.
     if let Err(error) = spawned {
-        report::say(format_args!(
+        report::print_stderr(format_args!(
             "warning: cannot start the thread for --timeout and progress messages: {error}"
         ));
     }
@@ -177,7 +177,7 @@ impl Subject {
             Subject::Paths(socket, paths) => {
                 let rows = client::ask::<Vec<Row>>(Method::GET, socket, "/v1/status");
                 match block_on(async { tokio::time::timeout(QUERY_TIMEOUT, rows).await }) {
-                    Some(Ok(Ok(rows))) => printable(&awaited(&rows, paths)).into_owned(),
+                    Some(Ok(Ok(rows))) => printable(&describe_cause(&rows, paths)).into_owned(),
                     _ => NO_ANSWER.to_owned(),
                 }
             }
@@ -186,15 +186,16 @@ impl Subject {
 }
 
 /// Describes what the children at and below `paths` are waiting for.
-fn awaited(rows: &[Row], paths: &[String]) -> String {
-    let index = Rows::new(rows);
+fn describe_cause(rows: &[Row], paths: &[String]) -> String {
+    let index = RowIndex::new(rows);
     let is_meant = |row: &&Row| paths.is_empty() || paths.iter().any(|path| is_within(&row.path, path));
-    let busy = rows.iter().filter(is_meant).filter(|row| is_moving(row) || row.state == State::Waiting);
+    let busy =
+        rows.iter().filter(is_meant).filter(|row| is_in_transition(row) || row.state == State::Waiting);
     // A request also waits while the supervisor is busy with a sibling.
-    let siblings = paths.iter().filter_map(|path| index.moving_child(parent(path)?));
-    let cause = busy.chain(siblings).find_map(|row| match index.cause(row) {
-        Cause::Moving(cause) => Some(next_change(cause)),
-        Cause::Stuck(_) => None,
+    let siblings = paths.iter().filter_map(|path| index.child_in_transition(parent(path)?));
+    let cause = busy.chain(siblings).find_map(|row| match index.find_blocker(row) {
+        Blocker::InTransition(cause) => Some(next_change(cause)),
+        Blocker::Stuck(_) => None,
     });
     cause.unwrap_or_else(|| match paths.first() {
         Some(path) => format!("the operation on {path} to finish"),
@@ -218,7 +219,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> Option<T> {
 /// Prints a message on a line of its own on standard error. `resume`: repeat the interrupted line on a terminal.
 fn say(text: &str, resume: bool) {
     let open = lock(&OPEN_LINE);
-    report::say(format_args!("{}{text}", if open.is_empty() { "" } else { "\n" }));
+    report::print_stderr(format_args!("{}{text}", if open.is_empty() { "" } else { "\n" }));
     if resume && std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
         report::print(&open);
     }

@@ -22,7 +22,7 @@ use crate::plan::{Plan, Probe, WorkerPlan, cut};
 
 /// The `[Service]` keys that the parent supervisor sets on a supervised subtree's unit. All others are
 /// replaced.
-const FROM_ABOVE: &[&str] = &[
+const KEYS_SET_BY_PARENT: &[&str] = &[
     "ExecCondition",
     "Restart",
     "RestartSec",
@@ -35,7 +35,7 @@ const FROM_ABOVE: &[&str] = &[
 
 /// Renders a tree in auto mode.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
-    choose(plan, options, &|plan, options| {
+    choose_modes(plan, options, &|plan, options| {
         let rendering = native::render(plan, options)?;
         refuse(&rendering).map(|()| rendering)
     })
@@ -49,7 +49,7 @@ pub fn as_chosen(
     reasons: &BTreeMap<String, String>,
 ) -> Result<Rendering, Error> {
     if let Some(reason) = reasons.get(&*plan.tree.id) {
-        return Ok(supervised::whole(plan, options, reason));
+        return Ok(supervised::render_whole_tree(plan, options, reason));
     }
     let shown = with_stand_ins(plan, reasons, options);
     Ok(finish(plan, &shown, reasons, native::render(&shown, options)?, options))
@@ -58,7 +58,7 @@ pub fn as_chosen(
 /// Maps the path of each supervised subtree to the reason why it is supervised.
 type Reasons = BTreeMap<String, String>;
 
-fn choose(
+fn choose_modes(
     plan: &Plan,
     options: &Options,
     native: &dyn Fn(&Plan, &Options) -> Result<Rendering, Error>,
@@ -66,19 +66,19 @@ fn choose(
     let mut reasons = Reasons::new();
     loop {
         if let Some(reason) = reasons.get(&*plan.tree.id) {
-            return Ok(supervised::whole(plan, options, reason));
+            return Ok(supervised::render_whole_tree(plan, options, reason));
         }
         let shown = with_stand_ins(plan, &reasons, options);
         let more = match native(&shown, options) {
             Ok(rendering) => {
-                let more = unfaithful(&shown, &rendering, options);
+                let more = needing_supervision(&shown, &rendering, options);
                 if more.is_empty() {
                     return Ok(finish(plan, &shown, &reasons, rendering, options));
                 }
                 more
             }
             Err(Error::Impossible { path, text }) => {
-                Reasons::from([(host_of(&shown, &path), format!("{path}: {text}"))])
+                Reasons::from([(enclosing_supervisor(&shown, &path), format!("{path}: {text}"))])
             }
         };
         for (path, reason) in more {
@@ -104,16 +104,16 @@ fn with_stand_ins(plan: &Plan, reasons: &Reasons, options: &Options) -> Plan {
 
 /// Returns the supervisors whose native units have a major deviation that was not accepted, each with the
 /// reason.
-fn unfaithful(shown: &Plan, rendering: &Rendering, options: &Options) -> Reasons {
+fn needing_supervision(shown: &Plan, rendering: &Rendering, options: &Options) -> Reasons {
     let mut all: BTreeMap<String, Vec<&Deviates>> = BTreeMap::new();
     for deviates in rendering.unaccepted(options).filter(|deviates| deviates.deviation.is_heavy()) {
-        all.entry(host_of(shown, &deviates.path)).or_default().push(deviates);
+        all.entry(enclosing_supervisor(shown, &deviates.path)).or_default().push(deviates);
     }
-    all.into_iter().map(|(host, all)| (host, reason(&all))).collect()
+    all.into_iter().map(|(host, all)| (host, format_reason(&all))).collect()
 }
 
 /// Formats a reason: the first deviation in full, and the others by name.
-fn reason(all: &[&Deviates]) -> String {
+fn format_reason(all: &[&Deviates]) -> String {
     let Some(first) = all.first() else { return String::new() };
     let mut others: Vec<&str> = all.iter().map(|d| d.deviation.name()).collect();
     others.retain(|name| *name != first.deviation.name());
@@ -124,7 +124,7 @@ fn reason(all: &[&Deviates]) -> String {
 }
 
 /// Returns the supervisor to supervise on behalf of `path`: the path itself, or a worker's parent.
-fn host_of(shown: &Plan, path: &str) -> String {
+fn enclosing_supervisor(shown: &Plan, path: &str) -> String {
     let is_supervisor = shown.supervisors.iter().any(|supervisor| supervisor.path == path);
     match path.rsplit_once('/') {
         Some((above, _)) if !is_supervisor => above.to_owned(),
@@ -178,17 +178,19 @@ fn finish(
             rendering.units.iter_mut().find(|unit| unit.path == *path && unit.name.ends_with(".service"));
         let (Some(unit), Ok(cut)) = (unit, cut::at(plan, path)) else { continue };
         let restart = restart_of(plan, path);
-        unit.lines.retain(|line| line.section != Section::Service || FROM_ABOVE.contains(&line.key));
-        supervised::ends(unit, restart);
-        supervised::process(unit, &cut, Some(path), restart != Restart::Temporary, options);
-        say(unit, reason);
+        unit.lines.retain(|line| line.section != Section::Service || KEYS_SET_BY_PARENT.contains(&line.key));
+        supervised::add_exit_statuses(unit, restart);
+        supervised::add_process_lines(unit, &cut, Some(path), restart != Restart::Temporary, options);
+        mark_supervised(unit, reason);
     }
     let native = |path: &str| Choice {
         path: path.to_owned(),
         mode: Mode::Native,
-        reason: match accepted(path, &rendering) {
+        reason: match deviation_names(path, &rendering) {
             names if names.is_empty() => "plain systemd units behave like the tree".to_owned(),
-            names => format!("plain systemd units behave like the tree, apart from these deviations: {names}"),
+            names => {
+                format!("plain systemd units behave like the tree, apart from these deviations: {names}")
+            }
         },
     };
     let mut choices: Vec<Choice> =
@@ -204,7 +206,7 @@ fn finish(
 }
 
 /// Lists the names of the deviations of a supervisor and its direct children.
-fn accepted(path: &str, rendering: &Rendering) -> String {
+fn deviation_names(path: &str, rendering: &Rendering) -> String {
     let of_it = |at: &str| at == path || at.rsplit_once('/').is_some_and(|(above, _)| above == path);
     let mut names: Vec<&str> =
         rendering.deviations.iter().filter(|d| of_it(&d.path)).map(|d| d.deviation.name()).collect();
@@ -213,8 +215,14 @@ fn accepted(path: &str, rendering: &Rendering) -> String {
     names.join(", ")
 }
 
-fn say(unit: &mut Unit, reason: &str) {
-    unit.set(Section::Woodward, "Mode", Mode::Supervised.name(), "", "the mode that `--mode auto` chose for this subtree");
+fn mark_supervised(unit: &mut Unit, reason: &str) {
+    unit.set(
+        Section::Woodward,
+        "Mode",
+        Mode::Supervised.name(),
+        "",
+        "the mode that `--mode auto` chose for this subtree",
+    );
     unit.set(
         Section::Woodward,
         "Reason",
@@ -317,7 +325,7 @@ mod tests {
 
     /// Checks which paths are supervised and which have a unit, given deviations at `at`.
     fn check(at: &[&str], supervised: &[&str], units: &[&str]) {
-        let rendering = choose(&plan(false), &options(), &deviating(at)).unwrap();
+        let rendering = choose_modes(&plan(false), &options(), &deviating(at)).unwrap();
         let chosen: Vec<&str> = rendering
             .choices
             .iter()
@@ -348,12 +356,12 @@ mod tests {
     }
 
     #[test]
-    fn one_above_another_hosts_both() {
+    fn a_supervised_subtree_absorbs_supervised_subtrees_below_it() {
         check(&["t/s/u/c", "t/s/b"], &["t/s"], &["t", "t/a", "t/s", "t/v", "t/v/d"]);
     }
 
     #[test]
-    fn what_cannot_be_said_at_all_is_supervised_too() {
+    fn a_worker_that_cannot_be_rendered_makes_its_parent_supervised() {
         check(&["t/v/d!"], &["t/v"], &["t", "t/a", "t/s", "t/s/b", "t/s/u", "t/s/u/c", "t/v"]);
     }
 
@@ -363,30 +371,30 @@ mod tests {
     }
 
     #[test]
-    fn a_root_that_deviates_is_one_unit() {
+    fn a_deviation_at_the_root_makes_the_tree_one_unit() {
         check(&["t"], &["t"], &["t"]);
         check(&["t/a"], &["t"], &["t"]);
     }
 
     #[test]
-    fn what_is_essential_keeps_the_tree_together() {
-        let rendering = choose(&plan(true), &options(), &deviating(&["t/v"])).unwrap();
+    fn an_essential_worker_makes_the_whole_tree_supervised() {
+        let rendering = choose_modes(&plan(true), &options(), &deviating(&["t/v"])).unwrap();
         assert_eq!(rendering.units.len(), 1);
         assert!(rendering.choices[0].reason.contains("essential"), "{:?}", rendering.choices);
     }
 
     #[test]
-    fn what_is_accepted_stays_native_and_is_said() {
+    fn an_accepted_deviation_stays_native_and_is_reported() {
         let options = Options { accepted: vec![Deviation::LogRotation], ..options() };
-        let rendering = choose(&plan(false), &options, &deviating(&["t/v/d"])).unwrap();
+        let rendering = choose_modes(&plan(false), &options, &deviating(&["t/v/d"])).unwrap();
         assert!(rendering.choices.iter().all(|choice| choice.mode == Mode::Native));
         let v = rendering.choices.iter().find(|choice| choice.path == "t/v").unwrap();
         assert!(v.reason.contains("log-rotation"), "{}", v.reason);
     }
 
     #[test]
-    fn the_unit_of_a_subtree_keeps_its_place_and_its_ends_mean_what_a_supervisors_mean() {
-        let rendering = choose(&plan(false), &options(), &deviating(&["t/s/b"])).unwrap();
+    fn a_supervised_subtree_keeps_its_dependencies_and_supervisor_exit_statuses() {
+        let rendering = choose_modes(&plan(false), &options(), &deviating(&["t/s/b"])).unwrap();
         let unit = rendering.units.iter().find(|unit| unit.path == "t/s").unwrap();
         let value = |section, key| unit.values(section, key).collect::<Vec<_>>().join("|");
         assert_eq!(value(Section::Unit, "PartOf"), "t.service");

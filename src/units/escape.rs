@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_quoted_where_they_must_be() {
+    fn words_are_quoted_only_when_necessary() {
         let check = |text: &str, written: &str| assert_eq!(word(text), written);
         check("a=b", "a=b");
         check("", "\"\"");
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_that_systemd_would_misread_are_told_apart() {
+    fn programs_that_systemd_would_misread_are_rejected() {
         for program in ["/bin/a", "a", "a$b", "/a:b", "/-x", "a=b", "é"] {
             assert!(is_program(program), "{program}");
         }
@@ -192,14 +192,14 @@ mod tests {
     }
 
     #[test]
-    fn text_stays_in_its_line() {
+    fn free_text_is_kept_on_one_line() {
         assert_eq!(text(" a\nb% "), "a b%%");
         assert_eq!(text("a\\"), "a\\ ");
         assert_eq!(text("a\\\\"), "a\\\\");
     }
 
     #[test]
-    fn no_time_at_all_is_not_never() {
+    fn a_zero_duration_becomes_one_microsecond() {
         let check = |millis, written: &str| assert_eq!(time(Duration::from_millis(millis)), written);
         check(0, "1us");
         check(1500, "1500ms");
@@ -207,12 +207,12 @@ mod tests {
     }
 
     #[test]
-    fn addresses_hold_no_blank() {
+    fn file_urls_are_percent_encoded() {
         assert_eq!(address("/a b/é.toml"), "file:/a%%20b/%%C3%%A9.toml");
     }
 
     #[test]
-    fn scripts_get_words_as_they_are() {
+    fn shell_quoting_preserves_every_word() {
         assert_eq!(shell_words(&["exec", "a'b", "", "$x"]), "exec 'a'\\''b' '' '$x'");
         let latin1 = encoding::from_bytes(b"gr\xfcn");
         assert_eq!(shell(&latin1), "'gr'\"$(printf '\\374')\"'n'");

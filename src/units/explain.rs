@@ -42,10 +42,10 @@ pub enum Origin {
 }
 
 /// The `[X-Woodward]` keys that are added when a file is written.
-const MARKS: &[&str] = &["Tree", "Path", "Hash"];
+const MARKER_KEYS: &[&str] = &["Tree", "Path", "Hash"];
 
 /// The tree keys of a supervisor. In a child's `[Unit]` section, they refer to the child's parent.
-const OF_SUPERVISORS: &[&str] = &["auto_shutdown", "exhausted", "intensity", "order", "period", "strategy"];
+const SUPERVISOR_KEYS: &[&str] = &["auto_shutdown", "exhausted", "intensity", "order", "period", "strategy"];
 
 /// Explains each line of a unit. `rendered` is what the tree generates now. `whole` is true if the file has
 /// not been edited since it was generated.
@@ -61,12 +61,14 @@ pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Exp
         });
         let origin = match same {
             _ if assignment.file.name != fragment => Origin::DropIn,
-            Some(at) => Origin::Tree(why(rendered, left.remove(at))),
-            None if assignment.section == "X-Woodward" && MARKS.contains(&&*assignment.key) => Origin::Mark,
+            Some(at) => Origin::Tree(attributed_reason(rendered, left.remove(at))),
+            None if assignment.section == "X-Woodward" && MARKER_KEYS.contains(&&*assignment.key) => {
+                Origin::Mark
+            }
             None if whole => Origin::Former,
             None => Origin::Hand,
         };
-        found.push(line(assignment, origin));
+        found.push(explained_line(assignment, origin));
     }
     let missing = left.into_iter().map(|line| Explained {
         section: line.section.to_string(),
@@ -74,7 +76,7 @@ pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Exp
         value: line.value.clone(),
         file: fragment.clone(),
         line: 0,
-        origin: Origin::Missing(why(rendered, line)),
+        origin: Origin::Missing(attributed_reason(rendered, line)),
     });
     found.extend(missing);
     found
@@ -82,18 +84,18 @@ pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Exp
 
 /// Returns the reason for a line. A supervisor's key in a child's `[Unit]` section is attributed to the
 /// parent.
-fn why(unit: Option<&Unit>, line: &Line) -> Why {
+fn attributed_reason(unit: Option<&Unit>, line: &Line) -> Why {
     let mut why = line.why.clone();
     let Some((above, id)) = line.why.path.rsplit_once('/') else { return why };
     let stem = unit.and_then(|unit| unit.name.rsplit_once('.')).map_or("", |(stem, _)| stem);
     let is_child = stem.trim_end_matches('@').ends_with(id);
-    if is_child && line.section == Section::Unit && OF_SUPERVISORS.contains(&why.key) {
+    if is_child && line.section == Section::Unit && SUPERVISOR_KEYS.contains(&why.key) {
         above.clone_into(&mut why.path);
     }
     why
 }
 
-fn line(assignment: &Assignment, origin: Origin) -> Explained {
+fn explained_line(assignment: &Assignment, origin: Origin) -> Explained {
     Explained {
         section: assignment.section.clone(),
         key: assignment.key.clone(),
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn each_line_is_of_the_tree_or_of_somebody() {
+    fn each_line_is_attributed_to_the_tree_or_a_manual_change() {
         let same = format!("{}\n[X-Woodward]\nTree=t\n", rendered());
         check(&same, "", true, &["ExecStart=/bin/true Tree", "TimeoutStopSec=5s Tree", "Tree=t Mark"]);
         let other = same.replace("5s", "7s");

@@ -57,8 +57,8 @@ const WITHOUT_RESTART: &[&str] = &[
 ];
 
 /// The dependencies that propagate a restart, and those that propagate a stop.
-const RESTART: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo"];
-const STOP: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo", "StopPropagatedFrom"];
+const PROPAGATES_RESTART: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo"];
+const PROPAGATES_STOP: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo", "StopPropagatedFrom"];
 
 /// A set of unit files and the dependencies between them.
 #[derive(Debug)]
@@ -148,7 +148,7 @@ impl Model {
         first: &BTreeSet<String>,
         up: &BTreeSet<String>,
     ) -> BTreeMap<String, Option<Because>> {
-        self.carried(first, up, RESTART)
+        self.propagate(first, up, PROPAGATES_RESTART)
     }
 
     /// Returns the units that stop when `first` stop, including `first`. Each of the others comes with the
@@ -158,10 +158,10 @@ impl Model {
         first: &BTreeSet<String>,
         up: &BTreeSet<String>,
     ) -> BTreeMap<String, Option<Because>> {
-        self.carried(first, up, STOP)
+        self.propagate(first, up, PROPAGATES_STOP)
     }
 
-    fn carried(
+    fn propagate(
         &self,
         first: &BTreeSet<String>,
         up: &BTreeSet<String>,
@@ -272,7 +272,7 @@ pub fn takes_restart(section: &str, key: &str) -> bool {
 /// * In `ExecStartPost=`, a change of the health check needs a restart, because the check keeps running with
 ///   the arguments that it was started with.
 /// * In `Environment=`, the list of services relied on is ignored, because only the health check reads it.
-fn restarts(old: &Loaded, new: &Loaded, section: &str, key: &str) -> bool {
+fn change_needs_restart(old: &Loaded, new: &Loaded, section: &str, key: &str) -> bool {
     let differs = |part: fn(&str) -> Option<&str>| {
         let of = |unit: &Loaded| -> Vec<String> {
             unit.all(section, key).filter_map(|line| part(&line.value)).map(str::to_owned).collect()
@@ -292,11 +292,11 @@ fn restarts(old: &Loaded, new: &Loaded, section: &str, key: &str) -> bool {
 /// Predicts the effect of replacing the files `old` with `new`. `up` holds the active units, and `wanted` the
 /// inactive units that should be started.
 pub fn forecast(old: &Model, new: &Model, up: &BTreeSet<String>, wanted: &BTreeSet<String>) -> Forecast {
-    foresee(old, new, up, &BTreeSet::new(), wanted)
+    forecast_with_pending(old, new, up, &BTreeSet::new(), wanted)
 }
 
 /// Like [`forecast`], but also restarts the `marked` units, whose restart is pending from an earlier apply.
-pub(crate) fn foresee(
+pub(crate) fn forecast_with_pending(
     old: &Model,
     new: &Model,
     up: &BTreeSet<String>,
@@ -321,9 +321,10 @@ pub(crate) fn foresee(
         if keys.is_empty() || keys.iter().all(|(section, _)| section == "X-Woodward") {
             continue;
         }
-        let restart = keys.iter().any(|(section, key)| restarts(before, unit, section, key));
-        let names =
-            keys.into_iter().filter(|(section, key)| !restart || restarts(before, unit, section, key));
+        let restart = keys.iter().any(|(section, key)| change_needs_restart(before, unit, section, key));
+        let names = keys
+            .into_iter()
+            .filter(|(section, key)| !restart || change_needs_restart(before, unit, section, key));
         let because = Because::Keys(names.map(|(_, key)| key).collect());
         if restart && up.contains(name) && Model::is_service(name) {
             changed.insert(name.clone(), because);
@@ -342,7 +343,7 @@ pub(crate) fn foresee(
         let because = changed.get(&name).cloned().or(follows).unwrap_or(Because::Wanted);
         begins.insert(name, (What::Restart, because));
     }
-    for (name, because) in started(old, new, &stays, wanted) {
+    for (name, because) in units_to_start(old, new, &stays, wanted) {
         begins.entry(name).or_insert((What::Start, because));
     }
     reread.retain(|fate| !begins.contains_key(&fate.unit));
@@ -357,7 +358,7 @@ pub(crate) fn foresee(
 
 /// Returns the units to start: new units that an active unit wants, the `wanted` units, and everything that
 /// these pull in. One-shots that do not remain active are not listed unless they are in `wanted`.
-fn started(
+fn units_to_start(
     old: &Model,
     new: &Model,
     up: &BTreeSet<String>,
@@ -376,7 +377,7 @@ fn started(
         }
         let passing = unit.text("Service", "Type", "") == "oneshot"
             && unit.text("Service", "RemainAfterExit", "no") != "yes"
-            && !because.is_direct();
+            && !because.is_requested();
         for pulled in new.pulls(&name) {
             let key = if is_new(&pulled) {
                 Because::New
@@ -393,7 +394,7 @@ fn started(
 }
 
 impl Because {
-    fn is_direct(&self) -> bool {
+    fn is_requested(&self) -> bool {
         matches!(self, Because::Wanted)
     }
 }
@@ -448,7 +449,7 @@ mod tests {
         c: PartOf=t.service a.service b.service;After=t.service a.service b.service|ExecStart=c;Restart=no";
 
     #[test]
-    fn a_restart_is_carried_on_to_whom_the_files_say_and_in_their_order() {
+    fn a_restart_propagates_to_dependents_in_start_order() {
         let model = model(REST_FOR_ONE);
         let check = |crash: &str, up: &str, restarted: &str| {
             let found = model.crash(&format!("{crash}.service"), &set(up));
@@ -461,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_carried_through_a_unit_that_is_down() {
+    fn nothing_propagates_through_an_inactive_unit() {
         let model = model("a: |\n b: PartOf=a.service|\n c: PartOf=b.service|");
         let found = model.restarted(&set("a"), &set("a c"));
         assert_eq!(short(found.keys().map(String::as_str)), "a");
@@ -472,7 +473,7 @@ mod tests {
     /// Applies `change` to `REST_FOR_ONE` and checks which units stop, restart, start and are only reread.
     fn check(change: impl Fn(&str) -> String, up: &str, wanted: &str, expected: [&str; 4]) {
         let (old, new) = (model(REST_FOR_ONE), model(&change(REST_FOR_ONE)));
-        let forecast = foresee(&old, &new, &set(up), &set(""), &set(wanted));
+        let forecast = forecast_with_pending(&old, &new, &set(up), &set(""), &set(wanted));
         let of = |what| short(forecast.of(what));
         assert_eq!(
             [of(What::Stop), of(What::Restart), of(What::Start), of(What::Reread)],
@@ -481,13 +482,13 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_a_restart_takes_its_followers_along() {
+    fn a_changed_command_also_restarts_dependents() {
         check(|text| text.replace("ExecStart=b", "ExecStart=b2"), "t a b c", "", ["", "b c", "", ""]);
         check(|text| text.replace("ExecStart=b", "ExecStart=b2"), "t a c", "", ["", "", "", "b"]);
     }
 
     #[test]
-    fn what_systemd_takes_over_at_once_restarts_nobody() {
+    fn changes_that_daemon_reload_applies_restart_nothing() {
         let change = |text: &str| {
             text.replace("Restart=no", "Restart=always;TimeoutStopSec=3").replace("a:", "a:Description=x;")
         };
@@ -495,10 +496,10 @@ mod tests {
     }
 
     #[test]
-    fn checks_hold_with_a_restart_and_whom_a_service_relies_on_restarts_nobody() {
+    fn a_changed_health_check_restarts_but_changed_reliance_does_not() {
         let with = |lines: &str| model(&REST_FOR_ONE.replace("ExecStart=b", &format!("ExecStart=b;{lines}")));
         let check = |old: &str, new: &str, restarted: &str| {
-            let forecast = foresee(&with(old), &with(new), &set("t a b c"), &set(""), &set(""));
+            let forecast = forecast_with_pending(&with(old), &with(new), &set("t a b c"), &set(""), &set(""));
             assert_eq!(short(forecast.of(What::Restart)), restarted, "{old} to {new}");
         };
         let relies = "Environment=\"WOODWARD_RELIES_ON=a.service";
@@ -510,14 +511,14 @@ mod tests {
     }
 
     #[test]
-    fn the_new_starts_and_the_gone_stops_and_nobody_else() {
+    fn only_new_units_start_and_only_removed_units_stop() {
         let without_b = |text: &str| {
             let lines = text.lines().filter(|line| !line.trim().starts_with("b:")).collect::<Vec<_>>();
             lines.join("\n").replace(" b.service", "")
         };
         check(without_b, "t a b c", "", ["b", "", "", "c t"]);
         let (old, new) = (model(&without_b(REST_FOR_ONE)), model(REST_FOR_ONE));
-        let forecast = foresee(&old, &new, &set("t a c"), &set(""), &set(""));
+        let forecast = forecast_with_pending(&old, &new, &set("t a c"), &set(""), &set(""));
         assert_eq!(
             (short(forecast.of(What::Start)), short(forecast.of(What::Restart))),
             ("b".into(), String::new())
@@ -525,10 +526,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_to_restart_and_has_not_restarts_though_no_file_differs() {
+    fn a_pending_restart_happens_even_if_no_file_changed() {
         let model = model(REST_FOR_ONE);
         let check = |up: &str, marked: &str, restarts: &str, roots: &str| {
-            let forecast = foresee(&model, &model, &set(up), &set(marked), &set(""));
+            let forecast = forecast_with_pending(&model, &model, &set(up), &set(marked), &set(""));
             assert_eq!(
                 (short(forecast.of(What::Restart)), short(forecast.roots())),
                 (restarts.into(), roots.into())
@@ -539,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_that_is_down_stays_so_unless_it_is_wanted() {
+    fn a_stopped_tree_stays_stopped_unless_it_is_wanted() {
         let same = |text: &str| text.to_owned();
         check(same, "", "", ["", "", "", ""]);
         check(same, "", "t", ["", "", "t a b c", ""]);

@@ -28,7 +28,7 @@ use crate::plan::{Address, Output, Plan, WorkerPlan};
 
 /// The capabilities that the keeper and the sandbox setup need: for other users' files and processes,
 /// cgroups, mounts, limits and privileged ports.
-const OWN: &[&str] = &[
+const OWN_CAPABILITIES: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
     "CAP_DAC_READ_SEARCH",
@@ -48,10 +48,10 @@ const OWN: &[&str] = &[
 ];
 
 /// The system call sets that neither woodward nor a service with `harden = "strict"` may use.
-const FORBIDDEN: &str = "~@clock @module @obsolete @raw-io @reboot @swap";
+const FORBIDDEN_SYSCALLS: &str = "~@clock @module @obsolete @raw-io @reboot @swap";
 
 /// Adds the hardening lines to the unit.
-pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
+pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
     let mut set = |key, value: &str, tree_key, rule| unit.set(Section::Service, key, value, tree_key, rule);
     let workers = &plan.workers;
     if workers.is_empty() || plan.failover.is_some() || !plan.before_apply.is_empty() {
@@ -72,7 +72,7 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
     if workers.iter().all(|worker| worker.sandbox.capabilities.is_some()) {
         let theirs = workers.iter().filter_map(|worker| worker.sandbox.capabilities.as_ref()).flatten();
         let theirs = theirs.filter_map(|number| CAPABILITIES.get(usize::from(*number)).copied());
-        let all: BTreeSet<&str> = theirs.chain(OWN.iter().copied()).collect();
+        let all: BTreeSet<&str> = theirs.chain(OWN_CAPABILITIES.iter().copied()).collect();
         let all = all.into_iter().collect::<Vec<_>>().join(" ");
         set(
             "CapabilityBoundingSet",
@@ -85,13 +85,23 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         return;
     }
     let writes = |above: &[&str]| {
-        workers.iter().flat_map(written).any(|path| above.iter().any(|above| path.starts_with(above)))
+        workers.iter().flat_map(written_paths).any(|path| above.iter().any(|above| path.starts_with(above)))
     };
     if !writes(&["/usr", "/boot", "/efi", "/etc"]) {
-        set("ProtectSystem", "full", "harden", "no service in the subtree writes to /usr, /boot, /efi or /etc");
+        set(
+            "ProtectSystem",
+            "full",
+            "harden",
+            "no service in the subtree writes to /usr, /boot, /efi or /etc",
+        );
     }
     if !writes(&["/home", "/root", "/run/user"]) {
-        set("ProtectHome", "read-only", "harden", "no service in the subtree writes to /home, /root or /run/user");
+        set(
+            "ProtectHome",
+            "read-only",
+            "harden",
+            "no service in the subtree writes to /home, /root or /run/user",
+        );
     }
     for key in [
         "ProtectKernelTunables",
@@ -104,7 +114,7 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
     }
     set(
         "SystemCallFilter",
-        FORBIDDEN,
+        FORBIDDEN_SYSCALLS,
         "harden",
         "neither woodward nor any service in the subtree needs these system calls",
     );
@@ -113,7 +123,7 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
 
 /// Returns the paths written for a service: its own directories, and the log file and Unix sockets that
 /// woodward creates for it.
-fn written(worker: &WorkerPlan) -> impl Iterator<Item = &Path> {
+fn written_paths(worker: &WorkerPlan) -> impl Iterator<Item = &Path> {
     let directories = worker.sandbox.strict.iter().flatten().map(|directory| &**directory);
     let log = match &worker.output {
         Output::File { file, .. } => Some(&**file),
@@ -141,13 +151,13 @@ mod tests {
         let plan =
             tree::load(&file, &tree::Options::default()).map_err(|errors| format!("{errors:?}")).unwrap().0;
         let mut unit = Unit::new("t.service", "t");
-        lines(&mut unit, &plan, &crate::units::tests::options());
+        add_lines(&mut unit, &plan, &crate::units::tests::options());
         assert_eq!(unit.values(Section::Service, "ProtectHome").count() == 0, home, "{top} {keys}");
         assert_eq!(unit.lines.is_empty(), free, "{top} {keys}");
     }
 
     #[test]
-    fn what_woodward_writes_for_a_service_is_not_forbidden_to_it() {
+    fn paths_written_for_a_service_stay_writable() {
         check("", "", false, false);
         check("", "directories = [\"/home/a/data\"]", true, false);
         check("", "output = { file = \"/home/a/a.log\" }", true, false);
@@ -156,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_with_more_to_do_than_its_services_is_forbidden_nothing() {
+    fn a_tree_with_hooks_or_failover_is_not_restricted() {
         check("before_apply = \"/usr/local/bin/site-check\"", "", true, true);
         check("[failover]\nnodes = [\"a\", \"b\"]", "", true, true);
     }

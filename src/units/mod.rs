@@ -36,7 +36,7 @@ use std::borrow::Cow;
 use std::path::PathBuf;
 
 use crate::plan::container::OWN;
-use crate::plan::{Plan, WorkerPlan, texts};
+use crate::plan::{Plan, WorkerPlan, for_each_string};
 
 pub use deviation::{Deviates, Deviation};
 pub use model::{Line, Section, Unit, Why};
@@ -114,7 +114,7 @@ pub enum Error {
 
 /// Renders a tree as units in the requested mode.
 pub fn generate(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
-    let plan = &*with_program(plan, options);
+    let plan = &*with_program_path(plan, options);
     let rendering = match options.mode {
         Mode::Native => native::render(plan, options),
         Mode::Supervised => supervised::render(plan, options),
@@ -126,14 +126,14 @@ pub fn generate(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
 
 /// Replaces the [`OWN`] placeholder with the path of `woodward` in the services that wrap a unit or a
 /// container.
-fn with_program<'p>(plan: &'p Plan, options: &Options) -> Cow<'p, Plan> {
+fn with_program_path<'p>(plan: &'p Plan, options: &Options) -> Cow<'p, Plan> {
     let has_own = |worker: &WorkerPlan| worker.unit.is_some() || worker.container.is_some();
     if !plan.workers.iter().any(has_own) {
         return Cow::Borrowed(plan);
     }
     let mut plan = plan.clone();
     for worker in plan.workers.iter_mut().filter(|worker| has_own(worker)) {
-        texts(worker, &mut |word| {
+        for_each_string(worker, &mut |word| {
             if *word == OWN {
                 *word = options.program.to_string_lossy().into_owned();
             }

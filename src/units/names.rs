@@ -22,10 +22,10 @@ pub const AUXILIARY: &[&str] = &["meter", "abort", "delay", "retry"];
 /// Returns a unit's name without its type suffix, assuming that there is no collision: the prefix and the
 /// ids, joined by `-`. Ids contain only `[A-Za-z0-9_.:@-]`.
 pub fn stem(prefix: &str, path: &str) -> String {
-    shown(format!("{prefix}{}", path.replace('/', "-")))
+    escape_at_and_leading_dot(format!("{prefix}{}", path.replace('/', "-")))
 }
 
-fn shown(joined: String) -> String {
+fn escape_at_and_leading_dot(joined: String) -> String {
     let joined = joined.replace('@', "\\x40");
     match joined.strip_prefix('.') {
         Some(rest) => format!("\\x2e{rest}"),
@@ -43,17 +43,17 @@ pub fn escaped(id: &str) -> String {
 pub struct Names {
     prefix: String,
     /// The escaped names of the paths whose plain name would collide.
-    special: BTreeMap<String, String>,
+    escaped_by_path: BTreeMap<String, String>,
 }
 
 impl Names {
     /// Assigns a name to every child of a tree.
     pub fn of(plan: &Plan, prefix: &str) -> Names {
         let supervisors = plan.supervisors.iter().map(|supervisor| supervisor.path.as_str());
-        Names::among(supervisors, plan.workers.iter().map(|worker| worker.path.as_str()), prefix)
+        Names::from_paths(supervisors, plan.workers.iter().map(|worker| worker.path.as_str()), prefix)
     }
 
-    fn among<'p>(
+    fn from_paths<'p>(
         supervisors: impl Iterator<Item = &'p str> + Clone,
         workers: impl Iterator<Item = &'p str> + Clone,
         prefix: &str,
@@ -65,25 +65,31 @@ impl Names {
             .clone()
             .flat_map(|path| AUXILIARY.iter().map(move |word| format!("{}-{word}", stem(prefix, path))))
             .collect();
-        let mut special = BTreeMap::new();
+        let mut escaped_by_path = BTreeMap::new();
         for path in paths {
             let plain = stem(prefix, path);
             if auxiliary.contains(&plain) {
-                special.insert(path.to_owned(), shown(prefix.to_owned()) + &joined(path, true));
+                escaped_by_path.insert(
+                    path.to_owned(),
+                    escape_at_and_leading_dot(prefix.to_owned()) + &join_escaped(path, true),
+                );
             } else if taken[&plain] > 1 {
-                special.insert(path.to_owned(), shown(prefix.to_owned()) + &joined(path, false));
+                escaped_by_path.insert(
+                    path.to_owned(),
+                    escape_at_and_leading_dot(prefix.to_owned()) + &join_escaped(path, false),
+                );
             }
         }
-        Names { prefix: prefix.to_owned(), special }
+        Names { prefix: prefix.to_owned(), escaped_by_path }
     }
 
     /// Returns the name of a child's unit without its type suffix.
     pub fn stem(&self, path: &str) -> String {
-        self.special.get(path).cloned().unwrap_or_else(|| stem(&self.prefix, path))
+        self.escaped_by_path.get(path).cloned().unwrap_or_else(|| stem(&self.prefix, path))
     }
 }
 
-fn joined(path: &str, last_too: bool) -> String {
+fn join_escaped(path: &str, last_too: bool) -> String {
     let mut ids: Vec<String> = path.split('/').map(escaped).collect();
     if let Some(id) = ids.last_mut().filter(|_| last_too)
         && let Some(first) = id.bytes().next().filter(|first| *first != b'\\')
@@ -98,13 +104,13 @@ mod tests {
     use super::*;
 
     fn check(supervisors: &[&str], workers: &[&str], expected: &[&str]) {
-        let names = Names::among(supervisors.iter().copied(), workers.iter().copied(), "p-");
+        let names = Names::from_paths(supervisors.iter().copied(), workers.iter().copied(), "p-");
         let paths = supervisors.iter().chain(workers);
         assert_eq!(paths.map(|path| names.stem(path)).collect::<Vec<_>>(), expected);
     }
 
     #[test]
-    fn names_are_plain_where_nothing_is_in_the_way() {
+    fn names_are_unescaped_if_nothing_collides() {
         check(&["t"], &["t/a-b", "t/c:d", "t/e@f"], &["p-t", "p-t-a-b", "p-t-c:d", "p-t-e\\x40f"]);
     }
 
@@ -118,12 +124,12 @@ mod tests {
     }
 
     #[test]
-    fn a_child_with_the_name_of_an_auxiliary_unit_gives_way() {
+    fn a_child_named_like_an_auxiliary_unit_is_escaped() {
         check(&["t"], &["t/meter", "t/a"], &["p-t", "p-t-\\x6deter", "p-t-a"]);
     }
 
     #[test]
-    fn a_dot_in_front_hides_no_unit() {
+    fn a_leading_dot_is_escaped() {
         assert_eq!(stem("", ".t/a"), "\\x2et-a");
     }
 }

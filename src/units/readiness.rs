@@ -28,7 +28,7 @@ use crate::plan::{Check, Health, Probe, WorkerPlan};
 use crate::tree::{self, units};
 
 /// The margin added to `within`, so that `woodward ready` can report a failed probe before systemd times out.
-const EXTRA_TIME: Duration = Duration::from_secs(1);
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 
 /// Adds `Type=`, the readiness probe, its timeouts and the health check to a worker's unit.
 ///
@@ -50,17 +50,17 @@ pub fn lines(
             "the service is ready when it has exited successfully",
         );
         let limit = [worker.runtime_max, worker.ready.within].into_iter().flatten().min();
-        time(unit, "TimeoutStartSec", limit, "runtime_max", "the start fails if it takes longer");
+        set_timeout(unit, "TimeoutStartSec", limit, "runtime_max", "the start fails if it takes longer");
         return;
     }
     let watchdog = matches!(&plan.health, Some(Health { check: Check::Watchdog(_), .. }));
-    let form = Form::of(plan);
+    let form = Detection::of(plan);
     match (form, &plan.ready) {
-        (Form::Wrapped, _) => {
+        (Detection::Wrapped, _) => {
             let rule = "woodward ready notifies systemd when the readiness probe succeeds";
             unit.set(Section::Service, "Type", "notify", "ready", rule);
         }
-        (Form::Told, Some(_)) => {
+        (Detection::BySystemd, Some(_)) => {
             unit.set(
                 Section::Service,
                 "Type",
@@ -69,16 +69,16 @@ pub fn lines(
                 "ready when the service notifies systemd",
             );
         }
-        (Form::Told, None) => {
+        (Detection::BySystemd, None) => {
             let rule = "without a readiness probe, the service is ready once it has been executed";
             unit.set(Section::Service, "Type", "exec", "ready", rule);
         }
-        (Form::Asked, _) => {
+        (Detection::Polled, _) => {
             let rule = "the readiness probe runs afterwards, in ExecStartPost=";
             unit.set(Section::Service, "Type", "exec", "ready", rule);
         }
     }
-    let helped = form != Form::Told || helper(plan, form).is_some();
+    let helped = form != Detection::BySystemd || helper_health_check(plan, form).is_some();
     if helped || watchdog || plan.ready == Some(Probe::Notify) {
         let rule = if helped {
             "woodward ready also sends notifications, and is not the main process"
@@ -88,11 +88,11 @@ pub fn lines(
         unit.set(Section::Service, "NotifyAccess", "all", "ready", rule);
     }
     let within = worker.ready.within.map(|within| match form {
-        Form::Asked => within + EXTRA_TIME,
-        Form::Told if plan.ready.is_none() => within + worker.ready.settle + EXTRA_TIME,
-        Form::Told | Form::Wrapped => within,
+        Detection::Polled => within + TIMEOUT_MARGIN,
+        Detection::BySystemd if plan.ready.is_none() => within + worker.ready.settle + TIMEOUT_MARGIN,
+        Detection::BySystemd | Detection::Wrapped => within,
     });
-    time(unit, "TimeoutStartSec", within, "ready.within", "the start fails if it takes longer");
+    set_timeout(unit, "TimeoutStartSec", within, "ready.within", "the start fails if it takes longer");
     if !plan.before_start.is_empty() || !plan.after_ready.is_empty() {
         deviates.push(Deviates {
             deviation: Deviation::TimePerCommand,
@@ -103,8 +103,8 @@ pub fn lines(
             ),
         });
     }
-    condition(unit, plan, worker, form, options);
-    health(unit, plan, child, form, options, deviates);
+    add_readiness_probe(unit, plan, worker, form, options);
+    add_health_check(unit, plan, child, form, options, deviates);
 }
 
 /// The environment variable that tells the health check which units the worker relies on.
@@ -113,7 +113,7 @@ pub const RELIES_ON: &str = "WOODWARD_RELIES_ON";
 /// Adds the space-separated `units` that a worker relies on, if it has a polling health check. The check is
 /// paused while one of them is not up.
 pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
-    if asks(plan).is_some() && !units.is_empty() {
+    if polled_health_check(plan).is_some() && !units.is_empty() {
         let value = escape::word(&format!("{RELIES_ON}={units}"));
         let rule = "health checks are paused while one of these units is down or failing its own checks";
         unit.set(Section::Service, "Environment", value, "health", rule);
@@ -124,17 +124,17 @@ pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
 /// the process's descriptors, or the state before it starts.
 pub fn wrap(plan: &WorkerPlan, child: &spec::Child, options: &Options, command: &[String]) -> Vec<String> {
     let Kind::Worker(worker) = &child.kind else { return command.to_vec() };
-    let form = Form::of(plan);
-    if worker.oneshot || form != Form::Wrapped {
+    let form = Detection::of(plan);
+    if worker.oneshot || form != Detection::Wrapped {
         return command.to_vec();
     }
-    let mut words = ready(options);
-    words.extend(plan.ready.iter().flat_map(|probe| asking("", probe)));
-    words.extend(settle(worker));
+    let mut words = ready_command(options);
+    words.extend(plan.ready.iter().flat_map(|probe| probe_args("", probe)));
+    words.extend(settle_args(worker));
     if plan.after_ready.is_empty() {
-        words.extend(helper(plan, form).iter().flat_map(|health| checks(health)));
+        words.extend(helper_health_check(plan, form).iter().flat_map(|health| health_check_args(health)));
     }
-    hide(plan, &mut words);
+    add_secret_flags(plan, &mut words);
     words.push("--".to_owned());
     words.extend(command.iter().cloned());
     words
@@ -142,36 +142,36 @@ pub fn wrap(plan: &WorkerPlan, child: &spec::Child, options: &Options, command: 
 
 /// How a worker's readiness is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum Detection {
     /// By systemd itself: the service notifies it, or there is no probe.
-    Told,
+    BySystemd,
     /// By `woodward ready`, which polls in `ExecStartPost=`.
-    Asked,
+    Polled,
     /// By `woodward ready`, which wraps the command.
     Wrapped,
 }
 
-impl Form {
-    fn of(plan: &WorkerPlan) -> Form {
+impl Detection {
+    fn of(plan: &WorkerPlan) -> Detection {
         match plan.ready {
-            None | Some(Probe::Notify) => Form::Told,
-            Some(Probe::Fd(_) | Probe::Log(_) | Probe::File { .. }) => Form::Wrapped,
+            None | Some(Probe::Notify) => Detection::BySystemd,
+            Some(Probe::Fd(_) | Probe::Log(_) | Probe::File { .. }) => Detection::Wrapped,
             Some(
                 Probe::Tcp(_) | Probe::Unix(_) | Probe::Http { .. } | Probe::Exec(_) | Probe::Corbaloc(_),
-            ) => Form::Asked,
+            ) => Detection::Polled,
         }
     }
 }
 
 /// Returns the health check if it has to be polled, which is any check but a watchdog.
-fn asks(plan: &WorkerPlan) -> Option<&Health> {
+fn polled_health_check(plan: &WorkerPlan) -> Option<&Health> {
     plan.health.as_ref().filter(|health| !matches!(health.check, Check::Watchdog(_)))
 }
 
 /// Returns the health check if `woodward ready` has to run it: a polled check, or a watchdog that begins
 /// later than the main process.
-fn helper(plan: &WorkerPlan, form: Form) -> Option<&Health> {
-    let at_once = form == Form::Told && plan.after_ready.is_empty();
+fn helper_health_check(plan: &WorkerPlan, form: Detection) -> Option<&Health> {
+    let at_once = form == Detection::BySystemd && plan.after_ready.is_empty();
     let by_systemd = |health: &Health| {
         matches!(health.check, Check::Watchdog(_)) && at_once && health.start_after.is_zero()
     };
@@ -179,27 +179,35 @@ fn helper(plan: &WorkerPlan, form: Form) -> Option<&Health> {
 }
 
 /// Adds the `ExecStartPost=` lines for the readiness probe and for `settle`, before those of `after_ready`.
-fn condition(unit: &mut Unit, plan: &WorkerPlan, worker: &spec::Worker, form: Form, options: &Options) {
+fn add_readiness_probe(
+    unit: &mut Unit,
+    plan: &WorkerPlan,
+    worker: &spec::Worker,
+    form: Detection,
+    options: &Options,
+) {
     let mut posts = Vec::new();
     match form {
-        Form::Asked => {
-            let mut words = ready(options);
-            words.extend(plan.ready.iter().flat_map(|probe| asking("", probe)));
+        Detection::Polled => {
+            let mut words = ready_command(options);
+            words.extend(plan.ready.iter().flat_map(|probe| probe_args("", probe)));
             words.extend(
                 worker.ready.within.iter().flat_map(|time| ["--within".to_owned(), units::show(*time)]),
             );
-            words.extend(settle(worker));
+            words.extend(settle_args(worker));
             if plan.after_ready.is_empty() {
-                words.extend(helper(plan, form).iter().flat_map(|health| checks(health)));
+                words.extend(
+                    helper_health_check(plan, form).iter().flat_map(|health| health_check_args(health)),
+                );
             }
-            hide(plan, &mut words);
+            add_secret_flags(plan, &mut words);
             posts.push((
                 words,
                 "ready",
                 "repeats the readiness probe until it succeeds; fails if the main process exits",
             ));
         }
-        Form::Told if !worker.ready.settle.is_zero() => {
+        Detection::BySystemd if !worker.ready.settle.is_zero() => {
             let seconds = format!("{}", worker.ready.settle.as_secs_f64());
             posts.push((
                 vec!["sleep".to_owned(), seconds],
@@ -207,13 +215,13 @@ fn condition(unit: &mut Unit, plan: &WorkerPlan, worker: &spec::Worker, form: Fo
                 "the service must run this long to be ready",
             ));
         }
-        Form::Told | Form::Wrapped => {}
+        Detection::BySystemd | Detection::Wrapped => {}
     }
     for (words, key, rule) in posts.into_iter().rev() {
         unit.set_first(Section::Service, "ExecStartPost", escape::command("", &words), key, rule);
     }
-    if let (Form::Wrapped, Some(Probe::Log(_))) = (form, &plan.ready) {
-        let mut words = ready(options);
+    if let (Detection::Wrapped, Some(Probe::Log(_))) = (form, &plan.ready) {
+        let mut words = ready_command(options);
         words.push("--drain".to_owned());
         let rule = "forwards the last output before systemd kills the remaining processes";
         unit.set_first(Section::Service, "ExecStopPost", escape::command("-", &words), "ready.log", rule);
@@ -221,11 +229,11 @@ fn condition(unit: &mut Unit, plan: &WorkerPlan, worker: &spec::Worker, form: Fo
 }
 
 /// Adds the health check, and the lines that stop an unhealthy service.
-fn health(
+fn add_health_check(
     unit: &mut Unit,
     plan: &WorkerPlan,
     child: &spec::Child,
-    form: Form,
+    form: Detection,
     options: &Options,
     deviates: &mut Vec<Deviates>,
 ) {
@@ -235,8 +243,8 @@ fn health(
     };
     match health.check {
         Check::Watchdog(every) => {
-            if helper(plan, form).is_none() {
-                time(
+            if helper_health_check(plan, form).is_none() {
+                set_timeout(
                     unit,
                     "WatchdogSec",
                     Some(every),
@@ -248,7 +256,7 @@ fn health(
                 let rule = "replaces WatchdogSec=, which would begin before readiness and start_after";
                 unit.set(Section::Service, "Environment", value, "health.watchdog", rule);
             }
-            if form == Form::Wrapped {
+            if form == Detection::Wrapped {
                 deviate(
                     Deviation::ReadyByItsOwnWord,
                     "the service counts as ready as soon as it sends READY=1, even if its `ready` probe has not succeeded",
@@ -257,10 +265,12 @@ fn health(
         }
         Check::Probe(_) | Check::Fresh { .. } => {}
     }
-    if let Some(health) = helper(plan, form).filter(|_| form == Form::Told || !plan.after_ready.is_empty()) {
-        let mut words = ready(options);
-        words.extend(checks(health));
-        hide(plan, &mut words);
+    if let Some(health) = helper_health_check(plan, form)
+        .filter(|_| form == Detection::BySystemd || !plan.after_ready.is_empty())
+    {
+        let mut words = ready_command(options);
+        words.extend(health_check_args(health));
+        add_secret_flags(plan, &mut words);
         let rule = "runs the health checks, and reports a failure through systemd's watchdog";
         unit.set(Section::Service, "ExecStartPost", escape::command("", &words), "health", rule);
     }
@@ -273,7 +283,7 @@ fn health(
     let name = units::signal_names().find(|name| units::signal(name) == Ok(signal));
     let name = name.map_or(signal.to_string(), str::to_owned);
     unit.set(Section::Service, "WatchdogSignal", name, "stop.signal", rule);
-    time(
+    set_timeout(
         unit,
         "TimeoutAbortSec",
         shutdown,
@@ -286,7 +296,7 @@ fn health(
 }
 
 /// Adds a timeout line. `None` becomes `infinity`.
-fn time(
+fn set_timeout(
     unit: &mut Unit,
     key: &'static str,
     time: Option<Duration>,
@@ -298,13 +308,13 @@ fn time(
 }
 
 /// Returns the first words of a `woodward ready` command.
-fn ready(options: &Options) -> Vec<String> {
+fn ready_command(options: &Options) -> Vec<String> {
     vec![options.program.display().to_string(), "ready".to_owned()]
 }
 
 /// Adds `--secret=NAME` for each `environment_file` variable whose value appears in these arguments, so that
 /// `woodward ready` masks it. Variables with a secret-looking name are masked anyway.
-fn hide(plan: &WorkerPlan, words: &mut Vec<String>) {
+fn add_secret_flags(plan: &WorkerPlan, words: &mut Vec<String>) {
     let is_in = |value: &str| !value.is_empty() && words.iter().any(|word| word.contains(value));
     let secret = plan.environment.iter().filter(|(name, value)| {
         plan.secret_names.contains(name) && !tree::is_secret_name(name) && is_in(value)
@@ -313,7 +323,7 @@ fn hide(plan: &WorkerPlan, words: &mut Vec<String>) {
     words.splice(2..2, secret);
 }
 
-fn settle(worker: &spec::Worker) -> Vec<String> {
+fn settle_args(worker: &spec::Worker) -> Vec<String> {
     match worker.ready.settle {
         Duration::ZERO => Vec::new(),
         time => vec!["--settle".to_owned(), units::show(time)],
@@ -322,7 +332,7 @@ fn settle(worker: &spec::Worker) -> Vec<String> {
 
 /// Returns the `woodward ready` arguments for a probe. `of` is the prefix of each option name: empty or
 /// `health-`.
-fn asking(of: &str, probe: &Probe) -> Vec<String> {
+fn probe_args(of: &str, probe: &Probe) -> Vec<String> {
     let one = |name: &str, value: String| vec![format!("--{of}{name}={value}")];
     match probe {
         Probe::Notify => Vec::new(),
@@ -337,7 +347,7 @@ fn asking(of: &str, probe: &Probe) -> Vec<String> {
         Probe::Exec(command) => {
             let mut words = vec![format!("--{of}exec")];
             if command.iter().any(|word| word == ";") {
-                words.extend(["sh".to_owned(), "-c".to_owned(), shell(command)]);
+                words.extend(["sh".to_owned(), "-c".to_owned(), as_shell_script(command)]);
             } else {
                 words.extend(command.iter().cloned());
             }
@@ -355,15 +365,15 @@ fn asking(of: &str, probe: &Probe) -> Vec<String> {
 }
 
 /// Quotes a command as a shell script. This is needed if it contains a lone `;`, which would end `--exec`.
-fn shell(command: &[String]) -> String {
+fn as_shell_script(command: &[String]) -> String {
     let quoted = command.iter().map(|word| format!("'{}'", word.replace('\'', "'\\''")));
     quoted.collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the `woodward ready` arguments for a health check.
-fn checks(health: &Health) -> Vec<String> {
+fn health_check_args(health: &Health) -> Vec<String> {
     let mut words = match &health.check {
-        Check::Probe(probe) => asking("health-", probe),
+        Check::Probe(probe) => probe_args("health-", probe),
         Check::Fresh { path, max_age } => {
             vec![format!("--health-file={}", path.display()), "--max-age".to_owned(), units::show(*max_age)]
         }
@@ -392,7 +402,7 @@ mod tests {
     use crate::tree;
 
     /// Returns the lines generated for a worker with these keys, and the names of its deviations.
-    fn written(keys: &str) -> (Vec<String>, Vec<&'static str>) {
+    fn render_worker(keys: &str) -> (Vec<String>, Vec<&'static str>) {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("t.toml");
         std::fs::write(&file, format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"serve\"]\n{keys}\n"))
@@ -414,11 +424,11 @@ mod tests {
     }
 
     fn check(keys: &str, expected: &[&str]) {
-        assert_eq!(written(keys).0, expected, "{keys}");
+        assert_eq!(render_worker(keys).0, expected, "{keys}");
     }
 
     #[test]
-    fn readiness_is_what_systemd_has_where_it_has_it() {
+    fn readiness_uses_systemd_features_where_they_exist() {
         check("", &["ExecStart=serve", "Type=exec", "TimeoutStartSec=1m1s"]);
         check(
             "ready = { settle = \"1500ms\", within = \"20s\" }",
@@ -435,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn what_systemd_lacks_is_asked_behind_the_start_or_seen_around_the_command() {
+    fn other_probes_run_after_the_start_or_wrap_the_command() {
         check(
             "ready = { tcp = \"h:1\", settle = \"1s\", within = \"20s\" }\nafter_ready = [[\"hook\"]]\nhealth = false",
             &[
@@ -479,16 +489,16 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_from_an_environment_file_is_named_as_a_secret_where_its_name_does_not_say_so() {
+    fn environment_file_values_in_a_probe_are_flagged_as_secrets() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "SITE=hash\nTOKEN=hush\nOTHER=else\n").unwrap();
         let keys = format!("environment_file = {:?}\nready.exec = [\"a\", \"hash\", \"hush\"]", file.path());
         let expected = "ExecStartPost=/w ready --secret=SITE --exec a hash hush \";\" --within 1m";
-        assert!(written(&keys).0.iter().any(|line| line == expected), "{:?}", written(&keys));
+        assert!(render_worker(&keys).0.iter().any(|line| line == expected), "{:?}", render_worker(&keys));
     }
 
     #[test]
-    fn health_is_a_watchdog_that_systemd_minds_or_somebody_speaks() {
+    fn health_checks_use_the_watchdog_directly_or_through_a_helper() {
         check(
             "ready.notify = true\nhealth = { watchdog = \"10s\", shutdown = \"brutal_kill\" }",
             &[
@@ -529,8 +539,8 @@ mod tests {
     }
 
     #[test]
-    fn what_systemd_cannot_say_about_starts_and_hangs_is_named() {
-        let deviations = |keys: &str| written(keys).1;
+    fn readiness_and_health_deviations_are_reported() {
+        let deviations = |keys: &str| render_worker(keys).1;
         assert_eq!(deviations("before_start = [[\"a\"]]"), ["time-per-command"]);
         assert_eq!(
             deviations("ready.log = \"x\"\nhealth = { watchdog = \"1s\" }"),

@@ -26,7 +26,7 @@ pub fn refuse(rendering: &Rendering) -> Result<(), Error> {
             return Err(Error::Impossible { path: unit.path.clone(), text });
         }
         for line in &unit.lines {
-            if let Some(what) = fault(line.key, &line.value) {
+            if let Some(what) = unwritable_reason(line.key, &line.value) {
                 let text = format!("`{}` ({}= in {}) {what}", line.why.key, line.key, unit.name);
                 return Err(Error::Impossible { path: line.why.path.clone(), text });
             }
@@ -35,7 +35,7 @@ pub fn refuse(rendering: &Rendering) -> Result<(), Error> {
     Ok(())
 }
 
-fn fault(key: &str, value: &str) -> Option<&'static str> {
+fn unwritable_reason(key: &str, value: &str) -> Option<&'static str> {
     // A trailing space is allowed if it protects a backslash.
     let padded = value.ends_with([' ', '\t']) && !value.ends_with("\\ ");
     if value.contains('\0') {
@@ -62,20 +62,20 @@ mod tests {
     use super::super::{Section, Unit};
     use super::*;
 
-    fn of(value: &str) -> Result<(), Error> {
+    fn check_value(value: &str) -> Result<(), Error> {
         let mut unit = Unit::new("t-a.service", "t/a");
         unit.set(Section::Service, "WorkingDirectory", value, "working_directory", "");
         refuse(&Rendering { units: vec![unit], ..Rendering::default() })
     }
 
     #[test]
-    fn what_no_line_can_hold_is_refused_with_the_child() {
+    fn an_unwritable_value_is_refused_with_the_path_of_its_child() {
         for value in ["a\0b", "/a\nb", "/a ", " /a", "/a\\", "/\u{fffe}", &"x".repeat(1 << 20)] {
-            let message = of(value).unwrap_err().to_string();
+            let message = check_value(value).unwrap_err().to_string();
             assert!(message.starts_with("cannot generate a unit for t/a: `working_directory`"), "{message}");
         }
-        assert_eq!(of("/a b\\\\"), Ok(()));
-        assert_eq!(of("/a\\ "), Ok(()));
+        assert_eq!(check_value("/a b\\\\"), Ok(()));
+        assert_eq!(check_value("/a\\ "), Ok(()));
     }
 
     #[test]

@@ -58,7 +58,7 @@ mod tests {
     use crate::units::tests::options;
 
     #[test]
-    fn in_slices_a_dash_means_below() {
+    fn a_dash_in_an_id_is_escaped_in_slice_names() {
         let options = options();
         assert_eq!(name("t", &options), "t.slice");
         assert_eq!(of_worker("t/a-b/c", &options), "t-a\\x2db.slice");

@@ -20,7 +20,7 @@ pub fn name(service: &str, plan: &WorkerPlan, listen: &Listen) -> String {
     if plan.listen.len() == 1 {
         format!("{stem}{instance}.socket")
     } else {
-        format!("{stem}-{}{instance}.socket", written(&listen.name))
+        format!("{stem}-{}{instance}.socket", escape_socket_name(&listen.name))
     }
 }
 
@@ -37,10 +37,16 @@ pub fn units(
         deviations.push(Deviates { deviation, path: plan.path.clone(), text: text.to_owned() });
     };
     if plan.listen.len() > 1 {
-        deviates(Deviation::SocketOrder, "the sockets are passed in no particular order, so the service must identify them by LISTEN_FDNAMES");
+        deviates(
+            Deviation::SocketOrder,
+            "the sockets are passed in no particular order, so the service must identify them by LISTEN_FDNAMES",
+        );
     }
     if !plan.listen.is_empty() && !plan.lazy {
-        deviates(Deviation::SocketStarts, "after systemctl stop, the sockets stay open and a connection starts the service again");
+        deviates(
+            Deviation::SocketStarts,
+            "after systemctl stop, the sockets stay open and a connection starts the service again",
+        );
     }
     let mut sockets = Vec::new();
     for listen in &plan.listen {
@@ -54,7 +60,7 @@ pub fn units(
             "The sockets are opened before the service starts.",
         );
         unit.set(Section::Service, "Sockets", &name, "listen", "The sockets that are passed to the service.");
-        sockets.push(socket(name, unit, plan, listen, root, options, &mut deviates));
+        sockets.push(socket_unit(name, unit, plan, listen, root, options, &mut deviates));
     }
     sockets
 }
@@ -82,7 +88,7 @@ pub fn restarted(plan: &WorkerPlan, child: &spec::Child) -> spec::Child {
     child
 }
 
-fn socket(
+fn socket_unit(
     name: String,
     service: &Unit,
     plan: &WorkerPlan,
@@ -104,12 +110,27 @@ fn socket(
     let mut set = |key, value: String, tree_key, rule| unit.set(Section::Socket, key, value, tree_key, rule);
     match &listen.address {
         Address::Stream(text) => {
-            set("ListenStream", address(text), "listen.stream", "The TCP address to listen on.");
-            set("BindIPv6Only", "both".to_owned(), "listen.stream", "The address `*` accepts both IPv4 and IPv6.");
+            set("ListenStream", normalize_address(text), "listen.stream", "The TCP address to listen on.");
+            set(
+                "BindIPv6Only",
+                "both".to_owned(),
+                "listen.stream",
+                "The address `*` accepts both IPv4 and IPv6.",
+            );
         }
         Address::Datagram(text) => {
-            set("ListenDatagram", address(text), "listen.datagram", "The UDP address to listen on.");
-            set("BindIPv6Only", "both".to_owned(), "listen.datagram", "The address `*` accepts both IPv4 and IPv6.");
+            set(
+                "ListenDatagram",
+                normalize_address(text),
+                "listen.datagram",
+                "The UDP address to listen on.",
+            );
+            set(
+                "BindIPv6Only",
+                "both".to_owned(),
+                "listen.datagram",
+                "The address `*` accepts both IPv4 and IPv6.",
+            );
         }
         Address::Unix(file) => {
             let file = escape::specifiers(&file.display().to_string());
@@ -167,12 +188,12 @@ fn socket(
 }
 
 /// Normalizes an address. `*` becomes `[::]`.
-fn address(text: &str) -> String {
+fn normalize_address(text: &str) -> String {
     Address::parse(text).map_or_else(|_| text.to_owned(), |address| address.to_string())
 }
 
 /// Escapes a socket's name for use in a unit name.
-fn written(name: &str) -> String {
+fn escape_socket_name(name: &str) -> String {
     let mut out = String::new();
     for byte in name.bytes() {
         match byte {

@@ -23,22 +23,22 @@ use crate::plan::resources::LEAVES;
 use crate::plan::{Plan, outline};
 
 /// The keeper's watchdog interval, and also the margin added to the tree's longest stop.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const KEEPER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The size of the file descriptor store, which limits how many exit statuses are preserved while no keeper
 /// runs.
-const STORE: &str = "4096";
+const FD_STORE_SIZE: &str = "4096";
 
 /// Renders a whole tree as one supervised unit.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
-    Ok(whole(plan, options, "requested with --mode supervised"))
+    Ok(render_whole_tree(plan, options, "requested with --mode supervised"))
 }
 
 /// Renders a whole tree as one supervised unit, recording `reason` as the cause.
-pub(super) fn whole(plan: &Plan, options: &Options, reason: &str) -> Rendering {
+pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) -> Rendering {
     let path = plan.tree.id.to_string();
     let mut unit = Unit::new(format!("{}.service", names::stem(&options.prefix, &path)), path.clone());
-    about(&mut unit, plan, options);
+    add_description(&mut unit, plan, options);
     if options.scope == Scope::System {
         let rule = "the services may need the network";
         unit.set(Section::Unit, "After", "network.target", "", rule);
@@ -58,10 +58,10 @@ pub(super) fn whole(plan: &Plan, options: &Options, reason: &str) -> Rendering {
     );
     let slice = format!("{}.slice", names::stem(&options.prefix, &path));
     unit.set(Section::Service, "Slice", slice, "", "each tree has its own slice");
-    process(&mut unit, plan, None, true, options);
+    add_process_lines(&mut unit, plan, None, true, options);
     let mut deviations = Vec::new();
     if plan.tree.root.exhausted == Exhausted::Reboot {
-        reboots(&mut unit, options, &mut deviations);
+        add_reboot(&mut unit, options, &mut deviations);
     }
     let target = if options.scope == Scope::User { "default.target" } else { "multi-user.target" };
     unit.set(Section::Install, "WantedBy", target, "", "if the unit is enabled, the tree starts at boot");
@@ -84,7 +84,7 @@ pub(super) fn whole(plan: &Plan, options: &Options, reason: &str) -> Rendering {
 }
 
 /// Adds `Description=` and `SourcePath=`.
-fn about(unit: &mut Unit, plan: &Plan, options: &Options) {
+fn add_description(unit: &mut Unit, plan: &Plan, options: &Options) {
     let description =
         plan.supervisors.iter().find(|s| s.path == unit.path).and_then(|s| s.description.clone());
     let text = description.unwrap_or_else(|| format!("Supervision tree {}", unit.path));
@@ -101,7 +101,7 @@ fn about(unit: &mut Unit, plan: &Plan, options: &Options) {
 
 /// Implements `exhausted = "reboot"`. `FailureAction=` is not used, because some releases trigger it before
 /// restarting a failed keeper.
-fn reboots(unit: &mut Unit, options: &Options, deviations: &mut Vec<Deviates>) {
+fn add_reboot(unit: &mut Unit, options: &Options, deviations: &mut Vec<Deviates>) {
     if options.scope == Scope::User {
         let text = "`exhausted = \"reboot\"`: the tree stops, and the host keeps running".to_owned();
         deviations.push(Deviates { deviation: Deviation::UserManager, path: unit.path.clone(), text });
@@ -115,7 +115,7 @@ fn reboots(unit: &mut Unit, options: &Options, deviations: &mut Vec<Deviates>) {
 
 /// Maps the exit statuses of `woodward run` to a supervisor's exit reasons, for a subtree's unit that is
 /// restarted like a worker.
-pub(super) fn ends(unit: &mut Unit, restart: Restart) {
+pub(super) fn add_exit_statuses(unit: &mut Unit, restart: Restart) {
     let (prevent, rule) = match restart {
         Restart::Permanent | Restart::Temporary => {
             ("64 77 78", "a restart would not fix a usage error, a permission error or an invalid tree file")
@@ -130,20 +130,32 @@ pub(super) fn ends(unit: &mut Unit, restart: Restart) {
 
 /// Adds the lines that run `woodward run`. `plan` is the hosted tree, already cut at `at`. `comes_back` is
 /// true if a dead keeper is restarted, so that its services may keep running.
-pub(super) fn process(unit: &mut Unit, plan: &Plan, at: Option<&str>, comes_back: bool, options: &Options) {
+pub(super) fn add_process_lines(
+    unit: &mut Unit,
+    plan: &Plan,
+    at: Option<&str>,
+    comes_back: bool,
+    options: &Options,
+) {
     let set = |unit: &mut Unit, key, value: &str, tree_key, rule| {
         unit.set(Section::Service, key, value, tree_key, rule);
     };
     set(unit, "Type", "notify", "", "woodward notifies systemd when the tree is up");
-    set(unit, "NotifyAccess", "exec", "", "only woodward may notify systemd; the services notify woodward instead");
-    let run = line("run", at, true, options);
+    set(
+        unit,
+        "NotifyAccess",
+        "exec",
+        "",
+        "only woodward may notify systemd; the services notify woodward instead",
+    );
+    let run = woodward_command("run", at, true, options);
     set(unit, "ExecStart", &run, "id", "the main process is the keeper of the tree");
     for (name, value) in &options.environment {
         let value = escape::word(&format!("{name}={value}"));
         set(unit, "Environment", &value, "", "the tree was read with this variable");
     }
     set(unit, "ExecReload", "/bin/kill -HUP $MAINPID", "", "applies the tree file again");
-    let sweep = line("sweep", at, false, options);
+    let sweep = woodward_command("sweep", at, false, options);
     set(unit, "ExecStopPost", &sweep, "", "kills leftover processes after a stop, but not after a failure");
     if comes_back {
         let rule = "systemd manages only the keeper; the keeper manages the services, which can outlive it";
@@ -158,37 +170,55 @@ pub(super) fn process(unit: &mut Unit, plan: &Plan, at: Option<&str>, comes_back
         set(unit, "DelegateSubgroup", LEAVES[1], "", rule);
     }
     set(unit, "OOMPolicy", "continue", "", "an OOM kill affects one service, which woodward restarts");
-    set(unit, "TasksMax", "infinity", "tasks_max", "no limit for the whole unit, because woodward limits each service separately");
-    set(unit, "LogRateLimitIntervalSec", NO_RATE_LIMIT, "log_rate_limit", "no limit for the whole unit, because woodward limits each service separately");
+    set(
+        unit,
+        "TasksMax",
+        "infinity",
+        "tasks_max",
+        "no limit for the whole unit, because woodward limits each service separately",
+    );
+    set(
+        unit,
+        "LogRateLimitIntervalSec",
+        NO_RATE_LIMIT,
+        "log_rate_limit",
+        "no limit for the whole unit, because woodward limits each service separately",
+    );
     set(
         unit,
         "FileDescriptorStoreMax",
-        STORE,
+        FD_STORE_SIZE,
         "",
         "preserves the exit statuses of services that exit while no keeper runs",
     );
     if options.release < Release(254) {
-        let value = format!("FDSTORE={STORE}");
-        set(unit, "Environment", &value, "", "tells woodward the value of FileDescriptorStoreMax=, which systemd passes on only since 254");
+        let value = format!("FDSTORE={FD_STORE_SIZE}");
+        set(
+            unit,
+            "Environment",
+            &value,
+            "",
+            "tells woodward the value of FileDescriptorStoreMax=, which systemd passes on only since 254",
+        );
     }
-    let patience = TIMEOUT.as_secs().to_string();
+    let patience = KEEPER_TIMEOUT.as_secs().to_string();
     set(unit, "WatchdogSec", &patience, "", "the keeper sends heartbeats as long as the daemon responds");
     let rule = "the keeper blocks all signals, so SIGABRT would have no effect";
     set(unit, "WatchdogSignal", "SIGKILL", "", rule);
     set(unit, "TimeoutStartSec", "infinity", "ready.within", "the tree has its own start timeouts");
     let (stop, rule) = match outline::longest_stop(plan) {
         Some(time) => (
-            (time + TIMEOUT).as_secs().to_string(),
+            (time + KEEPER_TIMEOUT).as_secs().to_string(),
             "the longest stop that the tree allows, plus time for a hook; woodward extends it while stopping",
         ),
         None => ("infinity".to_owned(), "a child in the tree has no stop timeout"),
     };
     set(unit, "TimeoutStopSec", &stop, "shutdown", rule);
-    hardening::lines(unit, plan, options);
+    hardening::add_lines(unit, plan, options);
 }
 
 /// Formats the command line `woodward COMMAND TREE`, with the flags that identify the tree.
-fn line(verb: &str, at: Option<&str>, vars: bool, options: &Options) -> String {
+fn woodward_command(verb: &str, at: Option<&str>, vars: bool, options: &Options) -> String {
     let text = |path: &Path| path.display().to_string();
     let mut words = vec![text(&options.program), verb.to_owned(), text(&options.source)];
     if let Some(at) = at {

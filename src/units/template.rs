@@ -19,11 +19,11 @@ use crate::plan::{WorkerPlan, instantiate};
 
 /// The placeholder for a template's argument while its unit is written. It is a private-use character, which
 /// normal text does not contain.
-const ARGUMENT: char = '\u{f8ff}';
+const ARGUMENT_PLACEHOLDER: char = '\u{f8ff}';
 /// The parent of the anchors' state directories, relative to the runtime directory.
-const STATES: &str = "woodward-units/";
+const STATE_DIR_PREFIX: &str = "woodward-units/";
 /// The tree keys whose values are the user's own text, in which unit names are not rewritten.
-const OWN_WORDS: &[&str] = &[
+const USER_TEXT_KEYS: &[&str] = &[
     "command",
     "before_start",
     "after_ready",
@@ -36,7 +36,7 @@ const OWN_WORDS: &[&str] = &[
     "description",
 ];
 /// The systemd keys in which `%i` is expanded.
-const SPECIFIERS: &[&str] = &[
+const KEYS_WITH_SPECIFIERS: &[&str] = &[
     "After",
     "Before",
     "BindsTo",
@@ -131,8 +131,10 @@ pub fn values(text: &str) -> Result<Vec<String>, String> {
 pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
     let mut all = Instances::default();
     let Some((_, first)) = renderings.first() else { return all };
-    let instanced: Vec<(&str, BTreeMap<String, Unit>)> =
-        renderings.iter().map(|(value, rendering)| (value.as_str(), instanced(value, rendering))).collect();
+    let instanced: Vec<(&str, BTreeMap<String, Unit>)> = renderings
+        .iter()
+        .map(|(value, rendering)| (value.as_str(), instance_units(value, rendering)))
+        .collect();
     let mut names: Vec<(String, &Unit)> = Vec::new();
     for unit in renderings.iter().flat_map(|(_, rendering)| &rendering.units) {
         if !names.iter().any(|(name, _)| *name == unit.name) {
@@ -141,12 +143,12 @@ pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
     }
     for (name, example) in names {
         if name.ends_with(".slice") {
-            all.rendering.units.push(shared(&name, example, renderings));
+            all.rendering.units.push(shared_slice(&name, example, renderings));
             continue;
         }
         let of_values: Vec<(&str, &Unit)> =
             instanced.iter().filter_map(|(value, units)| Some((*value, units.get(&name)?))).collect();
-        one(&name, &of_values, &mut all);
+        merge_unit(&name, &of_values, &mut all);
     }
     all.rendering.choices.clone_from(&first.choices);
     for deviates in renderings.iter().flat_map(|(_, rendering)| &rendering.deviations) {
@@ -159,7 +161,7 @@ pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
 }
 
 /// Adds the template for one unit, and a separate unit for each value that it cannot reproduce.
-fn one(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
+fn merge_unit(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
     if let Some((_, unit)) = of_values.first().filter(|_| name.contains('@')) {
         let value = "it is omitted, because it is already a template for its own arguments".to_owned();
         all.misfits.push(Misfit { unit: name.to_owned(), path: unit.path.clone(), key: "", value });
@@ -183,9 +185,9 @@ fn one(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
         let texts: Vec<(&str, &str)> =
             alike.iter().map(|(value, unit)| (*value, unit.lines[at].value.as_str())).collect();
         let mut line = alike[0].1.lines[at].clone();
-        line.value = common(&texts, SPECIFIERS.contains(&line.key));
+        line.value = best_template_text(&texts, KEYS_WITH_SPECIFIERS.contains(&line.key));
         for (value, text) in &texts {
-            if with(&line.value, value) != *text {
+            if expand_instance(&line.value, value) != *text {
                 misfit.entry(value).or_insert(line.key);
             }
         }
@@ -194,7 +196,7 @@ fn one(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
     let by_template =
         |value: &str| alike.iter().any(|(known, _)| *known == value) && !misfit.contains_key(value);
     if of_values.iter().any(|(value, _)| by_template(value)) {
-        let mut template = Unit::new(at_instance(name, ""), of_values[0].1.path.clone());
+        let mut template = Unit::new(instance_name(name, ""), of_values[0].1.path.clone());
         template.lines = lines;
         all.rendering.units.push(template);
     }
@@ -209,7 +211,7 @@ fn one(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
 }
 
 /// Returns a slice with only the lines that are the same for all values.
-fn shared(name: &str, example: &Unit, renderings: &[(String, Rendering)]) -> Unit {
+fn shared_slice(name: &str, example: &Unit, renderings: &[(String, Rendering)]) -> Unit {
     let mut unit = example.clone();
     unit.lines.retain(|line| {
         renderings.iter().all(|(_, rendering)| {
@@ -222,23 +224,23 @@ fn shared(name: &str, example: &Unit, renderings: &[(String, Rendering)]) -> Uni
 
 /// Returns the units of one value, keyed by their plain names. All unit names and state directories in them
 /// get the instance suffix.
-fn instanced(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> {
+fn instance_units(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> {
     let names: BTreeMap<String, String> = rendering
         .units
         .iter()
         .filter(|unit| !unit.name.ends_with(".slice"))
         .flat_map(|unit| {
-            let (old, new) = (&unit.name, at_instance(&unit.name, value));
+            let (old, new) = (&unit.name, instance_name(&unit.name, value));
             let quoted = |name: &str| name.replace('\\', "\\\\");
             [(quoted(old), quoted(&new)), (old.clone(), new)]
         })
         .collect();
     let convert = |unit: &Unit| {
         let mut new = unit.clone();
-        new.name = at_instance(&unit.name, value);
+        new.name = instance_name(&unit.name, value);
         for line in &mut new.lines {
-            let own = OWN_WORDS.contains(&line.why.key);
-            line.value = renamed(&line.value, value, if own { None } else { Some(&names) });
+            let own = USER_TEXT_KEYS.contains(&line.why.key);
+            line.value = add_instance_to_names(&line.value, value, if own { None } else { Some(&names) });
         }
         (unit.name.clone(), new)
     };
@@ -246,7 +248,7 @@ fn instanced(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> {
 }
 
 /// Turns `a.service` into `a@VALUE.service`. Slices and names that already contain `@` are unchanged.
-fn at_instance(name: &str, value: &str) -> String {
+fn instance_name(name: &str, value: &str) -> String {
     match name.rsplit_once('.') {
         Some((stem, _)) if stem.contains('@') || name.ends_with(".slice") => name.to_owned(),
         Some((stem, ending)) => format!("{stem}@{value}.{ending}"),
@@ -255,14 +257,14 @@ fn at_instance(name: &str, value: &str) -> String {
 }
 
 /// Adds the instance to the unit names and state directories in a value.
-fn renamed(text: &str, value: &str, names: Option<&BTreeMap<String, String>>) -> String {
+fn add_instance_to_names(text: &str, value: &str, names: Option<&BTreeMap<String, String>>) -> String {
     let part = |c: char| c.is_ascii_alphanumeric() || ":_.\\@+-".contains(c);
     let mut out = String::new();
     let mut rest = text;
     while !rest.is_empty() {
         let length = rest.find(|c| !part(c)).unwrap_or(rest.len());
         let (word, behind) = rest.split_at(length);
-        if out.ends_with(STATES) && !word.is_empty() {
+        if out.ends_with(STATE_DIR_PREFIX) && !word.is_empty() {
             out.push_str(&format!("{word}@{value}"));
         } else {
             out.push_str(names.and_then(|names| names.get(word)).map_or(word, String::as_str));
@@ -276,10 +278,11 @@ fn renamed(text: &str, value: &str, names: Option<&BTreeMap<String, String>>) ->
 
 /// Returns the template text that reproduces the most of these `(value, text)` pairs. It may use `%i` only if
 /// `specifiers` is true.
-fn common(texts: &[(&str, &str)], specifiers: bool) -> String {
+fn best_template_text(texts: &[(&str, &str)], specifiers: bool) -> String {
     let Some((_, first)) = texts.first() else { return String::new() };
-    let fitting =
-        |candidate: &str| texts.iter().filter(|(value, text)| with(candidate, value) == *text).count();
+    let fitting = |candidate: &str| {
+        texts.iter().filter(|(value, text)| expand_instance(candidate, value) == *text).count()
+    };
     let mut best = ((*first).to_owned(), fitting(first));
     let mut consider = |candidate: String| {
         let count = fitting(&candidate);
@@ -294,7 +297,7 @@ fn common(texts: &[(&str, &str)], specifiers: bool) -> String {
         }
         // Comparing neighbours is enough. Try two of them, in case one is an outlier.
         for (other, second) in texts[n + 1..].iter().take(2).filter(|_| specifiers) {
-            if let Some(candidate) = aligned((value, text), (other, second))
+            if let Some(candidate) = template_of_pair((value, text), (other, second))
                 && consider(candidate)
             {
                 return best.0;
@@ -305,7 +308,7 @@ fn common(texts: &[(&str, &str)], specifiers: bool) -> String {
 }
 
 /// Returns a template text that gives `x` for the value `a` and `y` for the value `b`, if there is one.
-fn aligned((a, x): (&str, &str), (b, y): (&str, &str)) -> Option<String> {
+fn template_of_pair((a, x): (&str, &str), (b, y): (&str, &str)) -> Option<String> {
     let (mut i, mut j) = (0, 0);
     let mut out = String::new();
     // Positions where the characters are equal but the value would also match. On a mismatch, backtrack to
@@ -342,7 +345,7 @@ fn aligned((a, x): (&str, &str), (b, y): (&str, &str)) -> Option<String> {
 }
 
 /// Expands `%i` in a text as systemd would for this instance.
-fn with(text: &str, value: &str) -> String {
+fn expand_instance(text: &str, value: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
     while let Some(at) = rest.find('%') {
@@ -383,7 +386,7 @@ pub fn argument(plan: &WorkerPlan, deviations: &mut Vec<Deviates>) -> WorkerPlan
                 if name.is_empty() || args.iter().any(|(known, _)| *known == name) {
                     return plan.clone();
                 }
-                args.push((name, ARGUMENT.to_string()));
+                args.push((name, ARGUMENT_PLACEHOLDER.to_string()));
             }
         }
     }
@@ -392,8 +395,8 @@ pub fn argument(plan: &WorkerPlan, deviations: &mut Vec<Deviates>) -> WorkerPlan
 /// Replaces the argument placeholder with `%I`, the instance name.
 pub fn fill(unit: &mut Unit) {
     for line in &mut unit.lines {
-        if line.value.contains(ARGUMENT) {
-            line.value = line.value.replace(ARGUMENT, "%I");
+        if line.value.contains(ARGUMENT_PLACEHOLDER) {
+            line.value = line.value.replace(ARGUMENT_PLACEHOLDER, "%I");
         }
     }
 }
@@ -415,19 +418,19 @@ mod tests {
         Rendering { units: vec![root, a, other, slice], ..Rendering::default() }
     }
 
-    fn of(all: &Instances, name: &str) -> String {
+    fn unit_text(all: &Instances, name: &str) -> String {
         all.rendering.units.iter().find(|unit| unit.name == name).map(ToString::to_string).unwrap_or_default()
     }
 
     #[test]
-    fn ports_by_rule_become_a_template() {
+    fn ports_that_follow_a_pattern_become_a_template() {
         let renderings: Vec<_> = (0..10).map(|n| (n.to_string(), rendering(n, 3000))).collect();
         let all = instances(&renderings);
         assert_eq!(all.misfits, []);
         let names: Vec<&str> = all.rendering.units.iter().map(|unit| unit.name.as_str()).collect();
         assert_eq!(names, ["t@.service", "t-a@.service", "t-b\\x2dc@.service", "t.slice"]);
         assert_eq!(
-            of(&all, "t-a@.service"),
+            unit_text(&all, "t-a@.service"),
             "[Unit]\nAfter=t@%i.service t-b\\x2dc@%i.service\n\n[Service]\nExecStart=a -p 3%i01 %%i t.service\n\
              RuntimeDirectory=woodward-units/t-a@%i\n"
         );
@@ -445,12 +448,12 @@ mod tests {
             value: "a -p 4001 %%i t.service".to_owned(),
         };
         assert_eq!(all.misfits, [misfit]);
-        assert!(of(&all, "t-a@0.service").contains("After=t@0.service"));
-        assert!(of(&all, "t-a@.service").contains("3%i01"));
+        assert!(unit_text(&all, "t-a@0.service").contains("After=t@0.service"));
+        assert!(unit_text(&all, "t-a@.service").contains("3%i01"));
     }
 
     #[test]
-    fn numbers_with_two_digits_fit_only_where_the_text_does() {
+    fn two_digit_values_that_break_the_pattern_are_misfits() {
         let renderings: Vec<_> = (8..12).map(|n| (n.to_string(), rendering(n, 3000))).collect();
         let all = instances(&renderings);
         let misfits: Vec<&str> = all.misfits.iter().map(|misfit| misfit.unit.as_str()).collect();
@@ -458,17 +461,21 @@ mod tests {
     }
 
     #[test]
-    fn every_value_gives_its_own_text_back() {
+    fn a_template_reproduces_the_text_of_each_value() {
         for (a, x, b, y) in [
             ("0", "p0 30001 0", "1", "p0 30101 1"),
             ("10", "/run/10/x1", "11", "/run/11/x1"),
             ("1", "x1y", "10", "x10y"),
             ("a", "", "b", ""),
         ] {
-            let text = aligned((a, x), (b, y)).unwrap_or_default();
-            assert_eq!((with(&text, a).as_str(), with(&text, b).as_str()), (x, y), "{text}");
+            let text = template_of_pair((a, x), (b, y)).unwrap_or_default();
+            assert_eq!(
+                (expand_instance(&text, a).as_str(), expand_instance(&text, b).as_str()),
+                (x, y),
+                "{text}"
+            );
         }
-        assert_eq!(aligned(("0", "x5"), ("1", "x6")), None);
+        assert_eq!(template_of_pair(("0", "x5"), ("1", "x6")), None);
     }
 
     #[test]
@@ -481,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn the_argument_of_a_template_is_its_instance() {
+    fn the_argument_of_a_worker_template_becomes_the_instance_name() {
         let plan = WorkerPlan {
             path: "t/w".to_owned(),
             command: vec!["w".to_owned(), "--id=${arg.id}".to_owned()],

@@ -60,12 +60,12 @@ pub fn about(time: Duration) -> String {
 /// Formats milliseconds with one decimal below ten seconds, and like [`compact`] from there on.
 #[cfg(feature = "full")]
 pub fn tenths(ms: u64) -> String {
-    if ms < 10_000 { format!("{}.{}s", ms / 1000, ms % 1000 / 100) } else { lasted(ms) }
+    if ms < 10_000 { format!("{}.{}s", ms / 1000, ms % 1000 / 100) } else { compact(ms) }
 }
 
 /// Formats milliseconds compactly, rounding down: `41s`, `12m`, `5h 12m`, `3d 4h`, `120d`.
 #[cfg(feature = "full")]
-pub fn lasted(ms: u64) -> String {
+pub fn compact(ms: u64) -> String {
     match ms / 1000 {
         seconds @ 0..60 => format!("{seconds}s"),
         seconds if seconds >= 100 * 86_400 => format!("{}d", seconds / 86_400),
@@ -78,8 +78,8 @@ pub fn lasted(ms: u64) -> String {
 pub fn remaining(ms: u64) -> String {
     match ms {
         0..10_000 => about(Duration::from_millis(ms)),
-        10_000..60_000 => lasted(ms),
-        _ => lasted(ms.div_ceil(60_000) * 60_000),
+        10_000..60_000 => compact(ms),
+        _ => compact(ms.div_ceil(60_000) * 60_000),
     }
 }
 
@@ -103,10 +103,10 @@ mod tests {
     use crate::values::quantities::duration;
 
     #[test]
-    fn each_purpose_has_its_precision() {
+    fn each_format_has_its_own_precision() {
         let check = |ms: u64, texts: [&str; 6]| {
             let time = Duration::from_millis(ms);
-            let told = [show(time), span(time), about(time), tenths(ms), lasted(ms), remaining(ms)];
+            let told = [show(time), span(time), about(time), tenths(ms), compact(ms), remaining(ms)];
             assert_eq!(told, texts, "{ms}");
         };
         check(0, ["0s", "0s", "0s", "0.0s", "0s", "0s"]);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn every_time_that_is_printed_is_read_back() {
+    fn formatted_durations_can_be_parsed_again() {
         for ms in [0, 1, 250, 999, 1_000, 1_500, 1_234, 41_300, 60_000, 90_000, 3_605_000, 277_199_000] {
             let time = Duration::from_millis(ms);
             assert_eq!(duration(&show(time)), Ok(time));

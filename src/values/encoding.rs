@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 /// The code point that would represent byte 0. Only the code points for bytes 0x80 to 0xff are used.
-const FIRST: u32 = 0x0010_fe00;
+const RAW_BYTE_BASE: u32 = 0x0010_fe00;
 
 /// Decodes the contents of a file and removes its byte order mark. The error is a message for the user.
 pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
@@ -36,10 +36,10 @@ pub fn from_bytes(bytes: &[u8]) -> String {
         for c in chunk.valid().chars() {
             match raw_byte(c) {
                 None => out.push(c),
-                Some(_) => out.extend(c.encode_utf8(&mut [0; 4]).bytes().filter_map(character)),
+                Some(_) => out.extend(c.encode_utf8(&mut [0; 4]).bytes().filter_map(raw_byte_char)),
             }
         }
-        out.extend(chunk.invalid().iter().copied().filter_map(character));
+        out.extend(chunk.invalid().iter().copied().filter_map(raw_byte_char));
     }
     out
 }
@@ -81,11 +81,14 @@ pub fn has_raw_bytes(text: &str) -> bool {
 
 /// Returns the byte that `c` represents, or `None` if it is an ordinary character.
 pub fn raw_byte(c: char) -> Option<u8> {
-    (c as u32).checked_sub(FIRST).and_then(|byte| u8::try_from(byte).ok()).filter(|byte| *byte >= 0x80)
+    (c as u32)
+        .checked_sub(RAW_BYTE_BASE)
+        .and_then(|byte| u8::try_from(byte).ok())
+        .filter(|byte| *byte >= 0x80)
 }
 
-fn character(byte: u8) -> Option<char> {
-    char::from_u32(FIRST + u32::from(byte))
+fn raw_byte_char(byte: u8) -> Option<char> {
+    char::from_u32(RAW_BYTE_BASE + u32::from(byte))
 }
 
 #[cfg(test)]
@@ -93,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_arrives_as_it_was() {
+    fn every_byte_survives_a_round_trip() {
         let all: Vec<u8> = (0..=255).chain("grün \u{10fe80}\u{10feff}".bytes()).collect();
         assert_eq!(to_bytes(&from_bytes(&all)), all);
         assert_eq!(from_bytes("grün".as_bytes()), "grün");
@@ -101,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_read_in_every_encoding_that_it_names() {
+    fn utf8_and_utf16_are_decoded_with_or_without_a_bom() {
         let text = "id = \"grün\"";
         let wide = |number: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(number).collect::<Vec<u8>>();
         let (little, big) = (wide(u16::to_le_bytes), wide(u16::to_be_bytes));

@@ -6,7 +6,7 @@ use super::quantities::{self, Misread};
 /// Examples of the accepted forms, for use in hints.
 pub const SUCH_AS: &str = "10m (ago), 03:12, 03:12:40, yesterday, 2026-11-21, \"2026-11-21 03:12:40\"";
 
-const DAY: i64 = 86_400_000;
+const DAY_MS: i64 = 86_400_000;
 
 /// Parses a timestamp and returns it in milliseconds since the Unix epoch. `zone` returns the local offset
 /// from UTC in seconds at a given time, which changes with daylight saving time.
@@ -38,11 +38,11 @@ pub fn moment(text: &str, now: u64, zone: impl Fn(u64) -> i32) -> Result<u64, Mi
             None => (Some(plain.as_str()), ""),
         },
     };
-    let (clock, said) = zone_of(clock).ok_or_else(wrong)?;
+    let (clock, said) = split_utc_offset(clock).ok_or_else(wrong)?;
     let time = if clock.is_empty() { 0 } else { time_of_day(clock).ok_or_else(wrong)? };
     let local = match date {
-        Some(date) => named_day(date, now_local).or_else(|| day(date)).ok_or_else(wrong)? + time,
-        None => now_local - (now_local - time).rem_euclid(DAY),
+        Some(date) => named_day(date, now_local).or_else(|| parse_date(date)).ok_or_else(wrong)? + time,
+        None => now_local - (now_local - time).rem_euclid(DAY_MS),
     };
     let at = |zone: i32| u64::try_from(local - i64::from(zone) * 1000).map_err(|_| wrong());
     match said {
@@ -53,16 +53,16 @@ pub fn moment(text: &str, now: u64, zone: impl Fn(u64) -> i32) -> Result<u64, Mi
 
 /// Returns the start of `today` or `yesterday`, in milliseconds of local time.
 fn named_day(name: &str, now: i64) -> Option<i64> {
-    let today = now - now.rem_euclid(DAY);
+    let today = now - now.rem_euclid(DAY_MS);
     match name {
         "today" => Some(today),
-        "yesterday" => Some(today - DAY),
+        "yesterday" => Some(today - DAY_MS),
         _ => None,
     }
 }
 
 /// Parses a date such as `2026-11-21` into milliseconds since the Unix epoch.
-fn day(text: &str) -> Option<i64> {
+fn parse_date(text: &str) -> Option<i64> {
     let at = humantime::parse_rfc3339(&format!("{text}T00:00:00Z")).ok()?;
     i64::try_from(at.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
@@ -86,7 +86,7 @@ fn time_of_day(text: &str) -> Option<i64> {
 
 /// Splits `Z`, `UTC` or an offset such as `+01:00` off the end of a time of day. The offset is in seconds, or
 /// `None` for local time.
-fn zone_of(clock: &str) -> Option<(&str, Option<i32>)> {
+fn split_utc_offset(clock: &str) -> Option<(&str, Option<i32>)> {
     if let Some(clock) = clock.strip_suffix("utc").or_else(|| clock.strip_suffix('z')) {
         return Some((clock.trim_end(), Some(0)));
     }
@@ -107,7 +107,7 @@ mod tests {
     const NOW: u64 = 1_795_230_800_000;
 
     #[test]
-    fn a_moment_is_written_as_people_do_and_as_it_is_printed() {
+    fn common_and_printed_timestamp_formats_are_parsed() {
         let at = |text: &str| {
             let at =
                 std::time::UNIX_EPOCH + std::time::Duration::from_millis(moment(text, NOW, |_| 3600).ok()?);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_of_last_summer_is_summer_time() {
+    fn a_timestamp_uses_the_utc_offset_in_effect_at_that_time() {
         /// 2026-10-25T01:00:00Z.
         const CHANGE: u64 = 1_792_890_000_000;
         let zone = |at| if at < CHANGE { 7200 } else { 3600 };

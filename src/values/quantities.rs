@@ -62,7 +62,7 @@ impl From<Misread> for String {
 }
 
 /// The names of the time units, each with its length in nanoseconds. As in systemd, `M` means month.
-const TIMES: &[(&[&str], u128)] = &[
+const TIME_UNITS: &[(&[&str], u128)] = &[
     (&["ns", "nsec", "nanos", "nanosecond", "nanoseconds"], 1),
     (&["us", "\u{b5}s", "\u{3bc}s", "usec", "micros", "microsecond", "microseconds"], 1_000),
     (&["ms", "msec", "millis", "millisecond", "milliseconds"], MILLISECOND),
@@ -90,8 +90,8 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
     }
     let mut total: u128 = 0;
     while !rest.is_empty() {
-        let Some((number, behind)) = number(rest) else {
-            return Err(wrong().instead(with_a_point(text, duration)));
+        let Some((number, behind)) = parse_decimal(rest) else {
+            return Err(wrong().instead(suggest_decimal_point(text, duration)));
         };
         let letters = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
         let (name, behind) = behind.split_at(letters);
@@ -99,13 +99,15 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
             let instead = format!("{}s", text.trim());
             return Err(Misread::new(format!("\"{text}\" has no unit of time")).instead(Some(instead)));
         }
-        let named = |name: &str| TIMES.iter().find(|(names, _)| names.contains(&name));
+        let named = |name: &str| TIME_UNITS.iter().find(|(names, _)| names.contains(&name));
         let lower = name.to_lowercase();
         let Some((_, unit)) = named(name).or_else(|| named(&lower)) else {
-            return Err(wrong().instead(with_a_point(text, duration)));
+            return Err(wrong().instead(suggest_decimal_point(text, duration)));
         };
-        total =
-            number.checked_mul(*unit).and_then(|time| total.checked_add(time / POINT)).ok_or_else(wrong)?;
+        total = number
+            .checked_mul(*unit)
+            .and_then(|time| total.checked_add(time / DECIMAL_SCALE))
+            .ok_or_else(wrong)?;
         rest = behind.trim_start();
     }
     if total > 36_525 * DAY {
@@ -119,10 +121,10 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
 }
 
 /// The scale of the fixed-point numbers that [`parse_decimal`] returns.
-const POINT: u128 = 1_000_000_000;
+const DECIMAL_SCALE: u128 = 1_000_000_000;
 
 /// Parses a leading number with an optional fraction. Returns it in billionths, with the rest of the text.
-fn number(text: &str) -> Option<(u128, &str)> {
+fn parse_decimal(text: &str) -> Option<(u128, &str)> {
     let digits = |text: &str| text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (whole, rest) = text.split_at(digits(text));
     let (fraction, rest) = match rest.strip_prefix('.') {
@@ -133,12 +135,12 @@ fn number(text: &str) -> Option<(u128, &str)> {
         return None;
     }
     let billionths = format!("{:0<9}", &fraction[..fraction.len().min(9)]);
-    let whole = u128::from(whole.parse::<u64>().ok()?) * POINT;
+    let whole = u128::from(whole.parse::<u64>().ok()?) * DECIMAL_SCALE;
     Some((whole + billionths.parse::<u128>().ok()?, rest.trim_start()))
 }
 
 /// Returns `text` with a decimal point instead of a decimal comma, if `read` accepts the result.
-fn with_a_point<T>(text: &str, read: impl Fn(&str) -> Result<T, Misread>) -> Option<String> {
+fn suggest_decimal_point<T>(text: &str, read: impl Fn(&str) -> Result<T, Misread>) -> Option<String> {
     let instead = text.trim().replacen(',', ".", 1);
     (text.contains(',') && read(&instead).is_ok()).then_some(instead)
 }
@@ -146,8 +148,9 @@ fn with_a_point<T>(text: &str, read: impl Fn(&str) -> Result<T, Misread>) -> Opt
 /// Parses a size such as `"512K"`, `"10M"`, `"1.5G"`, `"64MB"`, `"1 GiB"` or a number of bytes. As in Docker
 /// and systemd, the units are powers of 1024.
 pub fn size(text: &str) -> Result<u64, Misread> {
-    let wrong = || Misread::new(format!("\"{text}\" is not a size")).instead(with_a_point(text, size));
-    let (number, unit) = number(text.trim()).ok_or_else(wrong)?;
+    let wrong =
+        || Misread::new(format!("\"{text}\" is not a size")).instead(suggest_decimal_point(text, size));
+    let (number, unit) = parse_decimal(text.trim()).ok_or_else(wrong)?;
     let unit = unit.to_lowercase();
     let step = match unit.as_str() {
         "" | "b" | "byte" | "bytes" => 0,
@@ -157,10 +160,10 @@ pub fn size(text: &str) -> Result<u64, Misread> {
             steps.iter().position(|step| *step == letter).map(|at| at + 1).ok_or_else(wrong)?
         }
     };
-    if step == 0 && number % POINT != 0 {
+    if step == 0 && number % DECIMAL_SCALE != 0 {
         return Err(wrong());
     }
-    let bytes = number.checked_mul(1 << (10 * step)).ok_or_else(wrong)? / POINT;
+    let bytes = number.checked_mul(1 << (10 * step)).ok_or_else(wrong)? / DECIMAL_SCALE;
     u64::try_from(bytes).map_err(|_| wrong())
 }
 
@@ -237,14 +240,14 @@ mod tests {
     use crate::values::durations::show;
 
     #[test]
-    fn durations_are_read_and_written_alike() {
+    fn durations_round_trip_through_parsing_and_formatting() {
         for text in ["250ms", "10s", "1m30s", "2h", "1d", "1h250ms", "500us"] {
             assert_eq!(show(duration(text).unwrap()), text);
         }
     }
 
     #[test]
-    fn a_duration_is_read_in_every_ordinary_spelling() {
+    fn common_duration_spellings_are_parsed() {
         let ms = |text: &str| duration(text).map(|time| time.as_millis());
         for (text, expected) in [
             ("0", 0),
@@ -271,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_is_read_in_every_ordinary_spelling() {
+    fn common_size_spellings_are_parsed() {
         for text in
             ["64M", "64MB", "64MiB", "64m", "64 mb", "64Mi", "65536K", "0.0625G", "67108864", "67108864B"]
         {
@@ -286,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_masks_and_limits() {
+    fn percentages_masks_and_resource_limits_are_parsed() {
         assert_eq!((percent("150%"), percent("50 %")), (Ok(150), Ok(50)));
         let cpus = |text: &str| percent(text).unwrap_err().instead.unwrap_or_default();
         assert_eq!([cpus("0%"), cpus("150"), cpus("1.5")], ["", "150%", "150%"]);

@@ -25,7 +25,7 @@ pub fn signal(text: &str) -> Result<i32, Misread> {
         return if fits { Ok(number) } else { Err(Misread::new(format!("there is no signal {number}"))) };
     }
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-    if let Some(number) = real_time(name) {
+    if let Some(number) = parse_real_time(name) {
         return Ok(number);
     }
     let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, name)| name);
@@ -42,7 +42,7 @@ fn signal_exists(number: i32) -> bool {
 }
 
 /// Parses the name of a real-time signal, such as `RTMIN`, `RTMIN+3` or `RTMAX-1`.
-fn real_time(name: &str) -> Option<i32> {
+fn parse_real_time(name: &str) -> Option<i32> {
     let (least, most) = (SIGRTMIN, nix::libc::SIGRTMAX());
     let steps = |rest: &str, sign: char| match rest.trim() {
         "" => Some(0),
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signal_is_read_in_every_spelling() {
+    fn every_spelling_of_a_signal_is_parsed() {
         for text in ["SIGTERM", "TERM", "term", "sigterm", "15", "SIG15", " TERM "] {
             assert_eq!(signal(text), Ok(15), "{text}");
         }
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_every_signal_is_read_back() {
+    fn every_printed_signal_name_can_be_parsed_again() {
         for number in (1..=nix::libc::SIGRTMAX()).filter(|number| signal_exists(*number)) {
             assert_eq!(signal(&signal_name(number)), Ok(number));
             assert_eq!(signal(&format!("signal {number}")), Ok(number));

@@ -25,7 +25,7 @@ const HISTORY_LIFETIME: Duration = Duration::from_secs(5);
 pub(crate) type History = Arc<dyn Fn(&[String]) -> Vec<Report> + Send + Sync>;
 
 #[derive(Default)]
-pub(super) struct Absent {
+pub(super) struct AbsentTrees {
     history: Option<History>,
     memory: Mutex<Memory>,
 }
@@ -34,7 +34,7 @@ pub(super) struct Absent {
 struct Memory {
     trees: BTreeMap<String, Tree>,
     /// When the history was read, which trees were running then, and the result.
-    read: Option<(Instant, Vec<String>, Vec<Report>)>,
+    cached_history: Option<(Instant, Vec<String>, Vec<Report>)>,
 }
 
 #[derive(Default)]
@@ -45,15 +45,15 @@ struct Tree {
     end: Option<FactLine>,
 }
 
-impl std::fmt::Debug for Absent {
+impl std::fmt::Debug for AbsentTrees {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Absent").finish_non_exhaustive()
     }
 }
 
-impl Absent {
-    pub(super) fn new(history: Option<History>) -> Absent {
-        Absent { history, memory: Mutex::default() }
+impl AbsentTrees {
+    pub(super) fn new(history: Option<History>) -> AbsentTrees {
+        AbsentTrees { history, memory: Mutex::default() }
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {
@@ -61,14 +61,14 @@ impl Absent {
     }
 
     /// Notes the trees that daemons answer for.
-    pub(super) fn see_trees(&self, running: &[String]) {
+    pub(super) fn note_running(&self, running: &[String]) {
         let mut memory = self.memory();
         for tree in running {
             memory.trees.entry(tree.clone()).or_default().end = None;
         }
     }
 
-    pub(super) fn see_rows(&self, report: &Report) {
+    pub(super) fn note_rows(&self, report: &Report) {
         let mut memory = self.memory();
         for (id, tree) in &mut memory.trees {
             let rows: Vec<Row> = report.rows.iter().filter(|row| is_within(&row.path, id)).cloned().collect();
@@ -79,7 +79,7 @@ impl Absent {
     }
 
     /// Notes an event, given as JSON.
-    pub(super) fn see_event(&self, json: &str) {
+    pub(super) fn note_event(&self, json: &str) {
         let Ok(event) = serde_json::from_str::<FactLine>(json) else { return };
         let mut memory = self.memory();
         let Some(tree) = memory.trees.get_mut(&event.path) else { return };
@@ -93,7 +93,7 @@ impl Absent {
     /// Returns the trees that are not `running` and have failed. If `is_in_doubt` because a daemon is silent or none
     /// answers, it also returns the other trees that the console has seen.
     pub(super) async fn report(&self, running: &[String], is_in_doubt: bool) -> Report {
-        let recorded = self.recorded(running).await;
+        let recorded = self.read_history(running).await;
         let id = |report: &Report| report.rows.first().map(|root| root.path.clone()).unwrap_or_default();
         let mut trees: BTreeMap<String, Report> = BTreeMap::new();
         let memory = self.memory();
@@ -116,9 +116,9 @@ impl Absent {
         all
     }
 
-    async fn recorded(&self, running: &[String]) -> Vec<Report> {
+    async fn read_history(&self, running: &[String]) -> Vec<Report> {
         let Some(history) = self.history.clone() else { return Vec::new() };
-        if let Some((at, before, reports)) = &self.memory().read
+        if let Some((at, before, reports)) = &self.memory().cached_history
             && at.elapsed() < HISTORY_LIFETIME
             && before == running
         {
@@ -126,7 +126,7 @@ impl Absent {
         }
         let ids = running.to_vec();
         let reports = tokio::task::spawn_blocking(move || history(&ids)).await.unwrap_or_default();
-        self.memory().read = Some((Instant::now(), running.to_vec(), reports.clone()));
+        self.memory().cached_history = Some((Instant::now(), running.to_vec(), reports.clone()));
         reports
     }
 }
@@ -143,7 +143,7 @@ impl Tree {
             (row.state, row.since) = (State::Stopped, rfc3339(end.at));
             (row.pid, row.next, row.reason, row.health) = (None, None, None, None);
         }
-        rows[0].reason = condition::cause_of_end(end).map(|cause| format!("{GAVE_UP}{cause}"));
+        rows[0].reason = condition::tree_failure_cause(end).map(|cause| format!("{GAVE_UP}{cause}"));
         Report::assess(rows, now)
     }
 }

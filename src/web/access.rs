@@ -24,15 +24,15 @@ use base64ct::{Base64, Encoding};
 use serde::Deserialize;
 
 use super::accounts::{Accounts, Role};
-use super::attempts::Attempts;
-use super::sessions::{Session, Sessions, same, secret};
+use super::attempts::LoginThrottle;
+use super::sessions::{Session, Sessions, constant_time_eq, random_secret};
 use crate::control::message::Problem;
-use crate::net::renewed::Renewed;
+use crate::net::renewed::Reloadable;
 
 /// The header in which the page sends its session's CSRF token with every change.
-const TOKEN: &str = "x-woodward-token";
+const TOKEN_HEADER: &str = "x-woodward-token";
 /// The header in which a proxy sends the shared secret.
-const SECRET: &str = "x-woodward-secret";
+const SECRET_HEADER: &str = "x-woodward-secret";
 
 /// The way in which users log in.
 #[derive(Debug)]
@@ -54,13 +54,13 @@ pub struct Proxy {
     /// The header in which the proxy sends the user name.
     pub header: HeaderName,
     /// The shared secret that authenticates the proxy. It is reread when its file changes.
-    pub secret: Arc<Renewed<String>>,
+    pub secret: Arc<Reloadable<String>>,
 }
 
 /// The configuration and state that decide who may use the console.
 #[derive(Debug)]
 pub struct Access {
-    entry: Entry,
+    login_mode: Entry,
     proxy: Option<Proxy>,
     /// The host names under which browsers may reach the console, in lowercase.
     names: Vec<String>,
@@ -69,7 +69,7 @@ pub struct Access {
     /// of a host.
     cookie: String,
     sessions: Sessions,
-    attempts: Attempts,
+    attempts: LoginThrottle,
 }
 
 /// An authenticated user.
@@ -81,7 +81,7 @@ pub struct Visitor {
     pub role: Role,
     /// Whether the request carried its own credentials. Another site cannot make a browser send those, so no
     /// CSRF token is needed.
-    proved: bool,
+    has_credentials: bool,
     session: Option<Session>,
 }
 
@@ -124,32 +124,38 @@ pub fn refused(status: StatusCode, problem: Problem) -> Refusal {
 impl Access {
     /// Creates the access control. `names` is a comma-separated list of host names to accept besides
     /// `localhost` and the host's own.
-    pub fn new(entry: Entry, proxy: Option<Proxy>, names: &str, https: bool, listen: SocketAddr) -> Access {
+    pub fn new(
+        login_mode: Entry,
+        proxy: Option<Proxy>,
+        names: &str,
+        https: bool,
+        listen: SocketAddr,
+    ) -> Access {
         let own = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().to_lowercase();
         let short = own.split('.').next().unwrap_or_default().to_owned();
         let named = names.split(',').map(|name| name.trim().to_lowercase());
         let names = named.chain([own, short, "localhost".to_owned()]).filter(|name| !name.is_empty());
         Access {
-            entry,
+            login_mode,
             proxy,
             names: names.collect(),
             https,
             cookie: format!("woodward_{}", listen.port()),
             sessions: Sessions::default(),
-            attempts: Attempts::default(),
+            attempts: LoginThrottle::default(),
         }
     }
 
     /// Returns whether users log in with a name and password, as opposed to the printed link.
     pub fn has_accounts(&self) -> bool {
-        matches!(self.entry, Entry::Accounts(_))
+        matches!(self.login_mode, Entry::Accounts(_))
     }
 
     /// Rejects a request unless it comes from the console's own page or from a client that is not a browser.
     pub fn is_ours(&self, method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST).unwrap_or_default();
-        if !self.is_named(name_of(host)) {
+        if !self.is_allowed_host(strip_port(host)) {
             let error = format!("cannot serve {host:?}: it is not a host name of this console");
             let hint = "add the name to the setting web_names, or connect by IP address";
             return Err(refused(StatusCode::MISDIRECTED_REQUEST, Problem::new(77, error).hint(hint)));
@@ -177,34 +183,34 @@ impl Access {
 
     /// Returns whether the console may be reached under this host name. IP addresses are always allowed,
     /// because DNS rebinding needs a name.
-    fn is_named(&self, name: &str) -> bool {
+    fn is_allowed_host(&self, name: &str) -> bool {
         let address = name.trim_start_matches('[').trim_end_matches(']');
         address.parse::<IpAddr>().is_ok() || self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 
     /// Authenticates a request. Returns `None` if the user is unknown.
     pub async fn visitor(&self, headers: &HeaderMap, from: IpAddr) -> Option<Visitor> {
-        let by_proxy = self.named_by_proxy(headers).await;
+        let by_proxy = self.user_from_proxy(headers).await;
         let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         // A proxy with its own password prompt forwards those credentials, which are not valid here.
         if let Some(credentials) = authorization.filter(|_| by_proxy.is_none()) {
-            let name = self.proven(credentials, from).await?;
-            return Some(Visitor { role: self.role(&name)?, name, proved: true, session: None });
+            let name = self.user_from_authorization(credentials, from).await?;
+            return Some(Visitor { role: self.role(&name)?, name, has_credentials: true, session: None });
         }
-        let session = self.cookie_of(headers).and_then(|cookie| self.sessions.find(cookie));
-        let session = session.filter(|session| session.mark == self.mark(&session.name));
+        let session = self.session_cookie(headers).and_then(|cookie| self.sessions.find(cookie));
+        let session = session.filter(|session| session.mark == self.password_version(&session.name));
         let name = match by_proxy {
             Some(name) => name,
             None => session.as_ref()?.name.clone(),
         };
         let session = session.filter(|session| session.name == name);
-        Some(Visitor { role: self.role(&name)?, name, proved: false, session })
+        Some(Visitor { role: self.role(&name)?, name, has_credentials: false, session })
     }
 
     /// Returns whether a user is still authenticated. The account may have been removed, or its password
     /// changed.
     pub fn is_let_in(&self, visitor: &Visitor) -> bool {
-        let same = |session: &Session| session.mark == self.mark(&session.name);
+        let same = |session: &Session| session.mark == self.password_version(&session.name);
         self.role(&visitor.name).is_some() && visitor.session.as_ref().is_none_or(same)
     }
 
@@ -222,9 +228,9 @@ impl Access {
             let hint = format!("grant it with `woodward web --add-user {name} --role {}`", role.name());
             return Err(refused(StatusCode::FORBIDDEN, Problem::new(77, error).hint(hint)));
         }
-        let token = headers.get(TOKEN).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let shown = visitor.session.as_ref().is_some_and(|session| same(&session.token, token));
-        if changes && !visitor.proved && !shown {
+        let token = headers.get(TOKEN_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let shown = visitor.session.as_ref().is_some_and(|session| constant_time_eq(&session.token, token));
+        if changes && !visitor.has_credentials && !shown {
             let problem = Problem::new(77, "cannot do that: the page was loaded in an earlier session")
                 .hint("reload the page");
             return Err(refused(StatusCode::FORBIDDEN, problem));
@@ -238,23 +244,28 @@ impl Access {
         match &visitor.session {
             Some(session) => (session.clone(), None),
             None => {
-                let (cookie, session) = self.sessions.begin(&visitor.name, self.mark(&visitor.name));
-                (session, Some(self.set(&cookie)))
+                let (cookie, session) =
+                    self.sessions.begin(&visitor.name, self.password_version(&visitor.name));
+                (session, Some(self.set_cookie_header(&cookie)))
             }
         }
     }
 
     /// Checks the credentials and starts a session. Returns the `Set-Cookie` value.
     pub async fn log_in(&self, login: Login, from: IpAddr) -> Result<String, Refusal> {
-        let known = match (&self.entry, login) {
-            (Entry::Link { key, name }, Login::Key { key: shown }) if same(key, &shown) => Some(name.clone()),
+        let known = match (&self.login_mode, login) {
+            (Entry::Link { key, name }, Login::Key { key: shown }) if constant_time_eq(key, &shown) => {
+                Some(name.clone())
+            }
             (Entry::Accounts(_), Login::Password { name, password }) => {
                 self.verify(&name, &password, from).await.then_some(name)
             }
             _ => None,
         };
         match known {
-            Some(name) => Ok(self.set(&self.sessions.begin(&name, self.mark(&name)).0)),
+            Some(name) => {
+                Ok(self.set_cookie_header(&self.sessions.begin(&name, self.password_version(&name)).0))
+            }
             None if self.has_accounts() => Err(refused(
                 StatusCode::UNAUTHORIZED,
                 Problem::new(77, "cannot log in: wrong name or password"),
@@ -269,25 +280,25 @@ impl Access {
 
     /// Ends the session. Returns the `Set-Cookie` value that removes the cookie.
     pub fn log_out(&self, headers: &HeaderMap) -> String {
-        if let Some(cookie) = self.cookie_of(headers) {
+        if let Some(cookie) = self.session_cookie(headers) {
             self.sessions.end(cookie);
         }
         format!("{}=; Path=/; Max-Age=0", self.cookie)
     }
 
-    fn set(&self, value: &str) -> String {
+    fn set_cookie_header(&self, value: &str) -> String {
         let secure = if self.https { "; Secure" } else { "" };
         format!("{}={value}; Path=/; HttpOnly; SameSite=Strict{secure}", self.cookie)
     }
 
-    fn cookie_of<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
+    fn session_cookie<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
         let all = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
         let mut each = all.flat_map(|line| line.split(';')).filter_map(|part| part.trim().split_once('='));
         each.find(|(name, _)| *name == self.cookie).map(|(_, value)| value)
     }
 
     fn role(&self, name: &str) -> Option<Role> {
-        match &self.entry {
+        match &self.login_mode {
             Entry::Link { name: own, .. } => (own == name).then_some(Role::Admin),
             Entry::Accounts(accounts) => accounts.role(name),
         }
@@ -295,28 +306,28 @@ impl Access {
 
     /// Returns a value that changes with the account's password, so that a new password ends existing
     /// sessions.
-    fn mark(&self, name: &str) -> Option<String> {
-        match &self.entry {
+    fn password_version(&self, name: &str) -> Option<String> {
+        match &self.login_mode {
             Entry::Link { .. } => None,
             Entry::Accounts(accounts) => accounts.mark(name),
         }
     }
 
-    async fn named_by_proxy(&self, headers: &HeaderMap) -> Option<String> {
+    async fn user_from_proxy(&self, headers: &HeaderMap) -> Option<String> {
         let proxy = self.proxy.as_ref()?;
         // User names may contain non-ASCII letters.
         let text = |name: &HeaderName| str::from_utf8(headers.get(name)?.as_bytes()).ok();
-        let shown = text(&HeaderName::from_static(SECRET))?;
+        let shown = text(&HeaderName::from_static(SECRET_HEADER))?;
         let name = text(&proxy.header).filter(|name| !name.is_empty())?;
-        same(&proxy.secret.fresh().await, shown).then(|| name.to_owned())
+        constant_time_eq(&proxy.secret.latest().await, shown).then(|| name.to_owned())
     }
 
     /// Verifies the password or link key in an `Authorization` header, and returns the user name.
-    async fn proven(&self, credentials: &str, from: IpAddr) -> Option<String> {
+    async fn user_from_authorization(&self, credentials: &str, from: IpAddr) -> Option<String> {
         let (scheme, rest) = credentials.split_once(' ')?;
-        match &self.entry {
+        match &self.login_mode {
             Entry::Link { key, name } if scheme.eq_ignore_ascii_case("bearer") => {
-                same(key, rest.trim()).then(|| name.clone())
+                constant_time_eq(key, rest.trim()).then(|| name.clone())
             }
             Entry::Accounts(_) if scheme.eq_ignore_ascii_case("basic") => {
                 let both = String::from_utf8(Base64::decode_vec(rest.trim()).ok()?).ok()?;
@@ -328,7 +339,7 @@ impl Access {
     }
 
     async fn verify(&self, name: &str, password: &str, from: IpAddr) -> bool {
-        let Entry::Accounts(accounts) = &self.entry else { return false };
+        let Entry::Accounts(accounts) = &self.login_mode else { return false };
         let (accounts, own, password) = (accounts.clone(), name.to_owned(), password.to_owned());
         self.attempts.check(name, from, move || accounts.verify(&own, &password)).await
     }
@@ -336,11 +347,11 @@ impl Access {
 
 /// Generates the key for the login link. It is valid for one run of the console.
 pub fn new_key() -> String {
-    secret()
+    random_secret()
 }
 
 /// Returns the host of a `Host` header, without the port.
-fn name_of(host: &str) -> &str {
+fn strip_port(host: &str) -> &str {
     match host.rfind(':') {
         Some(at) if !host[at..].contains(']') => &host[..at],
         _ => host,
@@ -364,7 +375,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_password_ends_the_sessions_of_the_one_before() {
+    async fn changing_the_password_ends_existing_sessions() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web-accounts");
         accounts::add(&file, "ana", Role::Operator, Some("one")).unwrap();
@@ -381,17 +392,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_proxy_may_name_whoever_has_an_account() {
+    async fn an_authenticated_proxy_may_name_any_user_with_an_account() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web-accounts");
         accounts::add(&file, "jörg", Role::Viewer, None).unwrap();
         let header = HeaderName::from_static("x-remote-user");
-        let secret = Renewed::after("s".repeat(16), Vec::new(), |_| (), || Err::<String, _>("no file"));
+        let secret =
+            Reloadable::with_initial("s".repeat(16), Vec::new(), |_| (), || Err::<String, _>("no file"));
         let access = access(&file, Some(Proxy { header: header.clone(), secret }));
         let mut headers = HeaderMap::new();
         headers.insert(header, HeaderValue::from_bytes("jörg".as_bytes()).unwrap());
         assert!(access.visitor(&headers, HERE).await.is_none(), "the proxy has not proved itself");
-        headers.insert(SECRET, HeaderValue::from_str(&"s".repeat(16)).unwrap());
+        headers.insert(SECRET_HEADER, HeaderValue::from_str(&"s".repeat(16)).unwrap());
         assert_eq!(access.visitor(&headers, HERE).await.map(|visitor| visitor.name).as_deref(), Some("jörg"));
     }
 }

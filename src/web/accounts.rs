@@ -20,7 +20,7 @@ use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use serde::Serialize;
 
-use crate::report::say;
+use crate::report::print_stderr;
 use crate::settings::file;
 use crate::values::encoding;
 
@@ -81,14 +81,14 @@ pub struct Accounts {
     file: PathBuf,
     /// The version of the file that was read last, and the accounts in effect. The version is `None` if the
     /// file was missing or inaccessible.
-    known: Mutex<(Option<Stamp>, Arc<Vec<Account>>)>,
+    cache: Mutex<(Option<FileVersion>, Arc<Vec<Account>>)>,
 }
 
 /// Identifies a version of a file by inode, size and ctime. Unlike mtime, ctime also changes when a file is
 /// restored with its old time or becomes readable.
-type Stamp = (u64, u64, i64, i64);
+type FileVersion = (u64, u64, i64, i64);
 
-fn stamp(file: &Path) -> io::Result<Stamp> {
+fn file_version(file: &Path) -> io::Result<FileVersion> {
     let meta = fs::metadata(file)?;
     Ok((meta.ino(), meta.size(), meta.ctime(), meta.ctime_nsec()))
 }
@@ -96,24 +96,26 @@ fn stamp(file: &Path) -> io::Result<Stamp> {
 impl Accounts {
     /// Reads the accounts file.
     pub fn open(file: &Path) -> Result<Accounts, AccountsError> {
-        let stamp = stamp(file).map_err(|error| unreadable(file, &error))?;
+        let stamp = file_version(file).map_err(|error| read_error(file, &error))?;
         let accounts = Arc::new(load(file)?);
-        warn_if_none(file, &accounts);
-        Ok(Accounts { file: file.to_owned(), known: Mutex::new((Some(stamp), accounts)) })
+        warn_if_empty(file, &accounts);
+        Ok(Accounts { file: file.to_owned(), cache: Mutex::new((Some(stamp), accounts)) })
     }
 
     /// Returns the current accounts, after rereading the file if it has changed.
-    fn now(&self) -> Arc<Vec<Account>> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let stamp = stamp(&self.file).ok();
+    fn current(&self) -> Arc<Vec<Account>> {
+        let mut known = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let stamp = file_version(&self.file).ok();
         if stamp != known.0 {
             known.0 = stamp;
             match load(&self.file) {
                 Ok(accounts) => {
-                    warn_if_none(&self.file, &accounts);
+                    warn_if_empty(&self.file, &accounts);
                     known.1 = Arc::new(accounts);
                 }
-                Err(error) => say(format_args!("{error}\nwarning: the previous accounts remain in effect")),
+                Err(error) => {
+                    print_stderr(format_args!("{error}\nwarning: the previous accounts remain in effect"))
+                }
             }
         }
         known.1.clone()
@@ -121,24 +123,24 @@ impl Accounts {
 
     /// Returns the user's role, or `None` if there is no such account.
     pub fn role(&self, name: &str) -> Option<Role> {
-        self.now().iter().find(|account| account.name == name).map(|account| account.role)
+        self.current().iter().find(|account| account.name == name).map(|account| account.role)
     }
 
     /// Returns a value that changes whenever the account's password does, or `None` if it has no password.
     pub fn mark(&self, name: &str) -> Option<String> {
-        self.now().iter().find(|account| account.name == name).and_then(|account| account.hash.clone())
+        self.current().iter().find(|account| account.name == name).and_then(|account| account.hash.clone())
     }
 
     /// Returns whether the password is correct. This is slow, and takes equally long if the account does not
     /// exist.
     pub fn verify(&self, name: &str, password: &str) -> bool {
-        let accounts = self.now();
+        let accounts = self.current();
         let hash = accounts.iter().find(|account| account.name == name).and_then(|a| a.hash.as_deref());
         let parsed = hash.and_then(|hash| PasswordHash::new(hash).ok());
         match parsed {
             Some(parsed) => Argon2::default().verify_password(password.as_bytes(), &parsed).is_ok(),
             None => {
-                let _ = hashed(password);
+                let _ = hash_password(password);
                 false
             }
         }
@@ -161,16 +163,16 @@ pub fn usual() -> PathBuf {
 /// Adds an account, or replaces the one with this name. Without a password, the user can only log in through
 /// a proxy.
 pub fn add(file: &Path, name: &str, role: Role, password: Option<&str>) -> Result<(), AccountsError> {
-    if let Some(why) = wrong_name(name) {
+    if let Some(why) = name_error(name) {
         return Err(AccountsError(format!("cannot add an account: {why}")));
     }
     let hash = match password {
         Some("") => return Err(AccountsError(format!("cannot add {name}: the password is empty"))),
-        Some(password) => hashed(password)
+        Some(password) => hash_password(password)
             .ok_or_else(|| AccountsError(format!("cannot add {name}: the password cannot be hashed")))?,
         None => "-".to_owned(),
     };
-    change(file, name, Some(&format!("{name} {} {hash}", role.name()))).map(drop)
+    update_line(file, name, Some(&format!("{name} {} {hash}", role.name()))).map(drop)
 }
 
 /// Returns the name and role of every account in the file, and whether it has a password.
@@ -180,17 +182,17 @@ pub(crate) fn list(file: &Path) -> Result<Vec<(String, Role, bool)>, AccountsErr
 
 /// Removes an account. Returns `false` if it did not exist.
 pub fn remove(file: &Path, name: &str) -> Result<bool, AccountsError> {
-    change(file, name, None)
+    update_line(file, name, None)
 }
 
 /// Replaces, adds or removes the line for `name`, and leaves the other lines unchanged. Returns whether the
 /// account existed.
-fn change(file: &Path, name: &str, line: Option<&str>) -> Result<bool, AccountsError> {
+fn update_line(file: &Path, name: &str, line: Option<&str>) -> Result<bool, AccountsError> {
     // Rewrite the target of a symbolic link, so that the link is preserved.
     let file = &fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if line.is_some() {
-        fs::create_dir_all(directory).map_err(|error| unwritable(file, &error))?;
+        fs::create_dir_all(directory).map_err(|error| write_error(file, &error))?;
     }
     // Lock the directory to serialize concurrent changes. Errors are ignored, because a network file system
     // may not support locks.
@@ -198,9 +200,9 @@ fn change(file: &Path, name: &str, line: Option<&str>) -> Result<bool, AccountsE
     let text = match file::text(file) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => "# NAME ROLE PASSWORD\n".to_owned(),
-        Err(error) => return Err(unreadable(file, &error)),
+        Err(error) => return Err(read_error(file, &error)),
     };
-    read(&text).map_err(|faults| wrong(file, &faults))?;
+    parse_accounts(&text).map_err(|faults| syntax_error(file, &faults))?;
     let is_of = |line: &str| line.split_whitespace().next() == Some(name);
     let mut lines: Vec<&str> = text.lines().collect();
     let at = lines.iter().position(|line| is_of(line));
@@ -210,13 +212,14 @@ fn change(file: &Path, name: &str, line: Option<&str>) -> Result<bool, AccountsE
         (None, Some(line)) => lines.push(line),
         (None, None) => return Ok(false),
     }
-    write(file, &encoding::to_bytes(&(lines.join("\n") + "\n"))).map_err(|error| unwritable(file, &error))?;
+    write_atomically(file, &encoding::to_bytes(&(lines.join("\n") + "\n")))
+        .map_err(|error| write_error(file, &error))?;
     Ok(at.is_some())
 }
 
 /// Replaces the file atomically. A new file is readable only by its owner. An existing file keeps its
 /// permissions, because the console may run as another user.
-fn write(file: &Path, text: &[u8]) -> io::Result<()> {
+fn write_atomically(file: &Path, text: &[u8]) -> io::Result<()> {
     let new = file.with_file_name(format!(".{}.new", file.file_name().unwrap_or_default().to_string_lossy()));
     let _ = fs::remove_file(&new);
     let written = write_new(&new, file, text).and_then(|()| fs::rename(&new, file));
@@ -239,33 +242,36 @@ fn write_new(new: &Path, like: &Path, text: &[u8]) -> io::Result<()> {
     out.sync_all()
 }
 
-fn hashed(password: &str) -> Option<String> {
+fn hash_password(password: &str) -> Option<String> {
     Argon2::default().hash_password(password.as_bytes()).ok().map(|hash| hash.to_string())
 }
 
 fn load(file: &Path) -> Result<Vec<Account>, AccountsError> {
-    let text = file::text(file).map_err(|error| unreadable(file, &error))?;
-    read(&text).map_err(|faults| wrong(file, &faults))
+    let text = file::text(file).map_err(|error| read_error(file, &error))?;
+    parse_accounts(&text).map_err(|faults| syntax_error(file, &faults))
 }
 
 /// Warns if there are no accounts, as after an editor emptied the file on a full disk. Users would otherwise
 /// only see "wrong name or password".
-fn warn_if_none(file: &Path, accounts: &[Account]) {
+fn warn_if_empty(file: &Path, accounts: &[Account]) {
     if accounts.is_empty() {
         let hint = "woodward web --add-user NAME --role admin";
-        say(format_args!("warning: nobody can log in: {} has no accounts\nhint: {hint}", file.display()));
+        print_stderr(format_args!(
+            "warning: nobody can log in: {} has no accounts\nhint: {hint}",
+            file.display()
+        ));
     }
 }
 
-fn unreadable(file: &Path, error: &io::Error) -> AccountsError {
+fn read_error(file: &Path, error: &io::Error) -> AccountsError {
     AccountsError(format!("cannot read {}: {error}", file.display()))
 }
 
-fn unwritable(file: &Path, error: &io::Error) -> AccountsError {
+fn write_error(file: &Path, error: &io::Error) -> AccountsError {
     AccountsError(format!("cannot write {}: {error}", file.display()))
 }
 
-fn wrong(file: &Path, faults: &[(usize, String)]) -> AccountsError {
+fn syntax_error(file: &Path, faults: &[(usize, String)]) -> AccountsError {
     let place = |(line, why): &(usize, String)| format!("{}:{line}: error: {why}", file.display());
     let s = if faults.len() == 1 { "" } else { "s" };
     let lines: Vec<String> = faults.iter().map(place).collect();
@@ -274,14 +280,14 @@ fn wrong(file: &Path, faults: &[(usize, String)]) -> AccountsError {
 }
 
 /// Parses the file. Returns all accounts, or all errors with their line numbers.
-fn read(text: &str) -> Result<Vec<Account>, Vec<(usize, String)>> {
+fn parse_accounts(text: &str) -> Result<Vec<Account>, Vec<(usize, String)>> {
     let (mut accounts, mut faults) = (Vec::<Account>::new(), Vec::new());
     for (at, line) in text.lines().enumerate() {
         let words: Vec<&str> = line.split_whitespace().collect();
         if words.is_empty() || line.trim_start().starts_with('#') {
             continue;
         }
-        match account(&words) {
+        match parse_account(&words) {
             Ok(account) if accounts.iter().any(|other| other.name == account.name) => {
                 faults.push((at + 1, format!("{} is already defined", account.name)));
             }
@@ -292,13 +298,13 @@ fn read(text: &str) -> Result<Vec<Account>, Vec<(usize, String)>> {
     if faults.is_empty() { Ok(accounts) } else { Err(faults) }
 }
 
-fn account(words: &[&str]) -> Result<Account, String> {
+fn parse_account(words: &[&str]) -> Result<Account, String> {
     let [name, role, hash] = words else {
         return Err(
             "this line is not an account; allowed: NAME ROLE PASSWORD, as --add-user writes them".to_owned()
         );
     };
-    if let Some(why) = wrong_name(name) {
+    if let Some(why) = name_error(name) {
         return Err(why);
     }
     let role = Role::read(role)?;
@@ -311,7 +317,7 @@ fn account(words: &[&str]) -> Result<Account, String> {
 
 /// Returns why a user name is invalid, if it is. Names are restricted because they appear in events and HTTP
 /// headers.
-fn wrong_name(name: &str) -> Option<String> {
+fn name_error(name: &str) -> Option<String> {
     let allowed = |c: char| c.is_alphanumeric() || "._@-".contains(c);
     let good = !name.is_empty() && name.len() <= 64 && name.chars().all(allowed);
     (!good).then(|| format!("\"{name}\" is not a valid name; allowed: letters, digits and . _ @ -"))
@@ -324,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_that_was_added_lets_in_with_its_password_alone() {
+    fn an_added_account_accepts_only_its_password() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("below/web-accounts");
         add(&file, "ana", Role::Operator, Some("secret word")).unwrap();
@@ -347,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_an_editor_of_windows_has_written_is_read_and_changed() {
+    fn a_file_from_a_windows_editor_can_be_read_and_changed() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web-accounts");
         fs::write(&file, b"\xef\xbb\xbfana viewer -\r\n# for Mr. M\xfcller\r\nben viewer -\r\n").unwrap();
@@ -357,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn accounts_that_are_added_at_once_are_all_there() {
+    fn concurrent_additions_are_all_kept() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web-accounts");
         std::thread::scope(|scope| {
@@ -370,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_read_the_accounts_may_read_them_after_a_change() {
+    fn a_change_preserves_permissions_and_symbolic_links() {
         let dir = tempfile::tempdir().unwrap();
         let (file, link) = (dir.path().join("accounts"), dir.path().join("link"));
         add(&file, "ana", Role::Viewer, None).unwrap();
@@ -382,17 +388,17 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_cannot_be_written_leaves_nothing_behind() {
+    fn a_failed_write_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         // A directory cannot be replaced by a file.
         let full = dir.path().join("accounts");
         fs::create_dir(&full).unwrap();
-        assert!(write(&full, b"ana viewer -\n").is_err());
+        assert!(write_atomically(&full, b"ana viewer -\n").is_err());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]
-    fn a_file_that_is_put_back_with_its_old_time_is_read_again() {
+    fn a_file_restored_with_its_old_mtime_is_reread() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web-accounts");
         fs::write(&file, "ana viewer -\n").unwrap();
@@ -408,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn every_wrong_line_is_said_with_its_place_and_what_is_allowed() {
+    fn every_invalid_line_is_reported_with_its_number() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web-accounts");
         fs::write(

@@ -11,28 +11,28 @@ use std::time::Duration;
 
 use tokio::sync::{Mutex as Turn, Semaphore};
 
-use crate::report::say;
+use crate::report::print_stderr;
 
 /// The delay after a wrong password.
-const PAUSE: Duration = Duration::from_millis(500);
+const FAILURE_DELAY: Duration = Duration::from_millis(500);
 
 /// One lock for each pair of name and address, so that its attempts run one at a time.
-type Turns = HashMap<(String, IpAddr), Arc<Turn<()>>>;
+type ClientLocks = HashMap<(String, IpAddr), Arc<Turn<()>>>;
 
 /// The throttle for login attempts.
 #[derive(Clone, Debug)]
-pub struct Attempts {
-    places: Arc<Semaphore>,
-    turns: Arc<Mutex<Turns>>,
+pub struct LoginThrottle {
+    verifications: Arc<Semaphore>,
+    client_locks: Arc<Mutex<ClientLocks>>,
 }
 
-impl Default for Attempts {
+impl Default for LoginThrottle {
     fn default() -> Self {
-        Attempts { places: Arc::new(Semaphore::new(2)), turns: Arc::default() }
+        LoginThrottle { verifications: Arc::new(Semaphore::new(2)), client_locks: Arc::default() }
     }
 }
 
-impl Attempts {
+impl LoginThrottle {
     /// Runs the slow password `check` under the throttle, and returns its result.
     pub async fn check(
         &self,
@@ -41,11 +41,11 @@ impl Attempts {
         check: impl FnOnce() -> bool + Send + 'static,
     ) -> bool {
         let own = (name.to_owned(), from);
-        let turn = self.turns().entry(own).or_default().clone();
-        let waits = Waits(self.turns.clone());
+        let turn = self.client_locks().entry(own).or_default().clone();
+        let waits = LockCleanup(self.client_locks.clone());
         // If the client disconnects while it waits here, its password is never verified.
         let guard = turn.lock_owned().await;
-        let place = self.places.clone().acquire_owned().await;
+        let place = self.verifications.clone().acquire_owned().await;
         // Use a separate task, so that a client cannot skip the delay by disconnecting.
         let attempt = tokio::spawn(async move {
             let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);
@@ -53,8 +53,8 @@ impl Attempts {
             if !is_right {
                 // This line is for tools that count failed logins. It omits the name, which may be a password
                 // typed into the wrong field.
-                say(format_args!("wrong name or password from {from}"));
-                tokio::time::sleep(PAUSE).await;
+                print_stderr(format_args!("wrong name or password from {from}"));
+                tokio::time::sleep(FAILURE_DELAY).await;
             }
             drop(guard);
             drop(waits);
@@ -63,15 +63,15 @@ impl Attempts {
         attempt.await.unwrap_or(false)
     }
 
-    fn turns(&self) -> std::sync::MutexGuard<'_, Turns> {
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    fn client_locks(&self) -> std::sync::MutexGuard<'_, ClientLocks> {
+        self.client_locks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Removes unused client locks when an attempt is over.
-struct Waits(Arc<Mutex<Turns>>);
+struct LockCleanup(Arc<Mutex<ClientLocks>>);
 
-impl Drop for Waits {
+impl Drop for LockCleanup {
     fn drop(&mut self) {
         let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
@@ -87,8 +87,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_right_password_does_not_wait_for_wrong_ones() {
-        let attempts = Attempts::default();
+    async fn a_correct_password_is_not_delayed_by_other_users_failures() {
+        let attempts = LoginThrottle::default();
         let start = Instant::now();
         let one = |name: &'static str, right: bool| {
             let attempts = attempts.clone();
@@ -99,14 +99,17 @@ mod tests {
         };
         let (first, other, again, right) =
             tokio::join!(one("x", false), one("y", false), one("x", false), one("ana", true));
-        assert!(right < PAUSE, "{right:?}");
-        assert!(first >= PAUSE && other >= PAUSE && again >= PAUSE * 2, "{first:?} {other:?} {again:?}");
-        assert!(attempts.turns().is_empty(), "nothing is left of them");
+        assert!(right < FAILURE_DELAY, "{right:?}");
+        assert!(
+            first >= FAILURE_DELAY && other >= FAILURE_DELAY && again >= FAILURE_DELAY * 2,
+            "{first:?} {other:?} {again:?}"
+        );
+        assert!(attempts.client_locks().is_empty(), "nothing is left of them");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_who_hangs_up_before_the_own_turn_delays_nobody() {
-        let attempts = Attempts::default();
+    async fn a_client_that_disconnects_while_waiting_causes_no_delay() {
+        let attempts = LoginThrottle::default();
         let start = Instant::now();
         let one = |right: bool| attempts.check("x", Ipv4Addr::LOCALHOST.into(), move || right);
         let first = tokio::spawn({
@@ -118,8 +121,8 @@ mod tests {
             assert!(tokio::time::timeout(Duration::from_millis(1), one(false)).await.is_err(), "it waits");
         }
         assert!(one(true).await);
-        assert!(start.elapsed() < PAUSE * 2, "{:?}", start.elapsed());
+        assert!(start.elapsed() < FAILURE_DELAY * 2, "{:?}", start.elapsed());
         assert!(!first.await.expect("it goes on"));
-        assert!(attempts.turns().is_empty(), "nothing is left of them");
+        assert!(attempts.client_locks().is_empty(), "nothing is left of them");
     }
 }

@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use crate::report::{Code, Failure};
 
 /// The time limit for a TLS handshake.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failed `accept`, which usually means that no file descriptors are left.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A connection, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -38,7 +38,7 @@ impl Connected<IncomingStream<'_, Connections>> for Peer {
 
 /// A listener that yields connections once their TLS handshake, if any, is complete.
 pub struct Connections {
-    own: SocketAddr,
+    local_address: SocketAddr,
     ready: mpsc::Receiver<(Box<dyn Stream>, SocketAddr)>,
 }
 
@@ -63,15 +63,15 @@ impl Connections {
                 .hint("choose another address; `woodward web --listen 127.0.0.1:0` picks a free port")
         };
         let listener = TcpListener::bind(listen).await.map_err(cannot)?;
-        let own = listener.local_addr().map_err(cannot)?;
+        let local_address = listener.local_addr().map_err(cannot)?;
         let (sender, ready) = mpsc::channel(16);
         tokio::spawn(accept(listener, tls, sender));
-        Ok(Connections { own, ready })
+        Ok(Connections { local_address, ready })
     }
 
     /// Returns the address that the listener is bound to.
     pub fn address(&self) -> SocketAddr {
-        self.own
+        self.local_address
     }
 }
 
@@ -82,7 +82,7 @@ async fn accept(
 ) {
     loop {
         let Ok((stream, from)) = listener.accept().await else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let _ = stream.set_nodelay(true);
@@ -92,7 +92,7 @@ async fn accept(
         tokio::spawn(async move {
             let stream: Box<dyn Stream> = match tls {
                 None => Box::new(stream),
-                Some(tls) => match tokio::time::timeout(TIMEOUT, tls.accept(stream)).await {
+                Some(tls) => match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
                     Ok(Ok(stream)) => stream,
                     // A client whose handshake fails or times out gets no response.
                     Ok(Err(_)) | Err(_) => return,
@@ -116,7 +116,7 @@ impl Listener for Connections {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.own)
+        Ok(self.local_address)
     }
 }
 
@@ -129,18 +129,23 @@ mod tls {
     use tokio_rustls::rustls::crypto::ring;
 
     use super::{Certificate, Stream, TcpStream, io};
-    use crate::net::renewed::Renewed;
+    use crate::net::renewed::Reloadable;
     use crate::net::tls::real::{certificates, private_key};
-    use crate::report::say;
+    use crate::report::print_stderr;
 
     /// Accepts TLS 1.2 and 1.3 connections with the configured certificate.
     #[derive(Clone)]
-    pub(super) struct Tls(Arc<Renewed<TlsAcceptor>>);
+    pub(super) struct Tls(Arc<Reloadable<TlsAcceptor>>);
 
     impl Tls {
         pub(super) fn open(files: &Certificate) -> Result<Tls, String> {
             let (all, files) = (vec![files.certificate.clone(), files.key.clone()], files.clone());
-            Renewed::open(all, |why| say(format_args!("warning: {why}")), move || Tls::read(&files)).map(Tls)
+            Reloadable::open(
+                all,
+                |why| print_stderr(format_args!("warning: {why}")),
+                move || Tls::read(&files),
+            )
+            .map(Tls)
         }
 
         fn read(files: &Certificate) -> Result<TlsAcceptor, String> {
@@ -154,7 +159,7 @@ mod tls {
         }
 
         pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<Box<dyn Stream>> {
-            Ok(Box::new(self.0.fresh().await.accept(stream).await?))
+            Ok(Box::new(self.0.latest().await.accept(stream).await?))
         }
     }
 }
@@ -183,7 +188,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_remedy_is_that_of_what_is_wrong() {
+    async fn the_hint_matches_the_cause_of_the_error() {
         let own = "127.0.0.1:0".parse().expect("an address");
         let missing = Certificate { certificate: "/nonexistent/cert".into(), key: "/nonexistent/key".into() };
         let hint = |opened: Result<Connections, Failure>| opened.err().and_then(|failure| failure.hint);

@@ -28,9 +28,9 @@ use tokio::sync::{Notify, broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::absent::{Absent, History};
-use super::is_refusal;
-use super::past::{self, Past, Sample};
+use super::absent::{AbsentTrees, History};
+use super::is_unsupported;
+use super::past::{self, Sample, UsageHistory};
 use crate::control::client::{self, Answers, Endpoint, encode};
 use crate::control::message::{Dropped, Problem};
 use crate::control::places::Host;
@@ -40,7 +40,7 @@ use crate::record::condition::{Report, Status};
 use crate::record::view::{Health, Row};
 
 /// Events come in bursts, so the status is refreshed only after collecting them for this long.
-const GATHER_TIME: Duration = Duration::from_millis(80);
+const EVENT_BATCH_TIME: Duration = Duration::from_millis(80);
 /// Changes that cause no event, such as a status text or a new daemon, are noticed within this time.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay between searches for a daemon while none is running.
@@ -57,10 +57,10 @@ pub struct Live {
     host: Host,
     frames: broadcast::Sender<Bytes>,
     /// Requests a full status update, because a page has opened or has missed messages.
-    look: Notify,
-    found: Mutex<Result<Answers, Problem>>,
-    past: Past,
-    absent: Absent,
+    refresh: Notify,
+    daemons: Mutex<Result<Answers, Problem>>,
+    usage_history: UsageHistory,
+    absent: AbsentTrees,
 }
 
 impl Live {
@@ -71,36 +71,36 @@ impl Live {
 
     /// Like [`Live::new`], with a way to look up trees whose daemon has exited.
     pub(crate) fn with_history(socket: Option<PathBuf>, host: Host, history: Option<History>) -> Arc<Live> {
-        let found =
+        let daemons =
             Mutex::new(Err(Problem::new(75, "cannot show the status yet: the console has just started")));
         Arc::new(Live {
             socket,
             host,
             frames: broadcast::Sender::new(256),
-            look: Notify::new(),
-            found,
-            past: Past::default(),
-            absent: Absent::new(history),
+            refresh: Notify::new(),
+            daemons,
+            usage_history: UsageHistory::default(),
+            absent: AbsentTrees::new(history),
         })
     }
 
     /// Returns the rows of trees that failed and that none of the `endpoints` runs. If `is_in_doubt`, trees whose condition
     /// is unknown or that were stopped are included.
-    pub(super) async fn absent(&self, endpoints: &[Endpoint], is_in_doubt: bool) -> Report {
-        self.absent.report(&trees(endpoints), is_in_doubt).await
+    pub(super) async fn absent_trees(&self, endpoints: &[Endpoint], is_in_doubt: bool) -> Report {
+        self.absent.report(&tree_ids(endpoints), is_in_doubt).await
     }
 
     /// Returns the event which tells a page that no daemon answers.
-    async fn away(&self, problem: &Problem) -> Bytes {
+    async fn away_frame(&self, problem: &Problem) -> Bytes {
         let mut event = json!(problem);
-        event["rows"] = json!(self.absent(&[], true).await);
-        frame("away", &event.to_string())
+        event["rows"] = json!(self.absent_trees(&[], true).await);
+        sse_frame("away", &event.to_string())
     }
 
-    async fn tell_away(&self, problem: &Problem) {
+    async fn broadcast_away(&self, problem: &Problem) {
         if self.frames.receiver_count() > 0 {
             // The last page may have been closed meanwhile.
-            let _ = self.frames.send(self.away(problem).await);
+            let _ = self.frames.send(self.away_frame(problem).await);
         }
     }
 
@@ -111,7 +111,7 @@ impl Live {
 
     /// Like [`Live::endpoints`], but also says why other daemons did not answer.
     pub async fn answers(&self) -> Result<Answers, Problem> {
-        let known = self.found.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.daemons.lock().unwrap_or_else(PoisonError::into_inner).clone();
         // An additional socket may belong to a daemon that was being replaced during the last search.
         let is_all = |known: &Answers| {
             self.socket.is_some()
@@ -132,22 +132,22 @@ impl Live {
                 Some(answers) => Ok(answers),
                 None => client::look(self.socket.as_deref(), &self.host).await,
             };
-            self.found.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
+            self.daemons.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
             match found {
                 Ok(answers) => match self.follow(&answers).await {
                     Ok(others) => known = others,
                     Err(problem) => {
                         // The next look finds out whether other daemons remain.
                         if answers.endpoints.len() == 1 {
-                            self.tell_away(&problem).await;
+                            self.broadcast_away(&problem).await;
                         }
                         // Pause, so that a daemon whose responses cannot be parsed is not queried in a busy
                         // loop.
-                        sleep(GATHER_TIME).await;
+                        sleep(EVENT_BATCH_TIME).await;
                     }
                 },
                 Err(problem) => {
-                    self.tell_away(&problem).await;
+                    self.broadcast_away(&problem).await;
                     sleep(RETRY_DELAY).await;
                 }
             }
@@ -161,7 +161,7 @@ impl Live {
             let told = client::ask_all::<Vec<ChildUsage>>(&endpoints, "/v1/usage").await;
             // Daemons that are unreachable, or from an earlier release, are skipped.
             let all: Vec<ChildUsage> = told.into_iter().flatten().flatten().collect();
-            self.past.add(&all, clock::wall());
+            self.usage_history.add(&all, clock::wall());
             sleep(past::SAMPLE_INTERVAL).await;
         }
     }
@@ -170,8 +170,8 @@ impl Live {
     /// ones.
     async fn follow(&self, answers: &Answers) -> Result<Option<Answers>, Problem> {
         let Answers { endpoints, silent } = answers;
-        self.absent.see_trees(&trees(endpoints));
-        let mut others = pin!(self.others(answers));
+        self.absent.note_running(&tree_ids(endpoints));
+        let mut others = pin!(self.wait_for_daemon_change(answers));
         let (sender, mut facts) = mpsc::channel(256);
         let mut followers = JoinSet::new();
         for endpoint in endpoints {
@@ -179,13 +179,13 @@ impl Live {
             followers.spawn(async move {
                 let outcome =
                     client::follow(Method::GET, &socket, "/v1/events?n=0&follow=true", &sender).await;
-                if outcome.as_ref().is_err_and(is_refusal) {
+                if outcome.as_ref().is_err_and(is_unsupported) {
                     // The small build does not stream events. The periodic refresh still picks up its
                     // changes.
                     return;
                 }
                 // When one stream ends, all are restarted. A send error means that this has already happened.
-                let _ = sender.send(Err(outcome.err().unwrap_or_else(|| ended(&socket)))).await;
+                let _ = sender.send(Err(outcome.err().unwrap_or_else(|| daemon_exited(&socket)))).await;
             });
         }
         let mut known: Option<Report> = None;
@@ -196,8 +196,9 @@ impl Live {
                 let told = client::ask_all::<Report>(endpoints, "/v1/status").await;
                 if told.iter().any(Result::is_err) {
                     // The events of an exiting daemon say why it exits, and may not have been read yet.
-                    while let Ok(Some(Ok(fact))) = tokio::time::timeout(GATHER_TIME, facts.recv()).await {
-                        self.absent.see_event(&fact);
+                    while let Ok(Some(Ok(fact))) = tokio::time::timeout(EVENT_BATCH_TIME, facts.recv()).await
+                    {
+                        self.absent.note_event(&fact);
                         if endpoints.len() > 1 && facts.is_empty() {
                             break;
                         }
@@ -206,22 +207,22 @@ impl Live {
                 }
                 let mut rows = Report::default();
                 told.into_iter().flatten().for_each(|report| rows.extend(report));
-                self.absent.see_rows(&rows);
-                rows.extend(self.absent(endpoints, silent.is_some()).await);
-                known = Some(self.tell(endpoints, silent.as_ref(), known.take(), rows));
+                self.absent.note_rows(&rows);
+                rows.extend(self.absent_trees(endpoints, silent.is_some()).await);
+                known = Some(self.broadcast_status(endpoints, silent.as_ref(), known.take(), rows));
             }
             tokio::select! {
                 fact = facts.recv() => {
                     let mut next = fact;
-                    let crowd = sleep(GATHER_TIME);
+                    let crowd = sleep(EVENT_BATCH_TIME);
                     tokio::pin!(crowd);
                     loop {
                         match next {
                             // Events were dropped, so send the full status to every page again.
                             Some(Ok(fact)) if serde_json::from_str::<Dropped>(&fact).is_ok() => known = None,
                             Some(Ok(fact)) => {
-                                self.absent.see_event(&fact);
-                                self.frame("fact", &fact);
+                                self.absent.note_event(&fact);
+                                self.broadcast_frame("fact", &fact);
                             }
                             Some(Err(problem)) => return Err(problem),
                             None => return Ok(None),
@@ -229,7 +230,7 @@ impl Live {
                         next = tokio::select! { fact = facts.recv() => fact, () = &mut crowd => break };
                     }
                 }
-                () = self.look.notified() => known = None,
+                () = self.refresh.notified() => known = None,
                 () = &mut others => return Ok(None),
                 () = sleep(REFRESH_INTERVAL) => {}
             }
@@ -237,12 +238,12 @@ impl Live {
     }
 
     /// Resolves when the running daemons differ from `answers`.
-    async fn others(&self, answers: &Answers) {
+    async fn wait_for_daemon_change(&self, answers: &Answers) {
         // Start with a short delay, because a daemon that is being replaced returns quickly.
         let mut delay = RETRY_DELAY;
         loop {
             sleep(delay).await;
-            if self.are_others(answers).await {
+            if self.have_daemons_changed(answers).await {
                 return;
             }
             delay = REFRESH_INTERVAL.min(delay * 2);
@@ -251,7 +252,7 @@ impl Live {
 
     /// Returns whether the running daemons differ from these. An unknown socket is probed again, because its
     /// daemon may have been restarting or frozen during the last search.
-    async fn are_others(&self, Answers { endpoints, silent }: &Answers) -> bool {
+    async fn have_daemons_changed(&self, Answers { endpoints, silent }: &Answers) -> bool {
         if self.socket.is_some() {
             return false;
         }
@@ -271,7 +272,7 @@ impl Live {
 
     /// Broadcasts the rows that differ from `known`. Broadcasts all of them if `known` is `None` or has
     /// different paths.
-    fn tell(
+    fn broadcast_status(
         &self,
         endpoints: &[Endpoint],
         silent: Option<&Problem>,
@@ -283,30 +284,34 @@ impl Live {
         match known.filter(same) {
             Some(known) => {
                 let differs = |(before, now): &(Status<'_>, Status<'_>)| {
-                    before.verdict != now.verdict || noted(before.row) != noted(now.row)
+                    before.verdict != now.verdict
+                        || without_check_counts(before.row) != without_check_counts(now.row)
                 };
                 let changed = known.iter().zip(rows.iter()).filter(differs).map(|(_, now)| now);
                 let changed: Vec<Status<'_>> = changed.collect();
                 if !changed.is_empty() {
-                    self.say("rows", &changed);
+                    self.broadcast_json("rows", &changed);
                 }
             }
             None => {
                 let daemons: Vec<_> = endpoints.iter().map(|endpoint| &endpoint.daemon).collect();
                 let at = clock::wall();
-                self.say("state", &json!({ "daemons": daemons, "rows": rows, "silent": silent, "at": at }));
+                self.broadcast_json(
+                    "state",
+                    &json!({ "daemons": daemons, "rows": rows, "silent": silent, "at": at }),
+                );
             }
         }
         rows
     }
 
-    fn say<T: Serialize>(&self, event: &str, what: &T) {
-        self.frame(event, &serde_json::to_string(what).unwrap_or_default());
+    fn broadcast_json<T: Serialize>(&self, event: &str, what: &T) {
+        self.broadcast_frame(event, &serde_json::to_string(what).unwrap_or_default());
     }
 
-    fn frame(&self, event: &str, json: &str) {
+    fn broadcast_frame(&self, event: &str, json: &str) {
         // A send error only means that no page is open.
-        let _ = self.frames.send(frame(event, json));
+        let _ = self.frames.send(sse_frame(event, json));
     }
 
     /// Returns the event stream for one page. `path` is the child that the page shows in detail. The stream
@@ -334,26 +339,26 @@ impl Live {
         is_let_in: &(dyn Fn() -> bool + Send + Sync),
     ) -> Result<(), http_body_util::channel::SendError> {
         page.send_data(Bytes::from_static(b"retry: 1000\n\n")).await?;
-        let away = self.found.lock().unwrap_or_else(PoisonError::into_inner).as_ref().err().cloned();
+        let away = self.daemons.lock().unwrap_or_else(PoisonError::into_inner).as_ref().err().cloned();
         if let Some(problem) = away {
-            page.send_data(self.away(&problem).await).await?;
+            page.send_data(self.away_frame(&problem).await).await?;
         }
-        self.look.notify_one();
+        self.refresh.notify_one();
         let (sender, mut own) = mpsc::channel(16);
         let mut tasks = JoinSet::new();
         if let Some(path) = path {
-            let past = json!({ "samples": self.past.of(&path), "limits": {} });
-            page.send_data(frame("samples", &past.to_string())).await?;
+            let past = json!({ "samples": self.usage_history.samples(&path), "limits": {} });
+            page.send_data(sse_frame("samples", &past.to_string())).await?;
             let socket = self.socket_of(&path).await;
-            tasks.spawn(lines(socket.clone(), path.clone(), sender.clone()));
-            tasks.spawn(samples(socket, path, sender));
+            tasks.spawn(stream_output(socket.clone(), path.clone(), sender.clone()));
+            tasks.spawn(stream_usage(socket, path, sender));
         }
         loop {
             let frame = tokio::select! {
                 frame = frames.recv() => match frame {
                     Ok(frame) => frame,
                     Err(broadcast::error::RecvError::Lagged(_)) => {
-                        self.look.notify_one();
+                        self.refresh.notify_one();
                         continue;
                     }
                     Err(broadcast::error::RecvError::Closed) => return Ok(()),
@@ -378,27 +383,27 @@ impl Live {
     }
 }
 
-fn trees(endpoints: &[Endpoint]) -> Vec<String> {
+fn tree_ids(endpoints: &[Endpoint]) -> Vec<String> {
     endpoints.iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect()
 }
 
-fn ended(socket: &Path) -> Problem {
+fn daemon_exited(socket: &Path) -> Problem {
     Problem::new(69, format!("cannot reach the daemon at {}: it has exited", socket.display()))
         .hint("start it with `woodward run` or `systemctl start woodward`")
 }
 
 /// Returns the row without its health check counts. They change constantly, and must not trigger an update.
-fn noted(row: &Row) -> Row {
+fn without_check_counts(row: &Row) -> Row {
     let health = row.health.as_ref().map(|health| Health { good: 0, asked: 0, ..health.now() }.into());
     Row { health, ..row.clone() }
 }
 
-fn frame(event: &str, json: &str) -> Bytes {
+fn sse_frame(event: &str, json: &str) -> Bytes {
     Bytes::from(format!("event: {event}\ndata: {json}\n\n"))
 }
 
 /// Streams the output of a child and its descendants to a page.
-async fn lines(socket: Option<PathBuf>, path: String, page: mpsc::Sender<Bytes>) {
+async fn stream_output(socket: Option<PathBuf>, path: String, page: mpsc::Sender<Bytes>) {
     let Some(socket) = socket else { return };
     let (sender, mut lines) = mpsc::channel(256);
     let uri = format!("/v1/logs?path={}&n={FIRST_LINES}&follow=true", encode(&path));
@@ -410,7 +415,7 @@ async fn lines(socket: Option<PathBuf>, path: String, page: mpsc::Sender<Bytes>)
             while let Ok(Ok(line)) = lines.try_recv() {
                 some.push(line);
             }
-            if page.send(frame("lines", &format!("[{}]", some.join(",")))).await.is_err() {
+            if page.send(sse_frame("lines", &format!("[{}]", some.join(",")))).await.is_err() {
                 return;
             }
             some.clear();
@@ -421,19 +426,19 @@ async fn lines(socket: Option<PathBuf>, path: String, page: mpsc::Sender<Bytes>)
 }
 
 /// Sends the resource usage of a child to a page periodically, until the page is closed.
-async fn samples(socket: Option<PathBuf>, path: String, page: mpsc::Sender<Bytes>) {
+async fn stream_usage(socket: Option<PathBuf>, path: String, page: mpsc::Sender<Bytes>) {
     let Some(socket) = socket else { return };
     let uri = format!("/v1/usage?path={}", encode(&path));
     loop {
         if let Ok(all) = client::ask::<Vec<ChildUsage>>(Method::GET, &socket, &uri).await
             && let Some(own) = all.iter().find(|one| one.path == path)
-            && let Some(sample) = Sample::of(own, clock::wall())
+            && let Some(sample) = Sample::from_usage(own, clock::wall())
         {
             let used = own.used.as_ref();
             let limits = json!({
                 "cpu_max": used.and_then(|used| used.cpu_max), "memory_max": used.and_then(|used| used.memory_max),
             });
-            let frame = frame("samples", &json!({ "samples": [sample], "limits": limits }).to_string());
+            let frame = sse_frame("samples", &json!({ "samples": [sample], "limits": limits }).to_string());
             if page.send(frame).await.is_err() {
                 return;
             }
@@ -478,25 +483,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_daemon_that_was_away_while_the_others_were_found_is_seen_when_it_is_back() {
+    async fn a_daemon_missed_during_discovery_is_found_when_it_returns() {
         let dir = tempfile::tempdir().unwrap();
         let (host, killed) = (host(dir.path()), dir.path().join("two.sock"));
         let live = Live::new(None, host.clone());
         small_daemon(dir.path(), "one");
         drop(UnixListener::bind(&killed).unwrap());
-        crate::os::tests::closed_everywhere();
+        crate::os::tests::wait_for_pending_execs();
         let found = client::look(None, &host).await.unwrap();
         assert_eq!(found.endpoints.len(), 1);
-        assert!(!live.are_others(&found).await, "nobody is back yet");
+        assert!(!live.have_daemons_changed(&found).await, "nobody is back yet");
         std::fs::remove_file(&killed).unwrap();
-        *live.found.lock().unwrap() = Ok(found.clone());
+        *live.daemons.lock().unwrap() = Ok(found.clone());
         small_daemon(dir.path(), "two");
-        assert!(live.are_others(&found).await);
+        assert!(live.have_daemons_changed(&found).await);
         assert_eq!(live.endpoints().await.unwrap().len(), 2, "what is asked now is asked of both");
     }
 
     #[tokio::test]
-    async fn a_page_goes_on_without_a_daemon_that_begins_to_hang() {
+    async fn a_page_keeps_working_when_one_daemon_hangs() {
         let dir = tempfile::tempdir().unwrap();
         let live = Live::new(None, host(dir.path()));
         small_daemon(dir.path(), "one");
@@ -509,14 +514,14 @@ mod tests {
         assert_eq!(left.endpoints.len(), 1);
         let silent = left.silent.clone().expect("it is said");
         assert!(silent.error.ends_with("two.sock: silent for 2s"), "nobody waits longer: {}", silent.error);
-        assert!(!live.are_others(&left).await, "it still hangs");
+        assert!(!live.have_daemons_changed(&left).await, "it still hangs");
         drop(listener);
         std::fs::remove_file(&hangs).unwrap();
-        assert!(live.are_others(&left).await, "nobody is missing any more");
+        assert!(live.have_daemons_changed(&left).await, "nobody is missing any more");
     }
 
     #[tokio::test]
-    async fn a_daemon_that_tells_no_facts_is_looked_at_all_the_same() {
+    async fn a_daemon_without_an_event_stream_is_still_followed() {
         let dir = tempfile::tempdir().unwrap();
         let host = host(dir.path());
         let live = Live::new(None, host.clone());
@@ -528,7 +533,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_asked_about_all_does_not_wait_for_a_daemon_that_hangs_and_is_not_called_well() {
+    async fn a_hung_daemon_neither_blocks_queries_nor_counts_as_up() {
         let dir = tempfile::tempdir().unwrap();
         small_daemon(dir.path(), "one");
         let mut answers = client::look(None, &host(dir.path())).await.unwrap();
@@ -558,7 +563,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn files_are_applied_of_the_tree_that_is_named_and_of_no_other() {
+    async fn apply_is_sent_only_to_the_named_tree() {
         let dir = tempfile::tempdir().unwrap();
         small_daemon(dir.path(), "one");
         small_daemon(dir.path(), "two");
@@ -574,7 +579,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn figures_of_others_do_not_wait_for_a_daemon_that_hangs() {
+    async fn metrics_do_not_wait_for_a_hung_daemon() {
         let dir = tempfile::tempdir().unwrap();
         small_daemon(dir.path(), "one");
         let mut found = client::look(None, &host(dir.path())).await.unwrap();

@@ -14,17 +14,17 @@ use tokio::task::JoinSet;
 
 use crate::control::client::{self, Endpoint, encode};
 use crate::control::message::Problem;
-use crate::control::{comes_after, lines};
+use crate::control::{comes_after, json_lines_response};
 use crate::record::Line;
 use crate::record::availability::Availability;
 use crate::record::fact::FactLine;
 use crate::record::steady::steady;
 
 /// The default number of output lines.
-const LINES: usize = 10;
+const DEFAULT_LINES: usize = 10;
 
 /// A query that is sent to several daemons.
-pub struct Question<'q> {
+pub struct MergedQuery<'q> {
     /// The endpoint, relative to `/v1`.
     pub address: &'q str,
     /// The query parameters, without `follow`.
@@ -32,16 +32,16 @@ pub struct Question<'q> {
 }
 
 /// The items of one response, each with its timestamp.
-type Told = Vec<(u64, Value)>;
+type TimedItems = Vec<(u64, Value)>;
 
-impl Question<'_> {
+impl MergedQuery<'_> {
     fn uri(&self, more: &str) -> String {
         let pairs = self.params.iter().filter(|(name, _)| more.is_empty() || name != "n");
         let pairs: Vec<String> = pairs.map(|(name, value)| format!("{name}={}", encode(value))).collect();
         format!("/v1/{}?{}{more}", self.address, pairs.join("&"))
     }
 
-    async fn ask(&self, endpoint: &Endpoint, follow: bool) -> Result<Told, Problem> {
+    async fn fetch(&self, endpoint: &Endpoint, follow: bool) -> Result<TimedItems, Problem> {
         let told: Vec<Value> = client::ask(Method::GET, &endpoint.socket, &self.uri("")).await?;
         // Only events and lines have a timestamp. Other items keep their order.
         let at = |value: &Value| value["at"].as_u64().unwrap_or_default();
@@ -62,22 +62,22 @@ impl Question<'_> {
     }
 
     /// Sorts the items of all daemons by time, and keeps the requested number of the latest.
-    fn merge(&self, told: impl Iterator<Item = Told>) -> Vec<Value> {
-        let mut all: Told = told.flatten().collect();
+    fn merge(&self, told: impl Iterator<Item = TimedItems>) -> Vec<Value> {
+        let mut all: TimedItems = told.flatten().collect();
         all.sort_by_key(|(at, _)| *at);
         let asked = self.params.iter().find(|(name, _)| name == "n").and_then(|(_, n)| n.parse().ok());
-        let most = asked.unwrap_or(if self.address == "logs" { LINES } else { usize::MAX });
+        let most = asked.unwrap_or(if self.address == "logs" { DEFAULT_LINES } else { usize::MAX });
         let from = all.len().saturating_sub(most);
         all.into_iter().skip(from).map(|(_, value)| value).collect()
     }
 
     /// Returns the merged items of the given daemons.
-    pub async fn past(&self, there: &[Endpoint]) -> Result<Vec<Value>, Problem> {
+    pub async fn fetch_all(&self, there: &[Endpoint]) -> Result<Vec<Value>, Problem> {
         let mut told = Vec::new();
         for endpoint in there {
-            told.push(self.ask(endpoint, false).await);
+            told.push(self.fetch(endpoint, false).await);
         }
-        Ok(self.merge(any(told)?.into_iter()))
+        Ok(self.merge(successes_or_first_error(told)?.into_iter()))
     }
 
     /// Returns the availability figures of all daemons, for a period that spans all of theirs.
@@ -92,7 +92,7 @@ impl Question<'_> {
             until: one.until.max(other.until),
             rows: one.rows.into_iter().chain(other.rows).collect(),
         };
-        Ok(any(told)?.into_iter().reduce(around).unwrap_or_default())
+        Ok(successes_or_first_error(told)?.into_iter().reduce(around).unwrap_or_default())
     }
 
     /// Streams the result of [`Self::fetch_all`] and then new items, one per line. The stream ends when a
@@ -106,20 +106,20 @@ impl Question<'_> {
         for endpoint in there {
             let answer = client::open(Method::GET, &endpoint.socket, &self.uri("&n=0&follow=true")).await;
             told.push(match answer {
-                Ok(answer) => self.ask(endpoint, true).await.map(|told| (answer, told)),
+                Ok(answer) => self.fetch(endpoint, true).await.map(|told| (answer, told)),
                 Err(problem) => Err(problem),
             });
         }
         let (news, mut coming) = mpsc::channel(256);
         let mut followers = JoinSet::new();
         let mut first = Vec::new();
-        for (answer, told) in any(told)? {
-            followers.spawn(hand_on(answer, Seen::of(&told), news.clone()));
+        for (answer, told) in successes_or_first_error(told)? {
+            followers.spawn(forward_new_lines(answer, AlreadySent::from_items(&told), news.clone()));
             first.push(told);
         }
         let mut text: String =
             self.merge(first.into_iter()).iter().map(|value| format!("{value}\n")).collect();
-        let (reader, response) = lines();
+        let (reader, response) = json_lines_response();
         tokio::spawn(async move {
             // Dropping the set when this task ends aborts the followers.
             let _followers = followers;
@@ -136,7 +136,7 @@ impl Question<'_> {
 }
 
 /// Returns the successful results, or the first error if there are none.
-fn any<T>(told: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
+fn successes_or_first_error<T>(told: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
     let (mut all, mut refused) = (Vec::new(), None);
     for told in told {
         match told {
@@ -148,12 +148,16 @@ fn any<T>(told: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
 }
 
 /// Forwards the lines from one daemon that have not been sent already, and then `None` when its stream ends.
-async fn hand_on(answer: Response<Incoming>, seen: Seen, news: mpsc::Sender<Option<String>>) {
+async fn forward_new_lines(
+    answer: Response<Incoming>,
+    seen: AlreadySent,
+    news: mpsc::Sender<Option<String>>,
+) {
     let (sender, mut lines) = mpsc::channel(64);
     let read = async move { client::lines(answer, &sender).await };
     let pass = async {
         while let Some(Ok(line)) = lines.recv().await {
-            if seen.lacks(&line) && news.send(Some(line)).await.is_err() {
+            if seen.is_new(&line) && news.send(Some(line)).await.is_err() {
                 return;
             }
         }
@@ -165,15 +169,15 @@ async fn hand_on(answer: Response<Incoming>, seen: Seen, news: mpsc::Sender<Opti
 
 /// The last event and lines that a follower got in the initial response.
 #[derive(Default)]
-struct Seen {
+struct AlreadySent {
     fact: Option<u64>,
     /// The last line of each child and stream.
     lines: HashMap<(String, Option<String>), Line>,
 }
 
-impl Seen {
-    fn of(told: &Told) -> Seen {
-        let mut seen = Seen::default();
+impl AlreadySent {
+    fn from_items(told: &TimedItems) -> AlreadySent {
+        let mut seen = AlreadySent::default();
         for (_, value) in told {
             if let Ok(fact) = FactLine::deserialize(value) {
                 seen.fact = Some(fact.seq);
@@ -186,7 +190,7 @@ impl Seen {
 
     /// Returns whether an item is new. Anything but an event or a line is a notice about dropped items, and
     /// always new.
-    fn lacks(&self, text: &str) -> bool {
+    fn is_new(&self, text: &str) -> bool {
         if let Ok(fact) = serde_json::from_str::<FactLine>(text) {
             return self.fact.is_none_or(|last| fact.seq > last);
         }

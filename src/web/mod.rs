@@ -42,7 +42,7 @@ use crate::report::Code;
 
 /// Returns whether the daemon answered but does not support the request, as an earlier release or the small
 /// build may not.
-fn is_refusal(problem: &Problem) -> bool {
+fn is_unsupported(problem: &Problem) -> bool {
     let unheard = [Code::NoDaemon, Code::TryAgain, Code::NotPermitted];
     unheard.iter().all(|code| code.number() != problem.code)
 }

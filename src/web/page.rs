@@ -30,7 +30,7 @@ const ASSETS: &[Asset] = &[
 /// Returns the response for a static file, or 304 if the browser's copy is current.
 pub fn asset(name: &str, headers: &HeaderMap) -> Option<Response> {
     let (_, kind, text) = ASSETS.iter().find(|(own, ..)| *own == name)?;
-    let tag = format!("\"{:08x}\"", sum(text));
+    let tag = format!("\"{:08x}\"", content_hash(text));
     let head = [(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "no-cache"), (header::ETAG, &*tag)];
     if headers.get(header::IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes()) {
         return Some((StatusCode::NOT_MODIFIED, head).into_response());
@@ -39,6 +39,6 @@ pub fn asset(name: &str, headers: &HeaderMap) -> Option<Response> {
 }
 
 /// Returns the FNV-1a hash of a file, for use as its ETag.
-fn sum(text: &str) -> u32 {
+fn content_hash(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |sum, byte| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }

@@ -38,7 +38,7 @@ pub struct Sample {
 
 impl Sample {
     /// Returns the sample for a child, or `None` if it is not running.
-    pub fn of(child: &ChildUsage, at: u64) -> Option<Sample> {
+    pub fn from_usage(child: &ChildUsage, at: u64) -> Option<Sample> {
         let used = child.used.as_ref()?;
         let ChildUsage { generation, .. } = *child;
         Some(Sample { at, generation, cpu_us: used.cpu_us, memory: used.memory, pressure: used.pressure })
@@ -51,9 +51,9 @@ fn tree_of(path: &str) -> &str {
 
 /// The recent samples of each child, by path.
 #[derive(Debug, Default)]
-pub struct Past(Mutex<HashMap<String, VecDeque<Sample>>>);
+pub struct UsageHistory(Mutex<HashMap<String, VecDeque<Sample>>>);
 
-impl Past {
+impl UsageHistory {
     /// Adds a sample for each child, and forgets the children that were removed. A tree that reports nothing
     /// is kept, because its daemon is down and operators will want to see the hour before that.
     pub fn add(&self, children: &[ChildUsage], at: u64) {
@@ -67,7 +67,7 @@ impl Past {
         all.extend(before.extract_if(|path, samples| is_away(path, samples)));
         for child in children {
             let mut samples = before.remove(&child.path).unwrap_or_default();
-            samples.extend(Sample::of(child, at));
+            samples.extend(Sample::from_usage(child, at));
             samples.drain(..samples.len().saturating_sub(MAX_SAMPLES));
             if !samples.is_empty() {
                 all.insert(child.path.clone(), samples);
@@ -76,7 +76,7 @@ impl Past {
     }
 
     /// Returns the samples of a child, oldest first.
-    pub fn of(&self, path: &str) -> Vec<Sample> {
+    pub fn samples(&self, path: &str) -> Vec<Sample> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.get(path).map(|samples| samples.iter().copied().collect()).unwrap_or_default()
     }
@@ -88,34 +88,36 @@ mod tests {
     use crate::os::usage::Usage;
 
     #[test]
-    fn an_hour_is_kept_of_those_that_are_there() {
+    fn an_hour_of_samples_is_kept_for_existing_children() {
         let child = |path: &str| ChildUsage {
             path: path.to_owned(),
             used: Some(Usage { memory: Some(7), ..Usage::default() }),
             ..ChildUsage::default()
         };
-        let past = Past::default();
+        let past = UsageHistory::default();
         (0..=MAX_SAMPLES as u64).for_each(|at| past.add(&[child("t/a"), child("t/b")], at));
-        let samples = past.of("t/a");
+        let samples = past.samples("t/a");
         assert_eq!((samples.len(), samples[0].at, samples[0].memory), (MAX_SAMPLES, 1, Some(7)));
         past.add(&[child("t/b"), ChildUsage { path: "t/c".to_owned(), ..ChildUsage::default() }], 999);
         assert!(
-            past.of("t/a").is_empty() && past.of("t/c").is_empty() && past.of("t/b").len() == MAX_SAMPLES
+            past.samples("t/a").is_empty()
+                && past.samples("t/c").is_empty()
+                && past.samples("t/b").len() == MAX_SAMPLES
         );
     }
     #[test]
-    fn what_was_before_a_daemon_went_away_is_there_when_it_is_back() {
+    fn samples_survive_a_daemon_outage() {
         let child = |path: &str| ChildUsage {
             path: path.to_owned(),
             used: Some(Usage::default()),
             ..ChildUsage::default()
         };
-        let past = Past::default();
+        let past = UsageHistory::default();
         past.add(&[child("t/a"), child("u/a")], 1);
         past.add(&[child("u/a")], 2);
         past.add(&[], 3);
         past.add(&[child("t/a")], 4);
-        let times = |path: &str| past.of(path).iter().map(|sample| sample.at).collect::<Vec<_>>();
+        let times = |path: &str| past.samples(path).iter().map(|sample| sample.at).collect::<Vec<_>>();
         assert_eq!((times("t/a"), times("u/a")), (vec![1, 4], vec![1, 2]));
         past.add(&[], 4 + MAX_AGE);
         assert!(times("t/a").is_empty() && times("u/a").is_empty());

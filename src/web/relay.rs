@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::access::{Refusal, refused};
 use super::accounts::Role;
-use super::merged::Question;
+use super::merged::MergedQuery;
 use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
 use crate::control::message::{Problem, Up};
 use crate::record::format::is_within;
@@ -38,7 +38,7 @@ const fn post(address: &'static str, params: &'static [&'static str], role: Role
 }
 
 /// The parameters of `set`. `save` is not allowed, because it writes to the tree's files.
-const SET: &[&str] = &[
+const SET_PARAMS: &[&str] = &[
     "path",
     "text",
     "set.memory_max",
@@ -69,7 +69,7 @@ const ROUTES: &[Route] = &[
     post("hold", &["path", "text", "for", "no_wait"], Role::Operator),
     post("release", &["path", "text", "no_wait"], Role::Operator),
     post("reload", &["path", "text", "no_wait"], Role::Operator),
-    post("set", SET, Role::Operator),
+    post("set", SET_PARAMS, Role::Operator),
     post("cluster/move", &["group", "node", "text"], Role::Operator),
     post("cluster/drain", &["node", "text"], Role::Operator),
     post("cluster/undrain", &["node"], Role::Operator),
@@ -81,7 +81,7 @@ const ROUTES: &[Route] = &[
 ];
 
 /// The endpoints that merge the responses of all daemons if no path or tree is given.
-const OF_ALL: &[&str] = &["status", "up", "events", "logs", "usage", "availability"];
+const MERGED_ENDPOINTS: &[&str] = &["status", "up", "events", "logs", "usage", "availability"];
 
 /// Returns the route for a method and a path relative to `/v1`, if it is allowed.
 pub fn route(method: &Method, address: &str) -> Option<&'static Route> {
@@ -115,11 +115,12 @@ pub async fn relay(
         let trees: Vec<&str> =
             endpoints.iter().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
         let error = format!("cannot tell which tree is meant: {}", trees.join(", "));
-        return Err(Problem::new(64, error).hint(format!("name the tree, as in apply?tree={}", trees.first().unwrap_or(&""))));
+        return Err(Problem::new(64, error)
+            .hint(format!("name the tree, as in apply?tree={}", trees.first().unwrap_or(&""))));
     }
     if below.or(path).is_none()
         && let Some((_, tree)) = tree.first()
-        && !endpoints.iter().any(|endpoint| has(endpoint, tree))
+        && !endpoints.iter().any(|endpoint| runs_path(endpoint, tree))
     {
         // Do not fall back to another daemon, which would apply different files.
         let unknown =
@@ -135,17 +136,17 @@ pub async fn relay(
     let uri = format!("/v1/{}?{}", encode(address), pairs.join("&"));
     // Check first which daemons respond. A hung daemon would execute the request when it resumes, long after
     // the client gave up.
-    let (there, away) = client::hear(&meant(endpoints, about.as_deref())).await;
+    let (there, away) = client::hear(&select_daemons(endpoints, about.as_deref())).await;
     let away = away.or_else(|| silent.clone());
     let of_one = there.len() == 1 && away.is_none();
     if let Some(at) = params.iter().position(|(name, _)| name == "follow") {
         let (_, asked) = params.remove(at);
         if !["0", "false"].contains(&asked.as_str()) && !there.is_empty() {
-            return Question { address, params: &params }.follow(&there, is_let_in).await;
+            return MergedQuery { address, params: &params }.follow(&there, is_let_in).await;
         }
     }
-    if about.is_none() && !of_one && OF_ALL.contains(&address) {
-        return of_all(Question { address, params: &params }, &there, away).await;
+    if about.is_none() && !of_one && MERGED_ENDPOINTS.contains(&address) {
+        return query_all(MergedQuery { address, params: &params }, &there, away).await;
     }
     // If no daemon has the resource, an unresponsive one may have it.
     let mut last = away
@@ -171,8 +172,8 @@ pub async fn relay(
 
 /// Merges the responses of all daemons that answer. While one is unreachable (`away`), it is unknown whether
 /// everything is up.
-async fn of_all(
-    question: Question<'_>,
+async fn query_all(
+    question: MergedQuery<'_>,
     there: &[Endpoint],
     mut away: Option<Problem>,
 ) -> Result<Response, Problem> {
@@ -182,7 +183,7 @@ async fn of_all(
     match question.address {
         "up" => {}
         "availability" => return Ok(Json(question.availability(there).await?).into_response()),
-        _ => return Ok(Json(question.past(there).await?).into_response()),
+        _ => return Ok(Json(question.fetch_all(there).await?).into_response()),
     }
     let mut all = Up { up: true, missing: Vec::new() };
     for endpoint in there {
@@ -202,13 +203,13 @@ async fn of_all(
 
 /// Returns the daemons that run `about`, which is a path or the name of a tree. Returns all daemons if none
 /// matches.
-fn meant<'e>(endpoints: &'e [Endpoint], about: Option<&str>) -> Vec<&'e Endpoint> {
-    let is_meant = |endpoint: &&Endpoint| about.is_some_and(|about| has(endpoint, about));
+fn select_daemons<'e>(endpoints: &'e [Endpoint], about: Option<&str>) -> Vec<&'e Endpoint> {
+    let is_meant = |endpoint: &&Endpoint| about.is_some_and(|about| runs_path(endpoint, about));
     let found: Vec<&Endpoint> = endpoints.iter().filter(is_meant).collect();
     if found.is_empty() { endpoints.iter().collect() } else { found }
 }
 
-fn has(endpoint: &Endpoint, about: &str) -> bool {
+fn runs_path(endpoint: &Endpoint, about: &str) -> bool {
     endpoint.daemon.trees.iter().any(|tree| is_within(about, tree) || is_within(tree, about))
 }
 
@@ -221,7 +222,7 @@ pub async fn changes(endpoints: &[Endpoint]) -> Value {
         all.push(match dry_run(endpoint).await {
             Ok(steps) => json!({ "trees": trees, "forecasts": steps, "problem": null }),
             Err(problem) => {
-                json!({ "trees": trees, "forecasts": [], "problem": without_lines(problem) })
+                json!({ "trees": trees, "forecasts": [], "problem": strip_source_lines(problem) })
             }
         });
     }
@@ -247,19 +248,19 @@ async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, Problem> {
 }
 
 /// Converts a daemon's error into an HTTP response. The status is never 401, which would prompt for a login.
-pub fn answer(problem: Problem) -> Refusal {
+pub fn error_response(problem: Problem) -> Refusal {
     let status = match problem.code {
         64 => StatusCode::BAD_REQUEST,
         69 | 75 => StatusCode::SERVICE_UNAVAILABLE,
         77 => StatusCode::FORBIDDEN,
         _ => StatusCode::UNPROCESSABLE_ENTITY,
     };
-    refused(status, without_lines(problem))
+    refused(status, strip_source_lines(problem))
 }
 
 /// Removes the quoted source lines from a tree file error, because they may contain secrets. The location is
 /// kept.
-fn without_lines(problem: Problem) -> Problem {
+fn strip_source_lines(problem: Problem) -> Problem {
     let is_line = |line: &&str| {
         let rest = line.trim_start().trim_start_matches(|c: char| c.is_ascii_digit());
         line.starts_with(' ') && rest.trim_start().starts_with('|')
@@ -273,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_written_down_is_passed_on() {
+    fn only_listed_endpoints_are_forwarded() {
         let role = |method: Method, address: &str| route(&method, address).map(|route| route.role);
         assert_eq!(role(Method::GET, "show/t/a"), Some(Role::Viewer));
         assert_eq!(role(Method::POST, "restart"), Some(Role::Operator));

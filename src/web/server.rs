@@ -40,7 +40,7 @@ struct Console {
     live: Arc<Live>,
 }
 
-type Answer = Result<Response, Refusal>;
+type HandlerResult = Result<Response, Refusal>;
 
 /// Serves the console until the program exits.
 pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) -> std::io::Result<()> {
@@ -49,26 +49,26 @@ pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) ->
     let console = Console { access: Arc::new(access), live };
     let known = Router::new()
         .route("/session", get(session))
-        .route("/live", get(stream))
-        .route("/metrics", get(figures))
+        .route("/live", get(live_stream))
+        .route("/metrics", get(serve_metrics))
         .route("/changes", get(changes))
-        .route("/v1/{*address}", get(pass_on).post(pass_on))
-        .layer(middleware::from_fn_with_state(console.clone(), log_in_first));
+        .route("/v1/{*address}", get(forward_to_daemon).post(forward_to_daemon))
+        .layer(middleware::from_fn_with_state(console.clone(), require_login));
     let app = Router::new()
         .route("/", get(index))
         .route("/page/{name}", get(asset))
         .route("/login", post(log_in))
         .route("/logout", post(log_out))
         .merge(known)
-        .fallback(nothing)
+        .fallback(not_found)
         .layer(middleware::from_fn(crate::control::request_size::limit))
-        .layer(middleware::from_fn_with_state(console.clone(), ours))
+        .layer(middleware::from_fn_with_state(console.clone(), check_origin))
         .with_state(console);
     axum::serve(connections, app.into_make_service_with_connect_info::<Peer>()).await
 }
 
 /// Middleware that rejects cross-site requests and adds the security headers to every response.
-async fn ours(State(console): State<Console>, request: Request, next: Next) -> Response {
+async fn check_origin(State(console): State<Console>, request: Request, next: Next) -> Response {
     let mut response = match console.access.is_ours(request.method(), request.headers()) {
         Ok(()) => next.run(request).await,
         Err(refusal) => refusal.into_response(),
@@ -86,7 +86,7 @@ async fn ours(State(console): State<Console>, request: Request, next: Next) -> R
     response
 }
 
-async fn log_in_first(
+async fn require_login(
     State(console): State<Console>,
     ConnectInfo(Peer(from)): ConnectInfo<Peer>,
     mut request: Request,
@@ -105,7 +105,7 @@ async fn log_in_first(
     next.run(request).await
 }
 
-async fn nothing(request: Request) -> Refusal {
+async fn not_found(request: Request) -> Refusal {
     let error = format!("cannot serve {}: no such endpoint", request.uri().path());
     refused(StatusCode::NOT_FOUND, Problem::new(64, error).hint("try /, /metrics or /v1/status"))
 }
@@ -122,7 +122,7 @@ async fn log_in(
     State(console): State<Console>,
     ConnectInfo(Peer(from)): ConnectInfo<Peer>,
     Json(login): Json<Login>,
-) -> Answer {
+) -> HandlerResult {
     let cookie = console.access.log_in(login, from.ip()).await?;
     Ok(([(header::SET_COOKIE, cookie)], Json(())).into_response())
 }
@@ -144,26 +144,26 @@ async fn session(State(console): State<Console>, Extension(visitor): Extension<V
 }
 
 #[derive(serde::Deserialize)]
-struct Shown {
+struct LiveQuery {
     path: Option<String>,
 }
 
-async fn stream(
+async fn live_stream(
     State(console): State<Console>,
     Extension(visitor): Extension<Visitor>,
-    Query(Shown { path }): Query<Shown>,
+    Query(LiveQuery { path }): Query<LiveQuery>,
 ) -> Response {
     let access = console.access.clone();
     console.live.page(path.filter(|path| !path.is_empty()), move || access.is_let_in(&visitor))
 }
 
 /// Serves the metrics. Without a daemon, the response still succeeds and has `woodward_up 0`.
-async fn figures(State(console): State<Console>) -> Answer {
+async fn serve_metrics(State(console): State<Console>) -> HandlerResult {
     let answers = console.live.answers().await.unwrap_or_default();
     let endpoints = answers.endpoints.clone();
     let told = metrics::read_all(answers).await;
-    let answering: Vec<_> = endpoints.into_iter().filter(|endpoint| told.has(endpoint)).collect();
-    let absent = console.live.absent(&answering, told.all.is_empty() || told.silent.is_some()).await;
+    let answering: Vec<_> = endpoints.into_iter().filter(|endpoint| told.has_answer_from(endpoint)).collect();
+    let absent = console.live.absent_trees(&answering, told.all.is_empty() || told.silent.is_some()).await;
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], metrics::text_with_absent(&told, &absent))
         .into_response())
 }
@@ -172,20 +172,20 @@ async fn changes(
     State(console): State<Console>,
     Extension(visitor): Extension<Visitor>,
     headers: HeaderMap,
-) -> Answer {
+) -> HandlerResult {
     console.access.may(&visitor, Role::Operator, false, &headers)?;
-    let endpoints = console.live.endpoints().await.map_err(relay::answer)?;
+    let endpoints = console.live.endpoints().await.map_err(relay::error_response)?;
     Ok(Json(relay::changes(&endpoints).await).into_response())
 }
 
-async fn pass_on(
+async fn forward_to_daemon(
     State(console): State<Console>,
     Extension(visitor): Extension<Visitor>,
     Path(address): Path<String>,
     method: Method,
     Query(query): Query<Vec<(String, String)>>,
     headers: HeaderMap,
-) -> Answer {
+) -> HandlerResult {
     let Some(route) = relay::route(&method, &address) else {
         let problem = Problem::new(
             MISSING,
@@ -195,10 +195,10 @@ async fn pass_on(
         return Err(refused(StatusCode::NOT_FOUND, problem.hint(hint)));
     };
     console.access.may(&visitor, route.role, method != Method::GET, &headers)?;
-    let answers = console.live.answers().await.map_err(relay::answer)?;
+    let answers = console.live.answers().await.map_err(relay::error_response)?;
     let (access, name) = (console.access.clone(), visitor.name.clone());
     let is_let_in = move || access.is_let_in(&visitor);
-    relay::relay(route, &address, query, &answers, &name, is_let_in).await.map_err(relay::answer)
+    relay::relay(route, &address, query, &answers, &name, is_let_in).await.map_err(relay::error_response)
 }
 
 /// Returns whether only this host can connect to the address.

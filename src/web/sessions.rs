@@ -24,7 +24,7 @@ pub struct Session {
     pub token: String,
     /// Identifies the password that was valid at login. The session ends when the password changes.
     pub mark: Option<String>,
-    used: Time,
+    last_used: Time,
 }
 
 /// All sessions, by the value of their cookie.
@@ -34,13 +34,13 @@ pub struct Sessions(Mutex<HashMap<String, Session>>);
 impl Sessions {
     /// Starts a session, and returns it with the value of its cookie.
     pub fn begin(&self, name: &str, mark: Option<String>) -> (String, Session) {
-        let (cookie, now) = (secret(), clock::lasting());
-        let session = Session { name: name.to_owned(), token: secret(), mark, used: now };
+        let (cookie, now) = (random_secret(), clock::lasting());
+        let session = Session { name: name.to_owned(), token: random_secret(), mark, last_used: now };
         let mut all = self.lock();
-        all.retain(|_, session| now.since(session.used) < SESSION_LIFETIME);
+        all.retain(|_, session| now.since(session.last_used) < SESSION_LIFETIME);
         if all.len() >= MAX_SESSIONS
             && let Some(oldest) =
-                all.iter().min_by_key(|(_, session)| session.used).map(|(key, _)| key.clone())
+                all.iter().min_by_key(|(_, session)| session.last_used).map(|(key, _)| key.clone())
         {
             all.remove(&oldest);
         }
@@ -52,8 +52,9 @@ impl Sessions {
     pub fn find(&self, cookie: &str) -> Option<Session> {
         let now = clock::lasting();
         let mut all = self.lock();
-        let session = all.get_mut(cookie).filter(|session| now.since(session.used) < SESSION_LIFETIME)?;
-        session.used = now;
+        let session =
+            all.get_mut(cookie).filter(|session| now.since(session.last_used) < SESSION_LIFETIME)?;
+        session.last_used = now;
         Some(session.clone())
     }
 
@@ -68,7 +69,7 @@ impl Sessions {
 }
 
 /// Returns 32 random bytes in hexadecimal.
-pub fn secret() -> String {
+pub fn random_secret() -> String {
     let mut bytes = [0u8; 32];
     // Without randomness, no login may succeed. The panic fails only this request.
     assert!(getrandom::fill(&mut bytes).is_ok(), "cannot get random numbers from the kernel");
@@ -76,7 +77,7 @@ pub fn secret() -> String {
 }
 
 /// Compares two secrets in a time that does not depend on where they differ.
-pub fn same(one: &str, other: &str) -> bool {
+pub fn constant_time_eq(one: &str, other: &str) -> bool {
     let differ = one.bytes().zip(other.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
     one.len() == other.len() && std::hint::black_box(differ) == 0
 }
@@ -90,13 +91,18 @@ mod tests {
         let sessions = Sessions::default();
         let (cookie, session) = sessions.begin("ana", None);
         assert_eq!(sessions.find(&cookie).map(|found| found.token), Some(session.token));
-        assert!(sessions.find("").is_none() && sessions.find(&secret()).is_none());
+        assert!(sessions.find("").is_none() && sessions.find(&random_secret()).is_none());
         sessions.end(&cookie);
         assert!(sessions.find(&cookie).is_none());
     }
 
     #[test]
-    fn secrets_are_the_same_only_in_full() {
-        assert!(same("abc", "abc") && !same("abc", "abd") && !same("abc", "ab") && !same("", "a"));
+    fn secrets_match_only_if_they_are_identical() {
+        assert!(
+            constant_time_eq("abc", "abc")
+                && !constant_time_eq("abc", "abd")
+                && !constant_time_eq("abc", "ab")
+                && !constant_time_eq("", "a")
+        );
     }
 }

@@ -6,7 +6,7 @@
 use std::process::Command;
 
 #[test]
-fn a_program_in_cpp_has_a_tree_in_it() {
+fn a_cpp_program_can_embed_a_tree() {
     // Cargo puts the library in the same directory as this test binary.
     let built = std::env::current_exe().expect("this program");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/clients/host");

@@ -3,15 +3,15 @@
 use serde_json::Value;
 
 use super::{TREE, check};
-use crate::support::bed::{Bed, kill, lives};
+use crate::support::bed::{Bed, is_alive, kill};
 
 #[test]
-fn what_is_stopped_stays_down_until_it_is_started() {
+fn a_stopped_service_stays_down_until_it_is_started() {
     let bed = Bed::up(TREE);
     let pid = bed.pid("t/web");
     let text = check(&bed, &["stop", "web"], 0, &["web  stopping ", "t/web is stopped"]);
     assert!(text.contains("stopped after"), "{text}");
-    assert!(!lives(pid));
+    assert!(!is_alive(pid));
     check(&bed, &["status"], 0, &["degraded, 2 of 3 up", "stopped by"]);
     check(
         &bed,
@@ -26,7 +26,7 @@ fn what_is_stopped_stays_down_until_it_is_started() {
 }
 
 #[test]
-fn a_restart_takes_along_what_a_crash_would() {
+fn restart_also_restarts_the_restart_group_unless_only_is_given() {
     let bed = Bed::up(TREE);
     let second = bed.generation("t/pair/second");
     check(
@@ -47,7 +47,7 @@ fn a_restart_takes_along_what_a_crash_would() {
 }
 
 #[test]
-fn a_start_that_fails_says_why_with_its_last_lines() {
+fn a_failed_start_shows_the_reason_and_the_last_output() {
     let tree = TREE.to_owned()
         + "[[child]]\nid = \"bad\"\nlimit = { intensity = 0, exhausted = \"park\" }\nready.file = \"never\"\n\
            command = [\"sh\", \"-c\", \"echo no database; exit 42\"]\n";
@@ -60,7 +60,7 @@ fn a_start_that_fails_says_why_with_its_last_lines() {
 }
 
 #[test]
-fn a_hold_is_seen_and_suspends_restarts() {
+fn a_hold_is_shown_and_suspends_restarts() {
     let bed = Bed::up(TREE);
     let text = ["t/pair is up; held by ", "until ", "\"mirror is being moved\""];
     check(&bed, &["hold", "pair", "--for", "2h", "-m", "mirror is being moved"], 0, &text);
@@ -77,7 +77,7 @@ fn a_hold_is_seen_and_suspends_restarts() {
 }
 
 #[test]
-fn who_does_not_wait_is_told_so() {
+fn no_wait_returns_before_the_restart_has_finished() {
     let slow = "[[child]]\nid = \"slow\"\nready.file = \"ready\"\ncommand = [\"sleep\", \"1000\"]\n";
     let bed = Bed::started(&(TREE.to_owned() + slow));
     bed.wait("a first process", |bed| bed.row("t/slow")["pid"].is_number());
@@ -97,7 +97,7 @@ fn who_does_not_wait_is_told_so() {
 }
 
 #[test]
-fn all_paths_are_looked_up_before_anything_is_done() {
+fn all_paths_are_resolved_before_any_is_stopped() {
     let bed = Bed::up(TREE);
     let pid = bed.pid("t/web");
     check(&bed, &["stop", "web", "wbe"], 64, &["cannot find wbe", "did you mean t/web?"]);
@@ -107,9 +107,9 @@ fn all_paths_are_looked_up_before_anything_is_done() {
 }
 
 #[test]
-fn steps_can_be_read_by_programs() {
+fn restart_json_prints_one_object_per_step() {
     let bed = Bed::up(TREE);
-    let text = bed.ask(&["restart", "--json", "first"]);
+    let text = bed.client_ok(&["restart", "--json", "first"]);
     let steps: Vec<Value> =
         text.lines().map(|line| serde_json::from_str(line).expect("a step is JSON")).collect();
     assert_eq!(steps[0]["what"], "plan");
@@ -129,14 +129,14 @@ fn an_instance_of_a_template_is_started_and_stopped() {
     check(&bed, &["start", "pool", "--arg", "nmae=x"], 64, &["cannot start an instance of t/pool", "hint: "]);
     check(&bed, &["start", "pool", "--arg", "name=Ada"], 0, &["t/pool/w#", "is up, pid"]);
     let path = bed.status().last().expect("there are rows")["path"].as_str().expect("text").to_owned();
-    bed.wait("its line", |bed| bed.ask(&["logs", &path]).contains("I am Ada"));
+    bed.wait("its line", |bed| bed.client_ok(&["logs", &path]).contains("I am Ada"));
     check(&bed, &["stop", &path], 0, &[&path]);
     bed.wait("its end", |bed| bed.status().len() == 2);
     bed.stop();
 }
 
 #[test]
-fn what_is_after_a_stopped_child_stays_up() {
+fn stopping_a_service_leaves_its_dependents_running() {
     let tree = "id = \"t\"\norder = \"dependencies\"\n\
                 [[child]]\nid = \"db\"\ncommand = [\"sleep\", \"1000\"]\n\
                 [[child]]\nid = \"app\"\nafter = [\"db\"]\ncommand = [\"sleep\", \"1000\"]\n";

@@ -34,13 +34,13 @@ fn status_json_has_every_key_of_every_row() {
             assert!(row.get(key).is_some(), "no {key} in {row}");
         }
     }
-    let some: Vec<Value> = serde_json::from_str(&bed.ask(&["status", "--json", "pair"])).expect("JSON");
+    let some: Vec<Value> = serde_json::from_str(&bed.client_ok(&["status", "--json", "pair"])).expect("JSON");
     assert_eq!(some.len(), 3);
     bed.stop();
 }
 
 #[test]
-fn a_crash_is_seen_everywhere() {
+fn a_crash_appears_in_status_events_and_why() {
     let bed = Bed::up(TREE);
     let (pid, before) = (bed.pid("t/pair/first"), bed.generation("t/pair/second"));
     kill(pid, libc::SIGKILL);
@@ -51,7 +51,7 @@ fn a_crash_is_seen_everywhere() {
     check(&bed, &["events"], 0, &["t/pair/first", "ended: SIGKILL", "rest_for_one", &killed]);
     check(&bed, &["why", "second"], 0, &["t/pair/second", "t/pair/first", "SIGKILL"]);
     check(&bed, &["status", "first"], 0, &["last runs:", "SIGKILL, not sent by", "restarts"]);
-    let facts = bed.ask(&["events", "--json", "first"]);
+    let facts = bed.client_ok(&["events", "--json", "first"]);
     let kinds: Vec<String> = facts
         .lines()
         .map(|line| serde_json::from_str::<Value>(line).expect("a fact is JSON"))
@@ -65,20 +65,20 @@ fn a_crash_is_seen_everywhere() {
 }
 
 #[test]
-fn logs_have_the_path_in_front_when_there_are_several() {
+fn logs_of_several_services_are_prefixed_with_their_paths() {
     let bed = Bed::up(TREE);
-    bed.wait("the lines", |bed| bed.ask(&["logs"]).lines().count() == 2);
-    let all = bed.ask(&["logs"]);
+    bed.wait("the lines", |bed| bed.client_ok(&["logs"]).lines().count() == 2);
+    let all = bed.client_ok(&["logs"]);
     assert!(all.contains(" t/web: listening on port 80\n"), "{all}");
     assert!(all.contains(" t/pair/first: first is here\n"), "{all}");
-    let one = bed.ask(&["logs", "web"]);
+    let one = bed.client_ok(&["logs", "web"]);
     assert!(one.ends_with(" listening on port 80\n") && !one.contains("t/web"), "{one}");
-    assert_eq!(bed.ask(&["logs", "-n", "0"]), "");
+    assert_eq!(bed.client_ok(&["logs", "-n", "0"]), "");
     bed.stop();
 }
 
 #[test]
-fn following_ends_when_the_daemon_does() {
+fn following_exits_when_the_daemon_exits() {
     let mut bed = Bed::up(TREE);
     let follow = |args: &[&str]| {
         let mut command = bed.command();
@@ -92,38 +92,38 @@ fn following_ends_when_the_daemon_does() {
     assert!(line.contains("first is here"), "{line}");
     let mut told = BufReader::new(facts.stdout.take().expect("it is piped")).lines();
     assert!(matches!(told.next(), Some(Ok(_))), "it has reached the daemon");
-    bed.ask(&["restart", "first"]);
+    bed.client_ok(&["restart", "first"]);
     line.clear();
     reader.read_line(&mut line).expect("what comes is told");
     assert!(line.contains("first is here"), "{line}");
-    kill(bed.daemon(), libc::SIGTERM);
-    assert_eq!(bed.wait_for_the_end().code(), Some(0));
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    assert_eq!(bed.wait_for_exit().code(), Some(0));
     assert_eq!(lines.wait().expect("it can be waited for").code(), Some(75));
     assert!(told.any(|line| line.is_ok_and(|line| line.contains("ended"))));
     assert_eq!(facts.wait().expect("it can be waited for").code(), Some(75));
 }
 
 #[test]
-fn following_begins_with_the_last_lines_and_tells_no_older_ones_of_others() {
+fn logs_follow_starts_with_only_the_requested_last_lines() {
     let mut bed = Bed::up(TREE);
-    bed.wait("the lines", |bed| bed.ask(&["logs"]).lines().count() == 2);
-    bed.ask(&["restart", "web"]);
-    bed.wait("the last line", |bed| bed.ask(&["logs"]).lines().count() == 3);
+    bed.wait("the lines", |bed| bed.client_ok(&["logs"]).lines().count() == 2);
+    bed.client_ok(&["restart", "web"]);
+    bed.wait("the last line", |bed| bed.client_ok(&["logs"]).lines().count() == 3);
     let mut follower = bed.command();
     let follower = follower.args(["logs", "-f", "-n", "1"]).stdout(Stdio::piped()).spawn();
     let mut follower = follower.expect("the program can be started");
     let mut lines = BufReader::new(follower.stdout.take().expect("it is piped")).lines();
     let mut is_of_web = || lines.next().and_then(Result::ok).is_some_and(|line| line.contains(" t/web: "));
     assert!(is_of_web(), "the last line");
-    bed.ask(&["restart", "web"]);
+    bed.client_ok(&["restart", "web"]);
     assert!(is_of_web(), "the next line");
-    kill(bed.daemon(), libc::SIGTERM);
-    assert_eq!(bed.wait_for_the_end().code(), Some(0));
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    assert_eq!(bed.wait_for_exit().code(), Some(0));
     assert_eq!(follower.wait().expect("it can be waited for").code(), Some(75));
 }
 
 #[test]
-fn following_goes_on_when_an_apply_sends_the_output_elsewhere() {
+fn logs_follow_continues_after_an_apply_redirects_the_output() {
     let tree = |keys: &str| {
         let command = r#"command = ["sh", "-c", "echo here; exec sleep 1000"]"#;
         format!("id = \"t\"\n[[child]]\nid = \"a\"\n{command}\n{keys}")
@@ -136,18 +136,18 @@ fn following_goes_on_when_an_apply_sends_the_output_elsewhere() {
     bed.wait("the line", seen(1));
     // After the apply, its lines are numbered from 1 again.
     bed.write("tree.toml", &tree("output = { file = \"a.log\" }\n"));
-    bed.ask(&["apply"]);
+    bed.client_ok(&["apply"]);
     bed.wait("the line again", seen(2));
-    kill(bed.daemon(), libc::SIGTERM);
-    assert_eq!(bed.wait_for_the_end().code(), Some(0));
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    assert_eq!(bed.wait_for_exit().code(), Some(0));
     assert_eq!(follower.wait().expect("it can be waited for").code(), Some(75));
 }
 
 #[test]
-fn is_up_says_it_with_its_exit_code() {
+fn is_up_reports_through_its_exit_code() {
     let bed = Bed::up(TREE);
     assert_eq!(check(&bed, &["is-up"], 0, &[]), "");
-    bed.ask(&["stop", "web"]);
+    bed.client_ok(&["stop", "web"]);
     check(&bed, &["is-up"], 1, &["not everything is up: t/web", "woodward why t/web"]);
     assert_eq!(bed.client(&["is-up"]).stdout, b"");
     check(&bed, &["is-up", "pair"], 0, &[]);
@@ -156,7 +156,7 @@ fn is_up_says_it_with_its_exit_code() {
 }
 
 #[test]
-fn is_up_waits_for_a_daemon_to_come() {
+fn is_up_waits_for_the_daemon_to_start() {
     let mut bed = Bed::new();
     let file = bed.write("tree.toml", TREE);
     let mut waits = bed.command().args(["is-up", "--wait", "60s"]).spawn().expect("it can be started");
@@ -169,8 +169,8 @@ fn is_up_waits_for_a_daemon_to_come() {
 #[test]
 fn the_last_known_state_outlives_the_daemon() {
     let mut bed = Bed::up(TREE);
-    kill(bed.daemon(), libc::SIGTERM);
-    bed.wait_for_the_end();
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
     let state = bed.path().join("state").to_str().expect("UTF-8").to_owned();
     check(&bed, &["status", "--state", &state], 69, &["t: not running", "no processes left", "last seen"]);
     check(&bed, &["events", "--state", &state, "web"], 69, &["t/web", "started", "not running"]);

@@ -42,7 +42,7 @@ fn a_tree_that_gave_up_differs_from_a_stopped_tree_and_names_the_cause() {
     bed.run(&["stays.toml", "fails.toml", "rests.toml"]);
     bed.wait_until_up();
     kill(bed.pid("fails/a"), libc::SIGKILL);
-    bed.ask(&["stop", "rests"]);
+    bed.client_ok(&["stop", "rests"]);
     bed.wait("the tree to give up", |bed| bed.row("fails")["state"] == "stopped");
     let reason = "It gave up: fails/a: killed by SIGKILL";
     let row = wait_for(&bed, "fails", "failed");
@@ -58,7 +58,7 @@ fn a_tree_that_gave_up_differs_from_a_stopped_tree_and_names_the_cause() {
         check(&bed, &["metrics"], 0, &[&metric(path, condition)]);
     }
     check(&bed, &["status"], 0, &["failed, 0 of 1 up", "gave up: fails/a: killed by SIGKILL"]);
-    bed.ask(&["start", "fails"]);
+    bed.client_ok(&["start", "fails"]);
     wait_for(&bed, "fails", "healthy");
 }
 
@@ -84,7 +84,7 @@ after    = ["db"]
     let mut bed = Bed::up(tree);
     bed.write("broken", "");
     kill(bed.pid("t/group/web"), libc::SIGKILL);
-    assert_eq!(bed.wait_for_the_end().code(), Some(1));
+    assert_eq!(bed.wait_for_exit().code(), Some(1));
     let state = bed.path().join("state").display().to_string();
     check(
         &bed,
@@ -137,8 +137,8 @@ fn every_count_leaves_out_services_that_wait_for_a_manual_start() {
 fn a_long_reason_stays_with_its_service() {
     let group = "[[child]]\nid = \"cooling\"\n[[child.child]]\nid = \"fan\"\ncommand = \"sleep 1000\"\n";
     let bed = Bed::up(&format!("id = \"t\"\n{SLEEPER}{group}"));
-    bed.ask(&["stop", "t/a", "-m", "broken broken broken broken broken broken"]);
-    let page = bed.ask(&["status"]);
+    bed.client_ok(&["stop", "t/a", "-m", "broken broken broken broken broken broken"]);
+    let page = bed.client_ok(&["status"]);
     let row = page.lines().find(|line| line.contains(" cooling ")).expect("the supervisor has a row");
     assert!(page.matches("broken").count() >= 6 && !row.contains("broken"), "{page}");
     bed.stop();
@@ -167,7 +167,7 @@ fn memory_includes_the_processes_that_a_service_has_forked() {
     let bed = Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = {command}\n"));
     bed.wait("the memory to be filled", |bed| bed.path().join("filled").exists());
     let figure = |args: &[&str], name: &str| -> f64 {
-        let text = bed.ask(args);
+        let text = bed.client_ok(args);
         let line = text.lines().find_map(|line| line.trim().strip_prefix(name)).expect("the figure is shown");
         line.trim().split('M').next().and_then(|number| number.parse().ok()).expect("it is a number")
     };

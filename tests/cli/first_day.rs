@@ -7,7 +7,7 @@ use super::{TREE, check};
 use crate::support::bed::{Bed, kill};
 
 #[test]
-fn several_are_meant_by_a_pattern_and_all_by_a_flag() {
+fn patterns_and_the_all_flag_select_several_services() {
     let bed = Bed::up(TREE);
     let (web, first) = (bed.generation("t/web"), bed.generation("t/pair/first"));
     check(&bed, &["restart", "t/w*"], 0, &["t/web is up"]);
@@ -23,7 +23,7 @@ fn several_are_meant_by_a_pattern_and_all_by_a_flag() {
 }
 
 #[test]
-fn who_went_along_is_not_restarted_twice() {
+fn a_sibling_in_the_restart_group_is_not_restarted_twice() {
     let bed = Bed::up(TREE);
     let before = bed.generation("t/pair/second");
     let output =
@@ -34,32 +34,35 @@ fn who_went_along_is_not_restarted_twice() {
 }
 
 #[test]
-fn shutdown_ends_everything_and_woodward_itself() {
+fn shutdown_stops_all_services_and_woodward() {
     let mut bed = Bed::up(TREE);
     check(&bed, &["shutdown", "nobody"], 64, &["cannot shut down nobody", "woodward status"]);
     let pid = bed.pid("t/web");
     check(&bed, &["shutdown"], 0, &["stopped after", "t: stopped; woodward has exited"]);
-    assert_eq!(bed.wait_for_the_end().code(), Some(0));
-    assert!(!crate::support::bed::lives(pid));
-    check(&bed, &["why", "--state", &state(&bed)], 69, &["not running", "t"]);
+    assert_eq!(bed.wait_for_exit().code(), Some(0));
+    assert!(!crate::support::bed::is_alive(pid));
+    check(&bed, &["why", "--state", &state_directory(&bed)], 69, &["not running", "t"]);
 }
 
-fn state(bed: &Bed) -> String {
+fn state_directory(bed: &Bed) -> String {
     bed.path().join("state").display().to_string()
 }
 
 /// Runs `woodward run --detach` in the test directory.
-fn detached(bed: &Bed, tree: &str) -> Output {
+fn run_detached(bed: &Bed, tree: &str) -> Output {
     let file = bed.write("tree.toml", tree);
     let mut command = bed.command();
-    command.args(["run", "--detach", "--state", &state(bed), "--socket"]).arg(bed.socket()).arg(file);
+    command
+        .args(["run", "--detach", "--state", &state_directory(bed), "--socket"])
+        .arg(bed.socket())
+        .arg(file);
     command.output().expect("the program can be started")
 }
 
 #[test]
-fn in_the_background_it_returns_when_all_is_up_or_says_why_not() {
+fn a_detached_run_returns_when_everything_is_up_or_fails() {
     let bed = Bed::new();
-    let out = detached(&bed, TREE);
+    let out = run_detached(&bed, TREE);
     let output = String::from_utf8_lossy(&out.stdout);
     assert!(out.status.success() && output.contains("everything is up"), "{out:?}");
     assert_eq!(bed.state("t/web"), "up");
@@ -68,19 +71,19 @@ fn in_the_background_it_returns_when_all_is_up_or_says_why_not() {
     check(&bed, &["shutdown"], 0, &[]);
     assert_eq!(bed.leftovers(), [] as [String; 0]);
 
-    let out = detached(&bed, "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"false\"\n");
+    let out = run_detached(&bed, "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"false\"\n");
     let output = String::from_utf8_lossy(&out.stderr).into_owned();
     assert_eq!(out.status.code(), Some(1), "{out:?}");
     assert!(output.contains("t/a") && output.contains("exit 1"), "{output}");
 
-    let out = detached(&bed, "id = \"t\"\n[[child]]\nid = \"a\"\n");
+    let out = run_detached(&bed, "id = \"t\"\n[[child]]\nid = \"a\"\n");
     assert_eq!(out.status.code(), Some(78), "{out:?}");
 }
 
 #[test]
-fn what_does_not_run_can_be_forgotten_and_nothing_else() {
+fn only_a_stopped_tree_can_be_forgotten() {
     let mut bed = Bed::up(TREE);
-    let state = state(&bed);
+    let state = state_directory(&bed);
     check(
         &bed,
         &["forget", "t", "--state", &state],
@@ -92,8 +95,8 @@ fn what_does_not_run_can_be_forgotten_and_nothing_else() {
     check(&bed, &["forget", "t", "--state", &state], 1, &["3 processes are still running", "woodward sweep"]);
     bed.run(&[bed.path().join("tree.toml")]);
     bed.wait_until_up();
-    kill(bed.daemon(), libc::SIGTERM);
-    bed.wait_for_the_end();
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
     check(&bed, &["forget", "nobody", "--state", &state], 64, &["no tree of that name has a history"]);
     check(&bed, &["forget", "t", "--state", &state], 0, &["deleted the history of t"]);
     let output = check(&bed, &["status", "--state", &state], 69, &["cannot reach a daemon"]);
@@ -101,9 +104,9 @@ fn what_does_not_run_can_be_forgotten_and_nothing_else() {
 }
 
 #[test]
-fn what_is_left_of_a_tree_whose_file_is_gone_is_swept_by_its_name() {
+fn sweep_finds_leftovers_by_tree_name_without_the_file() {
     let mut bed = Bed::up(TREE);
-    let state = state(&bed);
+    let state = state_directory(&bed);
     bed.kill_keeper();
     bed.wait("the daemon to end with its keeper", |bed| bed.client(&["status"]).status.code() == Some(69));
     std::fs::remove_file(bed.path().join("tree.toml")).expect("a file can be removed");
@@ -114,20 +117,20 @@ fn what_is_left_of_a_tree_whose_file_is_gone_is_swept_by_its_name() {
 }
 
 #[test]
-fn a_restart_says_that_the_file_was_edited() {
+fn restart_hints_at_unapplied_changes_in_the_tree_file() {
     let bed = Bed::up(TREE);
     let output = check(&bed, &["restart", "web"], 0, &["t/web is up"]);
     assert!(!output.contains("hint"), "{output}");
     bed.write("tree.toml", &TREE.replace("1000", "2000"));
     check(&bed, &["restart", "web"], 0, &["t/web is up", "command, tree.toml:", "woodward apply"]);
-    bed.ask(&["apply"]);
+    bed.client_ok(&["apply"]);
     let output = check(&bed, &["restart", "web"], 0, &["t/web is up"]);
     assert!(!output.contains("hint"), "{output}");
     bed.stop();
 }
 
 #[test]
-fn why_without_a_path_is_about_what_happened_last() {
+fn why_without_a_path_explains_the_latest_incident() {
     let bed = Bed::up(TREE);
     check(&bed, &["why"], 0, &["t was started"]);
     let before = bed.generation("t/web");
@@ -139,22 +142,22 @@ fn why_without_a_path_is_about_what_happened_last() {
 }
 
 #[test]
-fn who_waits_in_vain_is_told_so() {
+fn is_up_does_not_wait_for_a_stopped_service() {
     let bed = Bed::up(TREE);
-    bed.ask(&["stop", "web"]);
+    bed.client_ok(&["stop", "web"]);
     check(&bed, &["is-up", "--wait", "10m"], 1, &["not everything is up: t/web", "stopped by"]);
     bed.stop();
 }
 
 #[test]
-fn the_reason_is_that_of_the_last_restart() {
+fn the_status_reason_describes_the_last_restart() {
     let bed = Bed::up(TREE);
     let before = bed.generation("t/pair/first");
     kill(bed.pid("t/pair/first"), libc::SIGKILL);
     bed.wait("another one", |bed| bed.generation("t/pair/first") > before);
     bed.wait_until_up();
     assert_eq!(bed.row("t/pair/first")["reason"], "killed by SIGKILL");
-    bed.ask(&["restart", "pair"]);
+    bed.client_ok(&["restart", "pair"]);
     let reason = |path: &str| bed.row(path)["reason"].as_str().unwrap_or_default().to_owned();
     assert!(reason("t/pair").starts_with("restarted by "), "{}", reason("t/pair"));
     assert_eq!(reason("t/pair/first"), "restarted with pair");
@@ -162,7 +165,7 @@ fn the_reason_is_that_of_the_last_restart() {
 }
 
 #[test]
-fn what_goes_into_the_background_is_named() {
+fn a_service_that_forks_into_the_background_is_reported() {
     let tree = "id = \"t\"\n[[child]]\nid = \"a\"\nkind = \"oneshot\"\ncommand = [\"sh\", \"-c\", \"sleep 1000 &\"]\n";
     let bed = Bed::up(tree);
     check(

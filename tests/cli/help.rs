@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{TREE, check};
 use crate::support::bed::{Bed, program, repository};
 
-fn running() -> Bed {
+fn running_tree() -> Bed {
     let mut bed = Bed::new();
     let file = bed.write("t.toml", TREE);
     bed.run(&[file.as_os_str()]);
@@ -57,7 +57,7 @@ fn unknown_commands_get_hints() {
 
 #[test]
 fn the_socket_may_precede_the_command() {
-    let bed = running();
+    let bed = running_tree();
     let socket = bed.socket().to_string_lossy().into_owned();
     let missing = bed.path().join("missing.sock").to_string_lossy().into_owned();
     check(&bed, &["--socket", &socket, "status"], 0, &["web"]);
@@ -91,7 +91,7 @@ fn bash_completes_services_and_public_commands() {
         "$function" woodward "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
         echo "${COMPREPLY[@]}"
     "#;
-    let bed = running();
+    let bed = running_tree();
     let complete = |words: &[&str]| {
         let mut bash = Command::new("bash");
         bash.args(["-c", SCRIPT, "bash"])

@@ -67,7 +67,7 @@ fn a_search_returns_each_line_of_the_rotated_files_once() {
 fn a_file_without_timestamps_is_searched_by_time() {
     let script = format!("echo done; until [ -e go ]; do sleep 0.02; done; {FLOOD}");
     let bed = up(&format!("cd \"$(dirname \"$0\")\"; {script}"), "output = { file = \"${dir}/a.log\" }");
-    let first = objects(&bed.ask(&["logs", "--json"]))[0]["at"].as_u64().expect("a time");
+    let first = objects(&bed.client_ok(&["logs", "--json"]))[0]["at"].as_u64().expect("a time");
     bed.wait("the clock to advance", |_| woodward::os::clock::wall() > first + 1);
     bed.write("go", "");
     bed.wait("the flood", |bed| bed.read("a.log").ends_with("3000\ndone\n"));
@@ -89,8 +89,8 @@ fn files_of_logrotate_are_searched_with_and_without_a_daemon() {
     assert_eq!(search(&bed, &["-n", "9", "a"]).0, ["first", "second", "third", "done"]);
     bed.write("a.log.3.gz", "damaged");
     check(&bed, &["logs", "--grep", "first"], 0, &["t/a: first", "a.log.3.gz: gzip failed"]);
-    bed.ask(&["shutdown"]);
-    bed.wait_for_the_end();
+    bed.client_ok(&["shutdown"]);
+    bed.wait_for_exit();
     check(&bed, &["logs", "--state", "state", "t/*"], 69, &["first", "third", "done"]);
 }
 
@@ -123,11 +123,11 @@ fn a_search_warns_about_output_that_is_no_longer_stored() {
 #[test]
 fn lines_keep_their_times_across_an_upgrade_and_get_no_wrong_time_after_a_crash() {
     let bed = up("echo early; sleep 0.1; seq 500; echo done", "");
-    let before = bed.ask(&["logs", "--json", "-n", "502"]);
-    bed.ask(&["upgrade"]);
-    assert_eq!(bed.ask(&["logs", "--json", "-n", "502"]), before);
+    let before = bed.client_ok(&["logs", "--json", "-n", "502"]);
+    bed.client_ok(&["upgrade"]);
+    assert_eq!(bed.client_ok(&["logs", "--json", "-n", "502"]), before);
     kill_the_daemon(&bed);
-    assert_eq!(bed.ask(&["logs", "-n", "2", "a"]), "--:--:-- 500\n--:--:-- done\n");
+    assert_eq!(bed.client_ok(&["logs", "-n", "2", "a"]), "--:--:-- 500\n--:--:-- done\n");
     bed.stop();
 }
 
@@ -140,17 +140,17 @@ fn the_last_lines_of_a_crash_outlive_the_daemon() {
     check(&bed, &["why", "a"], 0, &["disk is full"]);
     kill_the_daemon(&bed);
     check(&bed, &["why", "a"], 0, &["disk is full"]);
-    bed.ask(&["shutdown"]);
-    bed.wait_for_the_end();
+    bed.client_ok(&["shutdown"]);
+    bed.wait_for_exit();
     check(&bed, &["events", "--json", "--state", "state", "a"], 69, &["disk is full"]);
 }
 
 #[test]
 fn logs_and_events_take_patterns_several_paths_and_filters() {
     let bed = Bed::up(TREE);
-    bed.wait("the lines", |bed| bed.ask(&["logs"]).lines().count() == 2);
+    bed.wait("the lines", |bed| bed.client_ok(&["logs"]).lines().count() == 2);
     let paths = |args: &[&str]| -> Vec<String> {
-        let found = objects(&bed.ask(&[args, &["--json"]].concat()));
+        let found = objects(&bed.client_ok(&[args, &["--json"]].concat()));
         found.iter().map(|object| object["path"].as_str().expect("a path").to_owned()).collect()
     };
     assert_eq!(paths(&["logs", "pair/*"]), ["t/pair/first"]);

@@ -19,9 +19,9 @@ fn a_dry_run_of_restart_or_stop_changes_nothing() {
     let bed = Bed::up(&tree.replace("id      = \"second\"", "id = \"second\"\nafter = [\"first\"]"));
     let pids = || [bed.pid("t/pair/first"), bed.pid("t/pair/second")];
     let before = pids();
-    let text = bed.ask(&["restart", "--dry-run", "first", "second"]);
+    let text = bed.client_ok(&["restart", "--dry-run", "first", "second"]);
     assert_eq!(text, "would restart t/pair/first\n  would also restart: t/pair/second\n");
-    assert_eq!(bed.ask(&["restart", "--dry-run", "--only", "first"]), "would restart t/pair/first\n");
+    assert_eq!(bed.client_ok(&["restart", "--dry-run", "--only", "first"]), "would restart t/pair/first\n");
     check(&bed, &["stop", "--dry-run", "pair"], 0, &["would stop t/pair\n", "t/pair/second is up"]);
     let plan =
         json!({"what": "plan", "path": "t/pair/first", "goes_along": [], "stays_up": ["t/pair/second"]});
@@ -35,7 +35,7 @@ fn a_dry_run_of_restart_or_stop_changes_nothing() {
 fn apply_and_shutdown_record_their_reason() {
     let mut bed = Bed::up(TREE);
     let file = bed.write("next.toml", &TREE.replace("port 80", "port 81"));
-    bed.ask(&["apply", &file.to_string_lossy(), "-m", "ticket 7 & 8"]);
+    bed.client_ok(&["apply", &file.to_string_lossy(), "-m", "ticket 7 & 8"]);
     check(&bed, &["events"], 0, &["ticket 7 & 8"]);
     let lines = json_lines(&bed, &["shutdown", "--json", "-m", "new disk"], 0);
     assert!(lines.iter().any(|line| line.to_string().contains("new disk")), "{lines:?}");
@@ -44,7 +44,7 @@ fn apply_and_shutdown_record_their_reason() {
         (&last["what"], &last["path"], &last["problem"]),
         (&json!("outcome"), &json!("t"), &Value::Null)
     );
-    assert_eq!(bed.wait_for_the_end().code(), Some(0));
+    assert_eq!(bed.wait_for_exit().code(), Some(0));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::check;
 use crate::support::bed::Bed;
 
 #[test]
-fn a_path_that_fits_several_is_listed_and_nothing_is_done() {
+fn an_ambiguous_path_lists_the_matches_and_changes_nothing() {
     let tree = "id = \"t\"\n[[child]]\nid = \"a\"\n[[child.child]]\nid = \"x\"\ncommand = [\"sleep\", \"1000\"]\n\
                 [[child]]\nid = \"b\"\n[[child.child]]\nid = \"x\"\ncommand = [\"sleep\", \"1000\"]\n";
     let bed = Bed::up(tree);
@@ -16,7 +16,7 @@ fn a_path_that_fits_several_is_listed_and_nothing_is_done() {
 }
 
 #[test]
-fn without_a_daemon_every_verb_says_so() {
+fn every_command_reports_a_missing_daemon() {
     let bed = Bed::new();
     for verb in ["status", "is-up", "logs", "events"] {
         check(
@@ -37,7 +37,7 @@ fn without_a_daemon_every_verb_says_so() {
 }
 
 #[test]
-fn wrong_use_is_64_and_help_is_0() {
+fn usage_errors_exit_with_64_and_help_with_0() {
     let bed = Bed::new();
     check(&bed, &[], 64, &["Usage: woodward"]);
     check(&bed, &["--help"], 0, &["status", "why", "restart"]);
@@ -48,7 +48,7 @@ fn wrong_use_is_64_and_help_is_0() {
 }
 
 #[test]
-fn completions_know_the_verbs() {
+fn completions_include_the_commands() {
     let bed = Bed::new();
     for shell in ["bash", "zsh", "fish"] {
         check(&bed, &["completions", shell], 0, &["is-up", "simulate"]);

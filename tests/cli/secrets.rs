@@ -28,7 +28,7 @@ before_start = [["false", "amqp://mq:hush-hook@mq"]]
 
 /// Returns everything that a command prints, which must not contain a secret.
 #[track_caller]
-fn shown(bed: &Bed, args: &[&str]) -> String {
+fn output_without_secrets(bed: &Bed, args: &[&str]) -> String {
     let output = bed.client(args);
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(!text.contains("hush"), "woodward {args:?}:\n{text}");
@@ -36,8 +36,8 @@ fn shown(bed: &Bed, args: &[&str]) -> String {
 }
 
 #[track_caller]
-fn masks(bed: &Bed, args: &[&str], expected: &str) {
-    let text = shown(bed, args);
+fn assert_masked(bed: &Bed, args: &[&str], expected: &str) {
+    let text = output_without_secrets(bed, args);
     assert!(text.contains(expected), "no {expected:?} from woodward {args:?}:\n{text}");
 }
 
@@ -54,18 +54,18 @@ fn a_running_tree_shows_no_secret() {
     bed.write("tree.toml", &TREE.replace("\"false\"", "\"test\", \"!\", \"-e\", \"fail\", \"-a\""));
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
-    masks(&bed, &["status", "t/a"], "postgres://app:(not shown)@db/shop");
-    masks(&bed, &["status", "t/a"], "--token=(not shown)");
-    shown(&bed, &["status", "t/a", "--json"]);
+    assert_masked(&bed, &["status", "t/a"], "postgres://app:(not shown)@db/shop");
+    assert_masked(&bed, &["status", "t/a"], "--token=(not shown)");
+    output_without_secrets(&bed, &["status", "t/a", "--json"]);
     bed.write("fail", "");
-    shown(&bed, &["restart", "t/b"]);
-    masks(&bed, &["events", "--json"], "start_failed");
-    shown(&bed, &["why", "t/b"]);
-    shown(&bed, &["status"]);
+    output_without_secrets(&bed, &["restart", "t/b"]);
+    assert_masked(&bed, &["events", "--json"], "start_failed");
+    output_without_secrets(&bed, &["why", "t/b"]);
+    output_without_secrets(&bed, &["status"]);
 
     bed.write("tree.toml", &bed.read("tree.toml").replace("hush-url", "hush-new"));
-    masks(&bed, &["apply", "--dry-run"], "app:(not shown)@db");
-    masks(&bed, &["apply", "--dry-run", "--json"], "app:(not shown)@db");
+    assert_masked(&bed, &["apply", "--dry-run"], "app:(not shown)@db");
+    assert_masked(&bed, &["apply", "--dry-run", "--json"], "app:(not shown)@db");
     assert!(!bed.output().contains("hush"), "{}", bed.output());
     bed.stop();
 }
@@ -73,12 +73,12 @@ fn a_running_tree_shows_no_secret() {
 #[test]
 fn plan_and_check_show_no_secret() {
     let bed = bed_with_tree();
-    masks(&bed, &["plan", "tree.toml", "--var", "db_password=hush-flag"], "exec true (not sho");
-    masks(&bed, &["plan", "tree.toml", "t/a"], "redis://:(not shown)@cache");
-    masks(&bed, &["plan", "tree.toml", "--vars"], "postgres://app:(not shown)@db/shop");
-    masks(&bed, &["plan", "tree.toml", "--svg"], "<svg");
+    assert_masked(&bed, &["plan", "tree.toml", "--var", "db_password=hush-flag"], "exec true (not sho");
+    assert_masked(&bed, &["plan", "tree.toml", "t/a"], "redis://:(not shown)@cache");
+    assert_masked(&bed, &["plan", "tree.toml", "--vars"], "postgres://app:(not shown)@db/shop");
+    assert_masked(&bed, &["plan", "tree.toml", "--svg"], "<svg");
     bed.write("tree.toml", "id = \"t\"\n[[child]]\nid = \"a\"\ncomand = \"tool pg://app:hush@db\"\n");
-    masks(&bed, &["check", "tree.toml"], "pg://app:****@db");
+    assert_masked(&bed, &["check", "tree.toml"], "pg://app:****@db");
 }
 
 #[test]
@@ -92,8 +92,8 @@ fn a_hint_shows_no_secret() {
     ] {
         let command = if line.starts_with("command") { "" } else { "command = \"sleep 1\"\n" };
         bed.write("tree.toml", &format!("id = \"t\"\n[[child]]\nid = \"a\"\n{command}{line}\n"));
-        masks(&bed, &["check", "tree.toml"], "^ write ");
-        masks(&bed, &["check", "tree.toml", "--json"], "(not shown)");
+        assert_masked(&bed, &["check", "tree.toml"], "^ write ");
+        assert_masked(&bed, &["check", "tree.toml", "--json"], "(not shown)");
     }
 }
 
@@ -106,10 +106,10 @@ fn settings_show_no_secret() {
     bed.write("tree.toml", "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
-    masks(&bed, &["settings"], "smtps://ops:(not shown)@localhost");
-    masks(&bed, &["settings", "--json"], "/T1/(not shown)");
-    masks(&bed, &["settings", "--set", "etcd=http://root:hush@localhost:1"], "etcd_password_file");
-    masks(&bed, &["settings", "--set", "smpt=smtp://ops:hush@localhost"], "unknown key");
+    assert_masked(&bed, &["settings"], "smtps://ops:(not shown)@localhost");
+    assert_masked(&bed, &["settings", "--json"], "/T1/(not shown)");
+    assert_masked(&bed, &["settings", "--set", "etcd=http://root:hush@localhost:1"], "etcd_password_file");
+    assert_masked(&bed, &["settings", "--set", "smpt=smtp://ops:hush@localhost"], "unknown key");
     bed.stop();
 }
 
@@ -121,7 +121,7 @@ fn a_unit_with_a_password_in_a_url_is_readable_only_by_its_owner() {
         "tree.toml",
         &format!("id = \"t\"\n{}{}", child("a", "pg://app:hush@db"), child("b", "pg://app@db")),
     );
-    bed.ask(&["units", "generate", "tree.toml", "--output", "units"]);
+    bed.client_ok(&["units", "generate", "tree.toml", "--output", "units"]);
     let files = fs::read_dir(bed.path().join("units")).expect("the units are there").flatten();
     let mode = |file: &fs::DirEntry| file.metadata().expect("it exists").permissions().mode() & 0o777;
     let mut modes: Vec<(bool, u32)> = files

@@ -18,14 +18,14 @@ fn paths(json: &[u8]) -> Vec<String> {
 #[test]
 fn status_takes_several_paths_and_patterns() {
     let mut bed = site();
-    let selected = |args: &[&str]| paths(bed.ask(&[&["status", "--json"], args].concat()).as_bytes());
+    let selected = |args: &[&str]| paths(bed.client_ok(&[&["status", "--json"], args].concat()).as_bytes());
     assert_eq!(selected(&["web1", "db"]), ["site/web1", "site/db"]);
     assert_eq!(selected(&["site/web*", "web0"]), ["site/web0", "site/web1"]);
     assert_eq!(selected(&["db", "site"]), ["site", "site/db", "site/web0", "site/web1"]);
     check(&bed, &["status", "web?"], 0, &["site/web0: up for", "site/web1: up for"]);
     check(&bed, &["status", "db", "cache*"], 64, &["cannot find cache*"]);
-    bed.ask(&["shutdown"]);
-    bed.wait_for_the_end();
+    bed.client_ok(&["shutdown"]);
+    bed.wait_for_exit();
     let state = bed.path().join("state").display().to_string();
     let stored = bed.client(&["status", "--json", "--state", &state, "web*"]);
     assert!(!stored.status.success());
@@ -46,7 +46,7 @@ fn why_explains_every_path_even_if_one_is_unknown() {
 #[test]
 fn is_up_requires_every_path_to_be_up() {
     let bed = site();
-    bed.ask(&["stop", "web1"]);
+    bed.client_ok(&["stop", "web1"]);
     check(&bed, &["is-up", "db", "web0"], 0, &[]);
     check(&bed, &["is-up", "db", "web1"], 1, &["not everything is up: site/web1"]);
     check(&bed, &["is-up", "--json", "web1", "site/web1"], 1, &["[\"site/web1\"]"]);

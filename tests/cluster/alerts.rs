@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::bed::{Bed, HOSTS, now, timing};
-use crate::sites::examples::whole;
+use crate::sites::examples::is_full_size;
 use crate::support::bed::repository;
 
 /// A script that sends alerts one at a time over the VOEvent protocol, retrying each until it is
@@ -64,8 +64,8 @@ impl Drop for Storage {
 }
 
 #[test]
-fn every_alert_is_analysed_though_the_machine_at_work_dies() {
-    let (alerts, deaths) = if whole() { (2000, 5) } else { (100, 1) };
+fn every_alert_is_analyzed_although_the_active_host_dies() {
+    let (alerts, deaths) = if is_full_size() { (2000, 5) } else { (100, 1) };
     let storage = Storage::new();
     let bed = Bed::up("alerts");
     bed.etcd();

@@ -37,7 +37,7 @@ impl Table {
         self.tried.insert(key.to_owned());
         self.values.insert(key, value);
         bed.write("g.toml", &self.tree());
-        let text = bed.ask(&["apply"]);
+        let text = bed.client_ok(&["apply"]);
         assert!(!text.contains("not in effect"), "{key}: {text}");
         text
     }
@@ -129,7 +129,7 @@ fn a_new_daemon_keeps_the_services_after_a_timing_change() {
         wait_until_on(&bed, "n0");
         let pid = bed.pid("g/a");
         table.apply(&bed, "timing", r#"{ beat = "300ms", hold = "40s", wait = "45s" }"#);
-        bed.ask(&["upgrade"]);
+        bed.client_ok(&["upgrade"]);
         // A timing change completes only if the keeper accepts the new daemon's deadlines.
         table.apply(&bed, "timing", r#"{ beat = "300ms", hold = "20s", wait = "23s" }"#);
         kill_the_daemon(&bed);
@@ -147,7 +147,7 @@ fn a_change_for_pacemaker_says_that_the_configuration_must_be_loaded_again() {
     bed.write("g.toml", tree);
     bed.run(&["g.toml"]);
     bed.wait_until_up();
-    assert!(!bed.ask(&["apply"]).contains("pacemaker generate"));
+    assert!(!bed.client_ok(&["apply"]).contains("pacemaker generate"));
     bed.write("g.toml", &tree.replace("[\"n0\"]", "[\"n0\", \"n1\"]"));
-    assert!(bed.ask(&["apply"]).contains("woodward pacemaker generate"));
+    assert!(bed.client_ok(&["apply"]).contains("woodward pacemaker generate"));
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use super::bed::{Bed, HOSTS, timing};
-use crate::sites::examples::{Array, logged_in};
+use crate::sites::examples::{Array, count_logins_command};
 use crate::support::bed::repository;
 
 const FAILOVER: &str = "
@@ -16,7 +16,7 @@ failback = \"manual\"
 ";
 
 #[test]
-fn an_array_comes_up_on_another_machine_when_its_own_dies() {
+fn an_array_fails_over_when_its_host_dies() {
     let place = repository("target/tmp");
     fs::create_dir_all(&place).expect("a directory");
     let home = tempfile::Builder::new().prefix("array-").tempdir_in(place).expect("a directory");
@@ -32,7 +32,7 @@ fn an_array_comes_up_on_another_machine_when_its_own_dies() {
     HOSTS.iter().for_each(|host| bed.woodward(host, &trees));
     let all = array.containers.to_string();
     let home_of_all = |hosts: &[&'static str]| {
-        hosts.iter().copied().find(|host| bed.lines(host, &logged_in()).first() == Some(&all))
+        hosts.iter().copied().find(|host| bed.lines(host, &count_logins_command()).first() == Some(&all))
     };
     let first = bed.wait("all containers to be logged in", |_| home_of_all(&HOSTS));
     let others: Vec<&'static str> = HOSTS.into_iter().filter(|host| *host != first).collect();

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 
-use crate::sites::examples::whole;
+use crate::sites::examples::is_full_size;
 use crate::support::bed::{program, repository};
 use crate::support::wait;
 
@@ -20,7 +20,7 @@ pub const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 /// Returns the timing profile: the fastest one when takeover times are measured, and otherwise one that
 /// tolerates a busy machine.
 pub fn timing() -> &'static str {
-    if whole() { "\"fast\"" } else { "{ beat = \"1s\", hold = \"10s\", wait = \"12s\" }" }
+    if is_full_size() { "\"fast\"" } else { "{ beat = \"1s\", hold = \"10s\", wait = \"12s\" }" }
 }
 
 /// A running set of hosts. Dropping it tears everything down.
@@ -30,7 +30,7 @@ pub struct Bed {
 
 /// The witness's verdict on one group.
 #[derive(Debug, Deserialize)]
-pub struct Judged {
+pub struct Verdict {
     pub group: String,
     pub writes: u64,
     /// The number of periods in which two hosts were active at once.
@@ -46,7 +46,7 @@ pub struct Judged {
 
 /// One write of a group, as the witness saw it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Work {
+pub struct WitnessedWrite {
     pub at: f64,
     pub host: String,
     pub token: u64,
@@ -146,20 +146,20 @@ impl Bed {
     }
 
     /// Returns whether all etcd members respond.
-    pub fn all_of_etcd(&self) -> bool {
+    pub fn etcd_is_healthy(&self) -> bool {
         self.run(&["etcd", "status"]).matches("etcd:leader").count() == 1
             && self.run(&["etcd", "status"]).matches("etcd:follower").count() == HOSTS.len() - 1
     }
 
     /// Returns the witness's verdicts for the time after `since`, in seconds since 1970.
-    pub fn verdict(&self, since: f64) -> Vec<Judged> {
+    pub fn verdict(&self, since: f64) -> Vec<Verdict> {
         let out = self.command(&["verdict", "--json", "--since", &since.to_string()]).output();
         let out = out.expect("the bed's program can be started");
         serde_json::from_slice(&out.stdout).unwrap_or_else(|error| panic!("{error}: {}", output(&out)))
     }
 
     /// Returns the last write of a group.
-    pub fn last(&self, group: &str) -> Option<Work> {
+    pub fn last_write(&self, group: &str) -> Option<WitnessedWrite> {
         let mut file = fs::File::open(self.file("witness.log")).ok()?;
         let length = file.metadata().ok()?.len();
         file.seek(SeekFrom::Start(length.saturating_sub(1 << 16))).ok()?;
@@ -169,13 +169,13 @@ impl Bed {
             let mut words = line.split(' ');
             let at = words.next()?.parse().ok()?;
             (words.next()? == group).then_some(())?;
-            Some(Work { at, host: words.next()?.to_owned(), token: words.next()?.parse().ok()? })
+            Some(WitnessedWrite { at, host: words.next()?.to_owned(), token: words.next()?.parse().ok()? })
         })
     }
 
     /// Returns the last write of a group, if it happened within the last half second.
-    pub fn active(&self, group: &str) -> Option<Work> {
-        self.last(group).filter(|work| now() - work.at < 0.5)
+    pub fn active(&self, group: &str) -> Option<WitnessedWrite> {
+        self.last_write(group).filter(|work| now() - work.at < 0.5)
     }
 
     /// Returns the harness's log of what was done to the hosts, one event per line.
@@ -185,10 +185,10 @@ impl Bed {
 
     /// Polls `ask` until it returns true or a value. On timeout, panics with `what` and the logs of all
     /// hosts.
-    pub fn wait<A: Answer>(&self, what: &str, ask: impl Fn(&Bed) -> A) -> A::Of {
+    pub fn wait<A: PollResult>(&self, what: &str, ask: impl Fn(&Bed) -> A) -> A::Value {
         let deadline = wait::Deadline::long();
         loop {
-            if let Some(answer) = ask(self).answer() {
+            if let Some(answer) = ask(self).into_option() {
                 return answer;
             }
             deadline.pause(|| format!("waiting for {what}\n{}", self.report()));
@@ -228,21 +228,21 @@ impl Drop for Bed {
 }
 
 /// The result of a poll: a `bool`, or an `Option` with a value.
-pub trait Answer {
-    type Of;
-    fn answer(self) -> Option<Self::Of>;
+pub trait PollResult {
+    type Value;
+    fn into_option(self) -> Option<Self::Value>;
 }
 
-impl Answer for bool {
+impl PollResult for bool {
     type Of = ();
-    fn answer(self) -> Option<()> {
+    fn into_option(self) -> Option<()> {
         self.then_some(())
     }
 }
 
-impl<T> Answer for Option<T> {
+impl<T> PollResult for Option<T> {
     type Of = T;
-    fn answer(self) -> Option<T> {
+    fn into_option(self) -> Option<T> {
         self
     }
 }

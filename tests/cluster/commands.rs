@@ -6,7 +6,7 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use crate::support::bed::{Bed, kill, lives};
+use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 use crate::support::etcd::Etcd;
 use crate::support::wait;
@@ -35,12 +35,12 @@ struct Site {
 impl Site {
     /// Starts these nodes with these trees, each given with its node list, and waits until all groups are up.
     fn up(nodes: &[&'static str], trees: &[(&'static str, &[&str])]) -> Site {
-        Site::of(nodes, trees.iter().map(|(id, nodes)| (*id, tree(id, nodes))).collect())
+        Site::with_trees(nodes, trees.iter().map(|(id, nodes)| (*id, tree(id, nodes))).collect())
     }
 
     /// Like [`Site::up`], but with the text of each tree.
-    fn of(nodes: &[&'static str], trees: Vec<(&'static str, String)>) -> Site {
-        let etcd = Etcd::of(1);
+    fn with_trees(nodes: &[&'static str], trees: Vec<(&'static str, String)>) -> Site {
+        let etcd = Etcd::with_members(1);
         let nodes = nodes.iter().map(|node| (*node, Bed::new())).collect();
         let mut site = Site { nodes, trees, etcd };
         let names: Vec<&str> = site.nodes.iter().map(|(name, _)| *name).collect();
@@ -53,15 +53,15 @@ impl Site {
                     .as_array()
                     .is_some_and(|all| all.iter().all(|node| node["state"] == "alive"))
         });
-        site.nodes.iter().for_each(|(name, _)| site.wait_until_it_hears_all(name));
+        site.nodes.iter().for_each(|(name, _)| site.wait_for_heartbeats(name));
         site
     }
 
     /// Waits until `node` has seen a new heartbeat from every other node. Until then it does not place groups
     /// on them.
-    fn wait_until_it_hears_all(&self, node: &str) {
+    fn wait_for_heartbeats(&self, node: &str) {
         let silent = || -> Vec<(String, Option<u64>)> {
-            let sheet = self.sheet_of(node);
+            let sheet = self.status_on(node);
             let nodes = sheet["nodes"].as_array().cloned().unwrap_or_default();
             let others = nodes.iter().filter(|other| other["name"] != node);
             others.map(|other| (other["name"].to_string(), other["silent"].as_u64())).collect()
@@ -105,34 +105,34 @@ impl Site {
     }
 
     /// Returns the cluster status from the last node, which the tests never kill.
-    fn sheet(&self) -> Value {
+    fn status(&self) -> Value {
         let (node, _) = self.nodes.last().expect("a node");
-        self.sheet_of(node)
+        self.status_on(node)
     }
 
-    fn sheet_of(&self, node: &str) -> Value {
+    fn status_on(&self, node: &str) -> Value {
         let output = self.cluster(node, &["status", "--json"]);
         serde_json::from_slice(&output.stdout).unwrap_or_default()
     }
 
     fn wait(&self, what: &str, good: impl Fn(&Value) -> bool) {
         let deadline = wait::Deadline::normal();
-        let known = || Some(self.sheet()).filter(Value::is_object);
+        let known = || Some(self.status()).filter(Value::is_object);
         while !known().is_some_and(|sheet| good(&sheet)) {
             let logs = || self.nodes.iter().map(|(name, bed)| format!("{name}:\n{}", bed.output()));
             deadline
-                .pause(|| format!("waiting for {what}\n{:#}\n{}", self.sheet(), logs().collect::<String>()));
+                .pause(|| format!("waiting for {what}\n{:#}\n{}", self.status(), logs().collect::<String>()));
         }
     }
 
     /// Returns the node on which a group is up.
-    fn home(&self, group: &str) -> Option<String> {
+    fn active_node(&self, group: &str) -> Option<String> {
         let (node, _) = self.nodes.last().expect("a node");
-        self.home_seen_by(node, group)
+        self.active_node_seen_by(node, group)
     }
 
-    fn home_seen_by(&self, node: &str, group: &str) -> Option<String> {
-        let sheet = self.sheet_of(node);
+    fn active_node_seen_by(&self, node: &str, group: &str) -> Option<String> {
+        let sheet = self.status_on(node);
         let part = sheet["groups"].as_array()?.iter().find(|part| part["group"] == group)?;
         (part["phase"] == "active").then(|| part["node"].as_str().map(str::to_owned))?
     }
@@ -154,8 +154,8 @@ impl Site {
     }
 
     /// Saves the event log of a node to a file, and returns its path.
-    fn record(&self, node: &str) -> String {
-        let text = self.bed(node).ask(&["events", "--since", "1d", "--json"]);
+    fn save_event_log(&self, node: &str) -> String {
+        let text = self.bed(node).client_ok(&["events", "--since", "1d", "--json"]);
         self.bed(node).write("record.jsonl", &text).display().to_string()
     }
 
@@ -167,18 +167,21 @@ impl Site {
 }
 
 #[test]
-fn groups_are_moved_and_drained_by_word_and_the_records_prove_it() {
+fn groups_are_moved_and_drained_and_the_audit_proves_it() {
     let site = Site::up(&["n1", "n2", "n3"], &[("acs", &["n1", "n2"]), ("grid", &["n2", "n1"])]);
-    assert_eq!((site.home("acs").as_deref(), site.home("grid").as_deref()), (Some("n1"), Some("n2")));
+    assert_eq!(
+        (site.active_node("acs").as_deref(), site.active_node("grid").as_deref()),
+        (Some("n1"), Some("n2"))
+    );
 
     let (text, code) = site.output("n3", &["move", "acs", "-m", "new disk"]);
     assert_eq!(code, Some(0), "{text}");
     // The downtime is printed only if it was long enough to be observed.
     assert!(text.contains("acs is on n2, epoch "), "{text}");
-    assert_eq!(site.home("acs").as_deref(), Some("n2"));
+    assert_eq!(site.active_node("acs").as_deref(), Some("n2"));
     // A node that does not run the group reports where it runs.
-    site.wait("the one to hear of it", |_| site.bed("n1").ask(&["status"]).contains("acs: on n2 for "));
-    assert!(site.bed("n1").ask(&["status", "acs/web"]).starts_with("acs: on n2 for "));
+    site.wait("the one to hear of it", |_| site.bed("n1").client_ok(&["status"]).contains("acs: on n2 for "));
+    assert!(site.bed("n1").client_ok(&["status", "acs/web"]).starts_with("acs: on n2 for "));
     let (text, code) = site.output("n1", &["move", "acs", "n2"]);
     assert_eq!((text.contains("acs is on n2 already"), code), (true, Some(1)), "{text}");
     let (text, code) = site.output("n1", &["move", "asc"]);
@@ -189,13 +192,13 @@ fn groups_are_moved_and_drained_by_word_and_the_records_prove_it() {
 
     let (text, code) = site.output("n1", &["drain", "n2"]);
     assert_eq!(code, Some(0), "{text}");
-    let homes = ["acs", "grid"].map(|group| site.home_seen_by("n1", group));
+    let homes = ["acs", "grid"].map(|group| site.active_node_seen_by("n1", group));
     assert_eq!(homes, [Some("n1".to_owned()), Some("n1".to_owned())]);
     let (text, code) = site.output("n1", &["move", "acs", "n2"]);
     assert_eq!((text.contains("n2 cannot run acs: drained by "), code), (true, Some(1)), "{text}");
     assert_eq!(site.output("n1", &["undrain", "n2"]).1, Some(0));
     site.wait("the one that was told to hear of it", |_| {
-        let sheet = site.sheet_of("n1");
+        let sheet = site.status_on("n1");
         let nodes = sheet["nodes"].as_array().cloned().unwrap_or_default();
         nodes.iter().any(|node| node["name"] == "n2" && node["drained"].is_null())
     });
@@ -208,7 +211,7 @@ fn groups_are_moved_and_drained_by_word_and_the_records_prove_it() {
     site.wait("the other node to hear of its end", |_| !in_maintenance());
 
     // The event logs alone prove the orderly moves, and a forged stop is detected.
-    let (one, two) = (site.record("n1"), site.record("n2"));
+    let (one, two) = (site.save_event_log("n1"), site.save_event_log("n2"));
     let (text, code) = site.output("n3", &["audit", &one, &two]);
     assert_eq!(code, Some(0), "{text}");
     assert!(text.contains("no two overlapped") && text.contains("proved by handover"), "{text}");
@@ -248,52 +251,53 @@ fn groups_are_moved_and_drained_by_word_and_the_records_prove_it() {
 }
 
 #[test]
-fn jobs_that_a_stop_leaves_alone_stay_as_long_as_their_group_and_no_longer() {
+fn jobs_that_survive_a_service_stop_die_with_their_group() {
     let text = tree("acs", &["n1", "n2"]);
     let text = text.replace("echo up;", "setsid sleep 1000 & echo $! >> jobs; echo up;");
-    let site = &mut Site::of(&["n1", "n2"], vec![("acs", format!("{text}stop.kill = \"process\"\n"))]);
+    let site =
+        &mut Site::with_trees(&["n1", "n2"], vec![("acs", format!("{text}stop.kill = \"process\"\n"))]);
     let jobs = |site: &Site, node: &str| -> Vec<i32> {
         site.bed(node).read("jobs").lines().map(|line| line.parse().expect("a process")).collect()
     };
-    let all_live = |jobs: &[i32]| jobs.iter().copied().all(lives);
-    assert_eq!(site.home("acs").as_deref(), Some("n1"));
+    let all_live = |jobs: &[i32]| jobs.iter().copied().all(is_alive);
+    assert_eq!(site.active_node("acs").as_deref(), Some("n1"));
     // After a restart and a manual stop, only the daemon itself keeps track of the jobs of the earlier runs.
-    site.bed("n1").ask(&["restart", "acs/web"]);
+    site.bed("n1").client_ok(&["restart", "acs/web"]);
     site.wait("the second job", |_| jobs(site, "n1").len() == 2);
-    site.bed("n1").ask(&["stop", "acs/web"]);
+    site.bed("n1").client_ok(&["stop", "acs/web"]);
     for upgraded in [false, true] {
         match upgraded {
-            true => drop(site.bed("n1").ask(&["upgrade"])),
+            true => drop(site.bed("n1").client_ok(&["upgrade"])),
             false => kill_the_daemon(site.bed("n1")),
         }
         assert!(all_live(&jobs(site, "n1")), "after another daemon came, upgraded: {upgraded}");
     }
-    site.bed("n1").ask(&["start", "acs/web"]);
+    site.bed("n1").client_ok(&["start", "acs/web"]);
     site.wait("the third job", |_| jobs(site, "n1").len() == 3);
     let of_n1 = jobs(site, "n1");
     assert!(all_live(&of_n1));
     assert_eq!(site.output("n2", &["move", "acs", "n2"]).1, Some(0));
-    assert!(!of_n1.into_iter().any(lives), "the group has moved away");
+    assert!(!of_n1.into_iter().any(is_alive), "the group has moved away");
 
     // Processes whose keeper has died have no lease, so the next daemon must kill them.
-    site.bed("n2").ask(&["restart", "acs/web"]);
+    site.bed("n2").client_ok(&["restart", "acs/web"]);
     site.wait("the second job", |_| jobs(site, "n2").len() == 2);
     let of_n2 = jobs(site, "n2");
     let (_, bed) = &mut site.nodes[1];
     let daemon = daemon_pid(bed).expect("a daemon runs");
     kill(daemon, libc::SIGSTOP);
-    kill(bed.daemon(), libc::SIGKILL);
+    kill(bed.keeper_pid(), libc::SIGKILL);
     kill(daemon, libc::SIGKILL);
-    bed.wait_for_the_end();
+    bed.wait_for_exit();
     assert!(all_live(&of_n2[..1]), "nobody was there to end it");
     site.start("n2");
     site.bed("n2").wait("the next daemon", |bed| bed.client(&["status", "--json"]).status.success());
-    assert!(!of_n2.into_iter().any(lives), "they were left by another keeper");
+    assert!(!of_n2.into_iter().any(is_alive), "they were left by another keeper");
     site.nodes.drain(..).for_each(|(_, bed)| bed.stop());
 }
 
 #[test]
-fn what_if_says_what_then_happens() {
+fn what_if_predicts_the_real_failover() {
     let mut site = Site::up(
         &["n1", "n2", "n3"],
         &[("acs", &["n1", "n2"]), ("grid", &["n1", "n3", "n2"]), ("db", &["n1"])],
@@ -311,24 +315,24 @@ fn what_if_says_what_then_happens() {
     assert_eq!(site.output("n3", &["what-if", "kill", "nobody"]).1, Some(64));
 
     // The preview has changed nothing.
-    assert_eq!(site.home("acs").as_deref(), Some("n1"));
+    assert_eq!(site.active_node("acs").as_deref(), Some("n1"));
     let (_, bed) = &mut site.nodes[0];
     let daemon = daemon_pid(bed).expect("a daemon runs");
-    let keeper = bed.daemon();
+    let keeper = bed.keeper_pid();
     kill(daemon, libc::SIGSTOP);
     kill(keeper, libc::SIGKILL);
     kill(daemon, libc::SIGKILL);
-    bed.wait_for_the_end();
+    bed.wait_for_exit();
     site.wait("the others to have what they were foretold", |_| {
-        site.home("acs").as_deref() == Some("n2") && site.home("grid").as_deref() == Some("n3")
+        site.active_node("acs").as_deref() == Some("n2") && site.active_node("grid").as_deref() == Some("n3")
     });
-    let sheet = site.sheet();
+    let sheet = site.status();
     let db = sheet["groups"].as_array().expect("an array").iter().find(|part| part["group"] == "db");
     assert_ne!(db.expect("it is known")["phase"], "active");
     // The dead node has logged no stop, so the audit must not report a proof.
     site.start("n1");
-    site.wait("db to be back with its node", |_| site.home("db").is_some());
-    let (one, two) = (site.record("n1"), site.record("n2"));
+    site.wait("db to be back with its node", |_| site.active_node("db").is_some());
+    let (one, two) = (site.save_event_log("n1"), site.save_event_log("n2"));
     let (text, code) = site.output("n3", &["audit", &one, &two, "--group", "acs"]);
     assert_eq!((text.contains("not proved: epoch "), code), (true, Some(2)), "{text}");
     site.stop();
@@ -336,7 +340,7 @@ fn what_if_says_what_then_happens() {
 
 /// etcd accepts at most 128 operations in one transaction.
 #[test]
-fn a_dead_node_is_removed_with_more_trees_than_a_store_forgets_at_once() {
+fn a_dead_node_with_more_groups_than_one_transaction_is_removed() {
     let mut site = Site::up(&["n2"], &[("acs", &["n2"])]);
     let names = (0..130).map(|n| &*format!("old{n}").leak());
     site.trees = names.map(|name| (name, tree(name, &["n1"]))).collect();
@@ -350,9 +354,9 @@ fn a_dead_node_is_removed_with_more_trees_than_a_store_forgets_at_once() {
     let (_, mut dead) = site.nodes.remove(0);
     let daemon = daemon_pid(&dead).expect("a daemon runs");
     kill(daemon, libc::SIGSTOP);
-    kill(dead.daemon(), libc::SIGKILL);
+    kill(dead.keeper_pid(), libc::SIGKILL);
     kill(daemon, libc::SIGKILL);
-    dead.wait_for_the_end();
+    dead.wait_for_exit();
     site.wait("its end to be certain", |sheet| {
         let nodes = sheet["nodes"].as_array().expect("an array");
         nodes.iter().any(|node| node["name"] == "n1" && node["state"] == "fenced")
@@ -366,10 +370,10 @@ fn a_dead_node_is_removed_with_more_trees_than_a_store_forgets_at_once() {
 }
 
 #[test]
-fn a_group_that_no_node_can_run_waits_for_a_person() {
+fn a_group_that_gave_up_everywhere_waits_for_an_operator() {
     let site = Site::up(&["n1", "n2"], &[("acs", &["n1", "n2"])]);
     site.crash("acs", "n1");
-    site.wait("the other node", |_| site.home("acs").as_deref() == Some("n2"));
+    site.wait("the other node", |_| site.active_node("acs").as_deref() == Some("n2"));
     let (text, _) = site.output("n2", &["status"]);
     assert!(text.contains("will not retry n1 for ") && text.contains("it gave up"), "{text}");
     site.crash("acs", "n2");
@@ -380,7 +384,7 @@ fn a_group_that_no_node_can_run_waits_for_a_person() {
     });
     let (text, code) = site.output("n1", &["forgive", "acs", "n1"]);
     assert_eq!(code, Some(0), "{text}");
-    site.wait("the forgiven node", |_| site.home("acs").as_deref() == Some("n1"));
+    site.wait("the forgiven node", |_| site.active_node("acs").as_deref() == Some("n1"));
 
     // A group that an operator has stopped stays down until an operator starts it.
     assert!(site.bed("n1").client(&["stop", "acs"]).status.success());

@@ -10,7 +10,7 @@ use super::bed::{Bed, HOSTS, now};
 use crate::support::bed::{program, repository};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Engine {
+enum Backend {
     Etcd,
     Pacemaker,
 }
@@ -64,16 +64,16 @@ socketserver.ThreadingTCPServer(('127.0.0.1', 5001), Told).serve_forever()
 
 /// A tree under one backend, and the outcome of each fault so far.
 struct Trial {
-    engine: Engine,
+    engine: Backend,
     bed: Bed,
     program: String,
     host: String,
-    became: Vec<(&'static str, &'static str)>,
+    outcomes: Vec<(&'static str, &'static str)>,
 }
 
 impl Trial {
     /// Sets up the cluster and waits until the tree is running.
-    fn begin(engine: Engine, shared: &Path) -> Trial {
+    fn start(engine: Backend, shared: &Path) -> Trial {
         let bed = Bed::up(&format!("{engine:?}").to_lowercase());
         let program = program().canonicalize().expect("the program is built");
         let program = program.to_str().expect("a path in UTF-8").to_owned();
@@ -89,16 +89,16 @@ impl Trial {
             bed.write(host, "/etc/woodward/trees/twin.toml", &tree);
         }
         match engine {
-            Engine::Etcd => on_etcd(&bed, &program),
-            Engine::Pacemaker => under_pacemaker(&bed, &program),
+            Backend::Etcd => on_etcd(&bed, &program),
+            Backend::Pacemaker => under_pacemaker(&bed, &program),
         }
         let host = bed.wait("the tree to work", |bed| bed.active("twin")).host;
-        Trial { engine, bed, program, host, became: Vec::new() }
+        Trial { engine, bed, program, host, outcomes: Vec::new() }
     }
 
     /// Injects a fault on the active host and waits until the tree runs again, on another host if `elsewhere`
     /// is set.
-    fn suffer(&mut self, fault: &'static str, elsewhere: bool, happens: impl FnOnce(&Trial)) {
+    fn inject(&mut self, fault: &'static str, elsewhere: bool, happens: impl FnOnce(&Trial)) {
         let what = format!("{:?}: {fault}", self.engine);
         let before = self.bed.wait(&format!("work before {what}"), |bed| bed.active("twin")).host;
         assert_eq!(before, self.host, "it has moved by itself before {what}");
@@ -108,20 +108,20 @@ impl Trial {
             bed.active("twin").filter(|work| work.at > since && (work.host != before || !elsewhere))
         });
         eprintln!("{what}: {:.1} s", now() - since);
-        self.became.push((fault, if after.host == before { "stayed" } else { "moved" }));
+        self.outcomes.push((fault, if after.host == before { "stayed" } else { "moved" }));
         self.host = after.host;
     }
 
-    fn other(&self) -> &'static str {
+    fn other_host(&self) -> &'static str {
         HOSTS.into_iter().find(|other| *other != self.host).expect("there are three")
     }
 
     /// Runs a `woodward cluster` command on a host other than the active one. It retries while etcd has no
     /// leader, and accepts that an attempt which timed out may have succeeded.
-    fn say(&self, words: &[&str]) {
+    fn cluster_command(&self, words: &[&str]) {
         let command = [&[&self.program, "cluster"], words].concat();
         self.bed.wait(&format!("{:?} to {words:?}", self.engine), |bed| {
-            let out = bed.exec(self.other(), &command);
+            let out = bed.exec(self.other_host(), &command);
             let errors = String::from_utf8_lossy(&out.stderr);
             eprint!("{errors}");
             out.status.success() || errors.contains(" already")
@@ -175,40 +175,40 @@ fn under_pacemaker(bed: &Bed, program: &str) {
 }
 
 /// Injects all faults, and returns for each whether the tree stayed or moved.
-fn live_through_it_all(engine: Engine, shared: &Path) -> Vec<(&'static str, &'static str)> {
-    let mut trial = Trial::begin(engine, shared);
-    trial.suffer("a crash", false, Trial::kill_the_writer);
-    trial.suffer("a crash loop", true, |trial| drop(trial.bed.shell(&trial.host, "touch /run/bad")));
+fn run_all_faults(engine: Backend, shared: &Path) -> Vec<(&'static str, &'static str)> {
+    let mut trial = Trial::start(engine, shared);
+    trial.inject("a crash", false, Trial::kill_the_writer);
+    trial.inject("a crash loop", true, |trial| drop(trial.bed.shell(&trial.host, "touch /run/bad")));
     HOSTS.iter().for_each(|host| drop(trial.bed.shell(host, "rm -f /run/bad")));
-    trial.say(&["forgive", "twin"]);
+    trial.cluster_command(&["forgive", "twin"]);
     let drained = trial.host.clone();
-    trial.suffer("a drain", true, |trial| trial.say(&["drain", &trial.host]));
-    trial.say(&["undrain", &drained]);
-    trial.say(&["maintenance", "on"]);
-    trial.suffer("a crash in maintenance", false, Trial::kill_the_writer);
-    trial.say(&["maintenance", "off"]);
+    trial.inject("a drain", true, |trial| trial.cluster_command(&["drain", &trial.host]));
+    trial.cluster_command(&["undrain", &drained]);
+    trial.cluster_command(&["maintenance", "on"]);
+    trial.inject("a crash in maintenance", false, Trial::kill_the_writer);
+    trial.cluster_command(&["maintenance", "off"]);
     // A fenced host is switched on again automatically.
     let home = trial.host.clone();
-    trial.suffer("a power-off", true, |trial| drop(trial.bed.run(&["kill", &trial.host])));
+    trial.inject("a power-off", true, |trial| drop(trial.bed.run(&["kill", &trial.host])));
     trial.wait_for_all();
-    trial.suffer("the way home", true, |trial| trial.say(&["move", "twin", &home]));
+    trial.inject("the way home", true, |trial| trial.cluster_command(&["move", "twin", &home]));
     assert_eq!(trial.host, home);
-    trial.suffer("a freeze", true, |trial| drop(trial.bed.run(&["pause", &trial.host])));
+    trial.inject("a freeze", true, |trial| drop(trial.bed.run(&["pause", &trial.host])));
     trial.wait_for_all();
-    trial.suffer("a stop that fails", true, |trial| {
+    trial.inject("a stop that fails", true, |trial| {
         let deaf = repository("tests/beds/cluster/deaf");
         trial.bed.spawn_once(&trial.host, "deaf", &[deaf.to_str().expect("a path in UTF-8"), "/run/deaf"]);
         let script = "until grep -q ' /run/deaf ' /proc/mounts; do sleep 0.05; done; touch /run/deaf.on; \
                       until grep -q 'State:.D' /proc/$(pgrep -f '^cat /run/deaf/file')/status; do sleep 0.05; done";
         trial.bed.shell(&trial.host, script);
-        trial.say(&["move", "twin", "--no-wait"]);
+        trial.cluster_command(&["move", "twin", "--no-wait"]);
     });
     trial.wait_for_all();
-    trial.suffer("a partition", true, |trial| {
+    trial.inject("a partition", true, |trial| {
         let others: Vec<&str> = HOSTS.into_iter().filter(|host| *host != trial.host).collect();
         trial.bed.run(&["partition", &format!("{}|{}", trial.host, others.join(","))]);
     });
-    let Trial { bed, program, host, became, .. } = &trial;
+    let Trial { bed, program, host, outcomes, .. } = &trial;
     for judged in bed.verdict(0.0) {
         assert_eq!((judged.overlaps, judged.stale), (0, 0), "{engine:?}: {judged:?}");
     }
@@ -219,18 +219,18 @@ fn live_through_it_all(engine: Engine, shared: &Path) -> Vec<(&'static str, &'st
     let late = format!("echo late | FENCING_TOKEN=1 WOODWARD_GROUP=twin {program} guard connect c1:5000");
     let late = bed.shell("c1", &late);
     assert!(String::from_utf8_lossy(&late.stderr).contains("token 1 of twin is outdated"), "{late:?}");
-    became.clone()
+    outcomes.clone()
 }
 
 #[test]
-fn a_tree_fares_alike_on_etcd_and_under_pacemaker() {
+fn a_tree_behaves_the_same_on_etcd_and_under_pacemaker() {
     let beside = program().canonicalize().expect("the program is built");
     let beside = beside.parent().expect("a program is in a directory");
     // Each cluster gets its own shared directory.
     let [one, two] = [0, 1].map(|_| tempfile::tempdir_in(beside).expect("a directory can be made"));
     let (etcd, pacemaker) = std::thread::scope(|scope| {
-        let etcd = scope.spawn(|| live_through_it_all(Engine::Etcd, one.path()));
-        let pacemaker = live_through_it_all(Engine::Pacemaker, two.path());
+        let etcd = scope.spawn(|| run_all_faults(Backend::Etcd, one.path()));
+        let pacemaker = run_all_faults(Backend::Pacemaker, two.path());
         (etcd.join().expect("it lives through it all"), pacemaker)
     });
     assert_eq!(etcd, pacemaker);

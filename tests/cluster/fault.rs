@@ -66,7 +66,7 @@ pub enum Outcome {
     /// No host runs the group.
     Nowhere,
     /// Any safe outcome is acceptable.
-    Open,
+    Any,
 }
 
 use Fault::*;
@@ -107,7 +107,7 @@ impl Fault {
     }
 
     /// Returns the faults that may be injected into a second host at the same time.
-    pub fn beside() -> Vec<Fault> {
+    pub fn secondary() -> Vec<Fault> {
         vec![
             PowerOff,
             Freeze,
@@ -131,14 +131,14 @@ impl Fault {
             // The stopped keeper's services keep running, but can no longer reach other hosts.
             KeeperStoppedDaemonKilled => Outcome::Elsewhere,
             Everybody | StoreDead | StoreStopped | StoreFull | AllGiveUp => Outcome::Nowhere,
-            Majority | Cut(..) | DaemonKilled | DaemonStopped | Starved | Flapping => Outcome::Open,
+            Majority | Cut(..) | DaemonKilled | DaemonStopped | Starved | Flapping => Outcome::Any,
             // The daemon sends the keeper SIGCONT, and kills it if that does not help.
-            KeeperStopped => Outcome::Open,
+            KeeperStopped => Outcome::Any,
         }
     }
 
     /// Injects the fault into the host `h`, which is running `group`.
-    pub fn inflict(&self, site: &Site, h: &str, group: &str) {
+    pub fn inject(&self, site: &Site, h: &str, group: &str) {
         let bed = &site.bed;
         let others = || HOSTS.into_iter().filter(|host| *host != h).collect::<Vec<_>>();
         let alone = |host: &str| {
@@ -206,7 +206,7 @@ impl Fault {
     }
 
     /// Undoes the fault.
-    pub fn mend(&self, site: &Site, h: &str) {
+    pub fn heal(&self, site: &Site, h: &str) {
         let bed = &site.bed;
         bed.run(&["heal"]);
         match self {
@@ -223,7 +223,7 @@ impl Fault {
                 // The daemon may have killed the keeper. In that case woodward is restarted, as an init
                 // system would do.
                 site.signal(h, "CONT", site.keeper(h));
-                site.revive(h);
+                site.restart_if_exited(h);
             }
             ExecHangs => drop(bed.shell(h, "kill $(cat /run/bed/pids/hold); rm -f /var/log/bed/hold.log")),
             ForkBomb => drop(bed.shell(h, "rm -f /run/mischief/*; kill -9 $(pgrep -u nobody)")),

@@ -25,10 +25,10 @@ impl Process {
         let mut command = Command::new(program());
         command.arg("guard").args(words).stdin(Stdio::null());
         command.env("FENCING_TOKEN", token.to_string()).env("WOODWARD_GROUP", "g").env("WOODWARD_NODE", node);
-        Process::of(&mut command)
+        Process::spawn(&mut command)
     }
 
-    fn of(command: &mut Command) -> Process {
+    fn spawn(command: &mut Command) -> Process {
         let child = command.env_remove("FENCING_TOKEN_FILE").stderr(Stdio::piped()).process_group(0).spawn();
         Process { child: child.expect("it starts") }
     }
@@ -40,7 +40,7 @@ impl Process {
 
     /// Waits for the process to exit. Returns its exit code, or `None` if it was killed, and its standard
     /// error.
-    fn end(&mut self) -> (Option<i32>, String) {
+    fn wait_for_exit(&mut self) -> (Option<i32>, String) {
         let status = wait::until_some("the end of a process", || self.child.try_wait().expect("it is ours"));
         let mut words = String::new();
         if let Some(mut errors) = self.child.stderr.take() {
@@ -78,7 +78,7 @@ impl Resource {
     }
 
     /// Accepts new connections and reads the data that has arrived.
-    fn turn(&mut self) {
+    fn poll(&mut self) {
         while let Ok((connection, _)) = self.listener.accept() {
             connection.set_nonblocking(true).expect("it can be asked");
             self.connections.push((connection, Vec::new()));
@@ -97,12 +97,12 @@ impl Resource {
     }
 
     fn count(&mut self, token: u64) -> usize {
-        self.turn();
+        self.poll();
         self.lines.iter().filter(|t| **t == token).count()
     }
 
     /// Counts the writes whose token is lower than that of an earlier write.
-    fn old(&self) -> usize {
+    fn stale_writes(&self) -> usize {
         let mut newest = 0;
         self.lines
             .iter()
@@ -134,7 +134,7 @@ impl Proxy {
     }
 
     /// Connects, sends `bytes`, and returns the stream and the first line of the response.
-    fn asked(&self, bytes: &[u8]) -> (TcpStream, String) {
+    fn send(&self, bytes: &[u8]) -> (TcpStream, String) {
         let mut stream = TcpStream::connect(&self.address).expect("it listens");
         stream.write_all(bytes).expect("it listens");
         stream.set_read_timeout(Some(wait::timeout())).expect("a bound");
@@ -145,7 +145,7 @@ impl Proxy {
 }
 
 /// Starts a service that writes `TOKEN n` every half millisecond through `woodward guard connect`.
-fn holder(proxy: &str, token: u64) -> Process {
+fn start_writer(proxy: &str, token: u64) -> Process {
     let text = format!(
         "import subprocess, sys, time\n\
          p = subprocess.Popen([{:?}, 'guard', 'connect', {proxy:?}], stdin=subprocess.PIPE)\n\
@@ -158,29 +158,29 @@ fn holder(proxy: &str, token: u64) -> Process {
     );
     let mut command = Command::new("python3");
     command.args(["-c", &text]).env("FENCING_TOKEN", token.to_string()).env("WOODWARD_GROUP", "g");
-    Process::of(command.stdin(Stdio::null()).stdout(Stdio::null()))
+    Process::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()))
 }
 
 #[test]
-fn who_was_frozen_writes_nothing_through_the_proxy() {
+fn a_frozen_old_owner_writes_nothing_through_the_proxy() {
     let dir = tempfile::tempdir().expect("a directory");
     let state = dir.path().join("newest");
     let mut resource = Resource::new();
     let proxy = Proxy::new(&resource.address(), &["--state", &state.to_string_lossy()]);
-    let mut old = holder(&proxy.address, 1);
+    let mut old = start_writer(&proxy.address, 1);
     for token in 2..=12 {
         wait::until_some("the old one to write", || (resource.count(token - 1) > 20).then_some(()));
         old.signal(libc::SIGSTOP);
-        let new = holder(&proxy.address, token);
+        let new = start_writer(&proxy.address, token);
         wait::until_some("the new one to write", || (resource.count(token) > 20).then_some(()));
         old.signal(libc::SIGCONT);
         wait::until_some("the old one to be told", || {
-            resource.turn();
+            resource.poll();
             old.child.try_wait().expect("it is ours")
         });
         old = new;
     }
-    assert_eq!(resource.old(), 0, "writes with an old token");
+    assert_eq!(resource.stale_writes(), 0, "writes with an old token");
     assert_eq!(fs::read_to_string(&state).expect("it is written down"), "g 12\n");
 }
 
@@ -194,7 +194,7 @@ fn a_proxy_that_was_killed_remembers_the_newest_token() {
         let mut proxy = Proxy::new(&resource.address(), &words);
         let newest = 10 + round;
         if round > 0 {
-            let (_, answer) = proxy.asked(format!("WOODWARD/1 g {}\n", newest - 2).as_bytes());
+            let (_, answer) = proxy.send(format!("WOODWARD/1 g {}\n", newest - 2).as_bytes());
             let words = format!(
                 "WOODWARD/1 refused: token {} of g is outdated, {} has been seen",
                 newest - 2,
@@ -202,37 +202,37 @@ fn a_proxy_that_was_killed_remembers_the_newest_token() {
             );
             assert_eq!(answer, words);
         }
-        assert_eq!(proxy.asked(format!("WOODWARD/1 g {newest}\n").as_bytes()).1, "WOODWARD/1 ok");
-        assert_eq!(proxy.asked(format!("WOODWARD/1 g {newest}\n").as_bytes()).1, "WOODWARD/1 ok");
-        assert_eq!(proxy.asked(b"WOODWARD/1 other 1\n").1, "WOODWARD/1 ok", "each group for itself");
+        assert_eq!(proxy.send(format!("WOODWARD/1 g {newest}\n").as_bytes()).1, "WOODWARD/1 ok");
+        assert_eq!(proxy.send(format!("WOODWARD/1 g {newest}\n").as_bytes()).1, "WOODWARD/1 ok");
+        assert_eq!(proxy.send(b"WOODWARD/1 other 1\n").1, "WOODWARD/1 ok", "each group for itself");
         let all = ["proxy", "--listen", "127.0.0.1:0", "--to", "127.0.0.1:1", "--state", words[1]];
-        let (code, output) = Process::guard(&all, "store", 0).end();
+        let (code, output) = Process::guard(&all, "store", 0).wait_for_exit();
         assert_eq!((code, output.contains("another proxy uses it")), (Some(1), true), "{output}");
         proxy.process.signal(libc::SIGKILL);
-        proxy.process.end();
+        proxy.process.wait_for_exit();
     }
 }
 
 #[test]
-fn what_does_not_begin_as_it_should_is_refused() {
+fn a_connection_without_a_valid_preamble_is_refused() {
     let mut resource = Resource::new();
     let mut proxy = Proxy::new(&resource.address(), &["--group", "g"]);
-    let (mut good, answer) = proxy.asked(b"WOODWARD/1 g 7\n7 first\n");
+    let (mut good, answer) = proxy.send(b"WOODWARD/1 g 7\n7 first\n");
     assert_eq!(answer, "WOODWARD/1 ok");
     for bytes in ["GET / HTTP/1.1\r\n\r\n", "WOODWARD/1 g x\n", "\n", &"x".repeat(5000), "WOODWARD/9 g 8\n"] {
-        let answer = proxy.asked(bytes.as_bytes()).1;
+        let answer = proxy.send(bytes.as_bytes()).1;
         assert!(
             answer.starts_with("WOODWARD/1 refused: the connection did not start with"),
             "{bytes:?}: {answer}"
         );
     }
     assert_eq!(
-        proxy.asked(b"WOODWARD/1 h 9\n").1,
+        proxy.send(b"WOODWARD/1 h 9\n").1,
         "WOODWARD/1 refused: this proxy does not accept the group h"
     );
     // A client that connects and sends nothing is not logged.
     drop(TcpStream::connect(&proxy.address).expect("it listens"));
-    let (_, answer) = proxy.asked(b"WOODWARD/1 g 6\n6 too late\n");
+    let (_, answer) = proxy.send(b"WOODWARD/1 g 6\n6 too late\n");
     assert_eq!(answer, "WOODWARD/1 refused: token 6 of g is outdated, 7 has been seen");
     good.write_all(b"7 second\n").expect("it is still open");
     wait::until_some("what was let in", || (resource.count(7) == 2).then_some(()));
@@ -244,7 +244,7 @@ fn what_does_not_begin_as_it_should_is_refused() {
 }
 
 #[test]
-fn many_at_once_are_let_in_in_the_order_of_their_tokens() {
+fn concurrent_clients_never_write_out_of_token_order() {
     let mut resource = Resource::new();
     let proxy = Proxy::new(&resource.address(), &[]);
     let clients: Vec<_> = (0..60_u64)
@@ -267,15 +267,15 @@ fn many_at_once_are_let_in_in_the_order_of_their_tokens() {
         })
         .collect();
     wait::until_some("all to be over", || {
-        resource.turn();
+        resource.poll();
         clients.iter().all(|c| c.is_finished()).then_some(())
     });
     wait::until_some("the newest", || (resource.count(60) == 1).then_some(()));
-    assert_eq!(resource.old(), 0, "{:?}", resource.lines);
+    assert_eq!(resource.stale_writes(), 0, "{:?}", resource.lines);
 }
 
 #[test]
-fn a_client_that_knows_nothing_of_tokens_is_connected() {
+fn guard_connect_forwards_a_client_that_knows_no_tokens() {
     let mut resource = Resource::new();
     let proxy = Proxy::new(&resource.address(), &[]);
     let mut connect = Process::guard(&["connect", &proxy.address, "--listen", "127.0.0.1:0"], "h1", 5);
@@ -291,11 +291,11 @@ fn a_client_that_knows_nothing_of_tokens_is_connected() {
     let mut back = String::new();
     BufReader::new(&client).read_line(&mut back).expect("it comes");
     assert_eq!(back, "and back\n");
-    assert_eq!(proxy.asked(b"WOODWARD/1 g 6\n").1, "WOODWARD/1 ok");
+    assert_eq!(proxy.send(b"WOODWARD/1 g 6\n").1, "WOODWARD/1 ok");
     assert_eq!(client.read(&mut [0; 8]).unwrap_or(0), 0, "it was cut");
     let mut late = TcpStream::connect(&local).expect("it listens");
     assert_eq!(late.read(&mut [0; 8]).unwrap_or(0), 0, "it was refused");
-    let (code, output) = Process::guard(&["connect", &proxy.address], "h1", 5).end();
+    let (code, output) = Process::guard(&["connect", &proxy.address], "h1", 5).wait_for_exit();
     assert_eq!(code, Some(1));
     assert!(output.contains("token 5 of g is outdated, 6 has been seen"), "{output}");
 }
@@ -316,11 +316,11 @@ impl Storage {
 
     /// Runs a command under the lock, with a `--fuse` that is long enough for a busy machine.
     fn run(&self, token: u64, command: &[&str]) -> Process {
-        self.run_for("1m", token, command)
+        self.run_with_fuse("1m", token, command)
     }
 
     /// Runs a command under the lock, with this `--fuse`.
-    fn run_for(&self, fuse: &str, token: u64, command: &[&str]) -> Process {
+    fn run_with_fuse(&self, fuse: &str, token: u64, command: &[&str]) -> Process {
         let lock = self.lock();
         let lock = lock.to_string_lossy();
         let words = [&["lock", &lock, "--fuse", fuse, "--"], command].concat();
@@ -332,7 +332,7 @@ impl Storage {
             "import time\nwhile True:\n    open('log', 'a').write('{token}\\n')\n    time.sleep(0.0005)\n"
         );
         let text = text.replace("'log'", &format!("{:?}", self.dir.path().join("log")));
-        self.run_for("3s", token, &["python3", "-c", &text])
+        self.run_with_fuse("3s", token, &["python3", "-c", &text])
     }
 
     /// Returns the number of writes for each token, and the number of writes with an older token after a
@@ -353,7 +353,7 @@ impl Storage {
     }
 
     /// Starts a writer and waits until it is writing.
-    fn writes_as(&self, token: u64) -> Process {
+    fn start_and_await_writer(&self, token: u64) -> Process {
         let mut writer = self.writer(token);
         wait::until_some("somebody to write", || {
             // The whole machine may stall for longer than `--fuse`, which kills the writer.
@@ -366,20 +366,20 @@ impl Storage {
     }
 }
 
-fn holds(lock: &Path) -> String {
+fn lock_epoch(lock: &Path) -> String {
     let text = fs::read_to_string(lock).unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix("epoch ")).unwrap_or_default().to_owned()
 }
 
 #[test]
-fn who_was_frozen_does_not_write_beside_the_lock_of_another() {
+fn a_frozen_old_owner_writes_nothing_after_losing_the_lock() {
     let storage = Storage::new();
-    let mut old = storage.writes_as(1);
+    let mut old = storage.start_and_await_writer(1);
     for token in 2..=11 {
         old.signal(libc::SIGSTOP);
         // In a real cluster, `wait` keeps another node from taking over before this.
         wait::until_some("the fuse to burn", || old.child.try_wait().expect("it is ours"));
-        let new = storage.writes_as(token);
+        let new = storage.start_and_await_writer(token);
         old.signal(libc::SIGCONT);
         old = new;
     }
@@ -387,7 +387,7 @@ fn who_was_frozen_does_not_write_beside_the_lock_of_another() {
 }
 
 #[test]
-fn a_newer_token_ends_the_command_of_an_older_one() {
+fn a_newer_token_kills_the_command_of_an_older_one() {
     let storage = Storage::new();
     let mut old = storage.run(
         1,
@@ -402,27 +402,27 @@ fn a_newer_token_ends_the_command_of_an_older_one() {
         fs::read_to_string(storage.dir.path().join("pid")).ok()?.trim().parse::<i32>().ok()
     });
     let new = storage.run(2, &["sleep", "1000"]);
-    let (code, output) = old.end();
+    let (code, output) = old.wait_for_exit();
     assert_eq!(code, Some(1));
     assert!(output.contains("under token 1: h2 holds it with token 2"), "{output}");
     // SAFETY: signal 0 only checks whether the process exists.
     assert_ne!(unsafe { libc::kill(behind, 0) }, 0, "what it has forked is gone too");
     let (code, output) =
-        storage.run(1, &["touch", &storage.dir.path().join("touched").to_string_lossy()]).end();
+        storage.run(1, &["touch", &storage.dir.path().join("touched").to_string_lossy()]).wait_for_exit();
     assert_eq!((code, output.contains("h2 holds it with token 2")), (Some(1), true), "{output}");
     assert!(!storage.dir.path().join("touched").exists(), "it never began");
     // The newer guard repairs a lock file that a frozen older guard has overwritten.
     let late = storage.dir.path().join("late");
     fs::write(&late, "woodward lock 1\ngroup g\nepoch 1\nnode h1\n").expect("it can be written");
     fs::rename(late, storage.lock()).expect("it can be put there");
-    wait::until_some("the right epoch", || (holds(&storage.lock()) == "2").then_some(()));
+    wait::until_some("the right epoch", || (lock_epoch(&storage.lock()) == "2").then_some(()));
     fs::remove_file(storage.lock()).expect("it can be removed");
-    wait::until_some("the right epoch", || (holds(&storage.lock()) == "2").then_some(()));
+    wait::until_some("the right epoch", || (lock_epoch(&storage.lock()) == "2").then_some(()));
     drop(new);
 }
 
 #[test]
-fn of_many_at_once_the_newest_is_left() {
+fn only_the_newest_of_many_concurrent_guards_survives() {
     let storage = Storage::new();
     let mut all: Vec<Process> = (1..=12).map(|n| storage.run(n * 5 % 13, &["sleep", "1000"])).collect();
     wait::until_some("one that is left", || {
@@ -430,24 +430,24 @@ fn of_many_at_once_the_newest_is_left() {
             .iter_mut()
             .filter_map(|p| p.child.try_wait().expect("it is ours").is_none().then_some(()))
             .count();
-        (left == 1 && holds(&storage.lock()) == "12").then_some(())
+        (left == 1 && lock_epoch(&storage.lock()) == "12").then_some(())
     });
     let files = fs::read_dir(storage.dir.path()).expect("it is there").count();
     assert_eq!(files, 1, "nothing but the lock is left");
 }
 
 #[test]
-fn the_command_is_what_it_would_be_without_the_lock() {
+fn exit_codes_and_signals_pass_through_the_lock_guard() {
     let storage = Storage::new();
-    assert_eq!(storage.run(1, &["sh", "-c", "exit 7"]).end().0, Some(7));
-    assert_eq!(storage.run(1, &["sh", "-c", "kill -KILL $$"]).end().0, Some(137));
+    assert_eq!(storage.run(1, &["sh", "-c", "exit 7"]).wait_for_exit().0, Some(7));
+    assert_eq!(storage.run(1, &["sh", "-c", "kill -KILL $$"]).wait_for_exit().0, Some(137));
     let mark = storage.dir.path().join("mark");
     let text = format!("trap 'exit 3' TERM; touch {}; while :; do sleep 0.01; done", mark.display());
     let mut told = storage.run(1, &["sh", "-c", &text]);
     wait::until_some("a command that listens", || mark.exists().then_some(()));
     // SAFETY: this only signals a child of the test.
     unsafe { libc::kill(told.child.id() as i32, libc::SIGTERM) };
-    assert_eq!(told.end().0, Some(3));
-    let (code, output) = storage.run(1, &["/no/such/program"]).end();
+    assert_eq!(told.wait_for_exit().0, Some(3));
+    let (code, output) = storage.run(1, &["/no/such/program"]).wait_for_exit();
     assert_eq!((code, output.contains("cannot run /no/such/program")), (Some(1), true), "{output}");
 }

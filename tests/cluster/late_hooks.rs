@@ -42,7 +42,7 @@ fn hooks_run_once_behind_the_gate_before_the_group_starts_again() {
         bed.run(&["g.toml"]);
         bed.wait("the third start", |bed| bed.read("log").lines().count() == 7);
         wait_until_on(&bed, "n0");
-        bed.ask(&["stop", "g"]);
+        bed.client_ok(&["stop", "g"]);
         bed.wait("the hooks of a normal stop", |bed| bed.read("log").lines().count() == 9);
 
         let log = bed.read("log");

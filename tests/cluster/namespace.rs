@@ -17,7 +17,7 @@ pub fn in_a_network(test: fn(&Etcd)) {
             ip(command);
         }
         ip("addr add 10.9.0.1/24 dev v0");
-        test(&Etcd::of(1));
+        test(&Etcd::with_members(1));
     });
     if let Err(panic) = thread.join() {
         std::panic::resume_unwind(panic);

@@ -50,11 +50,11 @@ fn after_ifdown_and_ifup_the_host_has_its_address_and_routes() {
         assert_host_is_intact();
 
         // A pause has no lease renewals, but a missing address must still be restored.
-        bed.ask(&["cluster", "pause", "--for", "1h"]);
+        bed.client_ok(&["cluster", "pause", "--for", "1h"]);
         ip("addr del 10.9.0.50/24 dev v0");
         wait::until("the virtual address", is_secondary);
 
-        bed.ask(&["stop", "g"]);
+        bed.client_ok(&["stop", "g"]);
         wait::until("the virtual address to go", || !has_address("10.9.0.50"));
         assert_host_is_intact();
         assert!(ip("route").contains("default via 10.9.0.254"));
@@ -71,7 +71,7 @@ fn a_host_address_that_comes_later_becomes_the_primary() {
         ip("addr add 10.9.0.1/24 dev v0");
         ip("route add default via 10.9.0.254");
         wait::until("the virtual address to step back", is_secondary);
-        bed.ask(&["stop", "g"]);
+        bed.client_ok(&["stop", "g"]);
         wait::until("the virtual address to go", || !has_address("10.9.0.50"));
         assert_host_is_intact();
         assert!(ip("route").contains("default via 10.9.0.254"));

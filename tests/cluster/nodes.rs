@@ -11,8 +11,8 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::sites::examples::whole;
-use crate::support::bed::{Bed, free_port, kill, lives, write_program};
+use crate::sites::examples::is_full_size;
+use crate::support::bed::{Bed, free_port, is_alive, kill, write_program};
 use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 
@@ -36,7 +36,7 @@ command = "sleep 1000"
 "#;
 
 /// Returns the group with the `fast` timing profile, for measuring takeovers.
-fn fast() -> String {
+fn fast_group() -> String {
     GROUP.replace("{ beat = \"2s\", hold = \"15s\", wait = \"18s\" }", "\"fast\"")
 }
 
@@ -45,25 +45,26 @@ struct Nodes {
     nodes: Vec<Bed>,
     shared: tempfile::TempDir,
     tree: String,
-    failing: bool,
+    panic_on_request: bool,
 }
 
 impl Nodes {
     /// Starts `count` nodes and waits until they have joined and the first one runs the group.
-    fn of(count: usize) -> Nodes {
-        Nodes::with(count, GROUP)
+    fn start(count: usize) -> Nodes {
+        Nodes::with_tree(count, GROUP)
     }
 
-    fn with(count: usize, tree: &str) -> Nodes {
-        Nodes::made(count, tree, false)
+    fn with_tree(count: usize, tree: &str) -> Nodes {
+        Nodes::build(count, tree, false)
     }
 
-    fn made(count: usize, tree: &str, failing: bool) -> Nodes {
+    fn build(count: usize, tree: &str, panic_on_request: bool) -> Nodes {
         let shared = tempfile::tempdir().expect("a temporary directory can be made");
         let tree = tree.replace("${OUT}", &shared.path().join("out").display().to_string());
         let tree = tree.replace("${DIR}", &shared.path().display().to_string());
         let sendmail = program(shared.path(), "sendmail", "cat >>$dir/mails");
-        let mut nodes = Nodes { etcd: Etcd::of(1), nodes: Vec::new(), shared, tree, failing };
+        let mut nodes =
+            Nodes { etcd: Etcd::with_members(1), nodes: Vec::new(), shared, tree, panic_on_request };
         for at in 0..count {
             let mut bed = Bed::new();
             let url = nodes.etcd.url(0);
@@ -83,14 +84,14 @@ impl Nodes {
 
     fn run(&mut self, at: usize) {
         // With this setting, any cluster request makes the daemon's cluster task panic.
-        if self.failing {
-            self.nodes[at].fail_at("cluster");
+        if self.panic_on_request {
+            self.nodes[at].panic_at("cluster");
         }
         self.nodes[at].run(&["g.toml"]);
     }
 
     fn wait_until_joined(&self, at: usize) {
-        self.nodes[at].wait("the node to join", |bed| !facts(bed, "cluster_joined").is_empty());
+        self.nodes[at].wait("the node to join", |bed| !events_of_kind(bed, "cluster_joined").is_empty());
         if at > 0 {
             let is_it = |node: &Value| node["name"] == format!("n{at}") && node["state"] == "alive";
             self.nodes[0].wait("the first one to know it", |bed| {
@@ -112,7 +113,7 @@ impl Nodes {
     }
 
     /// Returns the node and fencing token of each start of the first service, in order.
-    fn lives(&self) -> Vec<(String, u64)> {
+    fn starts(&self) -> Vec<(String, u64)> {
         let text = fs::read_to_string(self.shared.path().join("out")).unwrap_or_default();
         let line = |line: &str| {
             let words: Vec<&str> = line.split(' ').collect();
@@ -125,11 +126,11 @@ impl Nodes {
 
     /// Waits until the service has started on exactly these nodes in this order, and checks that the token
     /// increased with each new owner.
-    fn wait_for_words(&self, nodes: &[&str]) {
-        let names = || self.lives().into_iter().map(|(node, _)| node).collect::<Vec<_>>();
+    fn wait_for_starts(&self, nodes: &[&str]) {
+        let names = || self.starts().into_iter().map(|(node, _)| node).collect::<Vec<_>>();
         self.nodes[0].wait("the words of the service", |_| names().len() >= nodes.len());
         assert_eq!(names(), nodes);
-        let lives = self.lives();
+        let lives = self.starts();
         let rises = |pair: &[(String, u64)]| pair[0].0 == pair[1].0 || pair[0].1 < pair[1].1;
         assert!(lives.windows(2).all(rises), "{lives:?}");
     }
@@ -142,7 +143,7 @@ fn program(dir: &Path, name: &str, text: &str) -> String {
     file.display().to_string()
 }
 
-fn facts(bed: &Bed, kind: &str) -> Vec<Value> {
+fn events_of_kind(bed: &Bed, kind: &str) -> Vec<Value> {
     let output = bed.client(&["events", "--json"]);
     let text = String::from_utf8_lossy(&output.stdout);
     let all: Vec<Value> = serde_json::from_str(&text)
@@ -162,7 +163,7 @@ fn pid(bed: &Bed, path: &str) -> Option<i32> {
 
 /// Returns whether the whole group is up on this node and the cluster task knows it.
 fn is_active(bed: &Bed) -> bool {
-    let last = |kind| facts(bed, kind).last().and_then(|fact| fact["seq"].as_u64()).unwrap_or(0);
+    let last = |kind| events_of_kind(bed, kind).last().and_then(|fact| fact["seq"].as_u64()).unwrap_or(0);
     let told = last("group_active");
     pid(bed, "g/a").is_some()
         && pid(bed, "g/b").is_some()
@@ -170,7 +171,7 @@ fn is_active(bed: &Bed) -> bool {
         && told > last("term_over")
 }
 
-fn is_away(bed: &Bed) -> bool {
+fn runs_nothing(bed: &Bed) -> bool {
     pid(bed, "g/a").is_none() && pid(bed, "g/b").is_none()
 }
 
@@ -183,61 +184,61 @@ fn pids(bed: &Bed) -> [i32; 2] {
 }
 
 #[test]
-fn a_group_runs_on_one_node_and_its_death_brings_it_up_on_another() {
-    if whole() {
+fn a_group_runs_on_one_node_and_fails_over_when_it_dies() {
+    if is_full_size() {
         let more: String =
             (0..3).map(|n| format!("[[child]]\nid = \"c{n}\"\ncommand = \"sleep 1000\"\n")).collect();
-        let mut nodes = Nodes::with(2, &format!("{}{more}", fast()));
+        let mut nodes = Nodes::with_tree(2, &format!("{}{more}", fast_group()));
         nodes.kill(0);
         let begin = Instant::now();
         nodes.wait_until_up(1);
         println!("host lost: five services up elsewhere after {:.1} s", begin.elapsed().as_secs_f64());
     }
-    let mut nodes = Nodes::with(2, &if whole() { fast() } else { GROUP.to_owned() });
-    nodes.wait_for_words(&["n0"]);
-    assert!(is_away(&nodes.nodes[1]));
+    let mut nodes = Nodes::with_tree(2, &if is_full_size() { fast_group() } else { GROUP.to_owned() });
+    nodes.wait_for_starts(&["n0"]);
+    assert!(runs_nothing(&nodes.nodes[1]));
     let old = pids(&nodes.nodes[0]);
     nodes.kill(0);
     let begin = Instant::now();
     nodes.wait_until_up(1);
     println!("host lost: two services up elsewhere after {:.1} s", begin.elapsed().as_secs_f64());
-    assert!(!old.iter().any(|pid| lives(*pid)), "services of a failover group die with their keeper");
-    nodes.wait_for_words(&["n0", "n1"]);
+    assert!(!old.iter().any(|pid| is_alive(*pid)), "services of a failover group die with their keeper");
+    nodes.wait_for_starts(&["n0", "n1"]);
     nodes.run(0);
-    nodes.nodes[0].wait("the node to be back", |bed| facts(bed, "cluster_joined").len() >= 2);
-    assert!(is_away(&nodes.nodes[0]), "it does not go back by itself");
+    nodes.nodes[0].wait("the node to be back", |bed| events_of_kind(bed, "cluster_joined").len() >= 2);
+    assert!(runs_nothing(&nodes.nodes[0]), "it does not go back by itself");
 
     // `why` presents the group's past on this node as history, not as its current state.
-    let why = nodes.nodes[0].ask(&["why", "g/a"]);
+    let why = nodes.nodes[0].client_ok(&["why", "g/a"]);
     let (now, before) = why.split_once("Earlier on this node:\n\n").expect(&why);
     assert!(now.starts_with("g: on n1 for ") && now.contains("woodward cluster why g"), "{why}");
     assert!(before.starts_with("g/a "), "{why}");
-    assert!(nodes.nodes[1].ask(&["why", "g/a"]).starts_with("g/a "), "it is here");
+    assert!(nodes.nodes[1].client_ok(&["why", "g/a"]).starts_with("g/a "), "it is here");
 }
 
 #[test]
-fn a_dead_node_is_fenced_before_its_group_goes_on_and_people_are_told() {
+fn a_dead_node_is_fenced_before_failover_and_alerts_are_sent() {
     let fencing = r#"[failover.fencing]
 command = "${DIR}/agent"
 options_file = "${DIR}/options"
 policy = "required"
 within = "1m"
 [[child]]"#;
-    let mut nodes = Nodes::with(2, &GROUP.replacen("[[child]]", fencing, 1));
+    let mut nodes = Nodes::with_tree(2, &GROUP.replacen("[[child]]", fencing, 1));
     let dir = nodes.shared.path().to_owned();
     // The power controller does not respond until the file `mended` exists.
     let agent = "options=$(cat)\n[ -e $dir/mended ] || { echo no route with s3cret >&2; exit 1; }\n\
                  echo \"$options\" >>$dir/asked\ncase \"$options\" in *action=status*) exit 2;; esac";
     program(&dir, "agent", agent);
     fs::write(dir.join("options"), "passwd=s3cret\nplug={node}-ipmi\n").expect("options can be written");
-    nodes.wait_for_words(&["n0"]);
+    nodes.wait_for_starts(&["n0"]);
     nodes.kill(0);
     let told = |what: &str| fs::read_to_string(dir.join("mails")).unwrap_or_default().contains(what);
     nodes.nodes[1].wait("the first mail", |_| told("Subject: [woodward woodward] n0 cannot be fenced\n"));
-    assert!(is_away(&nodes.nodes[1]), "it runs though its node was not fenced");
+    assert!(runs_nothing(&nodes.nodes[1]), "it runs though its node was not fenced");
     fs::write(dir.join("mended"), "").expect("it can be mended");
     nodes.wait_until_up(1);
-    nodes.wait_for_words(&["n0", "n1"]);
+    nodes.wait_for_starts(&["n0", "n1"]);
     nodes.nodes[1].wait("the second mail", |_| {
         told("Subject: [woodward woodward] g moves from n0 to n1\n") && told("and it was fenced\n")
     });
@@ -252,19 +253,19 @@ within = "1m"
 }
 
 #[test]
-fn a_group_that_gives_up_is_moved_at_once_and_so_is_one_that_a_person_moves() {
+fn a_group_moves_when_it_gives_up_or_on_request() {
     let hook = "sh -c '[ -e ${DIR}/room ] || { echo no room; exit 1; }; echo >>${DIR}/snapshots'";
-    let nodes = Nodes::with(3, &format!("before_move = \"{hook}\"\n{GROUP}"));
+    let nodes = Nodes::with_tree(3, &format!("before_move = \"{hook}\"\n{GROUP}"));
     for words in [&["n0"][..], &["n0", "n0"]] {
-        nodes.wait_for_words(words);
-        nodes.nodes[0].wait("its process", |bed| pid(bed, "g/a").is_some_and(lives));
+        nodes.wait_for_starts(words);
+        nodes.nodes[0].wait("its process", |bed| pid(bed, "g/a").is_some_and(is_alive));
         kill(pid(&nodes.nodes[0], "g/a").expect("it runs"), libc::SIGKILL);
     }
     nodes.wait_until_up(1);
-    let given = facts(&nodes.nodes[1], "group_given");
+    let given = events_of_kind(&nodes.nodes[1], "group_given");
     let text = given.last().expect("it was given")["text"].to_string();
     assert!(text.contains("it gave up: a: killed by SIGKILL, 2 times in 10m"), "{text}");
-    assert!(is_away(&nodes.nodes[0]));
+    assert!(runs_nothing(&nodes.nodes[0]));
     nodes.nodes[0].wait("it to be known to be there", |bed| {
         let sheet = bed.client(&["cluster", "status", "--json"]).stdout;
         let sheet: Value = serde_json::from_slice(&sheet).unwrap_or_default();
@@ -272,49 +273,49 @@ fn a_group_that_gives_up_is_moved_at_once_and_so_is_one_that_a_person_moves() {
     });
     let stays = nodes.nodes[0].client(&["cluster", "move", "g", "n2"]);
     assert_eq!(stays.status.code(), Some(1), "{stays:?}");
-    nodes.nodes[1].wait("the refusal", |bed| !facts(bed, "move_refused").is_empty());
-    let refused = facts(&nodes.nodes[1], "move_refused");
+    nodes.nodes[1].wait("the refusal", |bed| !events_of_kind(bed, "move_refused").is_empty());
+    let refused = events_of_kind(&nodes.nodes[1], "move_refused");
     let text = refused.last().expect("that is told")["text"].to_string();
     assert!(text.contains("before_move") && text.contains("exit 1: no room"), "{text}");
     fs::write(nodes.shared.path().join("room"), "").expect("there is room now");
-    nodes.nodes[0].ask(&["cluster", "move", "g", "n2"]);
+    nodes.nodes[0].client_ok(&["cluster", "move", "g", "n2"]);
     nodes.wait_until_up(2);
-    assert!(is_away(&nodes.nodes[1]));
-    nodes.nodes[2].ask(&["cluster", "drain", "n2"]);
+    assert!(runs_nothing(&nodes.nodes[1]));
+    nodes.nodes[2].client_ok(&["cluster", "drain", "n2"]);
     nodes.wait_until_up(1);
-    assert!(is_away(&nodes.nodes[2]));
-    nodes.wait_for_words(&["n0", "n0", "n1", "n2", "n1"]);
+    assert!(runs_nothing(&nodes.nodes[2]));
+    nodes.wait_for_starts(&["n0", "n0", "n1", "n2", "n1"]);
     let snapshots = fs::read_to_string(nodes.shared.path().join("snapshots")).expect("snapshots");
     assert_eq!(snapshots.lines().count(), 2, "one before the move, one before the drain");
 }
 
 #[test]
-fn a_node_that_is_stopped_leaves_in_order_and_its_groups_go_on_elsewhere() {
-    let mut nodes = Nodes::of(2);
-    let keeper = nodes.nodes[0].daemon();
+fn a_stopped_node_leaves_cleanly_and_hands_over_its_groups() {
+    let mut nodes = Nodes::start(2);
+    let keeper = nodes.nodes[0].keeper_pid();
     kill(keeper, libc::SIGTERM);
     nodes.wait_until_up(1);
-    let end = nodes.nodes[0].wait_for_the_end();
+    let end = nodes.nodes[0].wait_for_exit();
     assert!(end.success(), "{end}");
-    nodes.wait_for_words(&["n0", "n1"]);
-    let given = facts(&nodes.nodes[1], "group_given");
+    nodes.wait_for_starts(&["n0", "n1"]);
+    let given = events_of_kind(&nodes.nodes[1], "group_given");
     assert!(
         given.last().expect("it was given")["text"].to_string().contains("its node was shut down cleanly")
     );
-    assert!(facts(&nodes.nodes[1], "node_dead").is_empty(), "nobody had to find it dead");
+    assert!(events_of_kind(&nodes.nodes[1], "node_dead").is_empty(), "nobody had to find it dead");
     // The last node has no other node to hand the group to.
-    kill(nodes.nodes[1].daemon(), libc::SIGTERM);
-    assert!(nodes.nodes[1].wait_for_the_end().success());
+    kill(nodes.nodes[1].keeper_pid(), libc::SIGTERM);
+    assert!(nodes.nodes[1].wait_for_exit().success());
 }
 
 #[test]
-fn a_daemon_that_is_killed_is_followed_by_one_that_goes_on_with_the_same_processes() {
-    let nodes = Nodes::with(2, GROUP);
+fn a_killed_daemon_is_replaced_without_restarting_the_group() {
+    let nodes = Nodes::with_tree(2, GROUP);
     let before = pids(&nodes.nodes[0]);
     for n in 2..4 {
         let old = daemon_of(&nodes.nodes[0]);
         kill(old, libc::SIGKILL);
-        nodes.nodes[0].wait("the next daemon", |bed| facts(bed, "daemon_started").len() == n);
+        nodes.nodes[0].wait("the next daemon", |bed| events_of_kind(bed, "daemon_started").len() == n);
     }
     nodes.nodes[0]
         .wait("the same processes", |bed| ["g/a", "g/b"].iter().all(|path| pid(bed, path).is_some()));
@@ -322,51 +323,51 @@ fn a_daemon_that_is_killed_is_followed_by_one_that_goes_on_with_the_same_process
     // Unless the new daemon sends heartbeats, the lease expires during this wait.
     crate::support::wait::outlast_lease(GROUP);
     assert_eq!(pids(&nodes.nodes[0]), before);
-    nodes.wait_for_words(&["n0"]);
-    assert!(facts(&nodes.nodes[1], "node_dead").is_empty());
-    assert!(facts(&nodes.nodes[0], "restart").is_empty());
+    nodes.wait_for_starts(&["n0"]);
+    assert!(events_of_kind(&nodes.nodes[1], "node_dead").is_empty());
+    assert!(events_of_kind(&nodes.nodes[0], "restart").is_empty());
 }
 
 #[cfg(debug_assertions)]
 #[test]
-fn a_cluster_task_that_panics_ends_its_daemon_and_the_next_one_goes_on() {
-    let nodes = Nodes::made(1, GROUP, true);
+fn a_panic_in_the_cluster_task_restarts_only_the_daemon() {
+    let nodes = Nodes::build(1, GROUP, true);
     let before = pids(&nodes.nodes[0]);
     nodes.nodes[0].client(&["cluster", "drain", "n0"]);
-    nodes.nodes[0].wait("the next daemon", |bed| facts(bed, "daemon_started").len() == 2);
+    nodes.nodes[0].wait("the next daemon", |bed| events_of_kind(bed, "daemon_started").len() == 2);
     nodes.nodes[0]
         .wait("the same processes", |bed| ["g/a", "g/b"].iter().all(|path| pid(bed, path).is_some()));
     assert_eq!(pids(&nodes.nodes[0]), before);
-    assert!(facts(&nodes.nodes[0], "term_over").is_empty());
+    assert!(events_of_kind(&nodes.nodes[0], "term_over").is_empty());
 }
 
 #[test]
-fn a_node_that_is_stopped_while_the_store_is_away_ends_all_the_same() {
-    let mut nodes = Nodes::of(1);
+fn a_node_can_be_stopped_during_an_etcd_outage() {
+    let mut nodes = Nodes::start(1);
     let before = pids(&nodes.nodes[0]);
     nodes.etcd.freeze(0);
-    kill(nodes.nodes[0].daemon(), libc::SIGTERM);
-    assert!(nodes.nodes[0].wait_for_the_end().success());
-    assert!(!before.iter().any(|pid| lives(*pid)));
+    kill(nodes.nodes[0].keeper_pid(), libc::SIGTERM);
+    assert!(nodes.nodes[0].wait_for_exit().success());
+    assert!(!before.iter().any(|pid| is_alive(*pid)));
 }
 
 #[test]
-fn without_a_store_everything_of_a_group_ends_at_the_deadline_and_comes_back_with_it() {
-    let nodes = Nodes::of(1);
+fn an_etcd_outage_stops_the_group_until_etcd_is_back() {
+    let nodes = Nodes::start(1);
     let before = pids(&nodes.nodes[0]);
     nodes.etcd.freeze(0);
     nodes.nodes[0]
-        .wait("the end of its right to run", |bed| is_away(bed) && !before.iter().any(|p| lives(*p)));
+        .wait("the end of its right to run", |bed| runs_nothing(bed) && !before.iter().any(|p| is_alive(*p)));
     let node = &nodes.nodes[0];
     assert_eq!(
-        (facts(node, "restart").len(), facts(node, "limit_exceeded").len()),
+        (events_of_kind(node, "restart").len(), events_of_kind(node, "limit_exceeded").len()),
         (0, 0),
         "no storm of restarts"
     );
     nodes.etcd.thaw(0);
-    nodes.nodes[0].wait("the group again", |bed| facts(bed, "group_active").len() >= 2);
-    nodes.nodes[0].wait("its words", |_| nodes.lives().len() >= 2);
-    let lives = nodes.lives();
+    nodes.nodes[0].wait("the group again", |bed| events_of_kind(bed, "group_active").len() >= 2);
+    nodes.nodes[0].wait("its words", |_| nodes.starts().len() >= 2);
+    let lives = nodes.starts();
     assert!(
         lives.windows(2).all(|lives| lives[0].1 < lives[1].1),
         "another life has another token: {lives:?}"
@@ -395,23 +396,23 @@ fn refusing_store() -> (u16, Arc<AtomicUsize>) {
 }
 
 #[test]
-fn a_store_that_refuses_is_told_once_however_long_it_does() {
+fn a_persistent_refusal_by_etcd_is_logged_once() {
     let (port, asked) = refusing_store();
     let mut node = Bed::new();
     node.settings(&format!("node = \"n0\"\netcd = [\"http://127.0.0.1:{port}\"]\n"));
-    node.write("g.toml", &fast().replace("${OUT}", "/dev/null"));
+    node.write("g.toml", &fast_group().replace("${OUT}", "/dev/null"));
     node.run(&["g.toml"]);
     node.wait("the store to be asked again and again", |_| asked.load(Ordering::Relaxed) >= 24);
-    let refused = facts(&node, "store_refused");
+    let refused = events_of_kind(&node, "store_refused");
     assert_eq!(refused.len(), 1, "{refused:?}");
 }
 
 #[test]
-fn a_node_that_runs_nothing_is_shut_down_though_its_store_is_away() {
+fn a_node_that_never_reached_etcd_can_be_shut_down() {
     let mut node = Bed::new();
     let port = free_port();
     node.settings(&format!("node = \"n0\"\netcd = [\"http://127.0.0.1:{port}\"]\n"));
-    node.write("g.toml", &fast().replace("${OUT}", "/dev/null"));
+    node.write("g.toml", &fast_group().replace("${OUT}", "/dev/null"));
     node.run(&["g.toml"]);
     node.wait("a word about its tree", |node| {
         let status = node.client(&["status"]);
@@ -425,52 +426,52 @@ fn a_node_that_runs_nothing_is_shut_down_though_its_store_is_away() {
     );
     let ended = node.client(&["shutdown"]);
     assert!(ended.status.success(), "{ended:?}");
-    assert!(node.wait_for_the_end().success());
+    assert!(node.wait_for_exit().success());
 }
 
 #[test]
-fn a_frozen_daemon_loses_its_groups_at_the_deadline_and_joins_anew() {
-    let nodes = Nodes::of(2);
+fn a_frozen_daemon_loses_its_groups_at_the_deadline_and_rejoins() {
+    let nodes = Nodes::start(2);
     let before = pids(&nodes.nodes[0]);
     let daemon = daemon_of(&nodes.nodes[0]);
     kill(daemon, libc::SIGSTOP);
     nodes.wait_until_up(1);
-    assert!(!before.iter().any(|pid| lives(*pid)));
+    assert!(!before.iter().any(|pid| is_alive(*pid)));
     kill(daemon, libc::SIGCONT);
-    nodes.nodes[0].wait("the node to join anew", |bed| facts(bed, "cluster_joined").len() >= 2);
-    assert!(is_away(&nodes.nodes[0]));
+    nodes.nodes[0].wait("the node to join anew", |bed| events_of_kind(bed, "cluster_joined").len() >= 2);
+    assert!(runs_nothing(&nodes.nodes[0]));
     let node = &nodes.nodes[0];
-    assert_eq!((facts(node, "restart").len(), facts(node, "limit_exceeded").len()), (0, 0));
-    nodes.wait_for_words(&["n0", "n1"]);
+    assert_eq!((events_of_kind(node, "restart").len(), events_of_kind(node, "limit_exceeded").len()), (0, 0));
+    nodes.wait_for_starts(&["n0", "n1"]);
 }
 
 #[test]
-fn a_person_stops_a_group_everywhere_and_starts_it_again() {
-    let nodes = Nodes::of(2);
-    nodes.nodes[0].ask(&["stop", "g"]);
-    nodes.nodes[0].wait("its end", is_away);
-    nodes.nodes[0].wait("the cluster to know", |bed| facts(bed, "group_down").len() == 1);
-    assert!(is_away(&nodes.nodes[1]));
+fn an_operator_stops_a_group_clusterwide_and_starts_it_again() {
+    let nodes = Nodes::start(2);
+    nodes.nodes[0].client_ok(&["stop", "g"]);
+    nodes.nodes[0].wait("its end", runs_nothing);
+    nodes.nodes[0].wait("the cluster to know", |bed| events_of_kind(bed, "group_down").len() == 1);
+    assert!(runs_nothing(&nodes.nodes[1]));
     nodes.nodes[1].wait("the other node to know", |bed| {
         let sheet = bed.client(&["cluster", "status", "--json"]).stdout;
         serde_json::from_slice::<Value>(&sheet).is_ok_and(|sheet| sheet["groups"][0]["node"].is_null())
     });
-    nodes.nodes[1].ask(&["cluster", "start", "g"]);
-    nodes.nodes[0].wait("it to run somewhere", |_| nodes.lives().len() == 2);
+    nodes.nodes[1].client_ok(&["cluster", "start", "g"]);
+    nodes.nodes[0].wait("it to run somewhere", |_| nodes.starts().len() == 2);
 }
 
 #[test]
-fn another_plan_of_a_group_is_applied_where_it_runs_and_where_it_does_not() {
-    let nodes = Nodes::of(2);
+fn an_apply_takes_effect_on_active_and_standby_nodes() {
+    let nodes = Nodes::start(2);
     let before = pids(&nodes.nodes[0]);
     let other = nodes.tree.replace("command = \"sleep 1000\"", "command = \"sleep 2000\"");
     for node in &nodes.nodes {
         let file: PathBuf = node.write("g.toml", &other);
-        node.ask(&["apply", &file.display().to_string()]);
+        node.client_ok(&["apply", &file.display().to_string()]);
     }
     nodes.nodes[0].wait("the other process", |bed| pid(bed, "g/b").is_some_and(|pid| pid != before[1]));
     assert_eq!(pid(&nodes.nodes[0], "g/a"), Some(before[0]));
-    nodes.nodes[0].ask(&["cluster", "move", "g", "n1"]);
+    nodes.nodes[0].client_ok(&["cluster", "move", "g", "n1"]);
     nodes.wait_until_up(1);
     nodes.nodes[1].wait("the other command", |bed| {
         let line = fs::read_to_string(format!("/proc/{}/cmdline", pids(bed)[1])).unwrap_or_default();
@@ -479,20 +480,16 @@ fn another_plan_of_a_group_is_applied_where_it_runs_and_where_it_does_not() {
 }
 
 #[test]
-fn a_tree_with_failover_is_refused_where_it_cannot_take_part() {
+fn a_failover_tree_is_refused_without_etcd_or_with_at() {
     let check = |settings: &str, args: &[&str], wanted: &str| {
         let mut bed = Bed::new();
         bed.settings(settings);
         bed.write("g.toml", &GROUP.replace("${OUT}", "/dev/null"));
         bed.run(args);
-        assert_eq!(bed.wait_for_the_end().code(), Some(78), "{}", bed.output());
+        assert_eq!(bed.wait_for_exit().code(), Some(78), "{}", bed.output());
         assert!(bed.output().contains(wanted), "{}", bed.output());
     };
     check("", &["g.toml"], "cannot run g: it has [failover], but the `etcd` setting is empty");
     let etcd = "etcd = [\"http://127.0.0.1:1\"]\n";
-    check(
-        etcd,
-        &["g.toml", "--at", "g"],
-        "cannot run g: it has [failover], so it can only run as a whole",
-    );
+    check(etcd, &["g.toml", "--at", "g"], "cannot run g: it has [failover], so it can only run as a whole");
 }

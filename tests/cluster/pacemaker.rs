@@ -39,7 +39,7 @@ fn agent(directory: &Path, action: &str) -> Command {
 }
 
 #[test]
-fn what_pacemaker_is_told_is_committed_and_passes_its_verifier() {
+fn the_generated_configuration_matches_the_committed_one_and_passes_crm_verify() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     for tree in ["supervisors/acs.toml", "supervisors/minimal.toml", "examples/failover/observatory.toml"] {
         let name = PathBuf::from(tree);
@@ -88,7 +88,7 @@ echo "$@" | sed 's/^-f [^ ]* //' >>"$CIB.told"
 "#;
 
 #[test]
-fn the_script_for_pcs_makes_what_there_is_not_and_changes_what_there_is() {
+fn the_pcs_script_creates_missing_resources_and_updates_existing_ones() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let place = |name: &str| directory.path().join(name);
     write_program(&place("pcs"), PCS);
@@ -132,7 +132,7 @@ fn the_script_for_pcs_makes_what_there_is_not_and_changes_what_there_is() {
 }
 
 #[test]
-fn the_fencing_token_rises_in_pacemakers_register_and_without_that_nothing_starts() {
+fn a_start_increases_the_fencing_token_and_fails_without_one() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let place = |name: &str| directory.path().join(name);
     let tree = "id = \"t\"\n[[child]]\nid = \"a\"\nready = { file = \"OUT\" }\n\
@@ -164,7 +164,7 @@ fn the_fencing_token_rises_in_pacemakers_register_and_without_that_nothing_start
 }
 
 #[test]
-fn a_start_that_fails_says_why_itself() {
+fn a_failed_start_reports_its_own_reason() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let place = |name: &str| directory.path().join(name);
     let tree = "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"sh -c 'exit 3'\"\nready = { notify = true }\n";
@@ -185,7 +185,7 @@ fn a_start_that_fails_says_why_itself() {
 }
 
 #[test]
-fn a_tree_that_gives_up_is_told_by_the_monitor_that_watches_it_or_else_from_outside() {
+fn giving_up_is_reported_by_the_monitor_or_else_by_crm_resource() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let place = |name: &str| directory.path().join(name);
     let (up, bad) = (place("up").display().to_string(), place("bad").display().to_string());
@@ -239,7 +239,7 @@ fn a_tree_that_gives_up_is_told_by_the_monitor_that_watches_it_or_else_from_outs
 }
 
 #[test]
-fn what_has_ended_is_told_with_its_reason_however_long_its_host_takes_to_say_it() {
+fn the_exit_reason_is_reported_even_if_the_host_process_is_slow() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let place = |name: &str| directory.path().join(name);
     let tree = "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\nready = { file = \"DIR/up\" }\n\
@@ -308,7 +308,7 @@ fn what_has_ended_is_told_with_its_reason_however_long_its_host_takes_to_say_it(
 }
 
 #[test]
-fn the_resource_agent_passes_the_tester_of_agents() {
+fn the_resource_agent_passes_ocf_tester() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let place = |name: &str| directory.path().join(name);
     let program = program().canonicalize().expect("the program is built");
@@ -329,7 +329,7 @@ fn the_resource_agent_passes_the_tester_of_agents() {
 }
 
 #[test]
-fn the_agent_tells_what_gave_up_from_what_does_not_run() {
+fn the_agent_distinguishes_giving_up_from_not_running() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let place = |name: &str| directory.path().join(name);
     let tree = "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\nready = { file = \"up\" }\n\

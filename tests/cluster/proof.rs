@@ -3,27 +3,27 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::bed::{HOSTS, Judged, now};
+use super::bed::{HOSTS, Verdict, now};
 use super::fault::{Fault, Outcome};
-use super::site::{Rhythm, Site};
+use super::site::{Profile, Site};
 use crate::support::random::Random;
 
 /// Which writes the witness's verdict is checked for.
 #[derive(Clone, Copy, PartialEq)]
-enum Ways {
+enum Scope {
     /// No two hosts were active at once and no write had an old token, either over the network or locally.
     /// Local writes in the instant of waking from a freeze are exempt.
-    Both,
+    NetworkAndLocal,
     /// The same check, but only for writes over the network.
     Network,
 }
 
 /// Asserts that the witness has seen no violation since `since`, and returns its verdicts.
-fn check(site: &Site, since: f64, ways: Ways, what: &str) -> Vec<Judged> {
+fn assert_no_overlap(site: &Site, since: f64, ways: Scope, what: &str) -> Vec<Verdict> {
     let judged = site.bed.verdict(since);
     for found in &judged {
         let over_the_network = !found.group.ends_with("/local");
-        if !over_the_network && ways == Ways::Network {
+        if !over_the_network && ways == Scope::Network {
             continue;
         }
         let wrong = found.overlaps + found.stale + if over_the_network { found.waking } else { 0 };
@@ -34,23 +34,23 @@ fn check(site: &Site, since: f64, ways: Ways, what: &str) -> Vec<Judged> {
 
 /// Returns the scope of the check for a fault. With the keeper stopped and the daemon dead, no process can
 /// kill the group, so the kernel only blocks its network traffic.
-fn ways(fault: &Fault) -> Ways {
-    if *fault == Fault::KeeperStoppedDaemonKilled { Ways::Network } else { Ways::Both }
+fn scope_for(fault: &Fault) -> Scope {
+    if *fault == Fault::KeeperStoppedDaemonKilled { Scope::Network } else { Scope::NetworkAndLocal }
 }
 
 /// Injects a fault into a healthy cluster, optionally with a second one on another host. Then it heals them
 /// and waits until all groups run again.
-fn suffer(site: &Site, fault: &Fault, group: &str, lasts: Duration, beside: Option<(&Fault, &str)>) {
+fn run_fault(site: &Site, fault: &Fault, group: &str, lasts: Duration, beside: Option<(&Fault, &str)>) {
     let bed = &site.bed;
-    bed.wait("etcd on all hosts", |bed| bed.all_of_etcd());
-    site.wait_for_work();
+    bed.wait("etcd on all hosts", |bed| bed.etcd_is_healthy());
+    site.wait_until_active();
     let h = site.owner(group);
     let beside = beside.filter(|(_, host)| *host != h);
     let before = now();
     println!("{before:.3} {fault:?} of {h}, which has {group}, for {lasts:?}; beside it {beside:?}");
-    fault.inflict(site, &h, group);
+    fault.inject(site, &h, group);
     if let Some((fault, host)) = beside {
-        fault.inflict(site, host, group);
+        fault.inject(site, host, group);
     }
     match fault.outcome() {
         Outcome::Elsewhere if beside.is_none() => {
@@ -69,17 +69,17 @@ fn suffer(site: &Site, fault: &Fault, group: &str, lasts: Duration, beside: Opti
     }
     println!("{:.3} mended", now());
     if let Some((fault, host)) = beside {
-        fault.mend(site, host);
+        fault.heal(site, host);
     }
-    fault.mend(site, &h);
+    fault.heal(site, &h);
     let mended = now();
-    site.wait_for_work();
+    site.wait_until_active();
     println!("{:.3} at work, {:.1} s after", now(), now() - mended);
-    check(site, before, ways(fault), &format!("{fault:?} of {h}, {beside:?}"));
+    assert_no_overlap(site, before, scope_for(fault), &format!("{fault:?} of {h}, {beside:?}"));
 }
 
 /// Asserts that the groups have not moved more often than the faults and their healing explain.
-fn check_moves(judged: &[Judged], faults: usize) {
+fn check_moves(judged: &[Verdict], faults: usize) {
     for found in judged.iter().filter(|found| !found.group.ends_with("/local")) {
         let mut tokens: Vec<u64> = found.spans.iter().map(|span| span.1).collect();
         tokens.dedup();
@@ -104,13 +104,13 @@ fn faults() -> Vec<Fault> {
 }
 
 #[test]
-fn whatever_fails_at_most_one_host_works_and_one_does_again() {
-    let site = Site::up("proof", &["g"], &Rhythm::Fast);
+fn under_each_fault_at_most_one_host_is_active_and_one_recovers() {
+    let site = Site::up("proof", &["g"], &Profile::Fast);
     let (start, faults) = (now(), faults());
     for fault in &faults {
-        suffer(&site, fault, "g", Duration::from_secs(3), None);
+        run_fault(&site, fault, "g", Duration::from_secs(3), None);
     }
-    check_moves(&check(&site, start, Ways::Network, "in all"), faults.len());
+    check_moves(&assert_no_overlap(&site, start, Scope::Network, "in all"), faults.len());
 }
 
 /// Parses a duration like `90s`, `10m` or `1h` into seconds.
@@ -122,31 +122,31 @@ fn seconds(text: &str) -> Option<f64> {
 
 /// `FAILOVER_SEED` sets the seed and `FAILOVER_FOR` the duration, which is 30 s by default.
 #[test]
-fn random_faults_never_make_two_hosts_work_at_once() {
+fn random_faults_never_make_two_hosts_active_at_once() {
     let seed =
         std::env::var("FAILOVER_SEED").map_or(1, |text| text.parse().expect("FAILOVER_SEED is a number"));
     let lasts = std::env::var("FAILOVER_FOR").unwrap_or("30s".to_owned());
     let until =
         now() + seconds(&lasts).unwrap_or_else(|| panic!("FAILOVER_FOR={lasts}: such as 90s, 10m, 1h"));
     let groups = ["a", "b", "c"];
-    let site = Site::up("nemesis", &groups, &Rhythm::Fast);
+    let site = Site::up("nemesis", &groups, &Profile::Fast);
     let (all, start, mut random, mut faults) = (faults(), now(), Random::new(seed), 0);
     println!("seed {seed}");
     while now() < until {
         let (fault, group) = (random.pick(&all), random.pick(&groups));
         let lasts = Duration::from_millis(300 + random.next() % 6000);
-        let (second, host, both) = (random.pick(&Fault::beside()), random.pick(&HOSTS), random.chance(25));
-        suffer(&site, &fault, group, lasts, both.then_some((&second, host)));
+        let (second, host, both) = (random.pick(&Fault::secondary()), random.pick(&HOSTS), random.chance(25));
+        run_fault(&site, &fault, group, lasts, both.then_some((&second, host)));
         sleep(Duration::from_millis(random.next() % 2000));
         faults += 1;
     }
     println!("seed {seed}: {faults} faults");
-    check_moves(&check(&site, start, Ways::Network, "in all"), faults);
+    check_moves(&assert_no_overlap(&site, start, Scope::Network, "in all"), faults);
 }
 
 #[test]
-fn a_daemon_that_comes_back_within_hold_costs_no_process() {
-    let site = Site::up("daemon", &["g"], &Rhythm::Patient);
+fn a_daemon_restart_within_the_lease_kills_no_process() {
+    let site = Site::up("daemon", &["g"], &Profile::LongLease);
     let (h, start) = (site.owner("g"), now());
     let token = || site.bed.wait("work on g", |bed| bed.active("g")).token;
     let (writers, before) = (site.writers(&h, "g"), token());
@@ -161,13 +161,13 @@ fn a_daemon_that_comes_back_within_hold_costs_no_process() {
     assert_eq!(site.writers(&h, "g"), writers, "{}", site.bed.report());
     assert_eq!(site.owner("g"), h);
     assert_eq!(token(), before);
-    check(&site, start, Ways::Both, "daemons killed");
+    assert_no_overlap(&site, start, Scope::NetworkAndLocal, "daemons killed");
 }
 
 /// A forward jump may be an undetected suspend, so it ends the lease. A backward jump has no effect.
 #[test]
-fn a_wall_clock_that_jumps_makes_no_two_hosts_work() {
-    let site = Site::up("clocks", &["g"], &Rhythm::FastOwnClock);
+fn a_wall_clock_jump_never_makes_two_hosts_active() {
+    let site = Site::up("clocks", &["g"], &Profile::FastOwnClock);
     let start = now();
     for offset in ["+3600", "-90", "+0 x1.5"] {
         let (h, before) = (site.owner("g"), now());
@@ -177,5 +177,5 @@ fn a_wall_clock_that_jumps_makes_no_two_hosts_work() {
             bed.active("g").filter(|work| work.at > before + 3.0)
         });
     }
-    check_moves(&check(&site, start, Ways::Both, "clocks that jump"), 3);
+    check_moves(&assert_no_overlap(&site, start, Scope::NetworkAndLocal, "clocks that jump"), 3);
 }

@@ -6,13 +6,13 @@ use super::bed::{Bed, HOSTS};
 use crate::support::bed::{program, repository};
 
 /// The timing profile of a site.
-pub enum Rhythm {
+pub enum Profile {
     /// The `fast` profile.
     Fast,
     /// The `fast` profile, with an adjustable wall clock on each host.
     FastOwnClock,
     /// A lease that is long enough for a daemon to restart on a busy machine.
-    Patient,
+    LongLease,
 }
 
 /// Three hosts that run etcd, woodward and the groups.
@@ -25,21 +25,21 @@ pub struct Site {
 impl Site {
     /// Starts a site and waits until all groups run. Every group may run on all hosts; the first prefers h1,
     /// the second h2, and so on.
-    pub fn up(name: &str, groups: &[&str], rhythm: &Rhythm) -> Site {
+    pub fn up(name: &str, groups: &[&str], rhythm: &Profile) -> Site {
         let bed = Bed::up(name);
         bed.etcd();
         let groups = groups.iter().map(|group| (*group).to_owned()).collect();
-        let site = Site { bed, groups, own_clock: matches!(rhythm, Rhythm::FastOwnClock) };
+        let site = Site { bed, groups, own_clock: matches!(rhythm, Profile::FastOwnClock) };
         for host in HOSTS {
-            site.furnish(host, rhythm);
+            site.write_files(host, rhythm);
             site.start(host);
         }
-        site.wait_for_work();
+        site.wait_until_active();
         site
     }
 
     /// Writes a host's files: the settings, the trees, and the program whose `exec` can be made to hang.
-    fn furnish(&self, host: &str, rhythm: &Rhythm) {
+    fn write_files(&self, host: &str, rhythm: &Profile) {
         let etcd = HOSTS.map(|host| format!("\"http://{host}:2379\"")).join(", ");
         self.bed.write(host, "/etc/woodward/woodward.toml", &format!("etcd = [{etcd}]\n"));
         for (n, group) in self.groups.iter().enumerate() {
@@ -64,13 +64,13 @@ impl Site {
     }
 
     /// Returns whether every group is active on some host.
-    pub fn works(&self) -> bool {
+    pub fn all_active(&self) -> bool {
         self.groups().all(|group| self.bed.active(group).is_some())
     }
 
     /// Waits until every group is active on some host.
-    pub fn wait_for_work(&self) {
-        self.bed.wait("every group to be at work", |_| self.works());
+    pub fn wait_until_active(&self) {
+        self.bed.wait("every group to be at work", |_| self.all_active());
     }
 
     /// Waits until a host is running `group`, and returns that host.
@@ -98,7 +98,7 @@ impl Site {
     }
 
     /// Starts woodward again if its keeper has exited.
-    pub fn revive(&self, host: &str) {
+    pub fn restart_if_exited(&self, host: &str) {
         if !self.bed.shell(host, "kill -0 $(cat /run/bed/pids/woodward)").status.success() {
             self.start(host);
         }
@@ -114,12 +114,12 @@ impl Site {
 pub const PATIENT_TIMING: &str = r#"{ beat = "500ms", hold = "15s", wait = "18s" }"#;
 
 /// Returns a tree whose services misbehave when a marker file appears in `/run/mischief`.
-fn tree(group: &str, n: usize, rhythm: &Rhythm) -> String {
+fn tree(group: &str, n: usize, rhythm: &Profile) -> String {
     let mut nodes = HOSTS.map(|host| format!("{host:?}"));
     nodes.rotate_left(n % HOSTS.len());
     let timing = match rhythm {
-        Rhythm::Fast | Rhythm::FastOwnClock => "\"fast\"",
-        Rhythm::Patient => PATIENT_TIMING,
+        Profile::Fast | Profile::FastOwnClock => "\"fast\"",
+        Profile::LongLease => PATIENT_TIMING,
     };
     format!(
         r#"id        = "{group}"

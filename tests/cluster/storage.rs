@@ -50,7 +50,7 @@ failback = { steady = "4s", quiet = "4s", flap = "5s" }
 "#;
 
 /// Starts the storage trees on two hosts. The third host only provides etcd's quorum.
-fn pair() -> Bed {
+fn start_pair() -> Bed {
     let bed = Bed::up("storage");
     bed.etcd();
     let tree = |name: &str| {
@@ -73,16 +73,16 @@ fn pair() -> Bed {
 }
 
 /// Sets the stop flag when it is dropped, so that the watcher thread exits even if the test fails.
-struct Stop<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Stop<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 /// Polls until `stop` is set, and counts how often both hosts had the virtual address.
-fn watch(name: &str, stop: &AtomicBool) -> usize {
+fn count_duplicate_addresses(name: &str, stop: &AtomicBool) -> usize {
     let has = |host: &str| {
         let space = format!("cb-{name}-{host}");
         let out =
@@ -98,8 +98,8 @@ fn watch(name: &str, stop: &AtomicBool) -> usize {
 }
 
 #[test]
-fn a_storage_pair_loses_no_acknowledged_file_with_the_machine_at_work() {
-    let bed = pair();
+fn a_storage_pair_loses_no_acknowledged_file_when_the_active_host_dies() {
+    let bed = start_pair();
     bed.shell("c1", "ip address add 10.0.0.9/24 dev eth0; mkdir -p /var/mission");
     bed.spawn_once("c1", "mission", &["sh", "-c", MISSION]);
     let acknowledged =
@@ -117,8 +117,8 @@ fn a_storage_pair_loses_no_acknowledged_file_with_the_machine_at_work() {
     bed.wait("the download to begin", |bed| bed.shell("c1", "test -s /var/mission/copy").status.success());
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
-        let looks = Stop(&stop);
-        let watcher = scope.spawn(|| watch(bed.name(), &stop));
+        let looks = StopOnDrop(&stop);
+        let watcher = scope.spawn(|| count_duplicate_addresses(bed.name(), &stop));
         let dead = now();
         bed.run(&["kill", "h1"]);
         let read = |bed: &Bed| bed.lines("c1", "tail -n 1 /var/mission/reads").first()?.parse::<f64>().ok();

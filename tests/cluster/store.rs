@@ -27,7 +27,7 @@ fn settings(members: Vec<String>) -> Settings {
 }
 
 /// Returns settings with timeouts that are long enough for a busy machine.
-fn patient(members: Vec<String>) -> Settings {
+fn long_timeouts(members: Vec<String>) -> Settings {
     Settings { beat: Duration::from_secs(10), ..settings(members) }
 }
 
@@ -46,7 +46,7 @@ fn put(conditions: &[(&Key, u64)], key: &Key, n: u64) -> Transaction {
 }
 
 /// Retries a write until it is confirmed, and returns its revision. The write may be applied more than once.
-async fn surely(store: &dyn Store, key: &Key, n: u64, beat: bool) -> u64 {
+async fn put_until_done(store: &dyn Store, key: &Key, n: u64, beat: bool) -> u64 {
     let tried = async {
         loop {
             match store.commit(put(&[], key, n), beat).await {
@@ -78,7 +78,7 @@ async fn next(watch: &mut UnboundedReceiver<Watched>) -> Watched {
 }
 
 /// Returns the notifications of a watch up to `revision`.
-async fn until(watch: &mut UnboundedReceiver<Watched>, revision: u64) -> Vec<Watched> {
+async fn changes_until(watch: &mut UnboundedReceiver<Watched>, revision: u64) -> Vec<Watched> {
     let mut all = Vec::new();
     loop {
         let news = next(watch).await;
@@ -114,10 +114,10 @@ async fn refusal(store: &dyn Store) -> String {
 }
 
 #[test]
-fn memory_and_etcd_answer_and_tell_the_same() {
-    let etcd = Etcd::of(1);
+fn the_memory_store_behaves_like_etcd() {
+    let etcd = Etcd::with_members(1);
     runtime().block_on(async {
-        let (real, memory) = (open(patient(etcd.urls())), Memory::new());
+        let (real, memory) = (open(long_timeouts(etcd.urls())), Memory::new());
         // Both stores start empty, at revision 1.
         assert_eq!(read(&real).await, memory.read().await.expect("memory answers"));
         let (mut real_news, mut memory_news) = (real.watch(1), memory.watch(1));
@@ -175,15 +175,15 @@ fn memory_and_etcd_answer_and_tell_the_same() {
             all
         };
         let (real_told, memory_told) =
-            (until(&mut real_news, last).await, until(&mut memory_news, last).await);
+            (changes_until(&mut real_news, last).await, changes_until(&mut memory_news, last).await);
         assert_eq!(sorted(real_told), sorted(memory_told));
     });
 }
 
 /// Kills or freezes a follower and then the leader, while heartbeats and a watch continue.
 #[test]
-fn beats_and_watches_go_on_whichever_member_dies_or_freezes() {
-    let mut etcd = Etcd::of(3);
+fn heartbeats_and_watches_survive_a_dead_or_frozen_member() {
+    let mut etcd = Etcd::with_members(3);
     let runtime = runtime();
     let store = open(settings(etcd.urls()));
     let key = beat_of("h1");
@@ -202,8 +202,8 @@ fn beats_and_watches_go_on_whichever_member_dies_or_freezes() {
             // Send heartbeats and ordinary transactions. The watch must report each of them.
             for beat in [true, true, false, true] {
                 n += 1;
-                let done = surely(&store, &key, n, beat).await;
-                for news in until(&mut watch, done).await {
+                let done = put_until_done(&store, &key, n, beat).await;
+                for news in changes_until(&mut watch, done).await {
                     let Watched::Changed { revision, changes } = news else { panic!("a gap: {news:?}") };
                     assert!(revision > seen, "{revision} after {seen}");
                     seen = revision;
@@ -227,8 +227,8 @@ fn beats_and_watches_go_on_whichever_member_dies_or_freezes() {
             let tried = async {
                 while store.members().iter().any(|seat| seat.fault.is_some()) {
                     n += 1;
-                    seen = surely(&store, &key, n, true).await;
-                    until(&mut watch, seen).await;
+                    seen = put_until_done(&store, &key, n, true).await;
+                    changes_until(&mut watch, seen).await;
                 }
             };
             timeout(wait::timeout(), tried)
@@ -244,12 +244,12 @@ fn store_watch(runtime: &Runtime, store: &Client, after: u64) -> UnboundedReceiv
 
 /// The watch's member may keep its stream open while it is cut off from the others, and send nothing.
 #[test]
-fn without_a_quorum_nothing_is_known_and_with_one_all_goes_on() {
-    let etcd = Etcd::of(3);
+fn requests_fail_without_a_quorum_and_resume_with_one() {
+    let etcd = Etcd::with_members(3);
     runtime().block_on(async {
         let store = open(settings(etcd.urls()));
         let key = beat_of("h1");
-        let first = surely_first(&store, &key).await;
+        let first = first_write(&store, &key).await;
         let mut watch = store.watch(first);
         etcd.freeze(0);
         etcd.freeze(1);
@@ -259,25 +259,25 @@ fn without_a_quorum_nothing_is_known_and_with_one_all_goes_on() {
         assert!(error.starts_with("cannot reach etcd at http://127.0.0.1:"), "{error}");
         etcd.thaw(0);
         etcd.thaw(1);
-        let done = surely(&store, &key, 3, true).await;
-        let told = until(&mut watch, done).await;
+        let done = put_until_done(&store, &key, 3, true).await;
+        let told = changes_until(&mut watch, done).await;
         assert!(!told.contains(&Watched::Lost), "{told:?}");
     });
 }
 
-async fn surely_first(store: &Client, key: &Key) -> u64 {
+async fn first_write(store: &Client, key: &Key) -> u64 {
     read(store).await;
-    surely(store, key, 1, false).await
+    put_until_done(store, key, 1, false).await
 }
 
 #[test]
-fn what_was_compacted_is_a_gap() {
-    let etcd = Etcd::of(1);
+fn a_watch_from_a_compacted_revision_reports_a_gap() {
+    let etcd = Etcd::with_members(1);
     runtime().block_on(async {
         let store = open(settings(etcd.urls()));
-        let first = surely_first(&store, &beat_of("h1")).await;
+        let first = first_write(&store, &beat_of("h1")).await;
         for n in 0..5 {
-            surely(&store, &beat_of("h1"), n, false).await;
+            put_until_done(&store, &beat_of("h1"), n, false).await;
         }
         let now = read(&store).await.revision;
         etcd.ctl(&["compact", &now.to_string()]);
@@ -288,8 +288,8 @@ fn what_was_compacted_is_a_gap() {
 }
 
 #[test]
-fn a_store_with_logins_wants_the_right_one_and_one_that_it_has_forgotten_is_renewed() {
-    let mut etcd = Etcd::of(1);
+fn wrong_logins_are_refused_and_a_lost_token_is_renewed() {
+    let mut etcd = Etcd::with_members(1);
     for args in [
         &["user", "add", "root:secret"][..],
         &["user", "grant-role", "root", "root"],
@@ -304,7 +304,7 @@ fn a_store_with_logins_wants_the_right_one_and_one_that_it_has_forgotten_is_rene
     }
     let with = |name: &str, password: &str, urls: Vec<String>| {
         let user = Some(User { name: name.to_owned(), password: password.to_owned() });
-        Settings { user, ..patient(urls) }
+        Settings { user, ..long_timeouts(urls) }
     };
     let runtime = runtime();
     let key = beat_of("h1");
@@ -319,10 +319,10 @@ fn a_store_with_logins_wants_the_right_one_and_one_that_it_has_forgotten_is_rene
             assert!(!error.contains("wrong"), "{error}");
             assert_eq!(store.commit(put(&[], &key, 1), false).await, Answer::Unknown);
         }
-        let error = refusal(&open(patient(etcd.urls()))).await;
+        let error = refusal(&open(long_timeouts(etcd.urls()))).await;
         assert!(error.starts_with("cannot use etcd at "), "{error}");
         let store = open(with("woodward", "pass word", etcd.urls()));
-        surely_first(&store, &key).await;
+        first_write(&store, &key).await;
         store
     });
     let now = runtime.block_on(read(&store)).revision;
@@ -331,15 +331,15 @@ fn a_store_with_logins_wants_the_right_one_and_one_that_it_has_forgotten_is_rene
     etcd.kill(0);
     etcd.start(0);
     runtime.block_on(async {
-        let done = surely(&store, &key, 7, true).await;
-        assert!(!until(&mut watch, done).await.contains(&Watched::Lost));
+        let done = put_until_done(&store, &key, 7, true).await;
+        assert!(!changes_until(&mut watch, done).await.contains(&Watched::Lost));
         read(&store).await;
     });
 }
 
 /// Creates the user with `examples/failover/etcd-access`, which may access only the cluster state, and
 /// enables authentication.
-fn logins(etcd: &Etcd) {
+fn enable_auth(etcd: &Etcd) {
     etcd.ctl(&["user", "add", "root:secret"]);
     etcd.ctl(&["user", "grant-role", "root", "root"]);
     let password = etcd.file("password");
@@ -359,53 +359,53 @@ fn logins(etcd: &Etcd) {
 
 fn with_login(urls: Vec<String>) -> Settings {
     let user = Some(User { name: "woodward".to_owned(), password: "pass-word".to_owned() });
-    Settings { user, ..patient(urls) }
+    Settings { user, ..long_timeouts(urls) }
 }
 
 /// A change of roles makes etcd reject all earlier tokens, with a different message in each release.
 #[test]
-fn somebody_elses_new_role_in_etcd_ends_no_login() {
+fn an_unrelated_role_change_in_etcd_does_not_lock_the_client_out() {
     let tokens = "--auth-token=jwt,pub-key={dir}/jwt.pub,priv-key={dir}/jwt.key,sign-method=RS256,ttl=10m";
     let keys = |dir: &Path| {
         openssl(dir, &["genrsa", "-out", "jwt.key", "2048"]);
         openssl(dir, &["rsa", "-in", "jwt.key", "-pubout", "-out", "jwt.pub"]);
     };
-    for etcd in [Etcd::prepared(1, "http", &[tokens], keys), Etcd::of(1)] {
+    for etcd in [Etcd::prepared(1, "http", &[tokens], keys), Etcd::with_members(1)] {
         let runtime = runtime();
         let store = runtime.block_on(async {
             let store = open(with_login(etcd.urls()));
             // Authentication is enabled while the client is in use.
-            surely_first(&store, &beat_of("h1")).await;
+            first_write(&store, &beat_of("h1")).await;
             store
         });
-        logins(&etcd);
-        let mut last = runtime.block_on(surely(&store, &beat_of("h1"), 2, true));
+        enable_auth(&etcd);
+        let mut last = runtime.block_on(put_until_done(&store, &beat_of("h1"), 2, true));
         let mut watch = store_watch(&runtime, &store, last);
         for n in 3..6 {
             etcd.ctl(&["--user", "root:secret", "role", "add", &format!("backup{n}")]);
-            last = runtime.block_on(surely(&store, &beat_of("h1"), n, true));
+            last = runtime.block_on(put_until_done(&store, &beat_of("h1"), n, true));
         }
-        assert!(!runtime.block_on(until(&mut watch, last)).contains(&Watched::Lost));
+        assert!(!runtime.block_on(changes_until(&mut watch, last)).contains(&Watched::Lost));
         assert_eq!(fault(&store), "");
     }
 }
 
 #[test]
-fn a_restored_store_counts_on_by_one_word_whichever_cluster_it_is() {
+fn a_restored_or_replaced_etcd_continues_after_one_confirmation() {
     for token in [None, Some("moved")] {
-        let mut etcd = Etcd::of(1);
+        let mut etcd = Etcd::with_members(1);
         let runtime = runtime();
         let key = beat_of("h1");
-        let (one, other) = (open(patient(etcd.urls())), open(patient(etcd.urls())));
+        let (one, other) = (open(long_timeouts(etcd.urls())), open(long_timeouts(etcd.urls())));
         let before = runtime.block_on(async {
-            surely_first(&other, &key).await;
-            surely_first(&one, &key).await
+            first_write(&other, &key).await;
+            first_write(&one, &key).await
         });
         let backup = etcd.file("backup");
         etcd.ctl(&["snapshot", "save", &backup.display().to_string()]);
         let seen = runtime.block_on(async {
             for n in 2..20 {
-                surely(&one, &key, n, false).await;
+                put_until_done(&one, &key, n, false).await;
             }
             read(&other).await.revision
         });
@@ -424,7 +424,7 @@ fn a_restored_store_counts_on_by_one_word_whichever_cluster_it_is() {
             let mut watch = one.watch(now.revision);
             let done = one.commit(put(&[(&key, at)], &key, 7), false).await;
             let Answer::Done(done) = done else { panic!("{done:?}") };
-            assert_eq!(until(&mut watch, done).await.len(), 1);
+            assert_eq!(changes_until(&mut watch, done).await.len(), 1);
             // A new client sees the same revisions.
             assert_eq!(read(&open(settings(etcd.urls()))).await.revision, done);
         });
@@ -509,13 +509,13 @@ fn certificates(dir: &Path) {
 }
 
 /// Opens a store that connects with these certificates.
-fn by_tls(etcd: &Etcd, [ca, certificate, key]: [&str; 3], settings: Settings) -> Client {
+fn open_with_tls(etcd: &Etcd, [ca, certificate, key]: [&str; 3], settings: Settings) -> Client {
     let [ca, certificate, key] = [ca, certificate, key].map(|name| Some(etcd.file(name)));
     open(Settings { tls: Some(tls::Files { ca, certificate, key }), ..settings })
 }
 
 #[test]
-fn a_certificate_beside_a_login_has_no_common_name_or_it_is_said() {
+fn a_common_name_in_a_certificate_used_with_a_login_is_explained() {
     let flags = [
         "--cert-file={dir}/server.pem",
         "--key-file={dir}/server.key",
@@ -523,19 +523,20 @@ fn a_certificate_beside_a_login_has_no_common_name_or_it_is_said() {
         "--client-cert-auth",
     ];
     let etcd = Etcd::prepared(1, "https", &flags, certificates);
-    logins(&etcd);
+    enable_auth(&etcd);
     runtime().block_on(async {
-        let named = by_tls(&etcd, ["ca.pem", "client.pem", "client.key"], with_login(etcd.urls()));
+        let named = open_with_tls(&etcd, ["ca.pem", "client.pem", "client.key"], with_login(etcd.urls()));
         let error = refusal(&named).await;
         assert!(error.contains("CommonName") && error.contains("must have no common name"), "{error}");
-        let nameless = by_tls(&etcd, ["ca.pem", "nameless.pem", "nameless.key"], with_login(etcd.urls()));
-        surely_first(&nameless, &beat_of("h1")).await;
-        surely(&nameless, &beat_of("h1"), 2, true).await;
+        let nameless =
+            open_with_tls(&etcd, ["ca.pem", "nameless.pem", "nameless.key"], with_login(etcd.urls()));
+        first_write(&nameless, &beat_of("h1")).await;
+        put_until_done(&nameless, &beat_of("h1"), 2, true).await;
     });
 }
 
 #[test]
-fn certificates_and_passwords_are_renewed_while_the_store_is_at_work() {
+fn certificates_and_passwords_are_rotated_at_run_time() {
     let flags = [
         "--cert-file={dir}/server.pem",
         "--key-file={dir}/server.key",
@@ -552,7 +553,7 @@ fn certificates_and_passwords_are_renewed_while_the_store_is_at_work() {
             openssl(dir, &[&by[..], &sign, &[&extensions, "-out", &out]].concat());
         }
     });
-    logins(&etcd);
+    enable_auth(&etcd);
     let copy = |etcd: &Etcd, from: &str, to: &str| {
         std::fs::copy(etcd.file(from), etcd.file(to)).expect("a file can be copied");
     };
@@ -567,14 +568,14 @@ fn certificates_and_passwords_are_renewed_while_the_store_is_at_work() {
     let store = Client::open_with_password_file(settings, Some(etcd.file("password")));
     let (store, runtime) = (store.expect("the settings are in order"), runtime());
     let node = beat_of("h1");
-    runtime.block_on(surely_first(&store, &node));
+    runtime.block_on(first_write(&store, &node));
 
     // etcd rejects a certificate with a common name when a login is used.
     renew(&etcd, "client.pem", "client.key");
     etcd.kill(0);
     runtime.block_on(async { while store.read().await.is_ok() {} });
     etcd.start(0);
-    runtime.block_on(surely(&store, &node, 2, true));
+    runtime.block_on(put_until_done(&store, &node, 2, true));
 
     // Switch to another CA, which etcd trusts after its next start. etcd is also its own client, so its
     // certificate is trusted too.
@@ -585,7 +586,7 @@ fn certificates_and_passwords_are_renewed_while_the_store_is_at_work() {
     copy(&etcd, "client.moved", "client.pem");
     etcd.kill(0);
     etcd.start(0);
-    runtime.block_on(surely(&store, &node, 3, true));
+    runtime.block_on(put_until_done(&store, &node, 3, true));
 
     std::fs::write(etcd.file("password"), "next-word\n").expect("a file can be written");
     for args in [
@@ -595,12 +596,12 @@ fn certificates_and_passwords_are_renewed_while_the_store_is_at_work() {
     ] {
         etcd.ctl(&[&["--user", "root:secret"], args].concat());
     }
-    runtime.block_on(surely(&store, &node, 4, true));
+    runtime.block_on(put_until_done(&store, &node, 4, true));
     assert_eq!(fault(&store), "");
 }
 
 #[test]
-fn certificates_are_taken_as_sites_make_them() {
+fn self_signed_and_version_1_certificates_are_accepted() {
     let flags = [
         "--cert-file={dir}/self.pem",
         "--key-file={dir}/self.key",
@@ -617,9 +618,9 @@ fn certificates_are_taken_as_sites_make_them() {
     });
     runtime().block_on(async {
         // Use a self-signed server certificate, and a client certificate without extensions.
-        let store = by_tls(&etcd, ["self.pem", "old.pem", "client.key"], patient(etcd.urls()));
-        surely_first(&store, &beat_of("h1")).await;
-        let other = by_tls(&etcd, ["other.pem", "old.pem", "client.key"], patient(etcd.urls()));
+        let store = open_with_tls(&etcd, ["self.pem", "old.pem", "client.key"], long_timeouts(etcd.urls()));
+        first_write(&store, &beat_of("h1")).await;
+        let other = open_with_tls(&etcd, ["other.pem", "old.pem", "client.key"], long_timeouts(etcd.urls()));
         assert!(refusal(&other).await.contains("certificate"));
     });
     let files = tls::Files {
@@ -632,7 +633,7 @@ fn certificates_are_taken_as_sites_make_them() {
 }
 
 #[test]
-fn by_tls_both_sides_show_who_they_are() {
+fn tls_authenticates_both_sides() {
     let flags = [
         "--cert-file={dir}/server.pem",
         "--key-file={dir}/server.key",
@@ -646,12 +647,12 @@ fn by_tls_both_sides_show_who_they_are() {
         key: client.then(|| etcd.file("client.key")),
     };
     runtime().block_on(async {
-        let with = |files| open(Settings { tls: Some(files), ..patient(etcd.urls()) });
+        let with = |files| open(Settings { tls: Some(files), ..long_timeouts(etcd.urls()) });
         let store = with(files("ca.pem", true));
-        let first = surely_first(&store, &beat_of("h1")).await;
+        let first = first_write(&store, &beat_of("h1")).await;
         let mut watch = store.watch(first);
-        let done = surely(&store, &beat_of("h1"), 2, true).await;
-        until(&mut watch, done).await;
+        let done = put_until_done(&store, &beat_of("h1"), 2, true).await;
+        changes_until(&mut watch, done).await;
         for (wrong, why) in [(files("other.pem", true), "certificate"), (files("ca.pem", false), "")] {
             let error = refusal(&with(wrong)).await;
             assert!(error.starts_with("cannot reach etcd at https://") && error.contains(why), "{error}");
@@ -660,11 +661,11 @@ fn by_tls_both_sides_show_who_they_are() {
 }
 
 #[test]
-fn a_full_store_is_away_and_says_what_helps() {
-    let etcd = Etcd::with(1, "http", &["--quota-backend-bytes=1000000"]);
+fn a_full_etcd_refuses_writes_and_the_error_names_the_remedy() {
+    let etcd = Etcd::with_flags(1, "http", &["--quota-backend-bytes=1000000"]);
     runtime().block_on(async {
-        let store = open(patient(etcd.urls()));
-        surely_first(&store, &beat_of("h1")).await;
+        let store = open(long_timeouts(etcd.urls()));
+        first_write(&store, &beat_of("h1")).await;
         etcd.fill();
         for beat in [true, false] {
             assert_eq!(store.commit(put(&[], &beat_of("h1"), 2), beat).await, Answer::Unknown);
@@ -675,43 +676,43 @@ fn a_full_store_is_away_and_says_what_helps() {
         etcd.ctl(&["compact", &now.to_string()]);
         etcd.ctl(&["defrag"]);
         etcd.ctl(&["alarm", "disarm"]);
-        surely(&store, &beat_of("h1"), 3, true).await;
+        put_until_done(&store, &beat_of("h1"), 3, true).await;
         assert_eq!(fault(&store), "");
     });
 }
 
 #[test]
-fn a_member_of_another_cluster_is_not_believed() {
-    let (etcd, other) = (Etcd::of(1), Etcd::of(1));
+fn a_member_of_another_etcd_cluster_is_rejected() {
+    let (etcd, other) = (Etcd::with_members(1), Etcd::with_members(1));
     runtime().block_on(async {
         // Neither cluster has a majority of the members.
-        let error = refusal(&open(patient(vec![etcd.url(0), other.url(0)]))).await;
+        let error = refusal(&open(long_timeouts(vec![etcd.url(0), other.url(0)]))).await;
         assert!(error.contains("to different etcd clusters"), "{error}");
         // Configure the same member under two names, and a member of the other cluster.
         let twice = etcd.url(0).replace("127.0.0.1", "localhost");
-        let store = open(patient(vec![other.url(0), etcd.url(0), twice]));
-        surely_first(&store, &beat_of("h1")).await;
+        let store = open(long_timeouts(vec![other.url(0), etcd.url(0), twice]));
+        first_write(&store, &beat_of("h1")).await;
         for n in 2..20 {
-            surely(&store, &beat_of("h1"), n, true).await;
+            put_until_done(&store, &beat_of("h1"), n, true).await;
         }
         // The foreign member may be slow to report its cluster ID.
         let known = async {
             while !fault(&store).contains("to another etcd cluster") {
-                surely(&store, &beat_of("h1"), 20, true).await;
+                put_until_done(&store, &beat_of("h1"), 20, true).await;
             }
         };
         timeout(wait::timeout(), known).await.unwrap_or_else(|_| panic!("{:?}", store.members()));
-        assert_eq!(read(&open(patient(other.urls()))).await.entries.len(), 0);
+        assert_eq!(read(&open(long_timeouts(other.urls()))).await.entries.len(), 0);
     });
 }
 
 #[test]
-fn leadership_is_known_and_moved() {
+fn the_leader_is_tracked_and_can_be_transferred() {
     // Long timeouts keep a busy machine from causing an election.
-    let etcd = Etcd::with(3, "http", &["--heartbeat-interval=500", "--election-timeout=5000"]);
+    let etcd = Etcd::with_flags(3, "http", &["--heartbeat-interval=500", "--election-timeout=5000"]);
     runtime().block_on(async {
-        let store = open(patient(etcd.urls()));
-        surely_first(&store, &beat_of("h1")).await;
+        let store = open(long_timeouts(etcd.urls()));
+        first_write(&store, &beat_of("h1")).await;
         let to = etcd.url((etcd.leader() + 1) % 3);
         store.lead(&to).await.expect("it is moved");
         assert_eq!(etcd.url(etcd.leader()), to);
@@ -722,7 +723,7 @@ fn leadership_is_known_and_moved() {
         let becomes_known = async |leader: &str| {
             let tried = async {
                 while leads(&store) != [leader] {
-                    surely(&store, &beat_of("h1"), 3, true).await;
+                    put_until_done(&store, &beat_of("h1"), 3, true).await;
                     sleep(Duration::from_millis(20)).await;
                 }
             };
@@ -731,7 +732,7 @@ fn leadership_is_known_and_moved() {
         becomes_known(&to).await;
         // Another client transfers the leadership.
         let behind = etcd.url((etcd.leader() + 1) % 3);
-        open(patient(etcd.urls())).lead(&behind).await.expect("it is moved");
+        open(long_timeouts(etcd.urls())).lead(&behind).await.expect("it is moved");
         becomes_known(&behind).await;
         assert!(store.lead("http://nowhere").await.is_err());
     });
@@ -740,17 +741,17 @@ fn leadership_is_known_and_moved() {
 /// With three nodes, each heartbeat is a single write as long as it is answered within a quarter of the
 /// interval.
 #[test]
-fn in_calm_a_beat_is_one_small_write() {
-    let etcd = Etcd::of(3);
+fn a_heartbeat_is_one_write_when_etcd_is_healthy() {
+    let etcd = Etcd::with_members(3);
     runtime().block_on(async {
-        let stores: Vec<Client> = (0..3).map(|_| open(patient(etcd.urls()))).collect();
+        let stores: Vec<Client> = (0..3).map(|_| open(long_timeouts(etcd.urls()))).collect();
         for (node, store) in stores.iter().enumerate() {
-            surely_first(store, &beat_of(&format!("h{node}"))).await;
+            first_write(store, &beat_of(&format!("h{node}"))).await;
         }
         // Send heartbeats until all members are known to be healthy.
         for n in 0..9 {
             for (node, store) in stores.iter().enumerate() {
-                surely(store, &beat_of(&format!("h{node}")), n, true).await;
+                put_until_done(store, &beat_of(&format!("h{node}")), n, true).await;
             }
         }
         let asked = || stores.iter().map(|store| store.asked().beats).sum::<u64>();
@@ -760,7 +761,7 @@ fn in_calm_a_beat_is_one_small_write() {
                 let before = asked();
                 for n in 0..BEATS {
                     for (node, store) in stores.iter().enumerate() {
-                        surely(store, &beat_of(&format!("h{node}")), n, true).await;
+                        put_until_done(store, &beat_of(&format!("h{node}")), n, true).await;
                     }
                 }
                 // A busy machine delays some heartbeats, which are then hedged. Sending every heartbeat to

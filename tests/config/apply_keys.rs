@@ -191,7 +191,7 @@ fn tree(place: &str, text: &str) -> String {
 }
 
 /// Returns what a dry run reports.
-fn report(bed: &Bed) -> String {
+fn dry_run_effect(bed: &Bed) -> String {
     let out = bed.client(&["apply", "--dry-run", "--json"]);
     if !out.status.success() {
         return format!("refused {}", String::from_utf8_lossy(&out.stderr));
@@ -256,11 +256,11 @@ fn apply_reports_a_change_of_every_key() {
     let mut wrong = Vec::new();
     for group in changes.chunk_by(|one, other| one.0 == other.0) {
         bed.write("tree.toml", &group[0].0);
-        bed.ask(&["apply", "--no-wait"]);
-        bed.wait("the apply to finish", |bed| report(bed) == "nothing");
+        bed.client_ok(&["apply", "--no-wait"]);
+        bed.wait("the apply to finish", |bed| dry_run_effect(bed) == "nothing");
         for (_, after, expected, key) in group {
             bed.write("tree.toml", after);
-            let reported = report(&bed);
+            let reported = dry_run_effect(&bed);
             // A limit takes effect at once where a cgroup enforces it, and by a restart elsewhere.
             let is_limit = *expected == "limit" && ["now", "restart"].contains(&reported.as_str());
             if !reported.starts_with(expected) && !is_limit {

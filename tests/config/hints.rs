@@ -34,7 +34,7 @@ fn errors(file: &Path, text: &str) -> Vec<Diagnostic> {
 }
 
 /// Returns the replacement text that a hint suggests, or `None` if the hint only explains what to do.
-fn written(hint: &str) -> Option<String> {
+fn suggested_text(hint: &str) -> Option<String> {
     if let Some(rest) = hint.strip_prefix("did you mean ") {
         let word = rest.strip_suffix('?')?;
         return Some(word.trim_matches('`').to_owned());
@@ -49,7 +49,7 @@ fn written(hint: &str) -> Option<String> {
 }
 
 /// Returns `text` with the suggestion `instead` applied at the diagnostic's position.
-fn follow(text: &str, diagnostic: &Diagnostic, instead: &str) -> String {
+fn apply_hint(text: &str, diagnostic: &Diagnostic, instead: &str) -> String {
     let place = diagnostic.place.as_ref().expect("a hint is about a place");
     let (_, width) = diagnostic.excerpt.as_ref().expect("an error shows its line");
     let mut lines: Vec<String> = text.split('\n').map(str::to_owned).collect();
@@ -73,16 +73,16 @@ fn follow(text: &str, diagnostic: &Diagnostic, instead: &str) -> String {
 }
 
 /// Applies hints until no remaining hint suggests a replacement. Returns the final text and its errors.
-fn followed(file: &Path, text: &str) -> (String, Vec<Diagnostic>) {
+fn apply_all_hints(file: &Path, text: &str) -> (String, Vec<Diagnostic>) {
     let mut text = text.to_owned();
     for _ in 0..40 {
         let diagnostics = errors(file, &text);
         let next = diagnostics
             .iter()
             .rev()
-            .find_map(|diagnostic| Some((diagnostic, written(diagnostic.hint.as_ref()?)?)));
+            .find_map(|diagnostic| Some((diagnostic, suggested_text(diagnostic.hint.as_ref()?)?)));
         match next {
-            Some((diagnostic, instead)) => text = follow(&text, diagnostic, &instead),
+            Some((diagnostic, instead)) => text = apply_hint(&text, diagnostic, &instead),
             None => return (text, diagnostics),
         }
     }
@@ -90,7 +90,7 @@ fn followed(file: &Path, text: &str) -> (String, Vec<Diagnostic>) {
 }
 
 /// The edits that a user would make for hints that only explain: the sample, the old text and the new text.
-const THOUGHT: &[(&str, &str, &str)] = &[
+const MANUAL_EDITS: &[(&str, &str, &str)] = &[
     ("after_elsewhere", "after = [\"db\"]\n", ""),
     ("after_elsewhere", "id = \"s\"\n", "id = \"s\"\nafter = [\"db\"]\n"),
     ("after_under_listed", "id = \"t\"\n", "id = \"t\"\norder = \"dependencies\"\n"),
@@ -165,7 +165,7 @@ const THOUGHT: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn every_hint_of_the_invalid_samples_works_when_it_is_followed() {
+fn following_the_hints_fixes_every_invalid_sample() {
     let mut wrong = String::new();
     for entry in fs::read_dir("tests/config/invalid").expect("the samples can be listed") {
         let file = entry.expect("a sample can be listed").path();
@@ -179,7 +179,7 @@ fn every_hint_of_the_invalid_samples_works_when_it_is_followed() {
             .filter(|diagnostic| diagnostic.hint.is_none())
             .map(|diagnostic| diagnostic.message)
             .collect();
-        let mut thoughts: Vec<_> = THOUGHT.iter().filter(|(of, ..)| *of == name).collect();
+        let mut thoughts: Vec<_> = MANUAL_EDITS.iter().filter(|(of, ..)| *of == name).collect();
         // Some edits apply only to text that another hint has produced.
         for _ in 0..2 {
             thoughts.retain(|(_, from, to)| {
@@ -187,7 +187,7 @@ fn every_hint_of_the_invalid_samples_works_when_it_is_followed() {
                 text = text.replacen(from, to, 1);
                 !is_new
             });
-            text = followed(&file, &text).0;
+            text = apply_all_hints(&file, &text).0;
         }
         let left = errors(&file, &text);
         for diagnostic in left.iter().filter(|diagnostic| !without.contains(&diagnostic.message)) {
@@ -199,7 +199,7 @@ fn every_hint_of_the_invalid_samples_works_when_it_is_followed() {
 
 /// The hints alone must turn the usual spellings of other tools into a valid tree.
 #[test]
-fn the_words_of_others_lead_to_a_tree_that_runs() {
+fn hints_turn_the_syntax_of_other_tools_into_a_valid_tree() {
     let file = Path::new("tests/config/invalid/x.toml");
     for line in [
         "output = \"/var/log/web.log\"",
@@ -238,7 +238,7 @@ fn the_words_of_others_lead_to_a_tree_that_runs() {
         let text = format!("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n{line}\n");
         let before = errors(file, &text);
         assert!(!before.is_empty(), "{line} is taken");
-        let (text, left) = followed(file, &text);
+        let (text, left) = apply_all_hints(file, &text);
         assert!(left.is_empty(), "{line} led to {text}\n{}", left[0]);
     }
     for taken in
@@ -248,5 +248,5 @@ fn the_words_of_others_lead_to_a_tree_that_runs() {
         assert_eq!(errors(file, &text), [], "{taken}");
     }
     let each = "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\neach = 3\n";
-    assert_eq!(followed(file, each).1, []);
+    assert_eq!(apply_all_hints(file, each).1, []);
 }

@@ -44,14 +44,14 @@ fn hosts(out: &Path) -> Vec<String> {
     hosts
 }
 
-fn checked(tree: &Path) {
+fn assert_check_passes(tree: &Path) {
     let check = Command::new(env!("CARGO_BIN_EXE_woodward")).arg("check").arg(tree).output();
     let check = check.expect("woodward runs");
     assert!(check.status.success(), "{}", String::from_utf8_lossy(&check.stdout));
 }
 
 #[test]
-fn databases_give_the_trees_that_are_written_beside_them() {
+fn each_sample_database_produces_its_expected_trees() {
     let mut wrong = Vec::new();
     for case in ["sample", "encodings", "hierarchy", "unusual"] {
         let dir = Path::new(CASES).join(case);
@@ -68,7 +68,7 @@ fn databases_give_the_trees_that_are_written_beside_them() {
         }
         for host in hosts {
             let tree = out.path().join(&host).join("acs.toml");
-            checked(&tree);
+            assert_check_passes(&tree);
             let text = fs::read_to_string(&tree).expect("a tree");
             assert!(!text.contains("geheim"), "a password: {text}");
             compare(&dir.join("expected").join(&host).join("acs.toml"), &text, &mut wrong);
@@ -79,7 +79,7 @@ fn databases_give_the_trees_that_are_written_beside_them() {
 
 /// Returns an input that contains one file from `damaged/`. The part of its name before the first `-`
 /// determines its role.
-fn damaged(path: &Path) -> Input {
+fn input_with_damaged_file(path: &Path) -> Input {
     let name = path.file_name().expect("a name").to_string_lossy().into_owned();
     let kind = name.split('-').next().unwrap_or_default();
     let file = |path: &str, bytes: Vec<u8>| File { path: path.to_owned(), shown: path.to_owned(), bytes };
@@ -112,7 +112,7 @@ fn every_damaged_file_is_refused_with_its_line_and_column() {
     let mut wrong = Vec::new();
     for file in files {
         let options = acs::Options { here: "gas01".to_owned(), ..acs::Options::default() };
-        match acs::import(&damaged(&file), &options) {
+        match acs::import(&input_with_damaged_file(&file), &options) {
             Err(output) => {
                 let text: String = output.iter().map(|output| format!("{output}\n")).collect();
                 compare(&file.with_extension("expected"), &text, &mut wrong);
@@ -170,7 +170,7 @@ impl Site {
 }
 
 #[test]
-fn an_import_shows_what_it_changes_and_containers_keep_their_ports() {
+fn an_import_shows_its_changes_and_containers_keep_their_ports() {
     let site = Site::new(&["b", "d"]);
     site.import(&["--check"], 1, &["OUT/gas01/acs.toml: new"]);
     assert!(!site.out.exists(), "--check writes nothing");
@@ -204,11 +204,11 @@ fn an_import_shows_what_it_changes_and_containers_keep_their_ports() {
     };
     // `b` keeps its port, `a` takes the one that `d` freed, and `e` takes the next.
     assert_eq!([ports("b"), ports("a"), ports("e")], ["${ports}", "${ports + 2}", "${ports + 4}"]);
-    checked(&site.tree("gas01"));
+    assert_check_passes(&site.tree("gas01"));
 }
 
 #[test]
-fn what_was_changed_by_hand_is_not_overwritten_unless_forced() {
+fn a_manually_edited_tree_is_not_overwritten_unless_forced() {
     let site = Site::new(&["a"]);
     site.import(&[], 0, &[]);
     let changed = site.text("gas01").replace("intensity = 5", "intensity = 6");
@@ -229,7 +229,7 @@ fn what_was_changed_by_hand_is_not_overwritten_unless_forced() {
 }
 
 #[test]
-fn layers_stay_and_are_checked_with_what_is_written() {
+fn layers_are_kept_and_checked_against_the_new_tree() {
     let site = Site::new(&["a", "b"]);
     site.import(&[], 0, &[]);
     let layers = site.tree("gas01").with_extension("d");
@@ -243,7 +243,7 @@ fn layers_stay_and_are_checked_with_what_is_written() {
 }
 
 #[test]
-fn a_host_without_containers_is_said_and_left_there() {
+fn the_tree_of_an_unused_host_is_reported_but_kept() {
     let site = Site::new(&["a"]);
     site.import(&["--host", "a=gas02"], 0, &["OUT/gas02/acs.toml: new"]);
     let output = ["OUT/gas02/acs.toml: nothing runs on gas02 now; remove it", "+ containers-ifr/a"];
@@ -267,7 +267,7 @@ fn a_damaged_record_writes_nothing() {
 }
 
 #[test]
-fn hundreds_of_containers_have_ports_of_their_own_and_a_tree_that_can_be_planned() {
+fn hundreds_of_containers_get_unique_ports_and_a_valid_tree() {
     let site = Site::new(&[]);
     let langs = ["cpp", "java", "py"];
     for n in 0..480 {
@@ -280,5 +280,5 @@ fn hundreds_of_containers_have_ports_of_their_own_and_a_tree_that_can_be_planned
     ports.sort_unstable();
     ports.dedup();
     assert_eq!(ports.len(), 480);
-    checked(&site.tree("gas01"));
+    assert_check_passes(&site.tree("gas01"));
 }

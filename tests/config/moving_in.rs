@@ -7,18 +7,18 @@ use crate::support::bed::{Bed, write_program};
 /// Runs `woodward import ARGS`. Returns its exit code, and its standard output followed by its standard
 /// error.
 fn import(bed: &Bed, args: &[&str]) -> (i32, String) {
-    said(bed, &[&["import"], args].concat())
+    run_command(bed, &[&["import"], args].concat())
 }
 
 /// Runs any woodward command. Returns its exit code, and its standard output followed by its standard error.
-fn said(bed: &Bed, args: &[&str]) -> (i32, String) {
+fn run_command(bed: &Bed, args: &[&str]) -> (i32, String) {
     let output = bed.command().args(args).output().expect("the program can be started");
     let text =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     (output.status.code().expect("it exits"), text)
 }
 
-fn has(text: &str, parts: &[&str]) {
+fn assert_contains_all(text: &str, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in\n{text}"));
 }
 
@@ -44,10 +44,13 @@ fn a_supervisord_conf_becomes_a_tree_that_runs() {
          [program:later]\ncommand=sleep 1000\nautostart=false\n",
     );
     let (code, output) = import(&bed, &["supervisord", "site.conf", "-o", "site.toml"]);
-    has(&output, &["[eventlistener:mail]", "1 item was not imported", "woodward has its own control socket"]);
+    assert_contains_all(
+        &output,
+        &["[eventlistener:mail]", "1 item was not imported", "woodward has its own control socket"],
+    );
     assert_eq!(code, 1, "{output}");
     let tree = bed.read("site.toml");
-    has(
+    assert_contains_all(
         &tree,
         &[
             "environment = { SITE = \"north, 1\" }",
@@ -82,7 +85,7 @@ fn a_procfile_becomes_a_tree_that_runs() {
     let (code, output) =
         import(&bed, &["procfile", "Procfile", "-m", "all=1,web=2", "--id", "app", "-o", "app.toml"]);
     assert_eq!(code, 1, "{output}");
-    has(&output, &["Procfile:4: no such line: "]);
+    assert_contains_all(&output, &["Procfile:4: no such line: "]);
     bed.run(&["app.toml"]);
     bed.wait_until_up();
     bed.wait("the ports", |bed| {
@@ -142,7 +145,7 @@ fn a_compose_file_becomes_a_tree_that_runs() {
     bed.write("compose.yaml", COMPOSE);
     let (code, output) = import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
     assert_eq!(code, 1, "{output}");
-    has(
+    assert_contains_all(
         &output,
         &[
             "compose.yaml:27: build: ",
@@ -177,12 +180,12 @@ fn a_compose_file_becomes_a_tree_that_runs() {
             && !tool.contains("9000"),
         "{tool}"
     );
-    bed.ask(&["stop", "web"]);
+    bed.client_ok(&["stop", "web"]);
     bed.stop();
 }
 
 #[test]
-fn a_compose_file_keeps_links_variables_and_options_of_its_images() {
+fn a_compose_import_keeps_links_variables_and_image_options() {
     let bed = Bed::new();
     bed.write(".env", "DB_PASSWORD=secret\n");
     bed.write(
@@ -193,7 +196,7 @@ fn a_compose_file_keeps_links_variables_and_options_of_its_images() {
     let (code, output) = import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
     assert_eq!(code, 0, "{output}");
     let tree = bed.read("shop.toml");
-    has(
+    assert_contains_all(
         &tree,
         &[
             "after = [\"networks\", \"db\"]",
@@ -203,12 +206,12 @@ fn a_compose_file_keeps_links_variables_and_options_of_its_images() {
             "pass_environment = [\"NOWHERE\"]",
         ],
     );
-    let (code, output) = said(&bed, &["check", "shop.toml"]);
+    let (code, output) = run_command(&bed, &["check", "shop.toml"]);
     assert!(code == 0 && !output.contains("./serve is relative"), "{output}");
 }
 
 #[test]
-fn a_service_finds_in_its_env_files_what_compose_finds_there() {
+fn env_files_give_a_service_the_same_values_as_under_compose() {
     let mut bed = Bed::new();
     bed.write(".env", "HOST=db\n");
     bed.write("a.env", "URL=sql://$HOST/x\nKEY='s3c$ret'\nOLD=$HOST\n");
@@ -220,7 +223,7 @@ fn a_service_finds_in_its_env_files_what_compose_finds_there() {
     );
     let (code, output) = import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
     assert_eq!(code, 0, "{output}");
-    has(
+    assert_contains_all(
         &output,
         &["a.env: woodward would parse URL, OLD differently", "b.env: woodward would parse RAW differently"],
     );
@@ -249,13 +252,13 @@ fn limits_that_supervisord_raises_are_never_lowered() {
 }
 
 #[test]
-fn what_cannot_be_imported_is_refused_with_all_its_places() {
+fn an_invalid_file_is_rejected_with_the_position_of_every_error() {
     let bed = Bed::new();
     let check = |verb: &str, text: &[u8], output: &[&str]| {
         fs::write(bed.path().join("file"), text).expect("a file of the bed can be written");
         let (code, text) = import(&bed, &[verb, "file", "-o", "tree.toml"]);
         assert_eq!(code, 78, "{text}");
-        has(&text, output);
+        assert_contains_all(&text, output);
         assert!(!bed.path().join("tree.toml").exists(), "{text}");
     };
     check(
@@ -279,7 +282,7 @@ fn what_cannot_be_imported_is_refused_with_all_its_places() {
 }
 
 #[test]
-fn a_tree_that_somebody_changed_is_not_overwritten() {
+fn an_edited_tree_is_not_overwritten_without_force() {
     let bed = Bed::new();
     bed.write("Procfile", "a: sleep 1000\n");
     let args = ["procfile", "Procfile", "-o", "a.toml"];

@@ -11,7 +11,7 @@ use crate::support::daemon::{daemon_pid, kill_the_daemon};
 const TREE: &str = "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n";
 
 /// Starts `woodward run` with these settings and waits until the tree is up.
-fn started(settings: &str) -> Bed {
+fn start_with_settings(settings: &str) -> Bed {
     let mut bed = Bed::new();
     let file = bed.write("tree.toml", TREE);
     bed.settings(settings);
@@ -21,7 +21,7 @@ fn started(settings: &str) -> Bed {
 }
 
 fn setting(bed: &Bed, key: &str) -> (String, String) {
-    let sheets: Value = serde_json::from_str(&bed.ask(&["settings", "--json"])).expect("it is JSON");
+    let sheets: Value = serde_json::from_str(&bed.client_ok(&["settings", "--json"])).expect("it is JSON");
     let lines = sheets[0]["settings"].as_array().expect("an array");
     let line = lines.iter().find(|line| line["key"] == key).unwrap_or_else(|| panic!("no {key} in {sheets}"));
     let text = |name: &str| line[name].as_str().expect("a text").to_owned();
@@ -29,8 +29,8 @@ fn setting(bed: &Bed, key: &str) -> (String, String) {
 }
 
 #[test]
-fn a_running_daemon_says_what_it_uses_and_what_would_hold_now() {
-    let mut bed = started("history_keep = 3\n");
+fn settings_shows_the_running_values_and_later_changes_to_the_file() {
+    let mut bed = start_with_settings("history_keep = 3\n");
     let place = |line: u32| format!("{}:{line}", bed.path().join("woodward.toml").display());
     assert_eq!(setting(&bed, "history_keep"), ("3".to_owned(), place(1)));
     assert_eq!(setting(&bed, "memory_facts"), ("2M".to_owned(), "default".to_owned()));
@@ -38,17 +38,17 @@ fn a_running_daemon_says_what_it_uses_and_what_would_hold_now() {
     let now = place(2);
     bed.settings("\nhistory_keep = 4\n");
     assert_eq!(setting(&bed, "history_keep").0, "3");
-    assert!(bed.ask(&["settings"]).contains(&now));
+    assert!(bed.client_ok(&["settings"]).contains(&now));
     bed.stop();
 }
 
 #[test]
-fn a_wrong_setting_starts_nothing_and_says_where() {
+fn an_invalid_setting_prevents_the_start_and_is_reported_with_its_position() {
     let mut bed = Bed::new();
     let file = bed.write("tree.toml", TREE);
     bed.settings("histry_keep = 3\n");
     bed.run(&[file.as_os_str()]);
-    assert_eq!(bed.wait_for_the_end().code(), Some(78));
+    assert_eq!(bed.wait_for_exit().code(), Some(78));
     let output = bed.output();
     assert!(
         output.contains("woodward.toml:1:1: error: unknown key `histry_keep`, did you mean `history_keep`?")
@@ -57,7 +57,7 @@ fn a_wrong_setting_starts_nothing_and_says_where() {
 }
 
 #[test]
-fn who_only_reads_wrong_settings_is_not_told_that_something_did_not_start() {
+fn read_only_commands_report_invalid_settings_without_mentioning_a_start() {
     let mut bed = Bed::new();
     bed.settings("histry_keep = 3\n");
     for verb in ["settings", "trees", "web"] {
@@ -73,14 +73,14 @@ fn who_only_reads_wrong_settings_is_not_told_that_something_did_not_start() {
 }
 
 #[test]
-fn settings_spoilt_meanwhile_end_nothing_that_runs() {
-    let mut bed = started("history_keep = 3\n");
+fn settings_that_become_invalid_do_not_stop_running_services() {
+    let mut bed = start_with_settings("history_keep = 3\n");
     let pid = bed.pid("t/a");
     bed.settings("history_keep = \n");
     kill_the_daemon(&bed);
     bed.settings("history_keep = 5\n");
     assert_eq!((bed.pid("t/a"), setting(&bed, "history_keep").0), (pid, "3".to_owned()));
-    assert!(bed.ask(&["events", "--json"]).contains("keeping the previous settings"));
+    assert!(bed.client_ok(&["events", "--json"]).contains("keeping the previous settings"));
     kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGKILL);
     bed.wait("the mended setting", |bed| {
         bed.client(&["settings"]).status.success() && setting(bed, "history_keep").0 == "5"
@@ -89,8 +89,8 @@ fn settings_spoilt_meanwhile_end_nothing_that_runs() {
 }
 
 #[test]
-fn a_group_is_let_in_by_name_as_root() {
-    let bed = started("socket_group = \"daemon\"\n");
+fn members_of_the_socket_group_can_connect_as_root() {
+    let bed = start_with_settings("socket_group = \"daemon\"\n");
     let mode = fs::metadata(bed.socket()).expect("the socket is there").permissions().mode();
     assert_eq!(mode & 0o777, 0o660);
     // Connect as a user who is neither root nor the daemon's user, with and without the group.

@@ -23,7 +23,7 @@ fn check(args: &[&str], code: i32, expected: &str) {
 }
 
 #[test]
-fn a_crash_of_each_child_of_each_tree_comes_to_rest() {
+fn every_service_of_the_example_trees_recovers_from_a_simulated_crash() {
     for file in ["supervisors/acs.toml", "supervisors/minimal.toml"] {
         let (plan, _) = tree::load(Path::new(file), &Options::of_this_process()).expect("the tree is valid");
         for worker in &plan.workers {
@@ -42,7 +42,7 @@ fn a_crash_of_each_child_of_each_tree_comes_to_rest() {
 }
 
 #[test]
-fn a_simulation_tells_cause_and_effects_on_a_clock_from_0() {
+fn a_simulation_shows_causes_and_effects_on_a_virtual_clock() {
     let expected = "
      0.103  t         3 of 3 up
     10.103  b         ended: SIGKILL, not sent by woodward
@@ -122,12 +122,12 @@ hint: for a tree file, use woodward simulate";
 }
 
 #[test]
-fn check_says_one_friendly_line_about_a_good_file() {
+fn check_prints_one_line_for_a_valid_file() {
     check(&["check", "tests/cli/one.toml"], 0, "tests/cli/one.toml: 1 service, no errors");
 }
 
 #[test]
-fn check_says_what_is_wrong_and_where_and_ends_with_78() {
+fn check_reports_errors_with_positions_and_exits_with_78() {
     let expected = "
 tests/cli/site.toml:2:12: error: unknown strategy \"one_for_on\"
  2 | strategy = \"one_for_on\"
@@ -153,7 +153,7 @@ fn warnings_are_errors_when_strict() {
 }
 
 #[test]
-fn plan_draws_waves_and_what_each_crash_drags_along() {
+fn plan_shows_start_waves_and_what_each_crash_restarts() {
     let expected = "
 t: rest_for_one, restart limit 1 in 1m, then exit                most = 1 (file)
 wave  child                 ready when             within  a crash restarts
@@ -167,7 +167,7 @@ stop: in reverse order, at most 15s (c 5s, b 5s, a 5s)";
 }
 
 #[test]
-fn plan_by_dependencies_draws_waves_and_transitive_dependents() {
+fn plan_in_dependency_order_shows_waves_and_transitive_dependents() {
     let expected = "
 g: rest_for_one, restart limit 5 in 10m, then exit
 wave  child                 ready when             within  a crash restarts
@@ -210,7 +210,7 @@ t/b
 }
 
 #[test]
-fn check_says_that_one_service_may_end_the_others_and_what_keeps_them_apart() {
+fn check_notes_a_shared_restart_limit_and_its_hint_works() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let file = dir.path().join("tree.toml");
     let check = |text: &str| {

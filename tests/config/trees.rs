@@ -53,14 +53,14 @@ fn compare(beside: &Path, actual: &str, wrong: &mut Vec<String>) {
 }
 
 /// Returns false for warnings that depend on the cgroup controllers, the container runtimes or the user of this host.
-fn is_the_same_everywhere(diagnostic: &Diagnostic) -> bool {
+fn is_host_independent(diagnostic: &Diagnostic) -> bool {
     let engine = Engine::ALL.map(|engine| format!("program {} was not found", engine.name()));
     let host = ["controller", "without root", "only root"];
     !host.iter().any(|text| diagnostic.message.contains(text))
         && !engine.iter().any(|text| diagnostic.message.contains(text))
 }
 
-fn shown(diagnostics: &[Diagnostic]) -> String {
+fn format_diagnostics(diagnostics: &[Diagnostic]) -> String {
     diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect()
 }
 
@@ -70,8 +70,8 @@ fn every_invalid_file_is_refused_with_its_message() {
     for file in samples("tests/config/invalid") {
         match tree::load(&file, &options()) {
             Err(mut diagnostics) => {
-                diagnostics.retain(is_the_same_everywhere);
-                compare(&file.with_extension("expected"), &shown(&diagnostics), &mut wrong);
+                diagnostics.retain(is_host_independent);
+                compare(&file.with_extension("expected"), &format_diagnostics(&diagnostics), &mut wrong);
             }
             Ok(_) => wrong.push(format!("{} was taken", file.display())),
         }
@@ -80,10 +80,10 @@ fn every_invalid_file_is_refused_with_its_message() {
 }
 
 #[test]
-fn trees_of_one_node_that_contradict_each_other_are_refused() {
+fn conflicting_failover_groups_on_one_node_are_rejected() {
     let told = |parts: [&str; 2]| {
         let plans: Vec<Plan> =
-            parts.iter().enumerate().map(|(n, part)| grouped(&format!("g{n}"), part)).collect();
+            parts.iter().enumerate().map(|(n, part)| failover_plan(&format!("g{n}"), part)).collect();
         tree::together::contradictions(&plans)
     };
     let check = |parts, expected: &[&str]| assert_eq!(told(parts), expected, "{parts:?}");
@@ -108,26 +108,26 @@ fn trees_of_one_node_that_contradict_each_other_are_refused() {
 }
 
 /// Returns the plan of a tree that has one service and these keys in `[failover]`.
-fn grouped(id: &str, failover: &str) -> Plan {
+fn failover_plan(id: &str, failover: &str) -> Plan {
     let path = Path::new("tests/grouped.toml");
     let text =
         format!("id = \"{id}\"\n[failover]\n{failover}\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n");
     let options = Options { files: tree::Files::of(path, &text), ..options() };
-    tree::load(path, &options).unwrap_or_else(|given| panic!("{}", shown(&given))).0
+    tree::load(path, &options).unwrap_or_else(|given| panic!("{}", format_diagnostics(&given))).0
 }
 
 #[test]
-fn every_valid_file_gives_its_plan() {
+fn every_valid_file_produces_its_expected_plan() {
     let mut wrong = Vec::new();
     for file in samples("tests/config/valid") {
         match tree::load(&file, &options()) {
             Ok((plan, mut warnings)) => {
-                warnings.retain(is_the_same_everywhere);
-                let text = format!("{}{}", told(&plan), shown(&warnings));
+                warnings.retain(is_host_independent);
+                let text = format!("{}{}", describe_plan(&plan), format_diagnostics(&warnings));
                 compare(&file.with_extension("expected"), &text, &mut wrong);
             }
             Err(diagnostics) => {
-                wrong.push(format!("{} was refused:\n{}", file.display(), shown(&diagnostics)))
+                wrong.push(format!("{} was refused:\n{}", file.display(), format_diagnostics(&diagnostics)))
             }
         }
     }
@@ -135,7 +135,7 @@ fn every_valid_file_gives_its_plan() {
 }
 
 /// Formats a plan as text: the engine's tree, followed by the settings of each service.
-fn told(plan: &Plan) -> String {
+fn describe_plan(plan: &Plan) -> String {
     let mut text = format!("{:#?}\n", plan.tree);
     for worker in &plan.workers {
         let environment: BTreeMap<&String, &String> =
@@ -184,7 +184,7 @@ fn the_trees_that_come_with_woodward_are_valid() {
         let result = tree::load(&file, &Options::of_this_process());
         let diagnostics = result.map_or_else(|diagnostics| diagnostics, |(_, warnings)| warnings);
         let errors: Vec<_> = diagnostics.iter().filter(|d| d.severity == Severity::Error).cloned().collect();
-        assert!(errors.is_empty(), "\n{}", shown(&errors));
+        assert!(errors.is_empty(), "\n{}", format_diagnostics(&errors));
     }
 }
 
@@ -196,11 +196,11 @@ fn the_schema_for_editors_is_up_to_date() {
 }
 
 #[test]
-fn variables_are_given_by_flag_before_environment_before_file() {
+fn a_flag_overrides_the_environment_which_overrides_the_file() {
     let file = Path::new("tests/config/valid/variables.toml");
     let origin = |options: &Options| {
         let reading = tree::read(file, options);
-        assert!(reading.plan.is_some(), "{}", shown(&reading.diagnostics));
+        assert!(reading.plan.is_some(), "{}", format_diagnostics(&reading.diagnostics));
         let known = reading.variables.into_iter().find(|known| known.name == "instance");
         known.map(|known| (known.value, known.origin)).expect("the variable is there")
     };
@@ -216,7 +216,7 @@ fn variables_are_given_by_flag_before_environment_before_file() {
         options.vars.push((name.to_owned(), value.to_owned()));
         let mut diagnostics = tree::load(file, &options).expect_err("it is refused");
         diagnostics.retain(|diagnostic| diagnostic.severity == Severity::Error);
-        assert_eq!(shown(&diagnostics).trim_end(), message);
+        assert_eq!(format_diagnostics(&diagnostics).trim_end(), message);
     };
     refused(
         "instanse",
@@ -231,8 +231,12 @@ fn values_of_environment_files_are_never_shown() {
     let reading = tree::read(Path::new("tests/config/valid/variables.toml"), &options());
     let given: Vec<&str> = reading.said.iter().map(|given| given.value.as_str()).collect();
     let known = reading.variables.iter().map(|known| known.value.as_str());
-    let shown =
-        given.iter().copied().chain(known).chain([shown(&reading.diagnostics).as_str()]).collect::<String>();
+    let shown = given
+        .iter()
+        .copied()
+        .chain(known)
+        .chain([format_diagnostics(&reading.diagnostics).as_str()])
+        .collect::<String>();
     assert!(!shown.contains("hidden") && !shown.contains("Paranal"), "{shown}");
     assert!(given.contains(&"(not shown)"), "{given:?}");
     let plan = reading.plan.expect("the sample is valid");
@@ -240,7 +244,7 @@ fn values_of_environment_files_are_never_shown() {
 }
 
 #[test]
-fn an_instance_of_a_template_takes_exactly_its_arguments() {
+fn an_instance_needs_exactly_the_arguments_of_its_template() {
     let (plan, _) =
         tree::load(Path::new("tests/config/valid/template.toml"), &options()).expect("the sample is valid");
     let template = &plan.workers[0];
@@ -258,14 +262,16 @@ fn an_instance_of_a_template_takes_exactly_its_arguments() {
 }
 
 #[test]
-fn a_tree_file_is_read_as_people_save_it() {
+fn tree_files_are_read_in_common_encodings_and_line_endings() {
     let text =
         "id = \"t\"\n\n# gr\u{fc}n\n[[child]]\nid\t= \"a\"\ncommand = \"sleep 1000\"\ndescription = \"x\"\n";
     let dir = tempfile::tempdir().expect("a directory for the files");
     let file = dir.path().join("t.toml");
     let read = |bytes: &[u8]| {
         fs::write(&file, bytes).expect("a file can be written");
-        tree::load(&file, &options()).map(|(plan, _)| told(&plan)).map_err(|given| shown(&given))
+        tree::load(&file, &options())
+            .map(|(plan, _)| describe_plan(&plan))
+            .map_err(|given| format_diagnostics(&given))
     };
     let plain = read(text.as_bytes()).expect("it is valid");
     let wide = |number: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(number).collect::<Vec<u8>>();
@@ -339,7 +345,7 @@ fn no_input_panics() {
                 bytes.push(b'\n');
             }
             fs::write(&changed, &bytes).expect("a changed sample can be written");
-            let _ = tree::load(&changed, &options()).map_err(|diagnostics| shown(&diagnostics));
+            let _ = tree::load(&changed, &options()).map_err(|diagnostics| format_diagnostics(&diagnostics));
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::support::bed::{Bed, free_port, kill, repository, write_program};
 
 /// A tree with a container that prints a line when its SIGTERM handler is installed, and another when it
 /// runs.
-const LISTENS: &str = r#"
+const TRAPS_SIGTERM: &str = r#"
 id = "t"
 shutdown = "55s"
 [[child]]
@@ -24,7 +24,7 @@ container = { image = "analysis", engine = "podman" }
 
 /// Makes podman keep its files in the directory of the test, and returns the environment that it needs for that.
 pub(super) fn private_storage(bed: &Bed) -> Vec<(&'static str, String)> {
-    let [images, run, tmp] = ["images", "run", "tmp"].map(|name| at_of(bed, name));
+    let [images, run, tmp] = ["images", "run", "tmp"].map(|name| path_in(bed, name));
     bed.write(
         "storage.conf",
         &format!("[storage]\ndriver = \"overlay\"\ngraphroot = {images:?}\nrunroot = {run:?}\n"),
@@ -33,14 +33,14 @@ pub(super) fn private_storage(bed: &Bed) -> Vec<(&'static str, String)> {
     bed.write("containers.conf", &format!("{engine}tmp_dir = {tmp:?}\n"));
     // The first podman of a machine creates the locks that all share, and another one fails meanwhile.
     static FIRST: Once = Once::new();
-    FIRST.call_once(|| drop(done(Command::new("podman").arg("ps").envs(environment(bed)))));
+    FIRST.call_once(|| drop(stdout_of(Command::new("podman").arg("ps").envs(environment(bed)))));
     environment(bed)
 }
 
 fn environment(bed: &Bed) -> Vec<(&'static str, String)> {
     vec![
-        ("CONTAINERS_STORAGE_CONF", at_of(bed, "storage.conf")),
-        ("CONTAINERS_CONF", at_of(bed, "containers.conf")),
+        ("CONTAINERS_STORAGE_CONF", path_in(bed, "storage.conf")),
+        ("CONTAINERS_CONF", path_in(bed, "containers.conf")),
     ]
 }
 
@@ -60,12 +60,12 @@ impl Site {
         private_storage(&bed);
         let site = Site(bed);
         let mut setup = Command::new(repository("examples/analysis/setup"));
-        setup.args(["analysis", &at_of(&site.0, "site")]);
-        done(site.with_engine(&mut setup));
+        setup.args(["analysis", &path_in(&site.0, "site")]);
+        stdout_of(site.with_podman_env(&mut setup));
         site
     }
 
-    fn with_engine<'c>(&self, command: &'c mut Command) -> &'c mut Command {
+    fn with_podman_env<'c>(&self, command: &'c mut Command) -> &'c mut Command {
         command.envs(environment(&self.0))
     }
 
@@ -83,7 +83,7 @@ impl Site {
     }
 
     /// Installs a podman wrapper that runs `script` before the real `/usr/bin/podman`.
-    fn engine(&self, script: &str) {
+    fn wrap_podman(&self, script: &str) {
         fs::create_dir(self.0.path().join("bin")).expect("a directory can be made");
         let text = format!("#!/bin/sh\n{script}\nexec /usr/bin/podman \"$@\"\n");
         write_program(&self.0.path().join("bin/podman"), &text);
@@ -92,12 +92,12 @@ impl Site {
     /// Returns the names of all containers, including stopped ones.
     fn containers(&self) -> Vec<String> {
         let mut podman = Command::new("podman");
-        let said = done(self.with_engine(podman.args(["ps", "--all", "--format={{.Names}}"])));
+        let said = stdout_of(self.with_podman_env(podman.args(["ps", "--all", "--format={{.Names}}"])));
         said.lines().map(str::to_owned).collect()
     }
 }
 
-fn at_of(bed: &Bed, name: &str) -> String {
+fn path_in(bed: &Bed, name: &str) -> String {
     bed.path().join(name).display().to_string()
 }
 
@@ -108,7 +108,7 @@ impl Drop for Site {
 }
 
 /// Runs a command that must succeed, and returns its output.
-fn done(command: &mut Command) -> String {
+fn stdout_of(command: &mut Command) -> String {
     let Output { status, stdout, stderr } = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
     assert!(status.success(), "{command:?}: {}", String::from_utf8_lossy(&stderr));
     String::from_utf8_lossy(&stdout).into_owned()
@@ -122,25 +122,25 @@ fn children(pid: i32) -> Vec<i32> {
 /// Returns the PIDs of the runtime's monitor and the container's first process, below woodward's wrapper
 /// process `own`. Returns `None` while the wrapper also has a podman client as a child, as it does during the
 /// start.
-fn inside(own: i32) -> Option<(i32, i32)> {
+fn container_pids(own: i32) -> Option<(i32, i32)> {
     let [monitor] = children(own)[..] else { return None };
     Some((monitor, *children(monitor).first()?))
 }
 
 #[test]
-fn a_container_is_a_service_whatever_of_it_dies() {
+fn a_container_restarts_whichever_of_its_processes_dies() {
     let mut site = Site::new();
     let port = free_port();
     let tree = [
         repository("supervisors/containers.toml").display().to_string(),
         "--var".to_owned(),
-        format!("state={}", at_of(&site.0, "site")),
+        format!("state={}", path_in(&site.0, "site")),
         "--var".to_owned(),
         format!("port={port}"),
     ];
     site.run(&tree);
     site.0.wait_until_up();
-    site.0.ask(&["start", "analysis/runs", "--arg", "source=crab"]);
+    site.0.client_ok(&["start", "analysis/runs", "--arg", "source=crab"]);
     site.0.wait("an analysis to be done", |bed| bed.path().join("site/results/crab.txt").exists());
     site.0.wait("its container to be gone", |_| site.containers() == ["analysis.page"]);
 
@@ -150,7 +150,7 @@ fn a_container_is_a_service_whatever_of_it_dies() {
         let own = site.0.pid(page);
         let found = Cell::new(None);
         site.0.wait("the engine to have started it", |_| {
-            found.set(inside(own));
+            found.set(container_pids(own));
             found.get().is_some()
         });
         let (monitor, first) = found.get().expect("it was waited for");
@@ -162,7 +162,7 @@ fn a_container_is_a_service_whatever_of_it_dies() {
         kill(victim, libc::SIGKILL);
         site.0.wait(&format!("a new container after the end of {whom}"), |bed| bed.generation(page) > before);
         site.0.wait_until_up();
-        assert!(!crate::support::bed::lives(first), "the old one lives on after the end of {whom}");
+        assert!(!crate::support::bed::is_alive(first), "the old one lives on after the end of {whom}");
         assert_eq!(site.containers(), ["analysis.page"], "after the end of {whom}");
     }
 
@@ -176,14 +176,14 @@ fn a_container_is_a_service_whatever_of_it_dies() {
         "it lives through the death of the keeper"
     );
 
-    kill(site.0.daemon(), libc::SIGTERM);
-    let ended = site.0.wait_for_the_end();
+    kill(site.0.keeper_pid(), libc::SIGTERM);
+    let ended = site.0.wait_for_exit();
     assert!(ended.success(), "{}", site.0.output());
     assert_eq!(site.containers(), [] as [String; 0]);
 }
 
 #[test]
-fn what_a_tree_says_of_a_service_holds_in_its_container() {
+fn service_keys_take_effect_inside_the_container() {
     let mut site = Site::new();
     site.0.write("site.env", "TOKEN=hidden\n");
     let text = r#"
@@ -246,93 +246,94 @@ container = { image = "localhost/nothing", engine = "podman", options = ["--pull
     for words in ["it is small", "localhost/nothing", "t/asked: it listens"] {
         site.0.wait(words, |bed| bed.output().contains(words));
     }
-    kill(site.0.daemon(), libc::SIGTERM);
-    assert!(site.0.wait_for_the_end().success());
+    kill(site.0.keeper_pid(), libc::SIGTERM);
+    assert!(site.0.wait_for_exit().success());
     assert!(site.0.output().contains("asked as its image wants it"), "{}", site.0.output());
     assert_eq!(site.containers(), [] as [String; 0], "{}", site.0.output());
 }
 
 #[test]
-fn a_slow_engine_leaves_no_dead_container_however_short_the_shutdown_is() {
+fn a_slow_runtime_leaves_no_dead_container_despite_a_short_timeout() {
     let mut site = Site::new();
-    site.engine("case \" $* \" in *' rm '*) sleep 1.2 ;; esac");
+    site.wrap_podman("case \" $* \" in *' rm '*) sleep 1.2 ;; esac");
     let tree = "id = \"t\"\nshutdown = \"1s\"\n[[child]]\nid = \"s\"\nshutdown = \"1s\"\ncommand = \"sleep 1000\"\n\
         container = { image = \"analysis\", engine = \"podman\" }\n";
     let tree = site.0.write("tree.toml", tree);
     site.run(&[tree.display().to_string()]);
     site.0.wait_until_up();
     kill(site.0.pid("t/s"), libc::SIGKILL);
-    kill(site.0.daemon(), libc::SIGTERM);
-    assert!(site.0.wait_for_the_end().success(), "{}", site.0.output());
+    kill(site.0.keeper_pid(), libc::SIGTERM);
+    assert!(site.0.wait_for_exit().success(), "{}", site.0.output());
     assert_eq!(site.containers(), [] as [String; 0], "{}", site.0.output());
 }
 
 /// Kills a container's wrapper and shuts down, while podman fails `times` times to report the container's
 /// monitor. Returns the remaining containers and woodward's output.
-fn ended_while_the_engine_fails(times: usize) -> (Vec<String>, String) {
+fn shut_down_while_podman_fails(times: usize) -> (Vec<String>, String) {
     let mut site = Site::new();
-    let failed = at_of(&site.0, "failed");
-    site.engine(&format!(
+    let failed = path_in(&site.0, "failed");
+    site.wrap_podman(&format!(
         "case $* in *ConmonPid*) echo >> {failed}\n\
          [ $(wc -l < {failed}) -gt {times} ] || {{ echo 'Error: database is locked' >&2; exit 125; }} ;; esac"
     ));
-    let tree =
-        site.0.write("tree.toml", &LISTENS.replace("id = \"s\"", "id = \"s\"\nrestart = \"temporary\""));
+    let tree = site
+        .0
+        .write("tree.toml", &TRAPS_SIGTERM.replace("id = \"s\"", "id = \"s\"\nrestart = \"temporary\""));
     site.run(&[tree.display().to_string()]);
     site.0.wait_until_up();
     kill(site.0.pid("t/s"), libc::SIGKILL);
-    kill(site.0.daemon(), libc::SIGTERM);
-    site.0.wait_for_the_end();
+    kill(site.0.keeper_pid(), libc::SIGTERM);
+    site.0.wait_for_exit();
     (site.containers(), site.0.output())
 }
 
 #[test]
-fn an_engine_that_fails_for_a_moment_leaves_no_dead_container() {
-    let (left, said) = ended_while_the_engine_fails(3);
+fn a_briefly_failing_runtime_leaves_no_dead_container() {
+    let (left, said) = shut_down_while_podman_fails(3);
     assert_eq!(left, [] as [String; 0], "{said}");
 }
 
 #[test]
-fn an_engine_that_cannot_tell_what_is_left_is_quoted() {
-    let (left, said) = ended_while_the_engine_fails(1000);
+fn the_runtime_error_is_reported_if_cleanup_keeps_failing() {
+    let (left, said) = shut_down_while_podman_fails(1000);
     assert_eq!(left, ["t.s"], "a container whose owner is unknown is not removed");
     assert!(said.contains("cannot remove the container t.s: podman: Error: database is locked"), "{said}");
 }
 
 #[test]
-fn a_container_is_asked_to_stop_though_its_engine_has_not_gone_yet() {
+fn a_container_gets_its_stop_signal_while_podman_is_still_running() {
     let mut site = Site::new();
-    let gone = at_of(&site.0, "gone");
-    site.engine(&format!(
+    let gone = path_in(&site.0, "gone");
+    site.wrap_podman(&format!(
         "case \" $* \" in *' run '*) /usr/bin/podman \"$@\" || exit\n\
          until [ -e {gone} ]; do sleep 0.05; done; exit ;; esac"
     ));
-    let tree = site.0.write("tree.toml", LISTENS);
+    let tree = site.0.write("tree.toml", TRAPS_SIGTERM);
     site.run(&[tree.display().to_string()]);
     site.0.wait("its words", |bed| bed.output().contains("it listens"));
-    kill(site.0.daemon(), libc::SIGTERM);
+    kill(site.0.keeper_pid(), libc::SIGTERM);
     site.0.wait("it to be stopped", |bed| bed.state("t/s") == "stopping");
     site.0.write("gone", "");
-    assert!(site.0.wait_for_the_end().success(), "{}", site.0.output());
+    assert!(site.0.wait_for_exit().success(), "{}", site.0.output());
     assert!(site.0.output().contains("it was asked"), "{}", site.0.output());
     assert_eq!(site.containers(), [] as [String; 0]);
 }
 
 #[test]
-fn a_container_that_somebody_has_paused_is_stopped_in_order() {
+fn a_paused_container_is_stopped_gracefully() {
     let mut site = Site::new();
-    let tree = site.0.write("tree.toml", &format!("{LISTENS}ready.log = \"it listens\"\n"));
+    let tree = site.0.write("tree.toml", &format!("{TRAPS_SIGTERM}ready.log = \"it listens\"\n"));
     site.run(&[tree.display().to_string()]);
     site.0.wait_until_up();
-    done(site.with_engine(Command::new("podman").args(["pause", "t.s"])));
-    kill(site.0.daemon(), libc::SIGTERM);
-    assert!(site.0.wait_for_the_end().success(), "{}", site.0.output());
+    stdout_of(site.with_podman_env(Command::new("podman").args(["pause", "t.s"])));
+    kill(site.0.keeper_pid(), libc::SIGTERM);
+    assert!(site.0.wait_for_exit().success(), "{}", site.0.output());
     assert!(site.0.output().contains("it was asked"), "{}", site.0.output());
     assert_eq!(site.containers(), [] as [String; 0]);
 }
 
 #[test]
-fn what_a_runtime_leaves_for_a_moment_is_not_taken_for_its_container() {
+fn a_short_lived_runtime_helper_is_not_mistaken_for_the_container() {
     let mut bed = Bed::new();
     let bin = bed.path().join("bin");
     fs::create_dir(&bin).expect("a directory can be made");

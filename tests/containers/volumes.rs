@@ -85,8 +85,8 @@ impl Host {
     }
 
     fn shut_down(&mut self) {
-        kill(self.bed.daemon(), libc::SIGTERM);
-        assert!(self.bed.wait_for_the_end().success(), "{}", self.bed.output());
+        kill(self.bed.keeper_pid(), libc::SIGTERM);
+        assert!(self.bed.wait_for_exit().success(), "{}", self.bed.output());
     }
 
     /// Waits for a start that finds the marks of `kept - 1` earlier starts in its volumes, and those of all starts on the host.
@@ -112,12 +112,12 @@ impl Drop for Host {
 fn data_survives(mut host: Host) {
     host.run();
     host.expect_start(1, 1);
-    host.bed.ask(&["restart", "t/db"]);
+    host.bed.client_ok(&["restart", "t/db"]);
     host.expect_start(2, 2);
     kill(host.bed.pid("t/db"), libc::SIGKILL);
     host.expect_start(3, 3);
     host.bed.write("tree.toml", &host.bed.read("tree.toml").replace("sleep 1000", "sleep 1001"));
-    host.bed.ask(&["apply"]);
+    host.bed.client_ok(&["apply"]);
     host.expect_start(4, 4);
 
     host.bed.kill_keeper();
@@ -128,7 +128,7 @@ fn data_survives(mut host: Host) {
     host.run();
     host.expect_start(5, 5);
 
-    host.bed.ask(&["stop", "t/db"]);
+    host.bed.client_ok(&["stop", "t/db"]);
     assert_eq!(host.sh("$RUNTIME ps --all --quiet"), "");
     assert_eq!(
         host.sh("$RUNTIME volume ls --quiet").lines().count(),
@@ -136,7 +136,7 @@ fn data_survives(mut host: Host) {
         "no start leaves a volume of its own"
     );
     host.sh("$RUNTIME volume rm $($RUNTIME volume ls --quiet --filter name=woodward_t.db_)");
-    host.bed.ask(&["start", "t/db"]);
+    host.bed.client_ok(&["start", "t/db"]);
     host.expect_start(6, 1);
     host.shut_down();
     assert_eq!(host.sh("$RUNTIME volume ls --quiet").lines().count(), 3);

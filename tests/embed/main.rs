@@ -35,17 +35,17 @@ fn main() -> Outcome {
             "a_client_that_hangs_up_does_not_kill_the_program",
             a_client_that_hangs_up_does_not_kill_the_program,
         ),
-        ("services_stop_however_the_program_exits", services_end_with_the_program_whatever_ends_it),
+        ("services_stop_however_the_program_exits", services_stop_however_the_program_exits),
         (
             "services_that_outlive_the_program_are_taken_over",
             services_that_outlive_the_program_are_taken_over,
         ),
         (
             "surviving_services_do_not_keep_the_programs_output_open",
-            whoever_reads_the_program_need_not_wait_for_its_services,
+            surviving_services_do_not_keep_the_programs_output_open,
         ),
-        ("killing_the_keeper_terminates_the_tree", the_death_of_the_keeper_ends_the_tree),
-        ("the_program_can_still_wait_for_its_own_children", the_program_keeps_the_ends_of_its_own_children),
+        ("killing_the_keeper_terminates_the_tree", killing_the_keeper_terminates_the_tree),
+        ("the_program_can_still_wait_for_its_own_children", the_program_can_still_wait_for_its_own_children),
     ];
     let filter = args.get(1).filter(|arg| !arg.starts_with('-'));
     for (name, test) in tests.iter().filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter))) {
@@ -99,7 +99,7 @@ async fn host(way: &str, dir: &str) -> Outcome {
 
 // ---- The tests ----
 
-fn lives(pid: i32) -> bool {
+fn is_alive(pid: i32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
 
@@ -134,7 +134,7 @@ fn session(leader: i32) -> Vec<i32> {
 }
 
 /// Returns the cgroups that were created for a run state directory.
-fn groups(dir: &Path) -> Vec<String> {
+fn cgroups(dir: &Path) -> Vec<String> {
     let meta = fs::metadata(dir).expect("it stays");
     let name = format!("woodward-{:x}-{:x}", meta.dev(), meta.ino());
     let found = Command::new("find")
@@ -144,7 +144,7 @@ fn groups(dir: &Path) -> Vec<String> {
     String::from_utf8_lossy(&found).lines().map(str::to_owned).collect()
 }
 
-fn services_end_with_the_program_whatever_ends_it() {
+fn services_stop_however_the_program_exits() {
     let ways = ["TERM", "INT", "KILL", "ABRT", "return", "exit", "panic", "dropped"];
     let hosts: Vec<_> = ways
         .iter()
@@ -166,13 +166,13 @@ fn services_end_with_the_program_whatever_ends_it() {
             assert!(sent.is_ok_and(|status| status.success()));
         }
         wait::until(&format!("{way}: services end"), || {
-            !lives(service) && family.iter().all(|pid| !lives(*pid))
+            !is_alive(service) && family.iter().all(|pid| !is_alive(*pid))
         });
         if *way == "dropped" {
             host.kill().expect("it lives");
         }
         let _ = host.wait();
-        wait::until(&format!("{way}: no control group is left"), || groups(dir.path()).is_empty());
+        wait::until(&format!("{way}: no control group is left"), || cgroups(dir.path()).is_empty());
     }
 }
 
@@ -186,18 +186,18 @@ fn services_that_outlive_the_program_are_taken_over() {
     host.kill().expect("it lives");
     let _ = host.wait();
     let (mut host, third) = start("changed", dir.path());
-    assert!(third != second && !lives(second), "another command restarts it");
+    assert!(third != second && !is_alive(second), "another command restarts it");
     host.kill().expect("it lives");
     let _ = host.wait();
-    assert!(lives(third));
+    assert!(is_alive(third));
     let (mut host, _) = start("stop", dir.path());
     assert!(host.wait().expect("it ends").success());
-    assert!(!lives(third), "stopped");
+    assert!(!is_alive(third), "stopped");
     // The keeper removes the cgroups as it exits, and the program waits only a limited time for that.
-    wait::until("no control group is left", || groups(dir.path()).is_empty());
+    wait::until("no control group is left", || cgroups(dir.path()).is_empty());
 }
 
-fn whoever_reads_the_program_need_not_wait_for_its_services() {
+fn surviving_services_do_not_keep_the_programs_output_open() {
     let dir = tempfile::tempdir().expect("a directory");
     let exe = std::env::current_exe().expect("this program");
     let mut host = Command::new(exe);
@@ -211,12 +211,12 @@ fn whoever_reads_the_program_need_not_wait_for_its_services() {
     let _ = host.wait();
     let reader = std::thread::spawn(move || output.read_to_end(&mut Vec::new()));
     wait::until("the output of the program ends", || reader.is_finished());
-    assert!(lives(service));
+    assert!(is_alive(service));
     let (mut host, _) = start("stop", dir.path());
     assert!(host.wait().expect("it ends").success());
 }
 
-fn the_death_of_the_keeper_ends_the_tree() {
+fn killing_the_keeper_terminates_the_tree() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let dir = tempfile::tempdir().expect("a directory");
     let tree = Supervisor::new("t").child(Service::new("service", ["sleep", "1000"]));
@@ -235,11 +235,11 @@ fn the_death_of_the_keeper_ends_the_tree() {
         };
         tokio::time::timeout(wait::timeout(), told).await.expect("it is noticed");
         assert_eq!(running.stop().await, Err(Lost));
-        wait::until("its service ends", || !lives(service));
+        wait::until("its service ends", || !is_alive(service));
     });
 }
 
-fn the_program_keeps_the_ends_of_its_own_children() {
+fn the_program_can_still_wait_for_its_own_children() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let crashes = Service::new("crashes", ["false"]);
@@ -272,5 +272,5 @@ fn a_client_that_hangs_up_does_not_kill_the_program() {
     client.read_to_string(&mut response).expect("the program responds");
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     host.kill().and_then(|()| host.wait()).expect("the program is a child");
-    wait::until("the service to exit", || !lives(service));
+    wait::until("the service to exit", || !is_alive(service));
 }

@@ -8,32 +8,32 @@ const SLEEPER: &str = "echo ready; exec sleep 1000";
 // ---- exit codes
 
 #[test]
-fn every_exit_code_is_kept() {
+fn every_exit_code_is_passed_on() {
     for code in 0..=255 {
-        assert_eq!(Init::script(As::Process, &[], &format!("exit {code}")).code(), code);
+        assert_eq!(Init::script(InitMode::Process, &[], &format!("exit {code}")).exit_code(), code);
     }
     for code in [0, 1, 2, 42, 126, 127, 128, 255] {
-        assert_eq!(Init::script(As::Pid1, &[], &format!("exit {code}")).code(), code);
+        assert_eq!(Init::script(InitMode::Pid1, &[], &format!("exit {code}")).exit_code(), code);
     }
 }
 
 #[test]
-fn an_exit_code_can_be_told_as_success() {
+fn an_exit_code_can_be_mapped_to_success() {
     for code in (0..=255).step_by(5) {
         let option = format!("--success={code}");
-        assert_eq!(Init::script(As::Process, &[&option], &format!("exit {code}")).code(), 0);
+        assert_eq!(Init::script(InitMode::Process, &[&option], &format!("exit {code}")).exit_code(), 0);
         let other = (code + 1) % 256;
-        assert_eq!(Init::script(As::Process, &[&option], &format!("exit {other}")).code(), other);
+        assert_eq!(Init::script(InitMode::Process, &[&option], &format!("exit {other}")).exit_code(), other);
     }
-    assert_eq!(Init::script(As::Process, &["--success=143"], "kill -TERM $$").code(), 0);
+    assert_eq!(Init::script(InitMode::Process, &["--success=143"], "kill -TERM $$").exit_code(), 0);
 }
 
 #[test]
-fn death_by_a_signal_is_128_and_its_number() {
-    for how in BOTH {
+fn death_by_a_signal_exits_with_128_plus_its_number() {
+    for how in BOTH_MODES {
         for signal in [1, 2, 3, 6, 9, 10, 11, 12, 13, 14, 15] {
             assert_eq!(
-                Init::script(how, &[], &format!("ulimit -c 0; kill -{signal} $$")).code(),
+                Init::script(how, &[], &format!("ulimit -c 0; kill -{signal} $$")).exit_code(),
                 128 + signal
             );
         }
@@ -41,24 +41,24 @@ fn death_by_a_signal_is_128_and_its_number() {
 }
 
 #[test]
-fn a_command_that_is_not_found_is_127_and_one_that_cannot_be_executed_126() {
-    for how in BOTH {
+fn a_missing_command_exits_127_and_a_non_executable_one_126() {
+    for how in BOTH_MODES {
         let mut init = Init::run(how, &["run", "--", "no-such-command"]);
-        assert_eq!(init.code(), 127);
+        assert_eq!(init.exit_code(), 127);
         assert_eq!(init.read("errors"), "cannot run no-such-command: not found in PATH\n");
         let mut init = Init::run(how, &["run", "--", "/etc/passwd"]);
-        assert_eq!(init.code(), 126);
+        assert_eq!(init.exit_code(), 126);
         assert_eq!(init.read("errors"), "cannot run /etc/passwd: not executable\n");
-        assert_eq!(Init::run(how, &["run", "--", "/no/such/file"]).code(), 127);
+        assert_eq!(Init::run(how, &["run", "--", "/no/such/file"]).exit_code(), 127);
     }
 }
 
 #[test]
-fn options_of_trees_and_of_a_command_do_not_mix() {
-    assert_eq!(Init::run(As::Process, &["run", "--init", "--", "true"]).code(), 64);
-    assert_eq!(Init::run(As::Process, &["run", "tree.toml", "--", "true"]).code(), 64);
-    assert_eq!(Init::run(As::Process, &["run", "--grace", "1s", "tree.toml"]).code(), 64);
-    assert_eq!(Init::run(As::Process, &["run", "--rewrite", "15", "--", "true"]).code(), 64);
+fn tree_options_and_command_options_cannot_be_combined() {
+    assert_eq!(Init::run(InitMode::Process, &["run", "--init", "--", "true"]).exit_code(), 64);
+    assert_eq!(Init::run(InitMode::Process, &["run", "tree.toml", "--", "true"]).exit_code(), 64);
+    assert_eq!(Init::run(InitMode::Process, &["run", "--grace", "1s", "tree.toml"]).exit_code(), 64);
+    assert_eq!(Init::run(InitMode::Process, &["run", "--rewrite", "15", "--", "true"]).exit_code(), 64);
 }
 
 // ---- signals
@@ -75,85 +75,86 @@ while True:
     os.write(1, b'got %d.\n' % signal.sigwait(all))
 "#;
 
-fn listener(how: As, options: &[&str]) -> Init {
+fn listener(how: InitMode, options: &[&str]) -> Init {
     let init = Init::run(how, &[&["run"], options, &["--", "python3", "-S", "-c", LISTENER]].concat());
-    init.says("ready");
+    init.wait_for_output("ready");
     init
 }
 
 #[test]
 fn every_ordinary_signal_reaches_the_command() {
-    for how in BOTH {
+    for how in BOTH_MODES {
         let init = listener(how, &[]);
         // Stop signals follow a different rule, and the C library reserves 32 and 33.
         for signal in (1..=64).filter(|n| ![9, 17, 19, 20, 21, 22, 32, 33].contains(n)) {
             init.signal(signal);
-            init.says(&format!("got {signal}."));
+            init.wait_for_output(&format!("got {signal}."));
         }
         assert_eq!(init.read("out").matches("got").count(), 56, "each once");
     }
 }
 
 #[test]
-fn a_signal_can_become_another_one() {
-    for how in BOTH {
+fn a_signal_can_be_rewritten_to_another() {
+    for how in BOTH_MODES {
         // The rewrites cover a swap and the lowest and highest signal numbers.
         let options = ["--rewrite=15:3", "--rewrite=QUIT:TERM", "--rewrite=1:64", "--rewrite=64:SIGHUP"];
         let init = listener(how, &options);
         for (sent, got) in [(15, 3), (3, 15), (1, 64), (64, 1), (12, 12)] {
             init.signal(sent);
-            init.says(&format!("got {got}."));
+            init.wait_for_output(&format!("got {got}."));
         }
         assert_eq!(init.read("out").matches("got").count(), 5);
     }
 }
 
 #[test]
-fn a_signal_can_become_nothing() {
-    let init = listener(As::Process, &["--rewrite=10:0"]);
+fn a_signal_rewritten_to_0_is_dropped() {
+    let init = listener(InitMode::Process, &["--rewrite=10:0"]);
     init.signal(10);
     init.signal(12);
-    init.says("got 12.");
+    init.wait_for_output("got 12.");
     assert!(!init.read("out").contains("got 10."));
 }
 
 #[test]
-fn a_signal_without_a_handler_ends_the_command_with_128_and_its_number() {
-    for how in BOTH {
+fn an_unhandled_signal_kills_the_command_and_sets_the_exit_code() {
+    for how in BOTH_MODES {
         for signal in [libc::SIGTERM, libc::SIGUSR1, libc::SIGUSR2, libc::SIGINT, libc::SIGHUP] {
             let mut init = Init::script(how, &[], SLEEPER);
-            init.says("ready");
+            init.wait_for_output("ready");
             init.signal(signal);
-            assert_eq!(init.code(), 128 + signal);
+            assert_eq!(init.exit_code(), 128 + signal);
         }
     }
 }
 
 /// A command that ignores SIGUSR1, with a child in the same process group that handles it.
-const DEAF_PARENT: &str = "
+const IGNORING_PARENT: &str = "
     sh -c 'trap \"echo grandchild >> out; exit\" USR1; echo it listens; while :; do sleep 0.01; done' &
     trap '' USR1; echo it is deaf; wait; exit 7";
 
 #[test]
 fn a_signal_to_the_group_reaches_a_grandchild_whose_parent_ignores_it() {
-    for how in BOTH {
-        let mut init = Init::script(how, &["--signals=group"], DEAF_PARENT);
-        init.says("it listens");
-        init.says("it is deaf");
+    for how in BOTH_MODES {
+        let mut init = Init::script(how, &["--signals=group"], IGNORING_PARENT);
+        init.wait_for_output("it listens");
+        init.wait_for_output("it is deaf");
         init.signal(libc::SIGUSR1);
-        init.says("grandchild");
-        assert_eq!(init.code(), 7);
+        init.wait_for_output("grandchild");
+        assert_eq!(init.exit_code(), 7);
     }
 }
 
 #[test]
 fn sigterm_ends_a_whole_pipeline() {
-    for how in BOTH {
+    for how in BOTH_MODES {
         let mut init = Init::script(how, &[], "echo ready; sleep 1000 | sleep 1000 | sleep 1000");
-        init.says("ready");
-        let below = until("the pipeline to run", || Some(family(init.pid())).filter(|all| all.len() == 4));
+        init.wait_for_output("ready");
+        let below =
+            until("the pipeline to run", || Some(descendants(init.pid())).filter(|all| all.len() == 4));
         init.signal(libc::SIGTERM);
-        assert_eq!(init.code(), 143);
+        assert_eq!(init.exit_code(), 143);
         until("the pipeline to end", || below.iter().all(|pid| state(*pid).is_none()).then_some(()));
     }
 }
@@ -169,11 +170,11 @@ const TREE: &str = "
 
 #[test]
 fn sigterm_reaches_the_whole_tree() {
-    for how in BOTH {
+    for how in BOTH_MODES {
         let mut init = Init::script(how, &["--grace=50s"], TREE);
-        ["up group", "up session", "up command"].iter().for_each(|word| init.says(word));
+        ["up group", "up session", "up command"].iter().for_each(|word| init.wait_for_output(word));
         init.signal(libc::SIGTERM);
-        assert_eq!(init.code(), 5);
+        assert_eq!(init.exit_code(), 5);
         let out = init.read("out");
         for who in ["told group", "told session", "told command"] {
             assert_eq!(out.matches(who).count(), 1, "{how:?}: {who} in {out}");
@@ -182,39 +183,39 @@ fn sigterm_reaches_the_whole_tree() {
 }
 
 #[test]
-fn a_single_command_is_the_only_one_that_gets_signals() {
-    let mut init = Init::script(As::Process, &["--signals=process"], TREE);
-    ["up group", "up session", "up command"].iter().for_each(|word| init.says(word));
+fn in_process_mode_only_the_command_receives_signals() {
+    let mut init = Init::script(InitMode::Process, &["--signals=process"], TREE);
+    ["up group", "up session", "up command"].iter().for_each(|word| init.wait_for_output(word));
     let below = children(children(init.pid())[0]);
     init.signal(libc::SIGTERM);
-    assert_eq!(init.code(), 5);
+    assert_eq!(init.exit_code(), 5);
     assert!(init.read("out").contains("told command"));
     assert!(!init.read("out").contains("told session") && !init.read("out").contains("told group"));
     // In this mode, woodward leaves the command's children running.
     let left: Vec<i32> = below.into_iter().filter(|pid| state(*pid).is_some()).collect();
     assert!(left.len() >= 2, "{left:?}");
-    left.iter().for_each(|pid| send(*pid, libc::SIGKILL));
+    left.iter().for_each(|pid| send_signal(*pid, libc::SIGKILL));
 }
 
 #[test]
-fn a_stopped_process_is_continued_to_hear_of_its_end() {
-    for how in BOTH {
+fn a_stopped_command_is_continued_so_it_can_handle_sigterm() {
+    for how in BOTH_MODES {
         let mut init =
             Init::script(how, &[], "trap 'echo told; exit 3' TERM; echo ready; kill -STOP $$; sleep 1000");
-        init.says("ready");
+        init.wait_for_output("ready");
         let command = children(init.pid())[0];
         until("the command to stop", || (state(command) == Some('T')).then_some(()));
         init.signal(libc::SIGTERM);
-        assert_eq!(init.code(), 3);
-        init.says("told");
+        assert_eq!(init.exit_code(), 3);
+        init.wait_for_output("told");
     }
 }
 
 #[test]
-fn stopping_stops_the_init_with_its_command_and_continuing_wakes_both() {
+fn job_control_stops_and_continues_both_init_and_command() {
     for signal in [libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU] {
-        let mut init = Init::script(As::Process, &[], SLEEPER);
-        init.says("ready");
+        let mut init = Init::script(InitMode::Process, &[], SLEEPER);
+        init.wait_for_output("ready");
         let command = children(init.pid())[0];
         init.signal(signal);
         for pid in [init.pid(), command] {
@@ -225,7 +226,7 @@ fn stopping_stops_the_init_with_its_command_and_continuing_wakes_both() {
             until("both to go on", || (state(pid) == Some('S')).then_some(()));
         }
         init.signal(libc::SIGTERM);
-        assert_eq!(init.code(), 143);
+        assert_eq!(init.exit_code(), 143);
     }
 }
 
@@ -257,15 +258,15 @@ print('zombies', len(zombies()[1]), 'children', len(zombies()[0]))
 
 #[test]
 fn orphans_are_reaped() {
-    for how in BOTH {
+    for how in BOTH_MODES {
         let mut init = Init::run(how, &["run", "--", "python3", "-S", "-c", ORPHANS]);
-        assert_eq!(init.code(), 0);
+        assert_eq!(init.exit_code(), 0);
         assert_eq!(init.read("out"), "zombies 0 children 1\n", "{how:?}");
     }
 }
 
 #[test]
-fn orphans_below_another_sub_reaper_come_when_that_one_ends() {
+fn orphans_of_a_nested_subreaper_are_reaped_after_it_exits() {
     // The nested subreaper is a second woodward, which leaves its orphan behind.
     let program = bed::program();
     let inner = format!(
@@ -273,59 +274,59 @@ fn orphans_below_another_sub_reaper_come_when_that_one_ends() {
         : >gone; until grep -q orphan errors; do sleep 0.01; done",
         program.display()
     );
-    let mut init = Init::run(As::Process, &["run", "--verbose", "--", "sh", "-c", &inner]);
-    assert_eq!(init.code(), 0);
+    let mut init = Init::run(InitMode::Process, &["run", "--verbose", "--", "sh", "-c", &inner]);
+    assert_eq!(init.exit_code(), 0);
     assert_eq!(init.read("errors").matches("reaped orphan").count(), 1, "{}", init.read("errors"));
 }
 
 #[test]
-fn who_is_reaped_can_be_said() {
-    for how in BOTH {
+fn verbose_mode_reports_reaped_processes() {
+    for how in BOTH_MODES {
         let script = "(sh -c 'exit 3' & ); until grep -q 'exit code 3' errors; do sleep 0.01; done; exit 0";
         let mut init = Init::script(how, &["--verbose"], script);
-        assert_eq!(init.code(), 0);
+        assert_eq!(init.exit_code(), 0);
         let output = init.read("errors");
         assert!(output.contains("exit code 3") && output.contains("sh exited with code 0"), "{output}");
     }
 }
 
 #[test]
-fn what_the_command_leaves_behind_is_told_and_waited_for() {
-    for how in BOTH {
+fn leftover_processes_get_sigterm_and_are_waited_for() {
+    for how in BOTH_MODES {
         let script = "setsid sh -c \"trap 'echo told >> out; sleep 0.3; echo done >> out; exit' TERM
             echo up; while :; do sleep 0.01; done\" &
             until grep -q up out; do sleep 0.01; done; exit 9";
         let mut init = Init::script(how, &["--grace=50s"], script);
-        assert_eq!(init.code(), 9);
+        assert_eq!(init.exit_code(), 9);
         assert!(init.read("out").contains("told\ndone"), "{how:?}: {}", init.read("out"));
     }
 }
 
 #[test]
-fn what_does_not_listen_is_killed_after_its_grace() {
-    for how in BOTH {
+fn a_process_that_ignores_sigterm_is_killed_after_the_grace_period() {
+    for how in BOTH_MODES {
         let script = "setsid sh -c \"trap '' TERM; echo up; while :; do sleep 0.01; done\" &
             until [ -e go ]; do sleep 0.01; done; exit 9";
         let mut init = Init::script(how, &["--grace=300ms"], script);
-        init.says("up");
-        let below = family(init.pid());
+        init.wait_for_output("up");
+        let below = descendants(init.pid());
         init.write("go", "");
-        assert_eq!(init.code(), 9);
+        assert_eq!(init.exit_code(), 9);
         until("it to be killed", || below.iter().all(|pid| state(*pid).is_none()).then_some(()));
     }
 }
 
 #[test]
-fn a_second_interrupt_ends_the_grace() {
+fn a_second_sigint_ends_the_grace_period() {
     let script = "trap 'exit 4' INT; setsid sh -c \"trap '' TERM; echo up; while :; do sleep 0.01; done\" &
         until grep -q up out; do sleep 0.01; done; echo ready; while :; do sleep 0.01; done";
-    let mut init = Init::script(As::Process, &["--grace=1h"], script);
-    init.says("ready");
+    let mut init = Init::script(InitMode::Process, &["--grace=1h"], script);
+    init.wait_for_output("ready");
     let command = children(init.pid())[0];
     init.signal(libc::SIGINT);
     until("the command to end", || state(command).is_none().then_some(()));
     init.signal(libc::SIGINT);
-    assert_eq!(init.code(), 4);
+    assert_eq!(init.exit_code(), 4);
 }
 
 /// Ten processes that ignore SIGTERM and keep changing their PID by forking and exiting.
@@ -345,17 +346,17 @@ fn a_fork_bomb_does_not_survive_pid_1() {
     let script = "python3 -S -c \"$HOPPERS\"; exit 6";
     let before = format!("export HOPPERS='{HOPPERS}'");
     let args = ["run", "--grace=50ms", "--", "sh", "-c", script];
-    let mut init = Init::shell(As::Pid1, directory(), &before, &args);
-    assert_eq!(init.code(), 6);
+    let mut init = Init::shell(InitMode::Pid1, directory(), &before, &args);
+    assert_eq!(init.exit_code(), 6);
 }
 
 // ---- what the command inherits
 
 /// Returns the output of a script under woodward and without it.
-fn both_ways(how: As, before: &str, script: &str) -> [String; 2] {
+fn output_with_and_without_init(how: InitMode, before: &str, script: &str) -> [String; 2] {
     let mut init = Init::shell(how, directory(), before, &["run", "--", "sh", "-c", script]);
-    assert_eq!(init.code(), 0);
-    let bare = minds_signals(&mut Command::new("sh"))
+    assert_eq!(init.exit_code(), 0);
+    let bare = with_default_signals(&mut Command::new("sh"))
         .args(["-c", &format!("{before}\nexec sh -c \"$0\""), script])
         .current_dir(init.path())
         .output()
@@ -364,19 +365,19 @@ fn both_ways(how: As, before: &str, script: &str) -> [String; 2] {
 }
 
 #[test]
-fn the_command_is_given_what_it_would_have_without_an_init() {
-    for how in BOTH {
+fn the_command_inherits_the_same_state_as_without_an_init() {
+    for how in BOTH_MODES {
         for before in ["", "exec 7<>pipe", "trap '' HUP USR1", "ulimit -n 77; umask 027"] {
             let script = "grep -E 'SigBlk|SigIgn|SigCgt|Umask|NoNewPrivs|CapEff' /proc/self/status
                 ls /proc/self/fd | tr '\\n' ' '; ulimit -n; env | grep -v ^D= | sort | grep -v ^_=";
-            let [below, bare] = both_ways(how, before, script);
+            let [below, bare] = output_with_and_without_init(how, before, script);
             assert_eq!(below, bare, "{how:?}, {before:?}");
         }
     }
 }
 
 #[test]
-fn the_command_gets_back_what_was_ignored_and_blocked_before() {
+fn the_command_inherits_ignored_and_blocked_signals() {
     // A shell cannot block signals, so Python blocks them and then executes woodward.
     let before = r#"
 import os, signal, sys
@@ -399,40 +400,41 @@ os.execv(sys.argv[1], sys.argv[1:])
 #[test]
 fn the_init_keeps_no_descriptor_open() {
     let script = "while ls /proc/$PPID/fd | grep -q '[3-9]'; do sleep 0.01; done; echo none";
-    let mut init = Init::shell(As::Process, directory(), "exec 7<>pipe", &["run", "--", "sh", "-c", script]);
-    assert_eq!(init.code(), 0);
+    let mut init =
+        Init::shell(InitMode::Process, directory(), "exec 7<>pipe", &["run", "--", "sh", "-c", script]);
+    assert_eq!(init.exit_code(), 0);
     assert_eq!(init.read("out"), "none\n");
 }
 
 #[test]
-fn the_command_is_where_the_caller_is_and_the_init_at_the_root() {
-    for how in BOTH {
+fn the_command_keeps_the_working_directory_and_the_init_leaves_it() {
+    for how in BOTH_MODES {
         let mut init =
             Init::script(how, &[], "until [ $(readlink /proc/$PPID/cwd) = / ]; do sleep 0.01; done; pwd");
-        assert_eq!(init.code(), 0);
+        assert_eq!(init.exit_code(), 0);
         assert_eq!(init.read("out"), format!("{}\n", init.path().display()));
     }
 }
 
 #[test]
 fn the_command_leads_a_process_group_of_its_own() {
-    let mut init = Init::script(As::Process, &[], "ps -o pgid= -p $$ | tr -d ' '; echo $$");
-    assert_eq!(init.code(), 0);
+    let mut init = Init::script(InitMode::Process, &[], "ps -o pgid= -p $$ | tr -d ' '; echo $$");
+    assert_eq!(init.exit_code(), 0);
     let out = init.read("out");
     let mut lines = out.lines();
     assert_eq!(lines.next(), lines.next());
 }
 
 #[test]
-fn arguments_arrive_as_they_are() {
+fn arguments_are_passed_unchanged() {
     let mut init =
-        Init::run(As::Process, &["run", "--", "printf", "<%s>", "a b", "", "--", "--init", "$HOME"]);
-    assert_eq!(init.code(), 0);
+        Init::run(InitMode::Process, &["run", "--", "printf", "<%s>", "a b", "", "--", "--init", "$HOME"]);
+    assert_eq!(init.exit_code(), 0);
     assert_eq!(init.read("out"), "<a b><><--><--init><$HOME>");
 }
 
 #[test]
-fn the_death_of_the_parent_can_be_a_signal() {
+fn the_death_of_the_parent_can_send_a_signal() {
     // When the shell exits, woodward loses its parent and receives SIGTERM.
     let script = "\"$0\" run --parent-death TERM -- sh -c 'trap \"echo told >> out; exit\" TERM; echo ready
         while :; do sleep 0.01; done' & until grep -q ready out; do sleep 0.01; done; exit 0";

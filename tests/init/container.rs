@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn the_image_comes_up_is_healthy_recovers_and_ends_with_the_essential_code() {
+fn the_image_starts_recovers_and_exits_with_the_essential_code() {
     let tried = Command::new(bed::repository("examples/container/try"))
         .arg(bed::program())
         .output()

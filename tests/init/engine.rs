@@ -4,22 +4,22 @@
 use super::*;
 
 /// A podman storage directory with one image, `web`. Dropping it removes all its containers.
-struct Engine {
+struct Podman {
     dir: tempfile::TempDir,
 }
 
-impl Engine {
+impl Podman {
     /// Builds the last stage of the Containerfile on a minimal base image that has only a shell and `sleep`.
-    fn with_the_image() -> Engine {
-        let engine = Engine { dir: directory() };
+    fn with_the_image() -> Podman {
+        let engine = Podman { dir: directory() };
         let context = engine.dir.path().join("context");
         let base = context.join("base");
-        put(&bed::program(), &context, "target/small/woodward");
+        install_binary(&bed::program(), &context, "target/small/woodward");
         for name in ["sh", "sleep"] {
-            put(Path::new("/bin").join(name).as_path(), &base, &format!("bin/{name}"));
+            install_binary(Path::new("/bin").join(name).as_path(), &base, &format!("bin/{name}"));
         }
         // A dynamically linked woodward also needs its libraries.
-        put_libraries(&bed::program(), &base);
+        install_libraries(&bed::program(), &base);
         let recipe = bed::repository("examples/container");
         fs::create_dir(context.join("examples")).expect("a directory can be made");
         let copied = Command::new("cp").arg("-r").arg(&recipe).arg(context.join("examples")).status();
@@ -35,7 +35,7 @@ impl Engine {
         fs::write(context.join("Containerfile"), format!("FROM scratch\nCOPY base /\n{last}"))
             .expect("written");
         let context = context.to_str().expect("a path").to_owned();
-        engine.done(&["build", "--quiet", "--format", "docker", "--tag", "web", &context]);
+        engine.podman_ok(&["build", "--quiet", "--format", "docker", "--tag", "web", &context]);
         engine
     }
 
@@ -54,7 +54,7 @@ impl Engine {
     }
 
     /// Runs podman, asserts that it succeeds, and returns its standard output.
-    fn done(&self, args: &[&str]) -> String {
+    fn podman_ok(&self, args: &[&str]) -> String {
         let output = self.podman(args);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(
@@ -71,11 +71,11 @@ impl Engine {
         // systemd.
         let fixed = ["run", "--detach", "--name", name, "--no-healthcheck", "--network", "none"];
         let limits = ["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024"];
-        self.done(&[fixed.as_slice(), &limits, options, &["web"]].concat());
-        self.wait_for(name);
+        self.podman_ok(&[fixed.as_slice(), &limits, options, &["web"]].concat());
+        self.wait_until_up(name);
     }
 
-    fn wait_for(&self, name: &str) {
+    fn wait_until_up(&self, name: &str) {
         let output = self.podman(&["exec", name, "/usr/bin/woodward", "is-up", "--wait", "60s"]);
         assert!(output.status.success(), "{name} does not come up: {output:?}{}", self.output(name));
     }
@@ -87,20 +87,20 @@ impl Engine {
     }
 
     /// Waits until the container's output contains this text at least `times` times.
-    fn says(&self, name: &str, word: &str, times: usize) {
-        until_because(
+    fn wait_for_output(&self, name: &str, word: &str, times: usize) {
+        until_described(
             || format!("{word:?} {times} times in {:?}", self.output(name)),
             || (self.output(name).matches(word).count() >= times).then_some(()),
         );
     }
 
     /// Waits for the container to exit and returns its exit code.
-    fn code(&self, name: &str) -> i32 {
-        self.done(&["wait", name]).trim().parse().expect("a number")
+    fn exit_code(&self, name: &str) -> i32 {
+        self.podman_ok(&["wait", name]).trim().parse().expect("a number")
     }
 }
 
-impl Drop for Engine {
+impl Drop for Podman {
     fn drop(&mut self) {
         self.podman(&["rm", "--all", "--force", "--time", "0"]);
         // podman bind-mounts its image directory onto itself and does not unmount it.
@@ -113,16 +113,16 @@ impl Drop for Engine {
     }
 }
 
-fn put(file: &Path, root: &Path, at: &str) {
+fn install_binary(file: &Path, root: &Path, at: &str) {
     let to = root.join(at);
     fs::create_dir_all(to.parent().expect("a directory")).expect("a directory can be made");
     // Stripping removes the debug information, which is most of the file.
     let copied = Command::new("strip").arg("-o").arg(&to).arg(file).status();
     assert!(copied.is_ok_and(|status| status.success()), "{} cannot be copied", file.display());
-    put_libraries(file, root);
+    install_libraries(file, root);
 }
 
-fn put_libraries(file: &Path, root: &Path) {
+fn install_libraries(file: &Path, root: &Path) {
     let linked = Command::new("ldd").arg(file).output().expect("ldd is there");
     let text = String::from_utf8_lossy(&linked.stdout).into_owned();
     for library in text.split_whitespace().filter(|word| word.starts_with('/')) {
@@ -133,42 +133,42 @@ fn put_libraries(file: &Path, root: &Path) {
 }
 
 #[test]
-fn under_a_real_engine_the_image_runs_stops_and_starts_again() {
-    let engine = Engine::with_the_image();
+fn under_podman_the_image_runs_stops_and_starts_again() {
+    let engine = Podman::with_the_image();
     let read_only = ["--read-only", "--read-only-tmpfs=false"];
 
     // Registries and clusters that forbid root expect a numeric user, a stop signal and a health check.
     let says = "{{.Config.User}} {{.Config.StopSignal}} {{.HealthCheck.Test}}";
-    let said = engine.done(&["image", "inspect", "web", "--format", says]);
+    let said = engine.podman_ok(&["image", "inspect", "web", "--format", says]);
     assert_eq!(said.trim(), "65532:65532 SIGTERM [CMD /usr/bin/woodward is-up]");
 
     // With a read-only root, as the Containerfile recommends, a graceful stop exits with the essential
     // service's code.
     engine.run("web", &["--read-only", "--env", "FAREWELL=3"]);
-    engine.done(&["stop", "--time", "60", "web"]);
-    assert_eq!(engine.code("web"), 3, "{}", engine.output("web"));
+    engine.podman_ok(&["stop", "--time", "60", "web"]);
+    assert_eq!(engine.exit_code("web"), 3, "{}", engine.output("web"));
     assert!(engine.output("web").contains("web/server: finishing"));
 
     // The same works with another image's stop signal, and as an arbitrary unnamed user in group 0.
     engine.run("quit", &["--user", "1000620000:0", "--stop-signal", "SIGQUIT", "--env", "FAREWELL=4"]);
-    engine.done(&["stop", "--time", "60", "quit"]);
-    assert_eq!(engine.code("quit"), 4, "{}", engine.output("quit"));
+    engine.podman_ok(&["stop", "--time", "60", "quit"]);
+    assert_eq!(engine.exit_code("quit"), 4, "{}", engine.output("quit"));
 
     // A container that is killed and restarted with its files starts afresh, rather than as if all services
     // had crashed.
     engine.run("again", &[]);
-    engine.says("again", "web ready", 1);
-    engine.done(&["kill", "again"]);
-    assert_eq!(engine.code("again"), 137);
-    engine.done(&["start", "again"]);
-    engine.wait_for("again");
-    engine.says("again", "web ready", 2);
+    engine.wait_for_output("again", "web ready", 1);
+    engine.podman_ok(&["kill", "again"]);
+    assert_eq!(engine.exit_code("again"), 137);
+    engine.podman_ok(&["start", "again"]);
+    engine.wait_until_up("again");
+    engine.wait_for_output("again", "web ready", 2);
     let output = engine.output("again");
     assert!(!output.contains("previous keeper") && output.matches("web ready").count() == 2, "{output}");
 
     // Two containers in one pod share /dev/shm, which is their only writable directory.
     engine.run("one", &[read_only.as_slice(), &["--ipc", "shareable", "--user", "1000"]].concat());
     engine.run("two", &[read_only.as_slice(), &["--ipc", "container:one", "--user", "1000"]].concat());
-    engine.done(&["stop", "--time", "60", "one"]);
-    engine.wait_for("two");
+    engine.podman_ok(&["stop", "--time", "60", "one"]);
+    engine.wait_until_up("two");
 }

@@ -15,7 +15,7 @@ fn namespace(init: &Init) -> u64 {
 }
 
 #[test]
-fn a_container_that_is_started_again_with_its_files_begins_anew() {
+fn a_container_restarted_with_its_old_files_starts_afresh() {
     let files = directory();
     let state = files.path().to_str().expect("a path");
     let mut before = 0;
@@ -25,14 +25,14 @@ fn a_container_that_is_started_again_with_its_files_begins_anew() {
         let dir = directory();
         fs::write(dir.path().join("tree.toml"), TREE).expect("a file can be written");
         let mut init =
-            Init::run_in(As::Pid1, dir, &["run", "tree.toml", "--socket", "sock", "--state", state]);
-        init.says("box ready");
-        init.says("prepared");
+            Init::run_in(InitMode::Pid1, dir, &["run", "tree.toml", "--socket", "sock", "--state", state]);
+        init.wait_for_output("box ready");
+        init.wait_for_output("prepared");
         let output = init.output();
         assert!(!output.contains("previous keeper"), "{output}");
         let same = std::mem::replace(&mut before, namespace(&init)) == before;
         init.signal(libc::SIGKILL);
-        init.code();
+        init.exit_code();
         if same {
             return;
         }
@@ -48,7 +48,7 @@ fn in_a_pod(shm: &Path, tree: &str) -> Init {
         for d in /run /tmp /var/lib; do mount --bind $d $d; mount -o remount,bind,ro $d; done",
         shm.display()
     );
-    Init::shell(As::Pid1, dir, &before, &["run", "tree.toml"])
+    Init::shell(InitMode::Pid1, dir, &before, &["run", "tree.toml"])
 }
 
 /// Runs `woodward is-up` as a health check would: inside the container, without naming the socket.
@@ -63,15 +63,15 @@ fn is_up(init: &Init) -> bool {
 fn containers_that_share_dev_shm_have_their_own_trees_and_clients() {
     let pod = directory();
     let one = in_a_pod(pod.path(), TREE);
-    one.says("box ready");
+    one.wait_for_output("box ready");
     let slow = in_a_pod(pod.path(), &TREE.replace("box", "slow").replace("\"serving\"\n", "\"never\"\n"));
-    slow.says("slow/server started");
+    slow.wait_for_output("slow/server started");
     // The log line appears slightly before the status reflects it.
     until("the first to be up", || is_up(&one).then_some(()));
     assert!(!is_up(&slow), "each is asked for itself");
     // With two replicas in one pod, the first one gets the plain socket name.
     let two = in_a_pod(pod.path(), TREE);
-    two.says("box ready");
+    two.wait_for_output("box ready");
     assert!(
         two.read("errors").contains("the socket is /dev/shm/woodward-0/box~2.sock"),
         "{}",

@@ -18,26 +18,26 @@ use crate::support::wait;
 
 /// How woodward is run in a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum As {
+pub enum InitMode {
     /// As PID 1 of a new PID namespace.
     Pid1,
     /// As an ordinary process.
     Process,
 }
 
-pub const BOTH: [As; 2] = [As::Pid1, As::Process];
+pub const BOTH_MODES: [InitMode; 2] = [InitMode::Pid1, InitMode::Process];
 
 /// A running woodward and its descendants. Dropping it kills them all.
 pub struct Init {
     dir: tempfile::TempDir,
-    how: As,
+    how: InitMode,
     /// `unshare`, or woodward itself.
     outer: Child,
 }
 
 /// Resets SIGHUP, SIGINT and SIGQUIT to their defaults for a command. Tests that run in the background or
 /// under nohup(1) ignore these signals, and a child would inherit that.
-fn minds_signals(command: &mut Command) -> &mut Command {
+fn with_default_signals(command: &mut Command) -> &mut Command {
     use std::os::unix::process::CommandExt;
     let by_default = || {
         for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT] {
@@ -52,39 +52,39 @@ fn minds_signals(command: &mut Command) -> &mut Command {
 
 impl Init {
     /// Runs `woodward run OPTIONS -- sh -c SCRIPT` in a new directory, which the script sees as `$D`.
-    pub fn script(how: As, options: &[&str], script: &str) -> Init {
+    pub fn script(how: InitMode, options: &[&str], script: &str) -> Init {
         Init::run(how, &[&["run"], options, &["--", "sh", "-c", script]].concat())
     }
 
     /// Runs `woodward ARGS` in a new directory.
-    pub fn run(how: As, args: &[&str]) -> Init {
+    pub fn run(how: InitMode, args: &[&str]) -> Init {
         Init::run_in(how, directory(), args)
     }
 
-    pub fn run_in(how: As, dir: tempfile::TempDir, args: &[&str]) -> Init {
+    pub fn run_in(how: InitMode, dir: tempfile::TempDir, args: &[&str]) -> Init {
         Init::shell(how, dir, "", args)
     }
 
     /// Runs the shell code `before`, and then executes woodward from that shell.
-    pub fn shell(how: As, dir: tempfile::TempDir, before: &str, args: &[&str]) -> Init {
-        Init::changed(how, dir, before, args, |command| command)
+    pub fn shell(how: InitMode, dir: tempfile::TempDir, before: &str, args: &[&str]) -> Init {
+        Init::shell_with(how, dir, before, args, |command| command)
     }
 
     /// Like [`Init::shell`], but lets `change` modify the command before it is spawned.
-    pub fn changed(
-        how: As,
+    pub fn shell_with(
+        how: InitMode,
         dir: tempfile::TempDir,
         before: &str,
         args: &[&str],
         change: impl FnOnce(&mut Command) -> &mut Command,
     ) -> Init {
         let mut command = match how {
-            As::Pid1 => {
+            InitMode::Pid1 => {
                 let mut command = Command::new("unshare");
                 command.args(["--pid", "--fork", "--mount-proc", "--kill-child", "sh"]);
                 command
             }
-            As::Process => Command::new("sh"),
+            InitMode::Process => Command::new("sh"),
         };
         let file = |name: &str| fs::File::create(dir.path().join(name)).expect("a file can be made");
         command
@@ -97,7 +97,7 @@ impl Init {
             .stdout(file("out"))
             .stderr(file("errors"));
         change(&mut command);
-        let outer = minds_signals(&mut command).spawn().expect("the program can be started");
+        let outer = with_default_signals(&mut command).spawn().expect("the program can be started");
         Init { dir, how, outer }
     }
 
@@ -109,13 +109,13 @@ impl Init {
     pub fn pid(&self) -> i32 {
         let outer = self.outer.id() as i32;
         match self.how {
-            As::Process => outer,
-            As::Pid1 => until("unshare to fork", || children(outer).first().copied()),
+            InitMode::Process => outer,
+            InitMode::Pid1 => until("unshare to fork", || children(outer).first().copied()),
         }
     }
 
     pub fn signal(&self, signal: i32) {
-        send(self.pid(), signal);
+        send_signal(self.pid(), signal);
     }
 
     /// Returns the contents of a file in the directory. Standard output is in `out`, and standard error in
@@ -136,20 +136,20 @@ impl Init {
     }
 
     /// Waits until the output contains this text.
-    pub fn says(&self, word: &str) {
-        self.says_times(word, 1);
+    pub fn wait_for_output(&self, word: &str) {
+        self.wait_for_output_count(word, 1);
     }
 
     /// Waits until the output contains this text at least `times` times.
-    pub fn says_times(&self, word: &str, times: usize) {
-        until_because(
+    pub fn wait_for_output_count(&self, word: &str, times: usize) {
+        until_described(
             || format!("{word:?} in {:?}; errors: {:?}", self.read("out"), self.read("errors")),
             || (self.output().matches(word).count() >= times).then_some(()),
         );
     }
 
     /// Waits for woodward to exit. Returns its exit code, or 128 + n if it was killed by signal n.
-    pub fn code(&mut self) -> i32 {
+    pub fn exit_code(&mut self) -> i32 {
         use std::os::unix::process::ExitStatusExt;
         let deadline = wait::Deadline::normal();
         loop {
@@ -165,10 +165,10 @@ impl Init {
 impl Drop for Init {
     fn drop(&mut self) {
         if self.outer.try_wait().is_ok_and(|status| status.is_none()) {
-            for pid in family(self.outer.id() as i32) {
-                send(pid, libc::SIGKILL);
+            for pid in descendants(self.outer.id() as i32) {
+                send_signal(pid, libc::SIGKILL);
             }
-            send(self.outer.id() as i32, libc::SIGKILL);
+            send_signal(self.outer.id() as i32, libc::SIGKILL);
             self.outer.wait().ok();
         }
     }
@@ -179,7 +179,7 @@ pub fn directory() -> tempfile::TempDir {
 }
 
 /// Sends any signal, including real-time signals.
-pub fn send(pid: i32, signal: i32) {
+pub fn send_signal(pid: i32, signal: i32) {
     Command::new("kill")
         .args([&format!("-{signal}"), "--", &pid.to_string()])
         .stderr(Stdio::null())
@@ -194,9 +194,9 @@ pub fn children(pid: i32) -> Vec<i32> {
 }
 
 /// Returns the PIDs of all descendants of a process.
-pub fn family(pid: i32) -> Vec<i32> {
+pub fn descendants(pid: i32) -> Vec<i32> {
     let below = children(pid);
-    below.iter().flat_map(|child| family(*child)).chain(below.clone()).collect()
+    below.iter().flat_map(|child| descendants(*child)).chain(below.clone()).collect()
 }
 
 /// Returns the state letter of a process from `/proc`, or `None` if the process does not exist.
@@ -206,10 +206,10 @@ pub fn state(pid: i32) -> Option<char> {
 }
 
 pub fn until<T>(what: &str, found: impl FnMut() -> Option<T>) -> T {
-    until_because(|| what.to_owned(), found)
+    until_described(|| what.to_owned(), found)
 }
 
-fn until_because<T>(what: impl Fn() -> String, mut found: impl FnMut() -> Option<T>) -> T {
+fn until_described<T>(what: impl Fn() -> String, mut found: impl FnMut() -> Option<T>) -> T {
     let deadline = wait::Deadline::normal();
     loop {
         if let Some(found) = found() {

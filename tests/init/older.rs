@@ -4,10 +4,10 @@
 use super::*;
 
 /// System calls newer than Linux 5.4 for which the C library has a fallback.
-const OF_THE_LIBRARY: [libc::c_long; 4] =
+const LIBC_SYSCALLS: [libc::c_long; 4] =
     [libc::SYS_clone3, libc::SYS_openat2, libc::SYS_faccessat2, libc::SYS_futex_waitv];
 /// System calls newer than Linux 5.4 that woodward makes directly.
-const OWN: [libc::c_long; 5] = [
+const DIRECT_SYSCALLS: [libc::c_long; 5] = [
     libc::SYS_close_range,
     libc::SYS_epoll_pwait2,
     libc::SYS_pidfd_getfd,
@@ -16,12 +16,14 @@ const OWN: [libc::c_long; 5] = [
 ];
 
 /// Runs this tree under a filter that makes [`DIRECT_SYSCALLS`] fail with `errno`.
-fn run(errno: i32, tree: &str) -> Init {
+fn run_with_filter(errno: i32, tree: &str) -> Init {
     use std::os::unix::process::CommandExt;
     let step = |code, jf, k| libc::sock_filter { code, jt: 0, jf, k };
     let mut filter = vec![step(0x20, 0, 0)];
-    let calls =
-        OF_THE_LIBRARY.map(|call| (call, libc::ENOSYS)).into_iter().chain(OWN.map(|call| (call, errno)));
+    let calls = LIBC_SYSCALLS
+        .map(|call| (call, libc::ENOSYS))
+        .into_iter()
+        .chain(DIRECT_SYSCALLS.map(|call| (call, errno)));
     for (call, errno) in calls {
         filter.extend([step(0x15, 1, call as u32), step(0x06, 0, libc::SECCOMP_RET_ERRNO | errno as u32)]);
     }
@@ -38,7 +40,7 @@ fn run(errno: i32, tree: &str) -> Init {
     };
     let args = ["run", "tree.toml", "--socket", "sock", "--state", "state"];
     // SAFETY: between fork and exec, the closure makes only one system call.
-    Init::changed(As::Process, dir, "", &args, |command| unsafe { command.pre_exec(refuse) })
+    Init::shell_with(InitMode::Process, dir, "", &args, |command| unsafe { command.pre_exec(refuse) })
 }
 
 #[test]
@@ -53,9 +55,9 @@ fn on_an_older_kernel_services_start_restart_and_stop() {
             tempfile::Builder::new().prefix("woodward-older").tempdir_in("/var").expect("a directory");
         fs::set_permissions(outside.path(), std::os::unix::fs::PermissionsExt::from_mode(0o777))
             .expect("it is ours");
-        let mut init = run(errno, &tree.replace("$D", outside.path().to_str().expect("a path")));
-        init.says_times("serving as 65534", 2);
+        let mut init = run_with_filter(errno, &tree.replace("$D", outside.path().to_str().expect("a path")));
+        init.wait_for_output_count("serving as 65534", 2);
         init.signal(libc::SIGTERM);
-        assert_eq!(init.code(), 0, "{}", init.read("errors"));
+        assert_eq!(init.exit_code(), 0, "{}", init.read("errors"));
     }
 }

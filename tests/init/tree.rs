@@ -3,7 +3,7 @@
 use super::*;
 
 /// A service that exits with code 5 on SIGTERM.
-const OBEDIENT: &str = "trap 'exit 5' TERM; echo service is up; while :; do sleep 0.01; done";
+const GRACEFUL_SERVICE: &str = "trap 'exit 5' TERM; echo service is up; while :; do sleep 0.01; done";
 
 /// A tree with one essential service.
 fn tree(script: &str) -> String {
@@ -14,79 +14,80 @@ fn tree(script: &str) -> String {
 }
 
 /// Runs a tree as an init.
-fn run(how: As, tree: &str) -> Init {
+fn run(how: InitMode, tree: &str) -> Init {
     let dir = directory();
     fs::write(dir.path().join("tree.toml"), tree).expect("a file can be written");
-    let init: &[&str] = if how == As::Process { &["--init"] } else { &[] };
+    let init: &[&str] = if how == InitMode::Process { &["--init"] } else { &[] };
     Init::run_in(how, dir, &[&["run", "tree.toml", "--socket", "sock", "--state", "state"], init].concat())
 }
 
 /// Runs a client command against the init's control socket.
-fn ask(init: &Init, args: &[&str]) -> std::process::Output {
+fn client(init: &Init, args: &[&str]) -> std::process::Output {
     let mut command = Command::new(bed::program());
     command.args(args).arg("--socket").arg(init.path().join("sock"));
     command.output().expect("the program can be started")
 }
 
 #[test]
-fn the_end_of_the_essential_service_is_the_end_with_its_code() {
-    for how in BOTH {
-        assert_eq!(run(how, &tree("exit 7")).code(), 7);
-        assert_eq!(run(how, &tree("kill -9 $$")).code(), 137);
+fn the_init_exits_with_the_code_of_the_essential_service() {
+    for how in BOTH_MODES {
+        assert_eq!(run(how, &tree("exit 7")).exit_code(), 7);
+        assert_eq!(run(how, &tree("kill -9 $$")).exit_code(), 137);
     }
 }
 
 #[test]
-fn a_signal_to_stop_stops_in_order_and_the_code_is_the_essential_services() {
+fn a_stop_signal_stops_gracefully_with_the_essential_exit_code() {
     // Signal 37 is SIGRTMIN+3, the stop signal of images that run systemd.
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGPWR, 37] {
-        for how in BOTH {
-            let mut init = run(how, &tree(OBEDIENT));
-            init.says("service is up");
+        for how in BOTH_MODES {
+            let mut init = run(how, &tree(GRACEFUL_SERVICE));
+            init.wait_for_output("service is up");
             init.signal(signal);
-            assert_eq!(init.code(), 5, "{how:?}: {}", init.read("errors"));
+            assert_eq!(init.exit_code(), 5, "{how:?}: {}", init.read("errors"));
         }
     }
-    let mut init = run(As::Pid1, &tree("echo service is up; exec sleep 1000"));
-    init.says("service is up");
+    let mut init = run(InitMode::Pid1, &tree("echo service is up; exec sleep 1000"));
+    init.wait_for_output("service is up");
     init.signal(libc::SIGTERM);
-    assert_eq!(init.code(), 143);
+    assert_eq!(init.exit_code(), 143);
 }
 
 #[test]
-fn without_an_essential_service_an_ordered_stop_is_0() {
-    let mut init = run(As::Pid1, &tree(OBEDIENT).replace("essential = true", "essential = false"));
-    init.says("service is up");
+fn a_graceful_stop_without_an_essential_service_exits_0() {
+    let mut init =
+        run(InitMode::Pid1, &tree(GRACEFUL_SERVICE).replace("essential = true", "essential = false"));
+    init.wait_for_output("service is up");
     init.signal(libc::SIGTERM);
-    assert_eq!(init.code(), 0);
+    assert_eq!(init.exit_code(), 0);
 }
 
 #[test]
 fn other_signals_go_to_the_essential_service() {
     let script = "for s in USR1 USR2 WINCH QUIT ALRM RTMIN; do trap \"echo got $s.\" $s; done
         echo service is up; while :; do sleep 0.01; done";
-    for how in BOTH {
+    for how in BOTH_MODES {
         let init = run(how, &tree(script).replace("[\"sh\"", "[\"bash\""));
-        init.says("service is up");
+        init.wait_for_output("service is up");
         let signals = [("USR1", 10), ("USR2", 12), ("WINCH", 28), ("QUIT", 3), ("ALRM", 14), ("RTMIN", 34)];
         for (name, number) in signals {
             init.signal(number);
-            init.says(&format!("got {name}."));
+            init.wait_for_output(&format!("got {name}."));
         }
         // Job control signals have no effect here.
         init.signal(libc::SIGTSTP);
-        assert!(ask(&init, &["is-up", "--wait", "60s"]).status.success());
+        assert!(client(&init, &["is-up", "--wait", "60s"]).status.success());
     }
 }
 
 /// Stops woodward gracefully, because the services would outlive a killed keeper.
 fn stop(init: &mut Init) {
     init.signal(libc::SIGTERM);
-    init.code();
+    init.exit_code();
 }
 
 /// Returns a tree with a permanent essential service, and a second service that reports SIGTERM.
-fn pair(essential: &str) -> String {
+fn two_service_tree(essential: &str) -> String {
     let other = "trap 'echo other told; exit' TERM; echo other is up; while :; do sleep 0.01; done";
     let tree = tree(essential).replace("temporary", "permanent");
     format!(
@@ -96,19 +97,19 @@ fn pair(essential: &str) -> String {
 }
 
 #[test]
-fn sigquit_that_no_service_handles_stops_in_order() {
-    for how in BOTH {
-        let mut init = run(how, &pair(OBEDIENT));
-        init.says("box ready");
-        init.says("service is up");
+fn an_unhandled_sigquit_stops_the_tree_gracefully() {
+    for how in BOTH_MODES {
+        let mut init = run(how, &two_service_tree(GRACEFUL_SERVICE));
+        init.wait_for_output("box ready");
+        init.wait_for_output("service is up");
         init.signal(libc::SIGQUIT);
-        assert_eq!(init.code(), 5, "{how:?}: {}", init.read("errors"));
+        assert_eq!(init.exit_code(), 5, "{how:?}: {}", init.read("errors"));
         assert!(init.output().contains("other told"), "{}", init.output());
     }
 }
 
 #[test]
-fn an_essential_service_that_ends_by_a_signal_to_the_container_ends_it() {
+fn a_forwarded_signal_that_ends_the_essential_service_ends_the_container() {
     // The images of nginx, httpd and haproxy use these stop signals. The last case does not handle its
     // signal.
     let ends = |signal: &str| {
@@ -117,34 +118,36 @@ fn an_essential_service_that_ends_by_a_signal_to_the_container_ends_it() {
     let cases =
         [(3, ends("QUIT"), 0), (28, ends("WINCH"), 0), (10, ends("USR1"), 0), (12, ends("USR1"), 140)];
     for (signal, script, code) in cases {
-        let mut init = run(As::Pid1, &pair(&script));
-        init.says("box ready");
-        init.says("service is up");
+        let mut init = run(InitMode::Pid1, &two_service_tree(&script));
+        init.wait_for_output("box ready");
+        init.wait_for_output("service is up");
         init.signal(signal);
-        assert_eq!(init.code(), code, "signal {signal}: {}", init.read("errors"));
+        assert_eq!(init.exit_code(), code, "signal {signal}: {}", init.read("errors"));
         let output = init.output();
         assert!(output.contains("other told") && output.matches("service is up").count() == 1, "{output}");
     }
 }
 
 #[test]
-fn sighup_is_for_the_essential_service_that_handles_it_and_for_the_tree() {
-    for how in BOTH {
-        let mut init =
-            run(how, &pair("trap 'echo read anew' HUP; echo service is up; while :; do sleep 0.01; done"));
-        init.says("box ready");
-        init.says("service is up");
+fn sighup_applies_the_tree_and_reaches_a_service_that_handles_it() {
+    for how in BOTH_MODES {
+        let mut init = run(
+            how,
+            &two_service_tree("trap 'echo read anew' HUP; echo service is up; while :; do sleep 0.01; done"),
+        );
+        init.wait_for_output("box ready");
+        init.wait_for_output("service is up");
         init.signal(libc::SIGHUP);
-        init.says("read anew");
-        init.says("applied box");
+        init.wait_for_output("read anew");
+        init.wait_for_output("applied box");
         stop(&mut init);
         // SIGHUP is not forwarded to a service without a handler, because it would kill the service.
-        let mut init = run(how, &pair(OBEDIENT));
-        init.says("box ready");
-        init.says("service is up");
+        let mut init = run(how, &two_service_tree(GRACEFUL_SERVICE));
+        init.wait_for_output("box ready");
+        init.wait_for_output("service is up");
         init.signal(libc::SIGHUP);
-        init.says("applied box");
-        assert!(ask(&init, &["is-up", "--wait", "60s"]).status.success());
+        init.wait_for_output("applied box");
+        assert!(client(&init, &["is-up", "--wait", "60s"]).status.success());
         assert_eq!(init.output().matches("service is up").count(), 1, "{}", init.output());
         stop(&mut init);
     }
@@ -155,19 +158,19 @@ fn dev_stdout_and_dev_stderr_can_be_opened_by_every_user() {
     let script =
         "echo one > /dev/stdout; echo two > /dev/stderr; echo three >> /proc/self/fd/1; exec sleep 1000";
     for keys in ["user = \"nobody\"", "user = \"12345\"", "user = \"nobody\"\nharden = \"strict\""] {
-        let init = run(As::Process, &format!("{}{keys}\n", tree(script)));
-        ["web: one", "web: two", "web: three"].iter().for_each(|line| init.says(line));
+        let init = run(InitMode::Process, &format!("{}{keys}\n", tree(script)));
+        ["web: one", "web: two", "web: three"].iter().for_each(|line| init.wait_for_output(line));
     }
 }
 
 #[test]
 fn every_orphan_is_reaped_below_a_tree() {
-    for how in BOTH {
+    for how in BOTH_MODES {
         let init = run(
             how,
             &tree("for n in 1 2 3 4 5 6 7 8; do (sleep 0.02 & ); done; echo service is up; exec sleep 1000"),
         );
-        init.says("service is up");
+        init.wait_for_output("service is up");
         until("no zombie and no orphan", || {
             // The only children left are the daemon and the service.
             let all = children(init.pid());
@@ -177,26 +180,26 @@ fn every_orphan_is_reaped_below_a_tree() {
 }
 
 #[test]
-fn what_no_service_minds_is_told_before_the_end() {
+fn orphans_of_services_get_sigterm_before_the_init_exits() {
     // With kill = "process", stopping the service leaves its other processes alone until the init itself
     // exits.
     let script = "setsid sh -c \"trap 'echo told > $D/orphan; sleep 0.2; echo done >> $D/orphan; exit' TERM
         echo orphan is up; while :; do sleep 0.01; done\" &
         echo service is up; exec sleep 1000";
-    for how in BOTH {
+    for how in BOTH_MODES {
         let mut init = run(how, &format!("{}stop = {{ kill = \"process\" }}\n", tree(script)));
-        init.says("service is up");
-        init.says("orphan is up");
+        init.wait_for_output("service is up");
+        init.wait_for_output("orphan is up");
         init.signal(libc::SIGTERM);
-        assert_eq!(init.code(), 143);
+        assert_eq!(init.exit_code(), 143);
         assert_eq!(init.read("orphan"), "told\ndone\n", "{how:?}");
     }
 }
 
 #[test]
-fn what_entered_the_container_from_outside_is_told_too() {
-    let mut init = run(As::Pid1, &tree(OBEDIENT));
-    init.says("service is up");
+fn a_process_that_entered_the_container_also_gets_sigterm() {
+    let mut init = run(InitMode::Pid1, &tree(GRACEFUL_SERVICE));
+    init.wait_for_output("service is up");
     let script =
         "trap 'echo told > $D/entered; exit' TERM; echo in > $D/entered; while :; do sleep 0.01; done";
     let mut entered = Command::new("nsenter")
@@ -206,16 +209,16 @@ fn what_entered_the_container_from_outside_is_told_too() {
         .expect("util-linux is there");
     until("it to be in", || init.read("entered").contains("in").then_some(()));
     init.signal(libc::SIGTERM);
-    assert_eq!(init.code(), 5);
+    assert_eq!(init.exit_code(), 5);
     entered.wait().ok();
     assert_eq!(init.read("entered"), "told\n");
 }
 
 #[test]
-fn as_pid_1_a_root_without_shutdown_is_a_warning() {
+fn a_root_without_shutdown_causes_a_warning_as_pid_1() {
     let endless = tree("exit 0").replace("shutdown = \"50s\"\n", "");
-    let mut init = run(As::Pid1, &endless);
-    assert_eq!(init.code(), 0);
+    let mut init = run(InitMode::Pid1, &endless);
+    assert_eq!(init.exit_code(), 0);
     assert!(init.read("errors").contains("box has no `shutdown`"), "{}", init.read("errors"));
     let file = init.write("endless.toml", &endless);
     let file = file.to_str().expect("a path");
@@ -232,13 +235,13 @@ fn as_pid_1_a_root_without_shutdown_is_a_warning() {
 #[test]
 fn on_a_read_only_root_the_socket_is_in_dev_shm() {
     let dir = directory();
-    fs::write(dir.path().join("tree.toml"), tree(OBEDIENT)).expect("a file can be written");
+    fs::write(dir.path().join("tree.toml"), tree(GRACEFUL_SERVICE)).expect("a file can be written");
     // The test has its own mount namespace, so only its view of the file system becomes read-only.
     let before = "mount --make-rprivate /; mount -o remount,bind,ro / || exit 99
         for d in /run /tmp /var/lib; do mount --bind $d $d; mount -o remount,bind,ro $d; done
         mount -t tmpfs shm /dev/shm";
-    let mut init = Init::shell(As::Pid1, dir, before, &["run", "tree.toml"]);
-    init.says("service is up");
+    let mut init = Init::shell(InitMode::Pid1, dir, before, &["run", "tree.toml"]);
+    init.wait_for_output("service is up");
     let root = format!("/proc/{}/root", init.pid());
     let socket = format!("{root}/dev/shm/woodward-0/box.sock");
     let out = Command::new(bed::program()).args(["is-up", "--wait", "60s", "--socket", &socket]).output();
@@ -246,11 +249,11 @@ fn on_a_read_only_root_the_socket_is_in_dev_shm() {
     let output = "woodward: the socket is /dev/shm/woodward-0/box.sock\n";
     assert_eq!(init.read("errors").matches(output).count(), 1, "{}", init.read("errors"));
     init.signal(libc::SIGTERM);
-    assert_eq!(init.code(), 5);
+    assert_eq!(init.exit_code(), 5);
 }
 
 #[test]
-fn a_history_without_room_at_the_start_has_everything_when_there_is_room() {
+fn no_events_are_lost_when_the_disk_is_full_at_startup() {
     let dir = directory();
     // Each exit and restart of the service produces new events.
     let again = dir.path().join("again");
@@ -260,14 +263,14 @@ fn a_history_without_room_at_the_start_has_everything_when_there_is_room() {
     // The file system has an inode only for its own root directory.
     let before = "mkdir small; mount -t tmpfs -o nr_inodes=1 none small || exit 99
         export WOODWARD_RUNTIME_DIRECTORY=$D/run WOODWARD_STATE_DIRECTORY=$D/small/state";
-    let init = Init::shell(As::Pid1, dir, before, &["run", "tree.toml", "--socket", "sock"]);
-    init.says("No space left on device; events are kept");
+    let init = Init::shell(InitMode::Pid1, dir, before, &["run", "tree.toml", "--socket", "sock"]);
+    init.wait_for_output("No space left on device; events are kept");
     let (pid, small) = (init.pid().to_string(), init.path().join("small"));
     let mut room = Command::new("nsenter");
     room.args(["--target", &pid, "--mount", "mount", "-o", "remount,nr_inodes=100"]).arg(&small);
     assert!(room.status().expect("nsenter is there").success());
     fs::write(again, "").expect("a file can be written");
-    init.says("again; no events are missing");
+    init.wait_for_output("again; no events are missing");
     let history = format!("/proc/{pid}/root{}/state/box/history.jsonl", small.display());
     let facts = fs::read_to_string(history).expect("it is there");
     assert!(facts.lines().next().is_some_and(|first| first.contains("daemon_started")), "{facts}");
@@ -276,7 +279,7 @@ fn a_history_without_room_at_the_start_has_everything_when_there_is_room() {
 #[test]
 fn sigterm_in_the_first_milliseconds_ends_a_tree_too() {
     for delay in 0..12 {
-        let mut init = run(As::Process, &tree(OBEDIENT));
+        let mut init = run(InitMode::Process, &tree(GRACEFUL_SERVICE));
         let program = bed::program();
         let link = format!("/proc/{}/exe", init.pid());
         until("the program to be executed", || (fs::read_link(&link).ok()? == program).then_some(()));
@@ -284,7 +287,7 @@ fn sigterm_in_the_first_milliseconds_ends_a_tree_too() {
         init.signal(libc::SIGTERM);
         // Until its first instructions have blocked signals, woodward dies of SIGTERM like any process. After
         // that, the exit code depends on whether the service has installed its handler.
-        let code = init.code();
+        let code = init.exit_code();
         assert!([0, 5, 143].contains(&code), "{code}: {}", init.read("errors"));
     }
 }

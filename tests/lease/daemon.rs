@@ -106,14 +106,14 @@ impl Daemon {
             let orders = self.dir.join("orders");
             if let Ok(text) = fs::read_to_string(&orders) {
                 for line in text.lines() {
-                    self.obey(line).await;
+                    self.run_command(line).await;
                 }
                 fs::remove_file(&orders).expect("taken");
             }
         }
     }
 
-    async fn obey(&mut self, line: &str) {
+    async fn run_command(&mut self, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         let number = |n: usize| words[n].parse::<u64>().expect("a number");
         match words[0] {

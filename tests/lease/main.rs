@@ -54,17 +54,17 @@ macro_rules! tests {
 
 fn tests(filter: Option<&str>) {
     let tests = tests![
-        a_daemon_that_is_back_in_time_has_lost_nothing
-        a_daemon_that_is_stopped_loses_everything_at_the_deadline
-        a_keeper_that_is_stopped_is_woken_and_nothing_is_lost
-        a_keeper_that_does_not_wake_is_killed_after_what_it_guards
-        without_its_keeper_a_daemon_kills_what_was_bound_and_ends
-        with_keeper_and_daemon_dead_main_processes_die_and_isolated_ones_with_all_they_started
-        what_an_earlier_keeper_left_behind_is_swept
-        an_isolated_service_stops_ends_and_is_ready_like_any_other
-        what_the_keeper_has_no_room_for_is_refused_with_the_limit
-        a_watchdog_is_given_to_the_keeper_while_something_is_bound
-        a_service_under_another_user_and_behind_the_stage_dies_with_the_keeper
+        a_daemon_restarted_before_the_deadline_loses_nothing
+        a_frozen_daemon_loses_its_group_at_the_deadline
+        a_stopped_keeper_is_resumed_and_nothing_is_lost
+        a_frozen_keeper_is_killed_after_the_groups_that_it_guards
+        a_daemon_without_its_keeper_kills_bound_groups_and_exits
+        main_and_isolated_processes_die_without_keeper_and_daemon
+        leftovers_of_an_earlier_keeper_are_killed
+        an_isolated_service_handles_exits_and_signals_like_any_other
+        binding_too_many_groups_is_refused_with_the_limit
+        the_keeper_feeds_the_watchdog_while_a_group_is_bound
+        services_with_another_user_or_a_sandbox_die_with_the_keeper
     ];
     for (name, test) in tests.iter().filter(|(name, _)| filter.is_none_or(|f| name.contains(f))) {
         println!("test {name} ...");
@@ -96,7 +96,7 @@ impl Bed {
         fs::create_dir(&dir).expect("a directory");
         let keeper = Bed::start(&dir);
         let bed = Bed { dir, keeper };
-        bed.line("ready ", "");
+        bed.wait_for_line("ready ", "");
         bed
     }
 
@@ -127,7 +127,7 @@ impl Bed {
 
     /// Waits for a line that begins with `start` and contains `with`. Returns the rest of the line after
     /// `start`.
-    fn line(&self, start: &str, with: &str) -> String {
+    fn wait_for_line(&self, start: &str, with: &str) -> String {
         self.wait(&format!("{start}...{with}"), |lines| {
             let mut found = lines.iter().filter(|line| line.contains(with));
             found.find_map(|line| line.strip_prefix(start)).map(str::to_owned)
@@ -139,7 +139,7 @@ impl Bed {
     }
 
     /// Sends commands to the daemon and waits until it has run them.
-    fn tell(&self, orders: &str) {
+    fn send(&self, orders: &str) {
         let (new, place) = (self.dir.join("orders.new"), self.dir.join("orders"));
         fs::write(&new, orders).expect("a file");
         fs::rename(&new, &place).expect("a file");
@@ -147,7 +147,7 @@ impl Bed {
     }
 
     fn pid(&self, path: &str) -> i32 {
-        self.line(&format!("started {path} "), "").parse().expect("a process id")
+        self.wait_for_line(&format!("started {path} "), "").parse().expect("a process id")
     }
 
     fn daemon(&self) -> i32 {
@@ -165,19 +165,19 @@ impl Bed {
 
     /// Returns all processes in the group's cgroup.
     fn processes(&self) -> Vec<i32> {
-        let root = self.line("root ", "");
+        let root = self.wait_for_line("root ", "");
         let mut todo = vec![PathBuf::from(root).join("db")];
         let mut all = Vec::new();
         while let Some(dir) = todo.pop() {
             let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
-            all.extend(text.lines().filter_map(|pid| pid.parse().ok()).filter(|&pid| is_there(pid)));
+            all.extend(text.lines().filter_map(|pid| pid.parse().ok()).filter(|&pid| is_alive(pid)));
             let below = fs::read_dir(dir).into_iter().flatten().flatten();
             todo.extend(below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
         }
         all
     }
 
-    fn end(&mut self) -> ExitStatus {
+    fn wait_for_keeper_exit(&mut self) -> ExitStatus {
         let start = Instant::now();
         loop {
             if let Some(status) = self.keeper.try_wait().expect("a child") {
@@ -207,7 +207,7 @@ fn kill(pid: i32, signal: i32) {
 
 /// Returns whether a process exists and is neither a zombie nor exiting. Its cgroup may count as empty before
 /// it has become a zombie.
-fn is_there(pid: i32) -> bool {
+fn is_alive(pid: i32) -> bool {
     const PF_EXITING: u64 = 4;
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
@@ -221,9 +221,9 @@ const CLINGS: &str =
 
 // The tests.
 
-fn a_daemon_that_is_back_in_time_has_lost_nothing() {
+fn a_daemon_restarted_before_the_deadline_loses_nothing() {
     let bed = Bed::new("back");
-    bed.tell(&format!("begin 1 8000\nbind db\nbeat 1 8000\nlaunch bound db/s {CLINGS}"));
+    bed.send(&format!("begin 1 8000\nbind db\nbeat 1 8000\nlaunch bound db/s {CLINGS}"));
     let service = bed.pid("db/s");
     bed.until("those it has started", || bed.sleepers().len() == 3);
     let before = bed.sleepers();
@@ -231,85 +231,86 @@ fn a_daemon_that_is_back_in_time_has_lost_nothing() {
         let daemon = bed.daemon();
         kill(daemon, libc::SIGKILL);
         bed.until("another daemon", || bed.daemon() != daemon);
-        bed.line(&format!("armed by {} ", bed.daemon()), "");
+        bed.wait_for_line(&format!("armed by {} ", bed.daemon()), "");
     }
     // Wait until after the deadline that the first daemon armed.
     let beats = bed.lines().len();
     bed.until("many beats", || bed.lines().len() > beats + 15);
-    assert!(is_there(service));
+    assert!(is_alive(service));
     assert_eq!(bed.sleepers().iter().filter(|pid| before.contains(pid)).count(), before.len());
     assert!(!bed.lines().iter().any(|l| l.starts_with("fired")), "{:#?}", bed.lines());
 }
 
-fn a_daemon_that_is_stopped_loses_everything_at_the_deadline() {
+fn a_frozen_daemon_loses_its_group_at_the_deadline() {
     let bed = Bed::new("hangs");
-    bed.tell(&format!(
+    bed.send(&format!(
         "begin 1 5000\nbind db\nbeat 1 5000\nlaunch bound db/s {CLINGS}\nlaunch free o/s exec sleep 1000"
     ));
     let (service, other) = (bed.pid("db/s"), bed.pid("o/s"));
     bed.until("those it has started", || bed.processes().len() >= 4);
     kill(bed.daemon(), libc::SIGSTOP);
-    bed.until("an empty group", || !is_there(service) && bed.processes().is_empty());
-    assert!(is_there(other));
+    bed.until("an empty group", || !is_alive(service) && bed.processes().is_empty());
+    assert!(is_alive(other));
     kill(bed.daemon(), libc::SIGCONT);
-    bed.line("fired 1", "");
+    bed.wait_for_line("fired 1", "");
     // The `on_fired` callback must run before the exits of the killed processes are reported.
     let lines = bed.lines();
     let at = |what: &str| lines.iter().position(|l| l.starts_with(what)).unwrap_or(usize::MAX);
-    bed.line("ended db/s ", "");
+    bed.wait_for_line("ended db/s ", "");
     assert!(at("on_fired 1") < at("ended db/s"), "{lines:#?}");
-    bed.tell("launch bound db/t exec sleep 1000");
-    bed.line("failed db/t ", "may not run it");
+    bed.send("launch bound db/t exec sleep 1000");
+    bed.wait_for_line("failed db/t ", "may not run it");
 }
 
-fn a_keeper_that_is_stopped_is_woken_and_nothing_is_lost() {
+fn a_stopped_keeper_is_resumed_and_nothing_is_lost() {
     let bed = Bed::new("sleeps");
-    bed.tell("begin 1 8000\nbind db\nbeat 1 8000\nlaunch bound db/s exec sleep 1000");
+    bed.send("begin 1 8000\nbind db\nbeat 1 8000\nlaunch bound db/s exec sleep 1000");
     let service = bed.pid("db/s");
     kill(bed.keeper.id() as i32, libc::SIGSTOP);
     let beats = bed.lines().len();
     bed.until("many beats", || bed.lines().len() > beats + 15);
-    assert!(is_there(service));
+    assert!(is_alive(service));
 }
 
-fn a_keeper_that_does_not_wake_is_killed_after_what_it_guards() {
+fn a_frozen_keeper_is_killed_after_the_groups_that_it_guards() {
     let mut bed = Bed::new("frozen");
-    bed.tell(&format!("begin 1 5000\nbind db\nbeat 1 5000\nlaunch bound db/s {CLINGS}"));
+    bed.send(&format!("begin 1 5000\nbind db\nbeat 1 5000\nlaunch bound db/s {CLINGS}"));
     let service = bed.pid("db/s");
     bed.until("those it has started", || bed.processes().len() >= 4);
     // SIGCONT cannot wake a process that its cgroup has frozen.
-    let group = PathBuf::from(bed.line("root ", "")).with_file_name(format!("frozen-{}", std::process::id()));
+    let group = PathBuf::from(bed.wait_for_line("root ", ""))
+        .with_file_name(format!("frozen-{}", std::process::id()));
     fs::create_dir(&group).expect("a control group");
     fs::write(group.join("cgroup.procs"), bed.keeper.id().to_string()).expect("the keeper in it");
     fs::write(group.join("cgroup.freeze"), "1").expect("frozen");
-    bed.line("unguarded", "");
-    bed.until("an empty group", || !is_there(service) && bed.processes().is_empty());
-    bed.end();
-    bed.line("no keeper: 75", "");
+    bed.wait_for_line("unguarded", "");
+    bed.until("an empty group", || !is_alive(service) && bed.processes().is_empty());
+    bed.wait_for_keeper_exit();
+    bed.wait_for_line("no keeper: 75", "");
     fs::remove_dir(&group).expect("nobody is left in it");
 }
 
-fn without_its_keeper_a_daemon_kills_what_was_bound_and_ends() {
+fn a_daemon_without_its_keeper_kills_bound_groups_and_exits() {
     let mut bed = Bed::new("alone");
-    bed.tell(&format!(
+    bed.send(&format!(
         "begin 1 60000\nbind db\nbeat 1 60000\nlaunch bound db/s {CLINGS}\nlaunch free o/s exec sleep 1000"
     ));
     let (service, other) = (bed.pid("db/s"), bed.pid("o/s"));
     bed.until("those it has started", || bed.processes().len() >= 4);
     kill(bed.keeper.id() as i32, libc::SIGKILL);
-    bed.end();
-    bed.line("no keeper: 75", "empty");
-    assert!(!is_there(service) && bed.processes().is_empty());
-    assert!(is_there(other));
+    bed.wait_for_keeper_exit();
+    bed.wait_for_line("no keeper: 75", "empty");
+    assert!(!is_alive(service) && bed.processes().is_empty());
+    assert!(is_alive(other));
     let lines = bed.lines();
     let at = |what: &str| lines.iter().position(|l| l.starts_with(what)).unwrap_or(usize::MAX);
     assert!(at("unguarded") < at("no keeper"), "{lines:#?}");
 }
 
-fn with_keeper_and_daemon_dead_main_processes_die_and_isolated_ones_with_all_they_started() {
+fn main_and_isolated_processes_die_without_keeper_and_daemon() {
     let mut bed = Bed::new("both");
     let clings = CLINGS;
-    bed.tell(&format!(
+    bed.send(&format!(
         "begin 1 60000\nbind db\nbeat 1 60000\nlaunch bound db/s {clings}\nlaunch isolated db/i {clings}"
     ));
     let (service, warden) = (bed.pid("db/s"), bed.pid("db/i"));
@@ -318,90 +319,90 @@ fn with_keeper_and_daemon_dead_main_processes_die_and_isolated_ones_with_all_the
     let inside: Vec<i32> = there().collect();
     kill(bed.daemon(), libc::SIGSTOP);
     kill(bed.keeper.id() as i32, libc::SIGKILL);
-    bed.end();
-    bed.until("the end of both", || !is_there(service) && !is_there(warden));
-    bed.until("an empty namespace", || !inside.iter().any(|&pid| is_there(pid)));
+    bed.wait_for_keeper_exit();
+    bed.until("the end of both", || !is_alive(service) && !is_alive(warden));
+    bed.until("an empty namespace", || !inside.iter().any(|&pid| is_alive(pid)));
     kill(bed.daemon(), libc::SIGKILL);
 }
 
-fn what_an_earlier_keeper_left_behind_is_swept() {
+fn leftovers_of_an_earlier_keeper_are_killed() {
     let mut bed = Bed::new("swept");
-    bed.tell(&format!("begin 1 60000\nbind db\nbeat 1 60000\nlaunch bound db/s {CLINGS}"));
+    bed.send(&format!("begin 1 60000\nbind db\nbeat 1 60000\nlaunch bound db/s {CLINGS}"));
     let service = bed.pid("db/s");
     bed.until("those it has started", || bed.processes().len() >= 4);
     let daemon = bed.daemon();
     kill(daemon, libc::SIGSTOP);
     kill(bed.keeper.id() as i32, libc::SIGKILL);
-    bed.end();
+    bed.wait_for_keeper_exit();
     kill(daemon, libc::SIGKILL);
-    bed.until("its end", || !is_there(service));
+    bed.until("its end", || !is_alive(service));
     assert!(!bed.processes().is_empty(), "what has left its session lives on");
     fs::remove_file(bed.dir.join("beat")).expect("a file");
     bed.keeper = Bed::start(&bed.dir);
     bed.until("another daemon", || bed.daemon() != daemon);
-    bed.tell("sweep db");
-    bed.line("swept db", "Ok");
+    bed.send("sweep db");
+    bed.wait_for_line("swept db", "Ok");
     assert!(bed.processes().is_empty());
-    bed.line(&format!("found by {}: None", bed.daemon()), "");
+    bed.wait_for_line(&format!("found by {}: None", bed.daemon()), "");
 }
 
-fn an_isolated_service_stops_ends_and_is_ready_like_any_other() {
+fn an_isolated_service_handles_exits_and_signals_like_any_other() {
     let bed = Bed::new("inside");
-    bed.tell("begin 1 60000\nbind db\nbeat 1 60000");
+    bed.send("begin 1 60000\nbind db\nbeat 1 60000");
     // The service has a low PID, and `/proc` shows only its namespace.
     let says = bed.dir.join("says");
-    bed.tell(&format!(
+    bed.send(&format!(
         "launch isolated db/a echo $$ $(ls -d /proc/[0-9]* | wc -l) > {}; exit 7",
         says.display()
     ));
-    bed.line("ended db/a ", "Code(7)");
+    bed.wait_for_line("ended db/a ", "Code(7)");
     let output = fs::read_to_string(&says).expect("what it said");
     let numbers: Vec<i32> = output.split_whitespace().filter_map(|n| n.parse().ok()).collect();
     assert!(matches!(numbers[..], [2, 2..=6]), "{output}");
-    bed.tell("launch isolated db/b kill -SEGV $$; sleep 1000");
-    bed.line("ended db/b ", "Signal(11)");
+    bed.send("launch isolated db/b kill -SEGV $$; sleep 1000");
+    bed.wait_for_line("ended db/b ", "Signal(11)");
     // A signal to the main process arrives exactly once, with or without a handler.
     let counts = bed.dir.join("counts");
     let script = format!(
         "trap 'echo got >> {0}' USR1; trap 'exit 3' TERM; : > {0}; while :; do sleep 0.01; done",
         counts.display()
     );
-    bed.tell(&format!("launch isolated db/c {script}"));
+    bed.send(&format!("launch isolated db/c {script}"));
     bed.pid("db/c");
     let got = || fs::read_to_string(&counts).map_or(0, |text| text.lines().count());
     bed.until("a handler", || counts.exists());
-    bed.tell("signal main 10 db/c");
+    bed.send("signal main 10 db/c");
     bed.until("the first", || got() > 0);
-    bed.tell("signal all 10 db/c");
+    bed.send("signal all 10 db/c");
     bed.until("the second", || got() > 1);
     assert_eq!(got(), 2);
-    bed.tell("signal main 15 db/c");
-    bed.line("ended db/c ", "Code(3)");
-    bed.line("emptied db/c", "");
-    bed.tell("launch isolated db/d exec sleep 1000");
+    bed.send("signal main 15 db/c");
+    bed.wait_for_line("ended db/c ", "Code(3)");
+    bed.wait_for_line("emptied db/c", "");
+    bed.send("launch isolated db/d exec sleep 1000");
     bed.pid("db/d");
-    bed.tell("owns db/d");
-    bed.line("owns db/d ", "true true true");
-    bed.tell("signal all 15 db/d");
-    bed.line("ended db/d ", "Signal(15)");
-    bed.tell(&format!("launch isolated db/e {CLINGS}"));
+    bed.send("owns db/d");
+    bed.wait_for_line("owns db/d ", "true true true");
+    bed.send("signal all 15 db/d");
+    bed.wait_for_line("ended db/d ", "Signal(15)");
+    bed.send(&format!("launch isolated db/e {CLINGS}"));
     bed.pid("db/e");
     bed.until("those it has started", || bed.processes().len() >= 6);
-    bed.tell("kill db/e");
-    bed.line("emptied db/e", "");
+    bed.send("kill db/e");
+    bed.wait_for_line("emptied db/e", "");
     assert!(bed.processes().is_empty());
 }
 
-fn what_the_keeper_has_no_room_for_is_refused_with_the_limit() {
+fn binding_too_many_groups_is_refused_with_the_limit() {
     let bed = Bed::new("full");
     let binds: String = (1..=257).map(|n| format!("bind g{n}\n")).collect();
-    bed.tell(&format!("begin 1 60000\n{binds}bind g1\nunbind g7\nbind h\nbind i"));
+    bed.send(&format!("begin 1 60000\n{binds}bind g1\nunbind g7\nbind h\nbind i"));
     let refused: Vec<String> = bed.lines().into_iter().filter(|line| line.starts_with("cannot ")).collect();
     let full = "this node already has the maximum of 256 failover groups";
     assert_eq!(refused, [format!("cannot bind g257: {full}"), format!("cannot bind i: {full}")]);
 }
 
-fn a_watchdog_is_given_to_the_keeper_while_something_is_bound() {
+fn the_keeper_feeds_the_watchdog_while_a_group_is_bound() {
     let bed = Bed::new("watchdog");
     let path = bed.dir.join("device");
     let name = CString::new(path.to_str().expect("a path")).expect("no zero byte");
@@ -415,25 +416,25 @@ fn a_watchdog_is_given_to_the_keeper_while_something_is_bound() {
         let n = device.read(&mut bytes).unwrap_or(0);
         bytes[..n].contains(&byte)
     };
-    bed.tell(&format!("watchdog {} 1000\nbegin 1 20000\nbeat 1 20000", path.display()));
-    bed.line("armed by ", "");
+    bed.send(&format!("watchdog {} 1000\nbegin 1 20000\nbeat 1 20000", path.display()));
+    bed.wait_for_line("armed by ", "");
     for _ in 0..2 {
-        bed.tell("bind db");
+        bed.send("bind db");
         bed.wait("food", |_| fed(0).then_some(()));
-        bed.tell("unbind db");
+        bed.send("unbind db");
         bed.wait("the magic close", |_| fed(b'V').then_some(()));
     }
 }
 
-fn a_service_under_another_user_and_behind_the_stage_dies_with_the_keeper() {
+fn services_with_another_user_or_a_sandbox_die_with_the_keeper() {
     let mut bed = Bed::new("user");
-    bed.tell("begin 1 60000\nbind db\nbeat 1 60000\nlaunch user db/u exec sleep 1000\nlaunch staged db/v exec sleep 1000");
+    bed.send("begin 1 60000\nbind db\nbeat 1 60000\nlaunch user db/u exec sleep 1000\nlaunch staged db/v exec sleep 1000");
     let both = [bed.pid("db/u"), bed.pid("db/v")];
     let daemon = bed.daemon();
     kill(daemon, libc::SIGSTOP);
     kill(bed.keeper.id() as i32, libc::SIGKILL);
-    bed.end();
-    bed.until("their end", || !both.iter().any(|&pid| is_there(pid)));
+    bed.wait_for_keeper_exit();
+    bed.until("their end", || !both.iter().any(|&pid| is_alive(pid)));
     kill(daemon, libc::SIGKILL);
 }
 

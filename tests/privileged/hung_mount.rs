@@ -78,7 +78,7 @@ impl Drop for Share {
     }
 }
 
-const HEAD: &str = "id = \"t\"\norder = \"dependencies\"\nintensity = 100000\n\
+const BASE_TREE: &str = "id = \"t\"\norder = \"dependencies\"\nintensity = 100000\n\
                     [[child]]\nid = \"other\"\ncommand = \"sleep 1000\"\n";
 
 /// Kills a service and waits until another process has replaced it.
@@ -115,7 +115,7 @@ fn every_kind_of_path_delays_only_its_own_service() {
         services.iter().map(|(id, keys)| format!("[[child]]\nid = \"{id}\"\n{keys}\n")).collect();
     let logger = "[[child]]\nid = \"logger\"\noutput.file = \"SHARE/log\"\n\
                   command = [\"sh\", \"-c\", \"echo started; exec sleep 1000\"]\n";
-    let bed = Bed::up(&share.fill_in(&format!("{HEAD}{logger}{children}")));
+    let bed = Bed::up(&share.fill_in(&format!("{BASE_TREE}{logger}{children}")));
     let paths: Vec<String> = services.iter().map(|(id, _)| format!("t/{id}")).collect();
     let daemon = daemon_pid(&bed);
 
@@ -128,14 +128,14 @@ fn every_kind_of_path_delays_only_its_own_service() {
     crash_and_wait(&bed, "t/logger");
     crash_and_wait(&bed, "t/other");
     for path in ["t/directories", "t/hook", "t/socket"] {
-        bed.ask(&["stop", path]);
+        bed.client_ok(&["stop", path]);
     }
     assert_eq!(daemon_pid(&bed), daemon, "the keeper replaced a daemon that hung");
 
     // The earlier calls still hang, and new starts must not queue behind them.
     share.detach();
     for path in ["t/directories", "t/hook", "t/socket"] {
-        bed.ask(&["start", path]);
+        bed.client_ok(&["start", path]);
     }
     share.server = None;
     bed.wait("all services", |bed| paths[..7].iter().all(|path| bed.state(path) == "up"));
@@ -143,11 +143,11 @@ fn every_kind_of_path_delays_only_its_own_service() {
 }
 
 #[test]
-fn more_hung_starts_than_the_keeper_has_room_for_delay_neither_others_nor_the_shutdown() {
+fn many_hung_starts_delay_neither_other_services_nor_the_shutdown() {
     let mut share = Share::new();
     let pool = "[[child]]\nid = \"w${n}\"\neach.n = 150\ncommand = \"sleep 1000\"\nworking_directory = \"SHARE/${n}\"\n";
     share.hang();
-    let bed = Bed::started(&share.fill_in(&format!("{HEAD}{pool}")));
+    let bed = Bed::started(&share.fill_in(&format!("{BASE_TREE}{pool}")));
     bed.wait("the starts", |bed| bed.state("t/other") == "up" && bed.state("t/w149") == "starting");
     crash_and_wait(&bed, "t/other");
     bed.stop();
@@ -156,17 +156,21 @@ fn more_hung_starts_than_the_keeper_has_room_for_delay_neither_others_nor_the_sh
 #[test]
 fn check_warns_about_hung_paths_and_apply_refuses_a_hung_file() {
     let mut share = Share::new();
-    let bed = Bed::up(HEAD);
+    let bed = Bed::up(BASE_TREE);
     share.hang();
     let keys =
         "command = \"SHARE/serve\"\nworking_directory = \"SHARE/cwd\"\ndirectories = [\"SHARE/spool\"]";
-    let file = bed.write("new.toml", &share.fill_in(&format!("{HEAD}[[child]]\nid = \"new\"\n{keys}\n")));
+    let file =
+        bed.write("new.toml", &share.fill_in(&format!("{BASE_TREE}[[child]]\nid = \"new\"\n{keys}\n")));
     let checked = bed.command().arg("check").arg(&file).output().unwrap();
     let text = String::from_utf8_lossy(&checked.stdout);
     assert!(checked.status.success(), "{text}");
     assert_eq!(text.matches("the file system does not respond").count(), 3, "{text}");
 
-    bed.write("new.toml", &share.fill_in(&format!("{HEAD}environment_file = [\"SHARE/a\", \"-SHARE/b\"]\n")));
+    bed.write(
+        "new.toml",
+        &share.fill_in(&format!("{BASE_TREE}environment_file = [\"SHARE/a\", \"-SHARE/b\"]\n")),
+    );
     let pid = bed.pid("t/other");
     let applied = bed.client(&["apply", file.to_str().unwrap()]);
     let text = String::from_utf8_lossy(&[applied.stdout, applied.stderr].concat()).into_owned();
@@ -180,7 +184,7 @@ fn check_warns_about_hung_paths_and_apply_refuses_a_hung_file() {
 fn check_warns_about_an_existing_directory_that_the_user_cannot_write_to() {
     let bed = Bed::new();
     let data = bed.path().join("data");
-    let tree = format!("{HEAD}user = \"nobody\"\ndirectories = [\"{}\"]\n", data.display());
+    let tree = format!("{BASE_TREE}user = \"nobody\"\ndirectories = [\"{}\"]\n", data.display());
     let file = bed.write("t.toml", &tree);
     let check = || String::from_utf8(bed.command().arg("check").arg(&file).output().unwrap().stdout).unwrap();
     assert!(!check().contains("belongs to"), "{}", check());

@@ -7,7 +7,7 @@ use crate::supervision::notify::child;
 use crate::support::bed::Bed;
 
 #[test]
-fn whoever_a_service_is_or_becomes_it_is_heard() {
+fn sd_notify_works_for_any_user_and_sandbox() {
     let ready = "ready = { notify = true }";
     let mut tree = "id = \"t\"\n".to_owned();
     tree += &child("plain", "say('READY=1')\ntime.sleep(1000)", ready);
@@ -23,7 +23,7 @@ fn whoever_a_service_is_or_becomes_it_is_heard() {
 }
 
 #[test]
-fn services_are_heard_by_the_names_they_know_though_somebody_has_removed_them() {
+fn the_notify_socket_is_restored_after_it_is_deleted() {
     let text = "def again(text):\n    t = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n    \
                 try: t.sendto(text.encode(), '\\0' + a[1:] if a[0] == '@' else a)\n    except OSError: pass\n    \
                 t.close()\nsay('READY=1')\n\

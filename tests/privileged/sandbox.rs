@@ -3,16 +3,16 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::bed::{Bed, kill, lives};
+use crate::support::bed::{Bed, is_alive, kill};
 
 /// Creates a directory that a private `/tmp` does not hide.
-fn outside() -> tempfile::TempDir {
+fn directory_outside_tmp() -> tempfile::TempDir {
     tempfile::Builder::new().prefix("woodward-outside").tempdir_in("/var").expect("/var can be written")
 }
 
 /// Returns a tree with one service, `t/s`, that has these keys, runs the script and then sleeps. Its output
 /// goes to the harness's output.
-fn inside(keys: &str, script: &str) -> String {
+fn script_tree(keys: &str, script: &str) -> String {
     format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\noutput = \"inherit\"\nready.log = \"that is all\"\n{keys}\n\
          command = [\"sh\", \"-c\", '''{script}\necho that is all; exec sleep 1000''']\n"
@@ -20,15 +20,15 @@ fn inside(keys: &str, script: &str) -> String {
 }
 
 /// Waits until the service is up and its whole output has arrived, which a separate thread writes.
-fn wait_until_said(bed: &Bed) {
+fn wait_for_script(bed: &Bed) {
     bed.wait_until_up();
     bed.wait("the whole output", |bed| bed.output().lines().any(|line| line == "t/s: that is all"));
 }
 
 /// Starts a [`script_tree`] and waits until the script has run.
-fn said(keys: &str, script: &str) -> Bed {
-    let bed = Bed::started(&inside(keys, script));
-    wait_until_said(&bed);
+fn run_script(keys: &str, script: &str) -> Bed {
+    let bed = Bed::started(&script_tree(keys, script));
+    wait_for_script(&bed);
     bed
 }
 
@@ -57,20 +57,20 @@ fn memory_max_kills_and_is_explained() {
     let text = "killed by the kernel: out of memory, memory_max 48M";
     bed.wait("the end of it", |bed| bed.state("t/s") == "backoff");
     assert_eq!(bed.row("t/s")["reason"].as_str(), Some(text), "{}", bed.output());
-    let why = bed.ask(&["why", "t/s"]);
+    let why = bed.client_ok(&["why", "t/s"]);
     assert!(why.split_whitespace().collect::<Vec<_>>().join(" ").contains(text), "{why}");
     bed.stop();
 }
 
 #[test]
-fn a_memory_max_that_was_set_while_it_ran_explains_a_kill_too() {
+fn an_oom_kill_is_explained_for_a_limit_set_at_run_time() {
     let bed = Bed::up(
         "id = \"t\"\n[[child]]\nid = \"s\"\nbackoff = { immediate = 0, first = \"10m\", max = \"10m\" }\n\
          command = [\"python3\", \"-c\", '''\nimport os, time\nwhile not os.path.exists(\"go\"): time.sleep(0.01)\n\
          b = bytearray(400 << 20)\ntime.sleep(1000)''']\n",
     );
-    bed.ask(&["set", "t/s", "memory_max=64M"]);
-    bed.ask(&["set", "t/s", "memory_max=48M"]);
+    bed.client_ok(&["set", "t/s", "memory_max=64M"]);
+    bed.client_ok(&["set", "t/s", "memory_max=48M"]);
     bed.write("go", "");
     bed.wait("the end of it", |bed| bed.state("t/s") == "backoff");
     let text = "killed by the kernel: out of memory, memory_max 48M";
@@ -79,7 +79,7 @@ fn a_memory_max_that_was_set_while_it_ran_explains_a_kill_too() {
 }
 
 #[test]
-fn tasks_max_holds_a_fork_bomb() {
+fn tasks_max_stops_a_fork_bomb() {
     let bed = Bed::up(
         "id = \"t\"\n[[child]]\nid = \"s\"\ntasks_max = 12\noutput = \"inherit\"\nready.log = \"that is all\"\n\
          command = [\"python3\", \"-c\", '''\nimport os, time\nfor _ in range(200):\n\
@@ -93,8 +93,8 @@ fn tasks_max_holds_a_fork_bomb() {
 }
 
 #[test]
-fn limits_are_on_the_group_and_gone_with_woodward() {
-    let bed = Bed::up(&inside(
+fn limits_are_set_on_cgroups_that_are_removed_on_exit() {
+    let bed = Bed::up(&script_tree(
         "memory_max = \"64M\"\nmemory_high = \"48M\"\ncpu_weight = 200\ncpu_quota = \"150%\"\ntasks_max = 20\nio_weight = 50",
         "cat /proc/self/cgroup",
     ));
@@ -133,7 +133,7 @@ fn limits_are_on_the_group_and_gone_with_woodward() {
 }
 
 /// A script that prints what the sandbox allows, one finding per line.
-const LOOK: &str = "grep -E \"^(NoNewPrivs|Cap(Inh|Prm|Eff|Bnd|Amb)|Seccomp|Uid|Groups):\" /proc/self/status\n\
+const INSPECT_SANDBOX: &str = "grep -E \"^(NoNewPrivs|Cap(Inh|Prm|Eff|Bnd|Amb)|Seccomp|Uid|Groups):\" /proc/self/status\n\
                     for f in /usr/x /etc/x /boot/x /var/x /tmp/x /var/tmp/x /run/x /dev/x; do \
                     if ( : > $f ) 2>/dev/null; then echo can write $f; fi; done\n\
                     echo in tmp: $(ls -A /tmp | tr \"\\n\" \" \")\n\
@@ -157,15 +157,15 @@ fn lines<'o>(output: &'o str, start: &str) -> Vec<&'o str> {
 }
 
 #[test]
-fn strict_is_strict_looked_at_from_inside() {
-    let dir = outside();
+fn strict_hardening_restricts_files_devices_and_capabilities() {
+    let dir = directory_outside_tmp();
     let before = mounts(dir.path());
     let own = dir.path().join("own");
     let (own, path) = (own.display(), dir.path().display());
-    let bed = said(
+    let bed = run_script(
         &format!("harden = \"strict\"\nuser = \"nobody\"\ndirectories = [\"{own}\"]"),
         &format!(
-            "{LOOK}\n: > {own}/mine && echo own directory\n( : > {path}/x ) 2>/dev/null && echo beside it\npwd"
+            "{INSPECT_SANDBOX}\n: > {own}/mine && echo own directory\n( : > {path}/x ) 2>/dev/null && echo beside it\npwd"
         ),
     );
     let status = status_of(bed.pid("t/s"));
@@ -208,8 +208,11 @@ fn strict_is_strict_looked_at_from_inside() {
 }
 
 #[test]
-fn root_under_strict_can_do_as_little() {
-    let bed = said("harden = \"strict\"", &format!("{LOOK}\nmount -t tmpfs x /mnt 2>&1 | head -1"));
+fn strict_hardening_also_restricts_root() {
+    let bed = run_script(
+        "harden = \"strict\"",
+        &format!("{INSPECT_SANDBOX}\nmount -t tmpfs x /mnt 2>&1 | head -1"),
+    );
     let status = status_of(bed.pid("t/s"));
     assert_eq!(field(&status, "CapEff"), "0000000000000000");
     assert_eq!(field(&status, "CapBnd"), "0000000000000000");
@@ -221,15 +224,17 @@ fn root_under_strict_can_do_as_little() {
 
 #[test]
 fn a_user_has_exactly_the_capabilities_that_are_listed() {
-    let bed =
-        Bed::up(&inside("user = \"nobody\"\ncapabilities = [\"CAP_NET_BIND_SERVICE\", \"CAP_BPF\"]", ""));
+    let bed = Bed::up(&script_tree(
+        "user = \"nobody\"\ncapabilities = [\"CAP_NET_BIND_SERVICE\", \"CAP_BPF\"]",
+        "",
+    ));
     let status = status_of(bed.pid("t/s"));
     for set in ["CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"] {
         assert_eq!(field(&status, set), "0000008000000400", "{set}");
     }
     assert_eq!((field(&status, "NoNewPrivs"), field(&status, "Seccomp")), ("0".to_owned(), "0".to_owned()));
     bed.stop();
-    let bed = Bed::up(&inside("capabilities = [\"CAP_CHOWN\"]\nno_new_privileges = true", ""));
+    let bed = Bed::up(&script_tree("capabilities = [\"CAP_CHOWN\"]\nno_new_privileges = true", ""));
     let status = status_of(bed.pid("t/s"));
     for set in ["CapPrm", "CapEff", "CapBnd"] {
         assert_eq!(field(&status, set), "0000000000000001", "{set}");
@@ -240,11 +245,11 @@ fn a_user_has_exactly_the_capabilities_that_are_listed() {
 
 #[test]
 fn read_only_paths_cannot_be_written_and_a_private_tmp_is_empty_at_each_start() {
-    let dir = outside();
+    let dir = directory_outside_tmp();
     let before = mounts(dir.path());
     let path = dir.path().display();
     fs::create_dir(dir.path().join("ro")).expect("a directory can be made");
-    let bed = said(
+    let bed = run_script(
         &format!("read_only_paths = [\"{path}/ro\"]\nprivate_tmp = true"),
         &format!(
             "( : > {path}/ro/x ) 2>/dev/null && echo written\n: > {path}/beside\necho in tmp: $(ls -A /tmp)\n: > /tmp/left"
@@ -257,13 +262,13 @@ fn read_only_paths_cannot_be_written_and_a_private_tmp_is_empty_at_each_start() 
     assert_eq!(lines(&bed.output(), "in tmp: "), Vec::<&str>::new(), "{}", bed.output());
     assert_eq!(bed.output().matches("in tmp:").count(), 2);
     assert!(!bed.output().contains("written") && dir.path().join("beside").exists());
-    assert!(!Path::new("/tmp/left").exists() && !lives(first));
+    assert!(!Path::new("/tmp/left").exists() && !is_alive(first));
     bed.stop();
     assert_eq!(mounts(dir.path()), before);
 }
 
 #[test]
-fn what_fails_in_the_stage_is_a_failed_start_with_its_reason() {
+fn a_sandbox_setup_error_is_a_failed_start_with_its_reason() {
     let check = |keys: &str, command: &str, why: &str| {
         let bed = Bed::started(&format!(
             "id = \"t\"\n[[child]]\nid = \"s\"\n{keys}\nbackoff = {{ immediate = 0, first = \"10m\", max = \"10m\" }}\n\
@@ -286,10 +291,10 @@ fn what_fails_in_the_stage_is_a_failed_start_with_its_reason() {
 }
 
 #[test]
-fn descriptors_numbers_and_limits_go_through_the_stage() {
+fn a_sandboxed_service_keeps_its_descriptors_pid_and_limits() {
     let sockets = tempfile::tempdir().expect("a directory can be made");
     let file = sockets.path().join("s.sock").display().to_string();
-    let dir = outside();
+    let dir = directory_outside_tmp();
     let output = dir.path().join("said");
     let bed = Bed::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nharden = \"strict\"\nready.fd = 4\nlimits.nofile = 77\numask = \"0027\"\n\
@@ -320,8 +325,8 @@ fn unprivileged(tree: &str) -> Bed {
 }
 
 #[test]
-fn without_root_landlock_and_user_namespaces_do_what_they_can() {
-    let dir = outside();
+fn without_root_the_sandbox_uses_landlock_and_user_namespaces() {
+    let dir = directory_outside_tmp();
     let path = dir.path().display();
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o777);
     for name in ["ro", "rw"] {
@@ -336,8 +341,8 @@ fn without_root_landlock_and_user_namespaces_do_what_they_can() {
         "( : > {path}/ro/x ) 2>/dev/null && echo wrote it\n: > {path}/rw/x && echo beside\n: > {seen}"
     );
     let bed =
-        unprivileged(&inside(&format!("read_only_paths = [\"{path}/ro\"]\ncapabilities = []"), &script));
-    wait_until_said(&bed);
+        unprivileged(&script_tree(&format!("read_only_paths = [\"{path}/ro\"]\ncapabilities = []"), &script));
+    wait_for_script(&bed);
     assert_eq!(field(&status_of(bed.pid("t/s")), "NoNewPrivs"), "1");
     assert!(bed.output().contains("beside") && !bed.output().contains("wrote it"), "{}", bed.output());
     assert!(bed.output().contains("without root this is enforced by Landlock"), "{}", bed.output());
@@ -346,8 +351,8 @@ fn without_root_landlock_and_user_namespaces_do_what_they_can() {
 
     let keys =
         format!("read_only_paths = [\"{path}/ro\"]\nharden = \"strict\"\ndirectories = [\"{path}/rw\"]");
-    let bed = unprivileged(&inside(&keys, &format!("{script}\n{LOOK}")));
-    wait_until_said(&bed);
+    let bed = unprivileged(&script_tree(&keys, &format!("{script}\n{INSPECT_SANDBOX}")));
+    wait_for_script(&bed);
     let output = bed.output();
     assert_eq!(lines(&output, "can write "), ["/tmp/x", "/var/tmp/x", "/dev/x"], "{output}");
     assert!(output.contains("beside") && !output.contains("wrote it"), "{output}");
@@ -376,18 +381,18 @@ fn memory_limit(bed: &Bed, path: &str) -> String {
     let v1 = groups.lines().find_map(|line| line.split_once(":memory:/"));
     let file = match v1 {
         Some((_, group)) => Path::new("/sys/fs/cgroup/memory").join(group).join("memory.limit_in_bytes"),
-        None => bed.control_group(path).join("memory.max"),
+        None => bed.cgroup_dir(path).join("memory.max"),
     };
     fs::read_to_string(&file).unwrap_or_else(|e| panic!("{}: {e}", file.display())).trim().to_owned()
 }
 
 #[test]
-fn a_limit_that_was_changed_outlives_the_next_command_of_the_service() {
+fn a_changed_limit_survives_a_reload_command() {
     let child = "command = \"sleep 1000\"\nmemory_max = \"64M\"\nreload = { command = \"touch reloaded\" }";
     let bed = Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"s\"\n{child}\n"));
     assert_eq!(memory_limit(&bed, "t/s"), "67108864");
-    bed.ask(&["set", "t/s", "memory_max=128M"]);
-    bed.ask(&["reload", "t/s"]);
+    bed.client_ok(&["set", "t/s", "memory_max=128M"]);
+    bed.client_ok(&["reload", "t/s"]);
     assert!(bed.path().join("reloaded").exists());
     assert_eq!(memory_limit(&bed, "t/s"), "134217728");
     bed.stop();

@@ -21,13 +21,13 @@ fn a_service_runs_as_its_user_with_its_groups() {
         ready.log = "end"
         "#,
     );
-    let log = bed.ask(&["logs", "a"]);
+    let log = bed.client_ok(&["logs", "a"]);
     assert!(log.contains("65534 1 1 ") && log.contains(" 4711 "), "{log}");
     bed.stop();
 }
 
 #[test]
-fn the_socket_is_its_owners_and_strangers_are_refused() {
+fn the_control_socket_refuses_other_users() {
     let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     let mode = |path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
     assert_eq!(mode(bed.socket()), 0o600);

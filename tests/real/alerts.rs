@@ -59,7 +59,7 @@ impl Servers {
         fs::remove_dir_all(self.bed.path().join("state")).ok();
         self.bed
             .run_with(&["tree.toml"], |command| command.env("SSL_CERT_FILE", ca).env_remove("SSL_CERT_DIR"));
-        assert_eq!(self.bed.wait_for_the_end().code(), Some(1), "{}", self.bed.output());
+        assert_eq!(self.bed.wait_for_exit().code(), Some(1), "{}", self.bed.output());
         self.bed.read("received")
     }
 }

@@ -32,14 +32,14 @@ command = ["sleep", "1000"]
 
 /// Returns the router's endpoints and methods, in the notation of the OpenAPI description.
 fn routes(bed: &Bed) -> BTreeSet<(String, String)> {
-    let source = fs::read_to_string(repository("src/control/server.rs")).expect("the router is there");
+    let source = fs::read_to_string(repository("src/control/server/mod.rs")).expect("the router is there");
     let mut routes = BTreeSet::new();
     for line in source.lines().filter_map(|line| line.trim().strip_prefix(".route(\"")) {
         let (address, handlers) = line.split_once("\", ").expect("an address and its handlers");
         for method in ["get", "post"].into_iter().filter(|method| handlers.contains(&format!("{method}("))) {
             if address == "/v1/{verb}" {
                 // The daemon lists its commands in the hint for an unknown one.
-                let (_, answer) = ask(bed, "POST", "/v1/nonsense?path=web");
+                let (_, answer) = request(bed, "POST", "/v1/nonsense?path=web");
                 let answer: Value = serde_json::from_str(&answer).expect("a problem is JSON");
                 let verbs = answer["hint"].as_str().expect("a hint").split(", ");
                 routes.extend(verbs.map(|verb| (format!("/v1/{verb}"), method.to_owned())));
@@ -52,26 +52,26 @@ fn routes(bed: &Bed) -> BTreeSet<(String, String)> {
 }
 
 #[test]
-fn every_address_is_described_and_its_answers_fit() {
+fn every_endpoint_is_documented_and_matches_its_schema() {
     let mut bed = Bed::new();
     let file = bed.write("site.toml", TREE);
     bed.run(&[file.as_os_str(), "--set".as_ref(), "chaos=on".as_ref()]);
     bed.wait_until_up();
-    let description = Description::read();
+    let description = OpenApi::read();
     let operations = description.operations();
     let described: BTreeSet<_> =
         operations.iter().map(|(address, method, _)| (address.clone(), method.clone())).collect();
     assert_eq!(described, routes(&bed), "left: docs/openapi.json, right: the router");
 
     for (address, method, operation) in &operations {
-        let address = description.example(address, operation, method == "post");
+        let address = description.example_url(address, operation, method == "post");
         if method == "get" {
             let may_refuse = operation["tags"][0] == "cluster";
             description.check(&bed, "get", &address, operation, may_refuse);
         } else if operation["operationId"] != "shutdown" {
             // Use a path that does not exist, so that nothing happens. The daemon still validates every
             // parameter first.
-            let (_, answer) = ask(&bed, "POST", &address);
+            let (_, answer) = request(&bed, "POST", &address);
             let answer: Value = serde_json::from_str(&answer).expect("a problem is JSON");
             let error = answer["error"].as_str().unwrap_or_default();
             let read = !error.contains(" in the query") && !error.starts_with("cannot read ");
@@ -100,22 +100,22 @@ fn every_address_is_described_and_its_answers_fit() {
             .expect("it is described");
         description.check(&bed, "post", asked, operation, false);
     }
-    assert_eq!(bed.wait_for_the_end().code(), Some(0), "{}", bed.output());
+    assert_eq!(bed.wait_for_exit().code(), Some(0), "{}", bed.output());
 }
 
 #[test]
-fn the_verbs_of_a_cluster_are_described() {
+fn the_cluster_commands_are_documented() {
     let source = fs::read_to_string(repository("src/control/cluster/mod.rs")).expect("it is there");
-    let verbs = source.split_once("const VERBS: &str = \"").and_then(|(_, rest)| rest.split_once('"'));
+    let verbs = source.split_once("const COMMANDS: &str = \"").and_then(|(_, rest)| rest.split_once('"'));
     let verbs: Vec<&str> = verbs.expect("the verbs").0.split(", ").collect();
-    let description = Description::read();
+    let description = OpenApi::read();
     let described = &description.0["paths"]["/v1/cluster/{verb}"]["post"]["parameters"][0]["schema"]["enum"];
     assert_eq!(*described, serde_json::json!(verbs));
 }
 
 #[test]
-fn the_answers_of_a_cluster_fit() {
-    let (etcd, mut bed) = (Etcd::of(1), Bed::new());
+fn cluster_responses_match_their_schemas() {
+    let (etcd, mut bed) = (Etcd::with_members(1), Bed::new());
     bed.settings(&format!("node = \"gas01\"\netcd = [\"{}\"]\n", etcd.url(0)));
     // The lease is long enough not to expire on a busy machine.
     let failover = "[failover]\nnodes = [\"gas01\", \"gas02\"]\ngate = false\n\
@@ -130,11 +130,11 @@ fn the_answers_of_a_cluster_fit() {
             serde_json::from_slice(&bed.client(&["cluster", "status", "--json"]).stdout).unwrap_or_default();
         sheet["groups"][0]["phase"] == "active"
     });
-    let description = Description::read();
+    let description = OpenApi::read();
     for (address, method, operation) in description.operations() {
         if operation["tags"][0] == "cluster" {
             let asked = match method.as_str() {
-                "get" => description.example(&address, &operation, false),
+                "get" => description.example_url(&address, &operation, false),
                 _ => "/v1/cluster/maintenance?on=true&text=new+switches".to_owned(),
             };
             description.check(&bed, &method, &asked, &operation, false);
@@ -151,7 +151,7 @@ mod clients {
 
     /// Builds and installs the client libraries, and tests them against this program.
     #[test]
-    fn do_what_they_promise() {
+    fn pass_their_tests() {
         let mut run = Command::new(repository("tests/clients/run"));
         let out = run.arg(program()).output().expect("the tests of the clients can be started");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -160,12 +160,12 @@ mod clients {
 }
 
 /// The contents of `docs/openapi.json`.
-struct Description(Value);
+struct OpenApi(Value);
 
-impl Description {
-    fn read() -> Description {
+impl OpenApi {
+    fn read() -> OpenApi {
         let text = fs::read_to_string(repository("docs/openapi.json")).expect("the description is there");
-        Description(serde_json::from_str(&text).expect("it is JSON"))
+        OpenApi(serde_json::from_str(&text).expect("it is JSON"))
     }
 
     /// Returns the path, method and description of every operation.
@@ -180,7 +180,7 @@ impl Description {
 
     /// Returns a URL with the example value of each parameter. If `nobody` is set, it names a path and a file
     /// that do not exist.
-    fn example(&self, address: &str, operation: &Value, nobody: bool) -> String {
+    fn example_url(&self, address: &str, operation: &Value, nobody: bool) -> String {
         let (mut address, mut query) = (address.to_owned(), Vec::new());
         for parameter in operation["parameters"].as_array().into_iter().flatten() {
             let name = parameter["name"].as_str().expect("a name");
@@ -206,7 +206,7 @@ impl Description {
 
     /// Sends a request and validates the response against the operation's description.
     fn check(&self, bed: &Bed, method: &str, address: &str, operation: &Value, may_refuse: bool) {
-        let (head, body) = ask(bed, &method.to_uppercase(), address);
+        let (head, body) = request(bed, &method.to_uppercase(), address);
         if may_refuse && !head.contains(" 200 ") {
             let answer = serde_json::from_str(&body).expect("a problem is JSON");
             return self.assert_fits(&self.problem(), &answer, address);
@@ -222,7 +222,7 @@ impl Description {
     }
 
     fn assert_fits(&self, schema: &Value, value: &Value, address: &str) {
-        let faults = self.faults(schema, value, "answer");
+        let faults = self.violations(schema, value, "answer");
         assert!(
             faults.is_empty(),
             "{address} does not fit docs/openapi.json:\n{}\n{value}",
@@ -231,15 +231,15 @@ impl Description {
     }
 
     /// Returns how a value violates its schema. An undocumented field is a violation too.
-    fn faults(&self, schema: &Value, value: &Value, at: &str) -> Vec<String> {
+    fn violations(&self, schema: &Value, value: &Value, at: &str) -> Vec<String> {
         if let Some(name) = schema["$ref"].as_str() {
-            return self.faults(self.named(name), value, at);
+            return self.violations(self.resolve_ref(name), value, at);
         }
         if let Some(parts) = schema["allOf"].as_array() {
-            return self.faults(&self.together(parts), value, at);
+            return self.violations(&self.merge_all_of(parts), value, at);
         }
         if let Some(any) = schema["anyOf"].as_array() {
-            let each = any.iter().map(|schema| self.faults(schema, value, at));
+            let each = any.iter().map(|schema| self.violations(schema, value, at));
             return each.min_by_key(Vec::len).unwrap_or_default();
         }
         let mut faults = Vec::new();
@@ -253,11 +253,13 @@ impl Description {
             Value::Null => Vec::new(),
             one => vec![one.clone()],
         };
-        if !kinds.is_empty() && !kinds.iter().any(|kind| is_a(value, kind.as_str().unwrap_or_default())) {
+        if !kinds.is_empty()
+            && !kinds.iter().any(|kind| has_json_type(value, kind.as_str().unwrap_or_default()))
+        {
             faults.push(format!("{at}: {value} is not {}", schema["type"]));
         }
         for (n, item) in value.as_array().into_iter().flatten().enumerate() {
-            faults.extend(self.faults(&schema["items"], item, &format!("{at}[{n}]")));
+            faults.extend(self.violations(&schema["items"], item, &format!("{at}[{n}]")));
         }
         if let (Some(fields), Some(described)) = (value.as_object(), schema["properties"].as_object()) {
             let required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -265,7 +267,7 @@ impl Description {
             faults.extend(missing.map(|name| format!("{at}.{name} is missing")));
             for (name, field) in fields {
                 match described.get(name) {
-                    Some(schema) => faults.extend(self.faults(schema, field, &format!("{at}.{name}"))),
+                    Some(schema) => faults.extend(self.violations(schema, field, &format!("{at}.{name}"))),
                     None => faults.push(format!("{at}.{name} is not described")),
                 }
             }
@@ -273,15 +275,15 @@ impl Description {
         faults
     }
 
-    fn named(&self, name: &str) -> &Value {
+    fn resolve_ref(&self, name: &str) -> &Value {
         self.0.pointer(name.trim_start_matches('#')).expect("a reference leads somewhere")
     }
 
     /// Merges the schemas of an `allOf` into one object schema.
-    fn together(&self, parts: &[Value]) -> Value {
+    fn merge_all_of(&self, parts: &[Value]) -> Value {
         let (mut properties, mut required) = (Map::new(), Vec::new());
         for part in parts {
-            let part = part["$ref"].as_str().map_or(part, |name| self.named(name));
+            let part = part["$ref"].as_str().map_or(part, |name| self.resolve_ref(name));
             properties.extend(part["properties"].as_object().cloned().unwrap_or_default());
             required.extend(part["required"].as_array().cloned().unwrap_or_default());
         }
@@ -289,7 +291,7 @@ impl Description {
     }
 }
 
-fn is_a(value: &Value, kind: &str) -> bool {
+fn has_json_type(value: &Value, kind: &str) -> bool {
     match kind {
         "null" => value.is_null(),
         "boolean" => value.is_boolean(),
@@ -303,7 +305,7 @@ fn is_a(value: &Value, kind: &str) -> bool {
 }
 
 /// Sends an HTTP request to the socket, and returns the response's headers and body.
-fn ask(bed: &Bed, method: &str, address: &str) -> (String, String) {
+fn request(bed: &Bed, method: &str, address: &str) -> (String, String) {
     let mut stream = UnixStream::connect(bed.socket()).expect("woodward listens");
     // With HTTP/1.0, the response ends when the connection closes.
     write!(stream, "{method} {address} HTTP/1.0\r\n\r\n").expect("it reads");

@@ -75,7 +75,7 @@ fn no_request_is_refused_during_good_and_bad_deploys() {
     let text = deploy(&bed, "release=bad-web", &[], 1);
     assert!(text.contains("no module named payments") && text.contains("shop/web is parked"), "{text}");
     TcpStream::connect(("127.0.0.1", port)).expect("the connection is queued");
-    bed.ask(&["apply", "--undo"]);
+    bed.client_ok(&["apply", "--undo"]);
     serves("v2 3");
 
     let second_worker = bed.pid("shop/worker1");
@@ -97,6 +97,6 @@ fn no_request_is_refused_during_good_and_bad_deploys() {
     let responses = requests.join().expect("the request loop ends").expect("every request succeeds");
     assert!(responses.iter().any(|body| body.starts_with("v2 ")), "{responses:?}");
     assert_eq!(bed.pid("shop/db"), database);
-    bed.ask(&["is-up"]);
+    bed.client_ok(&["is-up"]);
     bed.stop();
 }

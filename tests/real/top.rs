@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::support::bed::{Bed, kill, lives, program};
+use crate::support::bed::{Bed, is_alive, kill, program};
 use crate::support::daemon::daemon_pid;
 
 /// A private tmux server. Dropping it kills everything that runs there.
@@ -29,7 +29,7 @@ impl Drop for Terminal {
 }
 
 #[test]
-fn the_tree_is_seen_and_steered_with_keys() {
+fn top_shows_the_tree_and_restarts_a_service_by_key() {
     let text = "id = \"t\"\n[[child]]\nid = \"g\"\n[[child.child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n";
     let bed = Bed::up(text);
     let before = bed.pid("t/g/a");
@@ -54,7 +54,7 @@ fn the_tree_is_seen_and_steered_with_keys() {
 }
 
 #[test]
-fn keys_count_while_the_daemon_hangs() {
+fn top_responds_to_keys_while_the_daemon_hangs() {
     let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     let terminal = Terminal(format!("woodward-hangs-{}", std::process::id()));
     let line = format!("{} top --socket {}", program().display(), bed.socket().display());
@@ -81,7 +81,7 @@ fn keys_count_while_the_daemon_hangs() {
 }
 
 #[test]
-fn it_ends_with_its_terminal_where_nobody_is_told_of_that() {
+fn top_exits_with_its_terminal_even_without_sighup() {
     let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     let terminal = Terminal(format!("woodward-gone-{}", std::process::id()));
     let (top, pid) = (program().display().to_string(), bed.path().join("pid"));
@@ -93,30 +93,30 @@ fn it_ends_with_its_terminal_where_nobody_is_told_of_that() {
     terminal.run(&["-f", "/dev/null", "new-session", "-d", "-x", "80", "-y", "20", &line]);
     bed.wait("the tree on the screen", |_| terminal.shows("q quit"));
     let pid = bed.read("pid").trim().parse().expect("a number");
-    assert!(lives(pid));
+    assert!(is_alive(pid));
     drop(terminal);
-    bed.wait("its end", |_| !lives(pid));
+    bed.wait("its end", |_| !is_alive(pid));
     bed.stop();
 }
 
 #[test]
-fn what_a_person_wrote_cannot_steer_the_terminal_of_another() {
+fn an_operator_comment_cannot_inject_terminal_escapes() {
     let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
-    bed.ask(&["restart", "t/a", "-m", "for a\x1b]0;new title\x07\nreason"]);
+    bed.client_ok(&["restart", "t/a", "-m", "for a\x1b]0;new title\x07\nreason"]);
     for verb in ["status", "why", "events"] {
-        let said = bed.ask(&[verb, "t/a"]);
+        let said = bed.client_ok(&[verb, "t/a"]);
         assert!(said.contains("new title?") && !said.contains(['\x1b', '\x07']), "{verb}: {said:?}");
     }
     bed.stop();
 }
 
 #[test]
-fn pictures_are_well_formed_whatever_a_name_says() {
+fn svg_output_is_well_formed_despite_markup_in_texts() {
     let bed =
         Bed::up("id = \"t\"\ndescription = \"<x> & y\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     let file = bed.path().join("tree.toml").display().to_string();
-    bed.ask(&["restart", "t/a", "-m", "<script>alert(1)</script> & more"]);
-    for picture in [bed.ask(&["plan", &file, "--svg"]), bed.ask(&["why", "t/a", "--svg"])] {
+    bed.client_ok(&["restart", "t/a", "-m", "<script>alert(1)</script> & more"]);
+    for picture in [bed.client_ok(&["plan", &file, "--svg"]), bed.client_ok(&["why", "t/a", "--svg"])] {
         let file = bed.write("picture.svg", &picture);
         let read = Command::new("xmllint").arg("--noout").arg(file).output().expect("xmllint is installed");
         assert!(read.status.success(), "{}\n{picture}", String::from_utf8_lossy(&read.stderr));

@@ -11,22 +11,22 @@ use std::sync::OnceLock;
 use crate::support::bed::{program, repository};
 
 /// Returns the output of all checks, or an error if the virtual machine could not run them.
-fn answers() -> &'static Result<String, String> {
+fn vm_output() -> &'static Result<String, String> {
     static ANSWERS: OnceLock<Result<String, String>> = OnceLock::new();
     ANSWERS.get_or_init(|| {
         let mut boot = Command::new(repository("tests/beds/vm/boot"));
-        boot.arg(program()).arg(repository("units")).args(checks().iter().map(|name| check(name)));
+        boot.arg(program()).arg(repository("units")).args(check_names().iter().map(|name| check_path(name)));
         let out = boot.output().map_err(|e| format!("cannot start tests/beds/vm/boot: {e}"))?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if out.status.success() { Ok(text(&out.stdout)) } else { Err(text(&out.stderr)) }
     })
 }
 
-fn check(name: &str) -> std::path::PathBuf {
+fn check_path(name: &str) -> std::path::PathBuf {
     repository("tests/beds/vm/checks").join(name)
 }
 
-fn checks() -> Vec<String> {
+fn check_names() -> Vec<String> {
     let files = fs::read_dir(repository("tests/beds/vm/checks")).expect("the checks can be listed").flatten();
     let mut names: Vec<String> = files.map(|file| file.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
@@ -35,7 +35,7 @@ fn checks() -> Vec<String> {
 
 /// Asserts that the check with this name passed.
 fn holds(name: &str) {
-    let answers = answers().as_ref().unwrap_or_else(|why| panic!("{why}"));
+    let answers = vm_output().as_ref().unwrap_or_else(|why| panic!("{why}"));
     let output: Vec<&str> = answers.lines().filter_map(|line| line.strip_prefix(name)).collect();
     assert_eq!(output.last(), Some(&": ok"), "{}", output.join("\n"));
 }
@@ -44,7 +44,7 @@ fn holds(name: &str) {
 fn every_check_has_a_test() {
     let tests = include_str!("vm.rs");
     let without: Vec<String> =
-        checks().into_iter().filter(|name| !tests.contains(&format!("holds(\"{name}\")"))).collect();
+        check_names().into_iter().filter(|name| !tests.contains(&format!("holds(\"{name}\")"))).collect();
     assert_eq!(without, [] as [&str; 0]);
 }
 

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::io::Read;
 
-use crate::support::bed::{Bed, kill, lives};
+use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 /// The number of kills in the long test, unless `WOODWARD_ROUNDS` is set.
@@ -26,7 +26,7 @@ fn kill_keeper(bed: &mut Bed, both: bool) {
     bed.kill_keeper();
 }
 
-fn steady(ids: &[&str]) -> String {
+fn stable_tree(ids: &[&str]) -> String {
     let child = |id: &&str| {
         format!("[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", \"echo {id} >> log; exec sleep 1000\"]\n")
     };
@@ -34,8 +34,8 @@ fn steady(ids: &[&str]) -> String {
 }
 
 #[test]
-fn services_survive_their_keeper_with_process_and_generation_as_root() {
-    let mut bed = Bed::up(&steady(&["a", "b", "c"]));
+fn services_survive_their_keeper_with_pid_and_generation_as_root() {
+    let mut bed = Bed::up(&stable_tree(&["a", "b", "c"]));
     let paths = ["t/a", "t/b", "t/c"];
     let before = paths.map(|path| (bed.pid(path), bed.generation(path)));
     for both in [false, true, false] {
@@ -51,15 +51,15 @@ fn services_survive_their_keeper_with_process_and_generation_as_root() {
         bed.row("t/b")["pid"].as_i64().is_some_and(|pid| pid != i64::from(before[1].0))
     });
     assert!(bed.generation("t/b") > before[1].1);
-    let why = bed.ask(&["why", "t/b"]);
+    let why = bed.client_ok(&["why", "t/b"]);
     assert!(why.contains("KILL"), "{why}");
     bed.stop();
 }
 
 #[test]
-fn services_are_taken_over_though_somebody_has_removed_the_run_state() {
-    let mut bed = Bed::up(&steady(&["a", "b"]));
-    bed.ask(&["stop", "t/b"]);
+fn services_are_adopted_after_the_run_state_was_deleted() {
+    let mut bed = Bed::up(&stable_tree(&["a", "b"]));
+    bed.client_ok(&["stop", "t/b"]);
     let before = (bed.pid("t/a"), bed.generation("t/a"));
     let run = bed.path().join("state/t/run");
     bed.wait("the run state to be removed", |_| fs::remove_dir_all(&run).is_ok());
@@ -78,7 +78,7 @@ fn services_are_taken_over_though_somebody_has_removed_the_run_state() {
 }
 
 #[test]
-fn the_lines_of_running_services_are_there_though_somebody_has_removed_their_pipes() {
+fn output_is_still_captured_after_the_log_pipes_were_deleted() {
     let says = "while :; do mv say said 2>&- && cat said; sleep 0.05; done";
     let mut bed =
         Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {says:?}]\n"));
@@ -98,14 +98,14 @@ fn the_lines_of_running_services_are_there_though_somebody_has_removed_their_pip
         }
         let word = bed.write("word", &format!("after {round}\n"));
         fs::rename(word, bed.path().join("say")).expect("renamed");
-        bed.wait("its line", |bed| bed.ask(&["logs", "t/a"]).contains(&format!("after {round}\n")));
+        bed.wait("its line", |bed| bed.client_ok(&["logs", "t/a"]).contains(&format!("after {round}\n")));
     }
     assert_eq!((bed.pid("t/a"), bed.generation("t/a")), before);
     bed.stop();
 }
 
 #[test]
-fn whom_a_service_has_started_without_control_groups_ends_with_it_where_there_are_some_as_root() {
+fn descendants_started_without_cgroups_stop_with_the_adopted_service_as_root() {
     let mut bed = Bed::new();
     std::os::unix::fs::chown(bed.path(), Some(65534), Some(65534)).expect("root runs this");
     let script = "setsid sleep 1000 & echo $! > left; wait";
@@ -119,22 +119,22 @@ fn whom_a_service_has_started_without_control_groups_ends_with_it_where_there_ar
     kill_keeper(&mut bed, true);
     run_again(&mut bed);
     assert_eq!(bed.pid("t/a"), before);
-    bed.ask(&["stop", "t/a"]);
-    bed.wait("the end of whom it has started", |_| !lives(left));
+    bed.client_ok(&["stop", "t/a"]);
+    bed.wait("the end of whom it has started", |_| !is_alive(left));
     bed.stop();
 }
 
 #[test]
-fn what_was_started_again_while_nothing_could_be_written_down_is_taken_over() {
-    let mut bed = Bed::up(&steady(&["a"]));
-    bed.ask(&["stop", "t/a"]);
+fn a_service_started_while_the_disk_was_full_is_adopted() {
+    let mut bed = Bed::up(&stable_tree(&["a"]));
+    bed.client_ok(&["stop", "t/a"]);
     let journal = bed.find("journal");
     let on_a_full_disk = fs::read(&journal).expect("a journal");
-    bed.ask(&["start", "t/a"]);
+    bed.client_ok(&["start", "t/a"]);
     let before = (bed.pid("t/a"), bed.generation("t/a"));
     let daemon = daemon_pid(&bed).expect("a daemon runs");
     bed.kill_keeper();
-    bed.wait("its daemon to end", |_| !lives(daemon));
+    bed.wait("its daemon to end", |_| !is_alive(daemon));
     fs::write(&journal, on_a_full_disk).expect("written");
     run_again(&mut bed);
     bed.wait_until_up();
@@ -143,8 +143,8 @@ fn what_was_started_again_while_nothing_could_be_written_down_is_taken_over() {
 }
 
 #[test]
-fn what_ended_while_nobody_was_watching_is_said_and_restarted() {
-    let mut bed = Bed::up(&steady(&["a", "b"]));
+fn an_unobserved_exit_is_reported_and_the_service_restarted() {
+    let mut bed = Bed::up(&stable_tree(&["a", "b"]));
     bed.wait("both to have said so", |bed| bed.read("log").lines().count() == 2);
     let (kept, ended) = (bed.pid("t/a"), bed.pid("t/b"));
     // The test adopts the orphans and reaps the service, which discards its exit status as init would.
@@ -156,51 +156,51 @@ fn what_ended_while_nobody_was_watching_is_said_and_restarted() {
     bed.wait_until_up();
     assert_eq!(bed.pid("t/a"), kept);
     assert_ne!(bed.pid("t/b"), ended);
-    let why = bed.ask(&["why", "t/b"]);
+    let why = bed.client_ok(&["why", "t/b"]);
     assert!(why.contains("exited unobserved"), "{why}");
     bed.wait("each start to have said so once", |bed| bed.read("log").lines().count() == 3);
     bed.stop();
 }
 
 #[test]
-fn a_daemon_that_hangs_does_not_outlive_its_keeper_for_long() {
-    let mut bed = Bed::up(&steady(&["a"]));
+fn the_next_run_kills_a_hung_daemon_of_the_dead_keeper() {
+    let mut bed = Bed::up(&stable_tree(&["a"]));
     let (service, daemon) = (bed.pid("t/a"), daemon_pid(&bed).expect("a daemon runs"));
     kill(daemon, libc::SIGSTOP);
     bed.kill_keeper();
-    assert!(lives(daemon));
+    assert!(is_alive(daemon));
     run_again(&mut bed);
-    assert!(!lives(daemon));
+    assert!(!is_alive(daemon));
     assert_eq!(bed.pid("t/a"), service);
     bed.stop();
 }
 
 #[test]
-fn a_daemon_without_a_keeper_ends_and_touches_no_service() {
-    let mut bed = Bed::up(&steady(&["a"]));
+fn a_daemon_without_a_keeper_exits_and_leaves_services_running() {
+    let mut bed = Bed::up(&stable_tree(&["a"]));
     let (service, daemon) = (bed.pid("t/a"), daemon_pid(&bed).expect("a daemon runs"));
     bed.kill_keeper();
-    bed.wait("the end of the daemon", |_| !lives(daemon));
-    assert!(lives(service));
+    bed.wait("the end of the daemon", |_| !is_alive(daemon));
+    assert!(is_alive(service));
     run_again(&mut bed);
     assert_eq!(bed.pid("t/a"), service);
     bed.stop();
 }
 
 #[test]
-fn a_service_that_is_no_longer_in_the_file_is_stopped_by_the_next_run() {
-    let mut bed = Bed::up(&steady(&["a", "b"]));
+fn the_next_run_stops_a_service_removed_from_the_file() {
+    let mut bed = Bed::up(&stable_tree(&["a", "b"]));
     let (kept, dropped) = (bed.pid("t/a"), bed.pid("t/b"));
     kill_keeper(&mut bed, true);
-    bed.write("tree.toml", &steady(&["a"]));
+    bed.write("tree.toml", &stable_tree(&["a"]));
     run_again(&mut bed);
-    bed.wait("the end of b", |_| !lives(dropped));
+    bed.wait("the end of b", |_| !is_alive(dropped));
     assert_eq!(bed.pid("t/a"), kept);
     bed.stop();
 }
 
 #[test]
-fn no_line_of_a_service_that_lives_is_lost_with_keeper_and_daemon() {
+fn no_output_is_lost_when_keeper_and_daemon_die() {
     let tree = "id = \"t\"\n[[child]]\nid = \"a\"\noutput.file = \"lines\"\ncommand = [\"sh\", \"-c\", \
                 \"n=0; while :; do n=$((n + 1)); echo line $n; sleep 0.002; done\"]\n";
     let mut bed = Bed::up(tree);
@@ -229,9 +229,9 @@ fn no_line_of_a_service_that_lives_is_lost_with_keeper_and_daemon() {
 }
 
 #[test]
-fn sweep_ends_what_nobody_serves_and_nothing_else_as_root() {
+fn sweep_stops_only_unsupervised_processes_as_root() {
     let leftover = "[[child]]\nid = \"c\"\ncommand = [\"sh\", \"-c\", \"trap '' TERM; setsid sleep 1000 & exec sleep 1000\"]\n";
-    let mut bed = Bed::up(&(steady(&["a", "b"]) + leftover));
+    let mut bed = Bed::up(&(stable_tree(&["a", "b"]) + leftover));
     bed.wait("both to have said so", |bed| bed.read("log").lines().count() == 2);
     let sweep = |bed: &Bed| {
         let mut command = bed.command();
@@ -257,8 +257,8 @@ fn sweep_ends_what_nobody_serves_and_nothing_else_as_root() {
 
 /// Returns a tree with two stable services and `count` services that crash constantly. Each of those logs its
 /// starts, and reports if its previous process is still alive.
-pub fn restless(count: usize) -> String {
-    let mut tree = steady(&["a", "b"]);
+pub fn crash_looping_tree(count: usize) -> String {
+    let mut tree = stable_tree(&["a", "b"]);
     for n in 0..count {
         let script = format!(
             "exec 9> lock{n}; flock -n 9 || echo {n} $WOODWARD_GENERATION >> doubled; \
@@ -271,8 +271,8 @@ pub fn restless(count: usize) -> String {
 }
 
 #[test]
-fn killed_at_any_moment_nothing_is_lost_and_nothing_doubled() {
-    let mut bed = Bed::started(&restless(8));
+fn killing_the_keeper_at_random_never_loses_or_duplicates_a_service() {
+    let mut bed = Bed::started(&crash_looping_tree(8));
     bed.wait("the steady ones", |bed| ["t/a", "t/b"].iter().all(|path| bed.state(path) == "up"));
     let before = ["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path)));
     let mut chance = 0x2545_f491_4f6c_dd1d_u64;
@@ -294,13 +294,13 @@ fn killed_at_any_moment_nothing_is_lost_and_nothing_doubled() {
     let starts = bed.read("starts").lines().count();
     bed.wait("everything to go on", |bed| bed.read("starts").lines().count() > starts + 50);
     assert_eq!(["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path))), before, "{}", bed.output());
-    assert_eq!(doubled_or_lost(&bed), "");
+    assert_eq!(duplicated_or_lost(&bed), "");
     bed.stop();
 }
 
 /// Returns the evidence of duplicated or lost services in a [`crash_looping_tree`], or an empty string if
 /// there is none.
-pub fn doubled_or_lost(bed: &Bed) -> String {
+pub fn duplicated_or_lost(bed: &Bed) -> String {
     let mut wrong = bed.read("doubled");
     let log = bed.read("log");
     if log.lines().count() != 2 {

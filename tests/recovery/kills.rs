@@ -28,11 +28,11 @@ const KILLS: u64 = 1000;
 
 /// The paths of a random tree, grouped by their expected behaviour.
 #[derive(Default)]
-struct Known {
+struct TreeRoles {
     /// Services that are never stopped or restarted.
     steady: Vec<String>,
     /// Services that crash and restart without their siblings, as pairs of supervisor and service.
-    alone: Vec<(String, String)>,
+    crashing_alone: Vec<(String, String)>,
     held: Option<String>,
     stopped: Option<String>,
     done: Vec<String>,
@@ -66,8 +66,8 @@ fn crash(after: usize) -> String {
     format!("until [ -e begun ]; do sleep 0.05; done; [ -e calm ] && {FOREVER}; sleep 0.{after:03}; exit 1")
 }
 
-fn random_tree(random: &mut Random) -> (String, Known) {
-    let mut known = Known::default();
+fn random_tree(random: &mut Random) -> (String, TreeRoles) {
+    let mut known = TreeRoles::default();
     let mut text = "id = \"t\"\nintensity = 1000000\nperiod = \"1h\"\n".to_owned();
     let ready = |random: &mut Random, name: &str| match random.below(5) {
         0 => ("echo >&3; ".to_owned(), "ready = { fd = 3 }\n".to_owned()),
@@ -107,7 +107,7 @@ fn random_tree(random: &mut Random) -> (String, Known) {
                 backoff(random)
             );
             match strategy {
-                "one_for_one" if crashes => known.alone.push((format!("t/s{s}"), path)),
+                "one_for_one" if crashes => known.crashing_alone.push((format!("t/s{s}"), path)),
                 "one_for_one" => known.steady.push(path),
                 _ => {}
             }
@@ -143,7 +143,7 @@ fn number(rows: &Rows, path: &str, key: &str) -> u64 {
     rows[path][key].as_u64().unwrap_or(0)
 }
 
-fn used(rows: &Rows, path: &str) -> u64 {
+fn restarts_in_window(rows: &Rows, path: &str) -> u64 {
     rows[path]["limit"]["used"].as_u64().unwrap_or(0)
 }
 
@@ -165,7 +165,7 @@ fn wait_for_decisions(journal: &PathBuf, n: usize) {
     }
 }
 
-fn one_tree(seed: u64, kills: u64) {
+fn kill_daemon_repeatedly(seed: u64, kills: u64) {
     println!("seed {seed}");
     let mut random = Random::new(seed);
     let (text, known) = random_tree(&mut random);
@@ -176,10 +176,10 @@ fn one_tree(seed: u64, kills: u64) {
         rows["t/once"]["state"] == "done" && [held, stopped].iter().all(|path| rows[*path]["state"] == "up")
     });
     bed.write("begun", "");
-    bed.ask(&["hold", held, "-m", "measuring"]);
-    bed.ask(&["stop", stopped]);
+    bed.client_ok(&["hold", held, "-m", "measuring"]);
+    bed.client_ok(&["stop", stopped]);
     for name in ["ada", "bob"] {
-        bed.ask(&["start", "t/pool", "--arg", &format!("name={name}")]);
+        bed.client_ok(&["start", "t/pool", "--arg", &format!("name={name}")]);
         // The instance is up before its shell has written anything.
         bed.wait("its name", |bed| bed.read("arguments").ends_with(&format!("{name}\n")));
     }
@@ -218,7 +218,7 @@ fn one_tree(seed: u64, kills: u64) {
                 let (was, is) = (number(&before, path, key), number(&after, path, key));
                 assert!(is >= was, "{path}: {key} {was} became {is} after {place}");
             }
-            let (was, is) = (used(&before, path), used(&after, path));
+            let (was, is) = (restarts_in_window(&before, path), restarts_in_window(&after, path));
             assert!(is >= was, "{path}: used {was} became {is} after {place}");
         }
         before = after;
@@ -227,7 +227,7 @@ fn one_tree(seed: u64, kills: u64) {
     bed.wait("everything to be calm", |bed| {
         let rows = rows(bed);
         rows.iter().all(|(path, row)| path == stopped || row["state"] == "up" || row["state"] == "done")
-            && known.alone.iter().all(|(_, path)| bed.last_sleeps(path))
+            && known.crashing_alone.iter().all(|(_, path)| bed.is_sleeping(path))
     });
     let place = format!("seed {seed}\n{text}\n{}", bed.output());
     let last = rows(&bed);
@@ -242,25 +242,25 @@ fn one_tree(seed: u64, kills: u64) {
     }
     assert_eq!(bed.read("doubled"), "", "{place}");
     assert_eq!(bed.read("arguments"), "ada\nbob\n", "{place}");
-    for (_, path) in &known.alone {
+    for (_, path) in &known.crashing_alone {
         let restarts = starts[path.as_str()].len() as u64 - 1;
         assert_eq!(number(&last, path, "restarts"), restarts, "restarts of {path}\n{place}");
     }
     let supervisors: std::collections::BTreeSet<&String> =
-        known.alone.iter().map(|(above, _)| above).collect();
+        known.crashing_alone.iter().map(|(above, _)| above).collect();
     for above in supervisors {
-        let own = known.alone.iter().filter(|(of, _)| of == above);
+        let own = known.crashing_alone.iter().filter(|(of, _)| of == above);
         let restarts: u64 = own.map(|(_, path)| number(&last, path, "restarts")).sum();
-        assert_eq!(used(&last, above), restarts, "restarts counted by {above}\n{place}");
+        assert_eq!(restarts_in_window(&last, above), restarts, "restarts counted by {above}\n{place}");
     }
     bed.stop();
 }
 
 #[test]
-fn a_thousand_kills_lose_nothing_and_double_nothing() {
+fn a_thousand_daemon_kills_lose_and_duplicate_nothing() {
     let number = |name: &str| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
     let (first, kills) = (number("WOODWARD_SEED").unwrap_or(1), number("WOODWARD_KILLS").unwrap_or(KILLS));
-    let tree = |n: u64| thread::spawn(move || one_tree(first + n, kills.div_ceil(TREES)));
+    let tree = |n: u64| thread::spawn(move || kill_daemon_repeatedly(first + n, kills.div_ceil(TREES)));
     let trees: Vec<_> = (0..TREES).map(tree).collect();
     let broken = trees.into_iter().filter_map(|tree| tree.join().err()).count();
     assert_eq!(broken, 0, "of {TREES} trees");

@@ -5,10 +5,10 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::bed::{Bed, kill, lives};
+use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
-fn three() -> String {
+fn three_services() -> String {
     let child = |id: &str| {
         format!("[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", \"echo {id} >> log; exec sleep 1000\"]\n")
     };
@@ -23,8 +23,8 @@ fn starts(bed: &Bed) -> Vec<String> {
 }
 
 #[test]
-fn services_survive_their_daemon_with_process_and_generation() {
-    let bed = Bed::up(&three());
+fn services_survive_their_daemon_with_pid_and_generation() {
+    let bed = Bed::up(&three_services());
     let paths = ["t/a", "t/b", "t/c"];
     let before = paths.map(|path| (bed.pid(path), bed.generation(path)));
     for _ in 0..3 {
@@ -42,8 +42,8 @@ fn services_survive_their_daemon_with_process_and_generation() {
 }
 
 #[test]
-fn a_daemon_follows_where_the_run_state_was_removed() {
-    let bed = Bed::up(&three());
+fn a_new_daemon_adopts_services_after_the_run_state_was_deleted() {
+    let bed = Bed::up(&three_services());
     let before = (bed.pid("t/a"), bed.generation("t/a"));
     fs::remove_dir_all(bed.path().join("state/t/run")).expect("removed");
     kill_the_daemon(&bed);
@@ -53,8 +53,8 @@ fn a_daemon_follows_where_the_run_state_was_removed() {
 }
 
 #[test]
-fn a_service_that_ended_without_a_daemon_is_restarted_by_the_next_one() {
-    let bed = Bed::up(&three());
+fn a_service_that_exited_without_a_daemon_is_restarted() {
+    let bed = Bed::up(&three_services());
     bed.wait("the first starts to have said so", |bed| starts(bed) == ["a", "b", "c"]);
     let (old, service) = (daemon_pid(&bed).expect("a daemon runs"), bed.pid("t/b"));
     kill(old, libc::SIGSTOP);
@@ -71,8 +71,8 @@ fn a_service_that_ended_without_a_daemon_is_restarted_by_the_next_one() {
 
 /// Moves the processes of a service into the cgroup that the first release would have used: `t/s/17` instead
 /// of `t/s+17`.
-fn as_the_first_release_has_it(bed: &Bed, path: &str, processes: &[i32]) {
-    let own = bed.control_group(path);
+fn move_to_legacy_cgroup(bed: &Bed, path: &str, processes: &[i32]) {
+    let own = bed.cgroup_dir(path);
     let id = path.rsplit('/').next().expect("a path has an id");
     let group = own.with_file_name(id).join(bed.generation(path).to_string());
     fs::create_dir_all(&group).expect("a control group can be made");
@@ -83,7 +83,7 @@ fn as_the_first_release_has_it(bed: &Bed, path: &str, processes: &[i32]) {
 }
 
 #[test]
-fn whoever_takes_over_finds_what_a_service_leaves_behind_after_a_restart_too_as_root() {
+fn leftover_processes_of_an_adopted_service_are_still_killed_as_root() {
     let script = "[ -e again ] || { touch again; exit 3; }; setsid sleep 1000 & echo $! > left; wait";
     let mut bed =
         Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"sh\", \"-c\", {script:?}]\n"));
@@ -96,24 +96,24 @@ fn whoever_takes_over_finds_what_a_service_leaves_behind_after_a_restart_too_as_
             bed.run(&[&tree]);
         } else {
             if death.contains("first") {
-                as_the_first_release_has_it(&bed, "t/s", &[service, left]);
+                move_to_legacy_cgroup(&bed, "t/s", &[service, left]);
             }
             kill_the_daemon(&bed);
         }
         bed.wait_until_up();
-        assert_eq!((bed.pid("t/s"), lives(left)), (service, true), "after the death of the {death}");
+        assert_eq!((bed.pid("t/s"), is_alive(left)), (service, true), "after the death of the {death}");
         fs::remove_file(bed.path().join("left")).expect("it is there");
         kill(service, libc::SIGTERM);
         bed.wait("the next start", |bed| {
             bed.row("t/s")["pid"].as_i64().is_some_and(|pid| pid != i64::from(service))
         });
-        assert!(!lives(left), "after the death of the {death}");
+        assert!(!is_alive(left), "after the death of the {death}");
     }
     bed.stop();
 }
 
 #[test]
-fn jobs_that_a_stop_leaves_alone_live_on_whoever_takes_over_and_end_with_woodward_as_root() {
+fn detached_jobs_survive_adoption_and_stop_with_woodward_as_root() {
     let script = "setsid sleep 1000 & echo $! >> jobs; exec sleep 1000";
     let mut bed = Bed::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nstop.kill = \"process\"\ncommand = [\"sh\", \"-c\", {script:?}]\n"
@@ -123,13 +123,13 @@ fn jobs_that_a_stop_leaves_alone_live_on_whoever_takes_over_and_end_with_woodwar
         bed.read("jobs").lines().map(|line| line.parse().expect("a process")).collect()
     };
     bed.wait("the first job", |bed| jobs(bed).len() == 1);
-    bed.ask(&["restart", "t/s"]);
+    bed.client_ok(&["restart", "t/s"]);
     for (round, death) in ["daemon", "keeper", "daemon", "keeper"].into_iter().enumerate() {
         bed.wait_until_up();
         bed.wait("the job of this start", |bed| jobs(bed).len() == round + 2);
         let is_stopped = round > 1;
         if is_stopped {
-            bed.ask(&["stop", "t/s"]);
+            bed.client_ok(&["stop", "t/s"]);
         }
         if death == "keeper" {
             bed.kill_keeper();
@@ -138,18 +138,21 @@ fn jobs_that_a_stop_leaves_alone_live_on_whoever_takes_over_and_end_with_woodwar
         } else {
             kill_the_daemon(&bed);
         }
-        assert!(jobs(&bed).into_iter().all(lives), "after the death of the {death}, stopped: {is_stopped}");
-        bed.ask(&[if is_stopped { "start" } else { "restart" }, "t/s"]);
+        assert!(
+            jobs(&bed).into_iter().all(is_alive),
+            "after the death of the {death}, stopped: {is_stopped}"
+        );
+        bed.client_ok(&[if is_stopped { "start" } else { "restart" }, "t/s"]);
     }
     bed.wait("the last job", |bed| jobs(bed).len() == 6);
     let all = jobs(&bed);
-    assert!(all.iter().copied().all(lives), "after all starts");
+    assert!(all.iter().copied().all(is_alive), "after all starts");
     bed.stop();
-    assert!(!all.into_iter().any(lives), "an ordered stop leaves nothing");
+    assert!(!all.into_iter().any(is_alive), "an ordered stop leaves nothing");
 }
 
 #[test]
-fn a_one_shot_that_has_left_a_job_alone_is_not_done_again_by_the_next_keeper_as_root() {
+fn the_next_keeper_does_not_rerun_a_oneshot_with_a_detached_job_as_root() {
     let mut bed = Bed::up(
         "id = \"t\"\n[[child]]\nid = \"s\"\nkind = \"oneshot\"\nstop.kill = \"process\"\n\
          command = [\"sh\", \"-c\", \"setsid sleep 1000 & echo $! >> jobs\"]\n",
@@ -161,19 +164,19 @@ fn a_one_shot_that_has_left_a_job_alone_is_not_done_again_by_the_next_keeper_as_
     bed.wait("the next daemon", |bed| bed.client(&["status", "--json"]).status.success());
     bed.wait("what it was", |bed| bed.state("t/s") == "done");
     let jobs = bed.read("jobs");
-    assert!(jobs.trim().parse().is_ok_and(lives), "one job, and the same: {jobs}");
+    assert!(jobs.trim().parse().is_ok_and(is_alive), "one job, and the same: {jobs}");
     bed.stop();
 }
 
 #[test]
-fn a_service_that_is_no_longer_in_the_file_is_stopped() {
-    let mut bed = Bed::up(&three());
+fn a_service_removed_from_the_file_is_stopped() {
+    let mut bed = Bed::up(&three_services());
     let (kept, dropped) = (bed.pid("t/a"), bed.pid("t/c"));
     bed.kill_keeper();
-    let tree = three();
+    let tree = three_services();
     let file = bed.write("tree.toml", tree.rsplit_once("[[child]]").expect("three children").0);
     bed.run(&[file.as_os_str()]);
-    bed.wait("the end of c", |_| !lives(dropped));
+    bed.wait("the end of c", |_| !is_alive(dropped));
     bed.wait_until_up();
     assert_eq!(bed.pid("t/a"), kept);
     assert_eq!(bed.status().len(), 3);
@@ -181,8 +184,8 @@ fn a_service_that_is_no_longer_in_the_file_is_stopped() {
 }
 
 #[test]
-fn a_broken_tree_file_does_not_end_what_runs() {
-    let bed = Bed::up(&three());
+fn a_new_daemon_keeps_services_running_despite_a_broken_tree_file() {
+    let bed = Bed::up(&three_services());
     let before = ["t/a", "t/b", "t/c"].map(|path| bed.pid(path));
     bed.write("tree.toml", "id = ");
     kill_the_daemon(&bed);
@@ -192,11 +195,11 @@ fn a_broken_tree_file_does_not_end_what_runs() {
 }
 
 #[test]
-fn a_broken_tree_file_does_not_keep_a_new_keeper_from_what_runs() {
-    let mut bed = Bed::up(&three());
+fn a_new_keeper_adopts_services_despite_a_broken_tree_file() {
+    let mut bed = Bed::up(&three_services());
     let before = ["t/a", "t/b", "t/c"].map(|path| bed.pid(path));
     bed.kill_keeper();
-    let file = bed.write("tree.toml", &three().replace("[[child]]", "[[child]"));
+    let file = bed.write("tree.toml", &three_services().replace("[[child]]", "[[child]"));
     bed.run(&[file.as_os_str()]);
     bed.wait_until_up();
     assert_eq!(["t/a", "t/b", "t/c"].map(|path| bed.pid(path)), before);
@@ -207,20 +210,20 @@ fn a_broken_tree_file_does_not_keep_a_new_keeper_from_what_runs() {
 }
 
 #[test]
-fn a_new_daemon_tells_what_happened_before_its_birth() {
-    let bed = Bed::up(&three());
+fn a_new_daemon_reports_the_events_of_its_predecessor() {
+    let bed = Bed::up(&three_services());
     kill(bed.pid("t/b"), libc::SIGKILL);
     bed.wait("the restart", |bed| bed.row("t/b")["restarts"] == 1 && bed.state("t/b") == "up");
-    let told = bed.ask(&["events", "--json"]);
-    let first = bed.ask(&["why", "t/b"]);
+    let told = bed.client_ok(&["events", "--json"]);
+    let first = bed.client_ok(&["why", "t/b"]);
     kill_the_daemon(&bed);
     bed.wait_until_up();
-    let after = bed.ask(&["events", "--json"]);
+    let after = bed.client_ok(&["events", "--json"]);
     assert!(after.starts_with(&told), "{told}\n---\n{after}");
     assert_eq!(after.matches("daemon started").count(), 2);
     // The incident is unchanged. The part that follows it describes the present, so it differs.
     let chain = |text: &str| text.split("\nnow ").next().map(str::to_owned);
-    assert_eq!(chain(&bed.ask(&["why", "t/b"])), chain(&first));
+    assert_eq!(chain(&bed.client_ok(&["why", "t/b"])), chain(&first));
     let numbers = after
         .lines()
         .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok()?["seq"].as_u64());
@@ -229,22 +232,22 @@ fn a_new_daemon_tells_what_happened_before_its_birth() {
 }
 
 #[test]
-fn a_new_daemon_has_the_last_lines_of_what_is_down() {
+fn a_new_daemon_has_the_last_output_of_a_stopped_service() {
     let script = "echo the reason; exec sleep 1000";
     let ready = "ready = { log = \"the reason\" }";
     let bed = Bed::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {script:?}]\n{ready}\n"
     ));
-    bed.ask(&["stop", "t/a"]);
+    bed.client_ok(&["stop", "t/a"]);
     kill_the_daemon(&bed);
     assert_eq!(bed.state("t/a"), "stopped");
-    assert!(bed.ask(&["logs", "t/a"]).contains("the reason"), "{}", bed.ask(&["logs"]));
+    assert!(bed.client_ok(&["logs", "t/a"]).contains("the reason"), "{}", bed.client_ok(&["logs"]));
     bed.stop();
 }
 
 #[test]
-fn a_copy_of_the_state_of_a_woodward_that_runs_harms_none_of_its_services_as_root() {
-    let bed = Bed::up(&three());
+fn a_copied_state_directory_cannot_harm_running_services_as_root() {
+    let bed = Bed::up(&three_services());
     let paths = ["t/a", "t/b", "t/c"];
     let before = paths.map(|path| bed.pid(path));
     let copy = bed.path().join("restored");
@@ -270,16 +273,16 @@ fn a_copy_of_the_state_of_a_woodward_that_runs_harms_none_of_its_services_as_roo
 }
 
 #[test]
-fn without_any_daemon_the_last_facts_are_read_all_the_same() {
-    let mut bed = Bed::up(&three());
+fn the_latest_events_can_be_read_without_a_daemon() {
+    let mut bed = Bed::up(&three_services());
     kill(bed.pid("t/b"), libc::SIGKILL);
     bed.wait("the restart", |bed| bed.row("t/b")["restarts"] == 1 && bed.state("t/b") == "up");
     let state = bed.path().join("state");
-    let room = daemon_pid(&bed).expect("a daemon runs");
-    kill(bed.daemon(), libc::SIGKILL);
-    kill(room, libc::SIGKILL);
-    let _ = bed.wait_for_the_end();
-    bed.wait("the end of the daemon, which may be writing", |_| !lives(room));
+    let daemon = daemon_pid(&bed).expect("a daemon runs");
+    kill(bed.keeper_pid(), libc::SIGKILL);
+    kill(daemon, libc::SIGKILL);
+    let _ = bed.wait_for_exit();
+    bed.wait("the end of the daemon, which may be writing", |_| !is_alive(daemon));
     // After this, only the run state has the events.
     fs::remove_dir_all(state.join("t/history")).expect("it is there");
     let ask = |verb: &[&str]| {
@@ -296,10 +299,10 @@ fn without_any_daemon_the_last_facts_are_read_all_the_same() {
 }
 
 #[test]
-fn a_kernel_that_fails_again_and_again_costs_no_service() {
+fn repeated_dispatcher_failures_leave_services_running() {
     let mut bed = Bed::new();
-    bed.fail_at("t/b");
-    let tree = bed.write("tree.toml", &three());
+    bed.panic_at("t/b");
+    let tree = bed.write("tree.toml", &three_services());
     bed.run(&[tree]);
     bed.wait_until_up();
     let paths = ["t/a", "t/b", "t/c"];
@@ -337,10 +340,10 @@ fn a_kernel_that_fails_again_and_again_costs_no_service() {
 }
 
 #[test]
-fn words_of_persons_survive_the_daemon() {
-    let bed = Bed::up(&three());
-    bed.ask(&["hold", "t/a", "-m", "measuring"]);
-    bed.ask(&["stop", "t/b"]);
+fn holds_and_stops_survive_a_daemon_crash() {
+    let bed = Bed::up(&three_services());
+    bed.client_ok(&["hold", "t/a", "-m", "measuring"]);
+    bed.client_ok(&["stop", "t/b"]);
     let before = ["t/a", "t/b"].map(|path| bed.row(path));
     for _ in 0..2 {
         kill_the_daemon(&bed);
@@ -356,15 +359,15 @@ fn words_of_persons_survive_the_daemon() {
     bed.wait("the end", |bed| bed.state("t/a") == "stopped");
     kill_the_daemon(&bed);
     assert_eq!(bed.state("t/a"), "stopped");
-    bed.ask(&["release", "t/a"]);
+    bed.client_ok(&["release", "t/a"]);
     bed.wait("the start", |bed| bed.state("t/a") == "up");
-    bed.ask(&["start", "t/b"]);
+    bed.client_ok(&["start", "t/b"]);
     assert_eq!(bed.state("t/b"), "up");
     bed.stop();
 }
 
 #[test]
-fn a_back_off_goes_on_and_restarts_count_on() {
+fn backoff_and_restart_counts_survive_a_daemon_crash() {
     let text = "id = \"t\"\nintensity = 2\nperiod = \"1h\"\n[[child]]\nid = \"a\"\n\
                 backoff = { immediate = 1, first = \"1h\", max = \"1h\" }\ncommand = [\"sleep\", \"1000\"]\n\
                 [[child]]\nid = \"b\"\ncommand = [\"sleep\", \"1000\"]\nbackoff = false\n";
@@ -381,37 +384,37 @@ fn a_back_off_goes_on_and_restarts_count_on() {
     assert_eq!(row["next"].as_str().expect("a time")[..14], next[..14]);
     assert_eq!(bed.row("t")["limit"]["used"], 2);
     // This crash exceeds the limit, which has been counted across three daemons.
-    let keeper = bed.daemon();
+    let keeper = bed.keeper_pid();
     kill(bed.pid("t/b"), libc::SIGKILL);
     let mut bed = bed;
-    assert_eq!(bed.wait_for_the_end().code(), Some(1), "{}", bed.output());
-    assert!(!lives(keeper));
+    assert_eq!(bed.wait_for_exit().code(), Some(1), "{}", bed.output());
+    assert!(!is_alive(keeper));
     assert_eq!(bed.leftovers(), [] as [String; 0]);
 }
 
 #[test]
-fn a_oneshot_is_not_done_twice_and_instances_keep_their_arguments() {
+fn a_oneshot_is_not_rerun_and_instances_keep_their_arguments() {
     let text = "id = \"t\"\n[[child]]\nid = \"once\"\nkind = \"oneshot\"\n\
                 command = [\"sh\", \"-c\", \"echo once >> log\"]\nstop.kill = \"group\"\n\
                 [[child]]\nid = \"pool\"\nstrategy = \"simple_one_for_one\"\nintensity = 100\n\
                 [child.template]\nid = \"w\"\nbackoff = false\n\
                 command = [\"sh\", \"-c\", \"echo $0 >> log; exec sleep 1000\", \"${arg.name}\"]\n";
     let bed = Bed::up(text);
-    bed.ask(&["start", "t/pool", "--arg", "name=ada"]);
+    bed.client_ok(&["start", "t/pool", "--arg", "name=ada"]);
     bed.wait("its line", |bed| bed.read("log") == "once\nada\n");
     let pid = bed.pid("t/pool/w#1");
     kill_the_daemon(&bed);
     assert_eq!((bed.pid("t/pool/w#1"), bed.state("t/once").as_str()), (pid, "done"));
     kill(pid, libc::SIGKILL);
     bed.wait("another line", |bed| bed.read("log") == "once\nada\nada\n");
-    bed.ask(&["start", "t/pool", "--arg", "name=bob"]);
+    bed.client_ok(&["start", "t/pool", "--arg", "name=bob"]);
     bed.wait("the second", |bed| bed.read("log").ends_with("bob\n"));
     assert_eq!(bed.state("t/pool/w#2"), "up");
     bed.stop();
 }
 
 #[test]
-fn what_is_being_stopped_when_the_daemon_dies_is_stopped_by_the_next_one() {
+fn the_next_daemon_finishes_an_interrupted_stop() {
     let script = "trap '' TERM; echo up; while :; do sleep 0.05; done";
     let text = format!(
         "id = \"t\"\n[[child]]\nid = \"a\"\nshutdown = \"2s\"\nready = {{ log = \"up\" }}\n\
@@ -425,12 +428,12 @@ fn what_is_being_stopped_when_the_daemon_dies_is_stopped_by_the_next_one() {
     kill_the_daemon(&bed);
     asked.wait().expect("our own child can be waited for");
     bed.wait("its end", |bed| bed.state("t/a") == "stopped");
-    assert!(!lives(pid));
+    assert!(!is_alive(pid));
     bed.stop();
 }
 
 #[test]
-fn what_a_service_says_while_no_daemon_listens_is_heard_by_the_next_one() {
+fn readiness_reported_during_a_daemon_crash_is_not_lost() {
     let notify = "import os, socket, time\n\
                   while not os.path.exists('go'): time.sleep(0.001)\n\
                   s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
@@ -455,21 +458,21 @@ fn what_a_service_says_while_no_daemon_listens_is_heard_by_the_next_one() {
 
 /// Sends SIGTERM to the keeper, and checks that everything stops without the help of a daemon.
 fn check_stopped_by_the_keeper(mut bed: Bed) {
-    kill(bed.daemon(), libc::SIGTERM);
-    assert_eq!(bed.wait_for_the_end().code(), Some(75), "{}", bed.output());
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    assert_eq!(bed.wait_for_exit().code(), Some(75), "{}", bed.output());
     assert_eq!(bed.leftovers(), [] as [String; 0]);
 }
 
 #[test]
-fn with_a_stopped_daemon_sigterm_stops_everything() {
-    let bed = Bed::up(&three());
+fn sigterm_stops_everything_while_the_daemon_is_frozen() {
+    let bed = Bed::up(&three_services());
     kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGSTOP);
     check_stopped_by_the_keeper(bed);
 }
 
 #[test]
-fn with_a_daemon_that_dies_again_and_again_sigterm_stops_everything() {
-    let bed = Bed::up(&three());
+fn sigterm_stops_everything_while_the_daemon_is_crash_looping() {
+    let bed = Bed::up(&three_services());
     // The applied configuration is lost, and the tree file on disk is invalid.
     bed.write("tree.toml", "id = ");
     bed.write("state/t/run/applied.json", "");
@@ -479,7 +482,7 @@ fn with_a_daemon_that_dies_again_and_again_sigterm_stops_everything() {
 }
 
 #[test]
-fn everything_is_shown_as_it_was_after_the_death_of_the_daemon() {
+fn the_status_is_unchanged_after_a_daemon_crash() {
     let child = |n: usize| format!("[[child]]\nid = \"w{n}\"\ncommand = [\"sleep\", \"1000\"]\n");
     let bed = Bed::up(&format!("id = \"t\"\n{}", (0..300).map(child).collect::<String>()));
     let shown = |bed: &Bed| -> Vec<_> {
@@ -507,7 +510,7 @@ fn a_ready_line_of_the_previous_process_does_not_count_after_a_daemon_crash() {
     );
     bed.write("slow", "");
     kill(bed.pid("t/a"), libc::SIGKILL);
-    bed.wait("the second process", |bed| bed.ask(&["logs", "a"]).matches("started").count() == 2);
+    bed.wait("the second process", |bed| bed.client_ok(&["logs", "a"]).matches("started").count() == 2);
     kill_the_daemon(&bed);
     bed.wait("the start to end", |bed| ["up", "parked"].contains(&bed.state("t/a").as_str()));
     assert_eq!(bed.state("t/a"), "parked");

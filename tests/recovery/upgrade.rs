@@ -9,12 +9,12 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::recovery::keeper_death::{doubled_or_lost, restless};
-use crate::support::bed::{Bed, free_port, kill, lives, program};
+use crate::recovery::keeper_death::{crash_looping_tree, duplicated_or_lost};
+use crate::support::bed::{Bed, free_port, is_alive, kill, program};
 use crate::support::daemon::daemon_pid;
 
 /// The number of consecutive upgrades under load.
-const TIMES: usize = 50;
+const UPGRADES: usize = 50;
 
 fn tree() -> String {
     let child = |id: &str| format!("[[child]]\nid = {id:?}\ncommand = [\"sleep\", \"1000\"]\n");
@@ -28,15 +28,15 @@ fn parent(pid: i32) -> i32 {
 }
 
 #[test]
-fn another_file_takes_over_and_services_stay_its_children() {
+fn a_new_binary_takes_over_and_services_stay_its_children() {
     let bed = Bed::up(&tree());
     let before = ["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path)));
-    let (keeper, daemon) = (bed.daemon(), daemon_pid(&bed).expect("a daemon runs"));
+    let (keeper, daemon) = (bed.keeper_pid(), daemon_pid(&bed).expect("a daemon runs"));
     let new = bed.path().join("new");
     // If this process wrote the copy, a child just forked by another test could still have it open, and
     // executing it would fail.
     assert!(Command::new("cp").arg(program()).arg(&new).status().is_ok_and(|status| status.success()));
-    let output = bed.ask(&["upgrade", "new"]);
+    let output = bed.client_ok(&["upgrade", "new"]);
     assert!(output.contains("t: woodward"), "{output}");
     assert_eq!(fs::read_link(format!("/proc/{keeper}/exe")).expect("it runs"), new);
     let next = daemon_pid(&bed).expect("a daemon runs");
@@ -62,7 +62,7 @@ fn another_file_takes_over_and_services_stay_its_children() {
 }
 
 #[test]
-fn a_file_that_fails_its_trial_changes_nothing() {
+fn a_binary_that_fails_its_trial_run_changes_nothing() {
     let bed = Bed::up(&tree());
     let daemon = daemon_pid(&bed).expect("a daemon runs");
     let text = bed.write("text", "no program\n");
@@ -82,37 +82,37 @@ fn a_file_that_fails_its_trial_changes_nothing() {
     check(&pipe, "not a regular file");
     // The upgrade uses the applied configuration, not the current tree file.
     fs::write(bed.path().join("tree.toml"), "id = ").expect("written");
-    bed.ask(&["upgrade"]);
+    bed.client_ok(&["upgrade"]);
     assert_ne!(daemon_pid(&bed), Some(daemon));
     bed.stop();
 }
 
 #[test]
-fn replaced_again_and_again_under_load_nothing_is_lost_and_nothing_doubled() {
-    let bed = Bed::started(&restless(6));
+fn repeated_upgrades_under_load_lose_and_duplicate_nothing() {
+    let bed = Bed::started(&crash_looping_tree(6));
     bed.wait("the steady ones", |bed| ["t/a", "t/b"].iter().all(|path| bed.state(path) == "up"));
     let before = ["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path)));
-    for _ in 0..TIMES {
-        bed.ask(&["upgrade"]);
+    for _ in 0..UPGRADES {
+        bed.client_ok(&["upgrade"]);
     }
     let starts = bed.read("starts").lines().count();
     bed.wait("everything to go on", |bed| bed.read("starts").lines().count() > starts + 50);
     assert_eq!(["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path))), before, "{}", bed.output());
-    assert_eq!(before.map(|(pid, _)| parent(pid)), [bed.daemon(); 2]);
-    assert_eq!(doubled_or_lost(&bed), "");
+    assert_eq!(before.map(|(pid, _)| parent(pid)), [bed.keeper_pid(); 2]);
+    assert_eq!(duplicated_or_lost(&bed), "");
     // The services remained children of the keeper throughout, so every exit has a status.
     assert!(!bed.output().contains("status unknown"), "{}", bed.output());
     bed.stop();
 }
 
 #[test]
-fn no_line_is_lost_while_another_file_takes_over() {
+fn no_output_is_lost_during_an_upgrade() {
     let tree = "id = \"t\"\nintensity = 1000000\n[[child]]\nid = \"a\"\nbackoff = false\noutput.file = \"lines\"\n\
                 command = [\"sh\", \"-c\", \"for n in 1 2 3 4 5 6 7 8 9; do echo line $WOODWARD_GENERATION $n; \
                 sleep 0.002; done; echo line $WOODWARD_GENERATION 10\"]\n";
     let bed = Bed::started(tree);
     for _ in 0..5 {
-        bed.ask(&["upgrade"]);
+        bed.client_ok(&["upgrade"]);
     }
     let count = |bed: &Bed| bed.read("lines").lines().count();
     let so_far = count(&bed);
@@ -130,7 +130,7 @@ fn no_line_is_lost_while_another_file_takes_over() {
 }
 
 #[test]
-fn no_connection_is_refused_while_another_file_takes_over() {
+fn no_connection_is_refused_during_an_upgrade() {
     let port = free_port();
     let script = "import socket; socket.socket(fileno=3).accept()[0].sendall(b'hello')";
     let bed = Bed::up(&format!(
@@ -152,7 +152,7 @@ fn no_connection_is_refused_while_another_file_takes_over() {
     for _ in 0..5 {
         let before = served.load(Ordering::Relaxed);
         bed.wait("an answer", |_| client.is_finished() || served.load(Ordering::Relaxed) > before);
-        bed.ask(&["upgrade"]);
+        bed.client_ok(&["upgrade"]);
     }
     over.store(true, Ordering::Relaxed);
     client.join().expect("never refused");
@@ -160,15 +160,15 @@ fn no_connection_is_refused_while_another_file_takes_over() {
 }
 
 #[test]
-fn a_signal_in_the_middle_of_it_is_obeyed_after_it() {
+fn a_signal_during_an_upgrade_is_handled_afterwards() {
     let mut bed = Bed::up(&tree());
     let services = ["t/a", "t/b"].map(|path| bed.pid(path));
     let daemon = daemon_pid(&bed).expect("a daemon runs");
     let mut upgrade = bed.command().arg("upgrade").spawn().expect("started");
-    bed.wait("the end of the daemon", |_| !lives(daemon));
-    kill(bed.daemon(), libc::SIGTERM);
-    assert_eq!(bed.wait_for_the_end().code(), Some(0), "{}", bed.output());
-    assert!(!services.iter().any(|&pid| lives(pid)));
+    bed.wait("the end of the daemon", |_| !is_alive(daemon));
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    assert_eq!(bed.wait_for_exit().code(), Some(0), "{}", bed.output());
+    assert!(!services.iter().any(|&pid| is_alive(pid)));
     upgrade.kill().ok();
     upgrade.wait().ok();
     assert_eq!(bed.leftovers(), [] as [String; 0]);

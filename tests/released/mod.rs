@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use crate::support::bed::repository;
 
 /// Returns the directory that `tests/released/make` is recording, or `None` in a normal test run.
-fn making() -> Option<PathBuf> {
+fn recording() -> Option<PathBuf> {
     std::env::var_os("WOODWARD_RELEASE").map(|name| repository("tests/released").join(name))
 }
 
@@ -62,7 +62,7 @@ fn write(file: &Path, text: &str) {
 }
 
 /// Fails with a list of all incompatibilities, if there are any.
-fn none_broken(broken: &[String]) {
+fn assert_none_broken(broken: &[String]) {
     assert!(broken.is_empty(), "broken, {} in all:\n{}", broken.len(), broken.join("\n"));
 }
 

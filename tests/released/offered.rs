@@ -10,47 +10,49 @@ use std::process::Command;
 use serde_json::Value;
 use woodward::tree::{self, Options};
 
-use super::{making, name, none_broken, read, releases, write};
+use super::{assert_none_broken, name, read, recording, releases, write};
 use crate::support::bed::{Bed, kill, program, repository};
 
 // Commands and flags.
 
 /// Commands that the help does not list, but that scripts, units and keepers call.
-const HIDDEN: [&str; 4] = ["daemon", "attend", "trial", "generator"];
+const HIDDEN_COMMANDS: [&str; 4] = ["daemon", "attend", "trial", "generator"];
 
 #[test]
-fn every_verb_and_flag_of_a_release_is_still_taken() {
-    if let Some(release) = making() {
+fn released_commands_and_flags_are_still_accepted() {
+    if let Some(release) = recording() {
         let mut lines = BTreeSet::new();
-        offers(&mut Vec::new(), &mut lines);
-        HIDDEN.iter().for_each(|verb| offers(&mut vec![(*verb).to_owned()], &mut lines));
+        collect_command_lines(&mut Vec::new(), &mut lines);
+        HIDDEN_COMMANDS
+            .iter()
+            .for_each(|verb| collect_command_lines(&mut vec![(*verb).to_owned()], &mut lines));
         return write(&release.join("verbs"), &lines.into_iter().map(|line| line + "\n").collect::<String>());
     }
     let mut broken = Vec::new();
     for release in releases() {
         for line in read(&release.join("verbs")).lines() {
-            if let Err(output) = is_taken(line) {
+            if let Err(output) = check_accepted(line) {
                 broken.push(format!("{}: woodward {line}: {output}", name(&release)));
             }
         }
     }
-    none_broken(&broken);
+    assert_none_broken(&broken);
 }
 
 #[test]
 fn the_help_yields_the_commands_and_flags_for_the_next_release() {
     let mut lines = BTreeSet::new();
-    offers(&mut Vec::new(), &mut lines);
+    collect_command_lines(&mut Vec::new(), &mut lines);
     for line in ["--socket=…", "run --detach", "status x", "cluster what-if kill", "completions"] {
         assert!(lines.contains(line), "{line} is not in {lines:#?}");
     }
     let mut commands = lines.iter().filter(|line| !line.contains(' '));
-    assert_eq!(commands.find(|line| is_taken(line).is_err()), None);
+    assert_eq!(commands.find(|line| check_accepted(line).is_err()), None);
 }
 
 /// Checks that a command line is accepted, without running it. `--help` prevents the run, but an unknown flag
 /// is still reported first.
-fn is_taken(line: &str) -> Result<(), String> {
+fn check_accepted(line: &str) -> Result<(), String> {
     let words =
         line.split(' ').map(|word| word.strip_suffix("=…").map_or(word.into(), |flag| format!("{flag}=x")));
     // The `help` command takes no `--help`.
@@ -66,7 +68,7 @@ fn is_taken(line: &str) -> Result<(), String> {
 
 /// Adds lines for the command `verb`, for each of its flags (once per value if the values are fixed), and for
 /// its subcommands.
-fn offers(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
+fn collect_command_lines(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
     let output = Command::new(program()).args(&*verb).arg("-h").output().expect("the program can be started");
     let text = String::from_utf8(output.stdout).expect("help is text");
     let verbs = verb.iter().map(|word| format!("{word} ")).collect::<String>();
@@ -88,7 +90,7 @@ fn offers(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
             None if !line.is_empty() => section = line,
             Some(item) if lists_commands(section) && !item.starts_with(' ') => {
                 verb.push(word.to_owned());
-                offers(verb, lines);
+                collect_command_lines(verb, lines);
                 verb.pop();
             }
             Some(item)
@@ -121,7 +123,7 @@ fn offers(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
 // Settings.
 
 #[test]
-fn every_setting_of_a_release_is_still_read() {
+fn released_settings_are_still_read() {
     let ask = |file: &Path| -> BTreeMap<String, Value> {
         let mut command = Command::new(program());
         command.env_clear().env("WOODWARD_SETTINGS", file).args(["settings", "--json"]);
@@ -134,7 +136,7 @@ fn every_setting_of_a_release_is_still_read() {
         let text = |row: &Value, key| row[key].as_str().unwrap_or_default().to_owned();
         rows.iter().map(|row| (text(row, "key"), row["value"].clone())).collect()
     };
-    if let Some(release) = making() {
+    if let Some(release) = recording() {
         let lines = ask(Path::new("/dev/null")).into_iter().map(|(key, value)| format!("{key} = {value}\n"));
         return write(&release.join("settings.toml"), &lines.collect::<String>());
     }
@@ -149,21 +151,21 @@ fn every_setting_of_a_release_is_still_read() {
             }
         }
     }
-    none_broken(&broken);
+    assert_none_broken(&broken);
 }
 
 // Tree file keys.
 
 #[test]
-fn every_key_of_a_tree_of_a_release_is_still_known() {
+fn released_tree_keys_are_still_known() {
     let words = |schema: &str| {
         let schema: Value = serde_json::from_str(schema).expect("a schema is JSON");
         let mut words = BTreeSet::new();
-        keys(&schema, &schema, "", &mut Vec::new(), &mut words);
+        collect_keys(&schema, &schema, "", &mut Vec::new(), &mut words);
         words
     };
     let today = words(&tree::schema::schema());
-    if let Some(release) = making() {
+    if let Some(release) = recording() {
         return write(
             &release.join("tree-keys"),
             &today.into_iter().map(|word| word + "\n").collect::<String>(),
@@ -175,18 +177,24 @@ fn every_key_of_a_tree_of_a_release_is_still_known() {
         let lost = kept.lines().filter(|word| !today.contains(*word));
         broken.extend(lost.map(|word| format!("{}: {word}", name(&release))));
     }
-    none_broken(&broken);
+    assert_none_broken(&broken);
 }
 
 /// Adds a line like `child[].stop.signal string` or `restart = "permanent"` for everything that the schema
 /// allows. A recursive definition is expanded only once.
-fn keys(schema: &Value, root: &Value, at: &str, within: &mut Vec<String>, words: &mut BTreeSet<String>) {
+fn collect_keys(
+    schema: &Value,
+    root: &Value,
+    at: &str,
+    within: &mut Vec<String>,
+    words: &mut BTreeSet<String>,
+) {
     if let Some(reference) = schema["$ref"].as_str() {
         if !within.iter().any(|open| open == reference) {
             within.push(reference.to_owned());
             let definition =
                 root.pointer(reference.trim_start_matches('#')).expect("a reference leads somewhere");
-            keys(definition, root, at, within, words);
+            collect_keys(definition, root, at, within, words);
             within.pop();
         }
         return;
@@ -197,17 +205,21 @@ fn keys(schema: &Value, root: &Value, at: &str, within: &mut Vec<String>, words:
     let values = schema["enum"].as_array().into_iter().flatten().chain(schema.get("const"));
     words.extend(values.map(|value| format!("{at} = {value}")));
     for (key, value) in schema["properties"].as_object().into_iter().flatten() {
-        keys(value, root, &format!("{at}.{key}"), within, words);
+        collect_keys(value, root, &format!("{at}.{key}"), within, words);
     }
     for key in ["anyOf", "oneOf", "allOf"] {
-        schema[key].as_array().into_iter().flatten().for_each(|part| keys(part, root, at, within, words));
+        schema[key]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .for_each(|part| collect_keys(part, root, at, within, words));
     }
     for key in ["then", "else"] {
-        schema.get(key).into_iter().for_each(|part| keys(part, root, at, within, words));
+        schema.get(key).into_iter().for_each(|part| collect_keys(part, root, at, within, words));
     }
     for (key, below) in [("items", "[]"), ("additionalProperties", ".*")] {
         if schema[key].is_object() {
-            keys(&schema[key], root, &format!("{at}{below}"), within, words);
+            collect_keys(&schema[key], root, &format!("{at}{below}"), within, words);
         }
     }
 }
@@ -215,7 +227,7 @@ fn keys(schema: &Value, root: &Value, at: &str, within: &mut Vec<String>, words:
 // The meaning of tree files.
 
 #[test]
-fn trees_of_a_release_still_mean_the_same() {
+fn released_tree_files_still_produce_the_same_plan() {
     let options = || Options {
         environment: [("PATH", "/usr/bin:/bin"), ("HOME", "/home/ana")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -223,7 +235,7 @@ fn trees_of_a_release_still_mean_the_same() {
         host: "gas01".to_owned(),
         ..Options::default()
     };
-    if let Some(release) = making() {
+    if let Some(release) = recording() {
         for from in ["supervisors", "tests/config/valid"] {
             for (name, file) in super::files(&repository(from)) {
                 if name.extension().is_some_and(|end| end != "expected" && end != "md" && end != "json") {
@@ -233,14 +245,16 @@ fn trees_of_a_release_still_mean_the_same() {
         }
     }
     let mut broken = Vec::new();
-    for release in making().map_or_else(releases, |release| vec![release]) {
+    for release in recording().map_or_else(releases, |release| vec![release]) {
         let folder = release.join("trees");
         let trees = super::files(&folder).into_values().filter(|file| {
             file.parent() == Some(&folder) && file.extension().is_some_and(|end| end == "toml")
         });
         for file in trees {
             let plan = match tree::load(&file, &options()) {
-                Ok((plan, _)) => told(&format!("{plan:#?}").replace(env!("CARGO_MANIFEST_DIR"), "<here>")),
+                Ok((plan, _)) => {
+                    normalize_plan(&format!("{plan:#?}").replace(env!("CARGO_MANIFEST_DIR"), "<here>"))
+                }
                 Err(output) => {
                     format!(
                         "refused: {}\n",
@@ -249,26 +263,26 @@ fn trees_of_a_release_still_mean_the_same() {
                 }
             };
             let meant = file.with_extension("plan");
-            if making().is_some() {
+            if recording().is_some() {
                 assert!(!plan.starts_with("refused"), "{}: {plan}", file.display());
                 write(&meant, &plan);
-            } else if let Some(lost) = first_lost(&read(&meant), &plan) {
+            } else if let Some(lost) = first_missing_line(&read(&meant), &plan) {
                 broken.push(format!("{}: {lost}", file.display()));
             }
         }
     }
-    none_broken(&broken);
+    assert_none_broken(&broken);
 }
 
 /// Strips indentation and lines with only brackets from a plan's `Debug` text.
-fn told(plan: &str) -> String {
+fn normalize_plan(plan: &str) -> String {
     let lines = plan.lines().map(str::trim).filter(|line| line.contains(|c: char| c.is_alphanumeric()));
     lines.map(|line| format!("{line}\n")).collect()
 }
 
 /// Describes the first line of `kept` that is missing from `today`. The order must be the same, but `today`
 /// may have additional lines.
-fn first_lost(kept: &str, today: &str) -> Option<String> {
+fn first_missing_line(kept: &str, today: &str) -> Option<String> {
     let mut lines = today.lines();
     let mut before = "";
     for line in kept.lines() {
@@ -317,7 +331,7 @@ command = ["sleep", "1000"]
 "#;
 
 /// The requests and commands to record, in this order.
-const ASKED: &[&str] = &[
+const REQUESTS: &[&str] = &[
     "POST /v1/hold?path=held&text=measuring&for=1h",
     "POST /v1/stop?path=second&text=maintenance",
     "POST /v1/signal?path=held&signal=SIGCONT",
@@ -348,7 +362,7 @@ const ASKED: &[&str] = &[
 ];
 
 #[test]
-fn every_answer_of_a_release_has_its_fields_still() {
+fn released_responses_still_have_their_fields() {
     let mut bed = Bed::new();
     let file = bed.write("t.toml", TREE);
     bed.run(&[file.as_os_str(), "--set".as_ref(), "chaos=on".as_ref()]);
@@ -361,11 +375,11 @@ fn every_answer_of_a_release_has_its_fields_still() {
     bed.wait("the end of what is done once", |bed| {
         bed.status().iter().all(|row| row["path"] != "t/once" || row["pid"].is_null())
     });
-    if let Some(release) = making() {
-        let answers: BTreeMap<String, _> = ASKED
+    if let Some(release) = recording() {
+        let answers: BTreeMap<String, _> = REQUESTS
             .iter()
             .enumerate()
-            .map(|(n, asked)| (format!("{n:02} {asked}"), shape(&answer(&bed, asked))))
+            .map(|(n, asked)| (format!("{n:02} {asked}"), shape(&fetch_json(&bed, asked))))
             .collect();
         return write(
             &release.join("answers.json"),
@@ -378,7 +392,7 @@ fn every_answer_of_a_release_has_its_fields_still() {
             serde_json::from_str(&read(&release.join("answers.json"))).expect("answers are JSON");
         for (asked, fields) in kept {
             let asked = asked.split_once(' ').expect("a number before it").1;
-            let today = shape(&answer(&bed, asked));
+            let today = shape(&fetch_json(&bed, asked));
             for (field, kinds) in fields {
                 let missing = match today.get(&field) {
                     None => "is lost".to_owned(),
@@ -389,15 +403,15 @@ fn every_answer_of_a_release_has_its_fields_still() {
             }
         }
     }
-    none_broken(&broken);
+    assert_none_broken(&broken);
     bed.stop();
 }
 
 /// Sends a request or runs a command, and returns all JSON values in the response.
-fn answer(bed: &Bed, asked: &str) -> Vec<Value> {
+fn fetch_json(bed: &Bed, asked: &str) -> Vec<Value> {
     let words: Vec<&str> = asked.split(' ').collect();
     let text = match words[..] {
-        ["woodward", ref verb @ ..] => bed.ask(verb),
+        ["woodward", ref verb @ ..] => bed.client_ok(verb),
         [method, address] => {
             let mut stream = UnixStream::connect(bed.socket()).expect("woodward listens");
             // With HTTP/1.0, the response ends when the connection closes.
@@ -416,7 +430,7 @@ fn answer(bed: &Bed, asked: &str) -> Vec<Value> {
 
 /// Returns the path of each field in the response, with the JSON types that occur there.
 fn shape(values: &[Value]) -> BTreeMap<String, BTreeSet<String>> {
-    fn look(value: &Value, at: &str, shape: &mut BTreeMap<String, BTreeSet<String>>) {
+    fn visit(value: &Value, at: &str, shape: &mut BTreeMap<String, BTreeSet<String>>) {
         let kind = match value {
             // Null has no type here, because whether a field is null varies between runs.
             Value::Null => None,
@@ -427,15 +441,15 @@ fn shape(values: &[Value]) -> BTreeMap<String, BTreeSet<String>> {
             Value::Object(_) => Some("object"),
         };
         shape.entry(at.to_owned()).or_default().extend(kind.map(str::to_owned));
-        value.as_array().into_iter().flatten().for_each(|item| look(item, &format!("{at}[]"), shape));
+        value.as_array().into_iter().flatten().for_each(|item| visit(item, &format!("{at}[]"), shape));
         value
             .as_object()
             .into_iter()
             .flatten()
-            .for_each(|(key, item)| look(item, &format!("{at}.{key}"), shape));
+            .for_each(|(key, item)| visit(item, &format!("{at}.{key}"), shape));
     }
     let mut found = BTreeMap::new();
-    values.iter().for_each(|value| look(value, "", &mut found));
+    values.iter().for_each(|value| visit(value, "", &mut found));
     found
 }
 
@@ -443,7 +457,7 @@ fn shape(values: &[Value]) -> BTreeMap<String, BTreeSet<String>> {
 
 /// The command lines to record, in order, for three situations: nothing runs, a tree is up, and one of its
 /// services is stopped.
-const ENDS: &[(&str, &[&str])] = &[
+const EXIT_CODE_CASES: &[(&str, &[&str])] = &[
     (
         "alone",
         &[
@@ -521,10 +535,12 @@ const ENDS: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn every_verb_of_a_release_ends_with_its_code_still() {
-    if let Some(release) = making() {
-        let asked = ENDS.iter().flat_map(|(situation, lines)| lines.iter().map(|line| (*situation, *line)));
-        let lines = ends(asked)
+fn released_commands_keep_their_exit_codes() {
+    if let Some(release) = recording() {
+        let asked = EXIT_CODE_CASES
+            .iter()
+            .flat_map(|(situation, lines)| lines.iter().map(|line| (*situation, *line)));
+        let lines = exit_codes(asked)
             .into_iter()
             .map(|(situation, line, code)| format!("{situation}: woodward {line} = {code}\n"));
         return write(&release.join("exits"), &lines.collect::<String>());
@@ -538,7 +554,7 @@ fn every_verb_of_a_release_ends_with_its_code_still() {
             (situation, asked, code.parse::<i32>().expect("a code is a number"))
         });
         let kept: Vec<_> = kept.collect();
-        let today = ends(kept.iter().map(|(situation, line, _)| (*situation, *line)));
+        let today = exit_codes(kept.iter().map(|(situation, line, _)| (*situation, *line)));
         for (was, is) in kept.into_iter().zip(today).filter(|(was, is)| was != is) {
             broken.push(format!(
                 "{}: {}: woodward {} = {}, today {}",
@@ -550,11 +566,11 @@ fn every_verb_of_a_release_ends_with_its_code_still() {
             ));
         }
     }
-    none_broken(&broken);
+    assert_none_broken(&broken);
 }
 
 /// Runs the command lines in order in one directory, and returns the exit code of each.
-fn ends<'a>(asked: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<(&'a str, &'a str, i32)> {
+fn exit_codes<'a>(asked: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<(&'a str, &'a str, i32)> {
     let mut bed = Bed::new();
     let service = |id| format!("[[child]]\nid = \"{id}\"\ncommand = \"sleep 1000\"\n");
     bed.write("good.toml", &format!("id = \"t\"\n{}{}", service("web"), service("other")));

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::{making, name, none_broken, releases_with};
+use super::{assert_none_broken, name, recording, releases_with};
 use crate::support::bed::{Bed, repository};
 
 /// Runs `python_client.py` with the package in `client`, which is a directory or a zip file.
@@ -18,7 +18,7 @@ fn run(client: &Path, args: &[&str]) -> String {
 #[test]
 fn the_python_client_keeps_its_released_names_and_the_released_client_works() {
     let client = repository("examples/clients/python");
-    if let Some(release) = making() {
+    if let Some(release) = recording() {
         let mut archive = Command::new("git");
         archive.args(["archive", "-o"]).arg(release.join("python.zip")).args([&name(&release), "woodward"]);
         return assert!(archive.current_dir(client).status().expect("git is installed").success());
@@ -29,7 +29,7 @@ fn the_python_client_keeps_its_released_names_and_the_released_client_works() {
         let released = run(&release.join("python.zip"), &["names"]);
         assert!(released.contains("woodward.Client.restart("), "{released}");
         let lost = released.lines().filter(|line| !today.lines().any(|kept| kept == *line));
-        none_broken(&lost.map(|line| format!("{}: {line}", name(&release))).collect::<Vec<_>>());
+        assert_none_broken(&lost.map(|line| format!("{}: {line}", name(&release))).collect::<Vec<_>>());
         run(&release.join("python.zip"), &["use", bed.socket().to_str().expect("the path is text")]);
     }
     bed.stop();

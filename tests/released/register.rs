@@ -7,7 +7,7 @@ use woodward::store::codec::{self, Prefix};
 use woodward_engine::cluster::register::{Avoid, Member, Order, Owner, Phase, Probe, State, Why, Wish};
 use woodward_engine::cluster::{Epoch, Key, Term, Timing, Value};
 
-use super::{making, name, none_broken, read, releases, write};
+use super::{assert_none_broken, name, read, recording, releases, write};
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
@@ -66,9 +66,9 @@ fn every_kind() -> Vec<(Key, Value)> {
 }
 
 #[test]
-fn every_value_of_the_register_of_a_release_is_still_understood() {
+fn released_cluster_state_values_are_still_decoded() {
     let prefix = Prefix::of("test");
-    if let Some(release) = making() {
+    if let Some(release) = recording() {
         let entries: BTreeMap<String, Json> = every_kind()
             .into_iter()
             .map(|(key, value)| {
@@ -89,7 +89,7 @@ fn every_value_of_the_register_of_a_release_is_still_understood() {
                 // Encoding the value again must keep all its fields, and may add more.
                 Ok((_, read)) => {
                     let again = serde_json::from_str(&codec::value(&read)).expect("JSON");
-                    if !is_within(&value, &again) {
+                    if !is_subset(&value, &again) {
                         broken.push(format!("{}: {key}: {value} became {again}", name(&release)));
                     }
                 }
@@ -97,13 +97,13 @@ fn every_value_of_the_register_of_a_release_is_still_understood() {
             }
         }
     }
-    none_broken(&broken);
+    assert_none_broken(&broken);
 }
 
-fn is_within(kept: &Json, today: &Json) -> bool {
+fn is_subset(kept: &Json, today: &Json) -> bool {
     match (kept, today) {
         (Json::Object(kept), Json::Object(today)) => {
-            kept.iter().all(|(key, value)| today.get(key).is_some_and(|today| is_within(value, today)))
+            kept.iter().all(|(key, value)| today.get(key).is_some_and(|today| is_subset(value, today)))
         }
         _ => kept == today,
     }
@@ -122,14 +122,14 @@ command = "sleep 1000"
 "#;
 
 #[test]
-fn a_cluster_of_a_release_goes_on_with_its_register() {
-    for release in making().map_or_else(releases, |release| vec![release]) {
-        let etcd = Etcd::of(1);
+fn a_cluster_resumes_from_the_state_of_a_release() {
+    for release in recording().map_or_else(releases, |release| vec![release]) {
+        let etcd = Etcd::with_members(1);
         let mut bed = Bed::new();
         bed.settings(&format!("node = \"n0\"\netcd = [\"{}\"]\n", etcd.url(0)));
         bed.write("g.toml", GROUP);
         let file = release.join("register.json");
-        if making().is_none() {
+        if recording().is_none() {
             let kept: BTreeMap<String, Json> =
                 serde_json::from_str(&read(&file)).expect("a register is JSON");
             kept.iter().for_each(|(key, value)| drop(etcd.ctl(&["put", key, &value.to_string()])));
@@ -140,8 +140,8 @@ fn a_cluster_of_a_release_goes_on_with_its_register() {
             let status = String::from_utf8_lossy(&status.stdout).into_owned();
             bed.client(&["is-up", "g"]).status.success() && status.contains("\"active\"")
         });
-        if making().is_some() {
-            bed.ask(&["cluster", "drain", "n1", "-m", "memory"]);
+        if recording().is_some() {
+            bed.client_ok(&["cluster", "drain", "n1", "-m", "memory"]);
             kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGKILL);
             bed.kill_keeper();
             let all = etcd.ctl(&["get", "--prefix", "/woodward/"]);
@@ -152,7 +152,7 @@ fn a_cluster_of_a_release_goes_on_with_its_register() {
                 .collect();
             write(&file, &(serde_json::to_string_pretty(&entries).expect("texts") + "\n"));
         } else {
-            let status = bed.ask(&["cluster", "status"]);
+            let status = bed.client_ok(&["cluster", "status"]);
             assert!(status.contains("memory"), "{}: what a person ordered is lost\n{status}", name(&release));
             bed.stop();
         }

@@ -14,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 
 use nix::time::{ClockId, clock_gettime};
 
-use super::{files, making, name, read, releases};
+use super::{files, name, read, recording, releases};
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
 use crate::systemd::Systemd;
@@ -47,11 +47,11 @@ strategy = "rest_for_one"
 "#;
 
 /// The placeholder for the run's directory in the recorded files.
-const HERE: &str = "/run/kept";
+const PLACEHOLDER_DIRECTORY: &str = "/run/kept";
 
 /// Runs the tree, ends it as `left` says (`killed` or `stopped`), and saves its state in the release's
 /// directory.
-fn keep(release: &Path, left: &str) {
+fn record_state(release: &Path, left: &str) {
     let mut bed = Bed::new();
     let file = bed.write("t.toml", TREE);
     let marked = bed.command();
@@ -69,8 +69,8 @@ fn keep(release: &Path, left: &str) {
     bed.wait("the restart", |bed| {
         bed.row("t/web")["restarts"] == 1 && bed.client(&["is-up"]).status.success()
     });
-    bed.ask(&["stop", "stopped"]);
-    bed.ask(&["hold", "held", "-m", "measuring"]);
+    bed.client_ok(&["stop", "stopped"]);
+    bed.client_ok(&["hold", "held", "-m", "measuring"]);
     let state = bed.path().join("state");
     match left {
         "killed" => {
@@ -78,8 +78,8 @@ fn keep(release: &Path, left: &str) {
             bed.kill_keeper();
         }
         _ => {
-            kill(bed.daemon(), libc::SIGTERM);
-            assert_eq!(bed.wait_for_the_end().code(), Some(0));
+            kill(bed.keeper_pid(), libc::SIGTERM);
+            assert_eq!(bed.wait_for_exit().code(), Some(0));
         }
     }
     for (name, file) in files(&state) {
@@ -88,8 +88,9 @@ fn keep(release: &Path, left: &str) {
         if name.ends_with("applied.json") {
             let text = String::from_utf8(bytes).expect("it is text");
             let host = format!("\"host\":\"{}\"", woodward::tree::Options::of_this_process().host);
-            let text =
-                text.replace(&bed.path().display().to_string(), HERE).replace(&host, "\"host\":\"gas01\"");
+            let text = text
+                .replace(&bed.path().display().to_string(), PLACEHOLDER_DIRECTORY)
+                .replace(&host, "\"host\":\"gas01\"");
             bytes = text.into_bytes();
         } else if name.ends_with("keeper.tab") {
             // The file is almost entirely sparse, so only its length and its start are saved.
@@ -111,7 +112,7 @@ fn unpack(bed: &Bed, left: &Path) {
         let mut bytes = fs::read(&file).expect("what was left can be read");
         if name.ends_with("applied.json") || name.ends_with("facts.boot") {
             let text = String::from_utf8(bytes).expect("it is text");
-            let text = text.replace(HERE, &bed.path().display().to_string());
+            let text = text.replace(PLACEHOLDER_DIRECTORY, &bed.path().display().to_string());
             bytes = text.replace(old.trim(), boot.trim()).into_bytes();
         }
         fs::write(target, bytes).expect("it can be put back");
@@ -119,9 +120,9 @@ fn unpack(bed: &Bed, left: &Path) {
 }
 
 #[test]
-fn a_run_that_a_release_left_when_it_was_killed_is_taken_over() {
-    if let Some(release) = making() {
-        return keep(&release, "killed");
+fn a_killed_run_of_a_release_is_taken_over() {
+    if let Some(release) = recording() {
+        return record_state(&release, "killed");
     }
     for release in releases() {
         let left = release.join("killed");
@@ -129,8 +130,8 @@ fn a_run_that_a_release_left_when_it_was_killed_is_taken_over() {
         unpack(&bed, &left);
         let run = bed.path().join("state/t/run");
         let length = read(&left.join("t/run/keeper.length")).trim().parse().expect("a number");
-        let mut services = table::live_again(&bed, &run.join("keeper.tab"), length);
-        journal::of_this_boot(&run.join("journal"));
+        let mut services = table::respawn_services(&bed, &run.join("keeper.tab"), length);
+        journal::patch_boot(&run.join("journal"));
         let file = bed.write("t.toml", TREE);
         bed.run(&[file.as_os_str()]);
         let paths = ["t/web", "t/held", "t/pair/first"];
@@ -151,12 +152,12 @@ fn a_run_that_a_release_left_when_it_was_killed_is_taken_over() {
         }
         assert_eq!(bed.row("t/web")["restarts"], 1, "{release}: what was counted");
         assert_eq!(bed.state("t/stopped"), "stopped", "{release}: what a person stopped stays so");
-        let output = bed.ask(&["status"]);
+        let output = bed.client_ok(&["status"]);
         assert!(
             output.contains("stopped by ") && output.contains("measuring"),
             "{release}: words of persons\n{output}"
         );
-        let events = bed.ask(&["events", "t/web"]);
+        let events = bed.client_ok(&["events", "t/web"]);
         assert!(events.contains("ended: SIGKILL"), "{release}: its facts\n{events}");
         bed.stop();
         services.values_mut().for_each(|(service, _)| drop(service.wait()));
@@ -164,9 +165,9 @@ fn a_run_that_a_release_left_when_it_was_killed_is_taken_over() {
 }
 
 #[test]
-fn the_history_of_a_release_is_read_and_goes_on() {
-    if let Some(release) = making() {
-        return keep(&release, "stopped");
+fn the_history_of_a_release_is_read_and_continued() {
+    if let Some(release) = recording() {
+        return record_state(&release, "stopped");
     }
     for release in releases() {
         let mut bed = Bed::new();
@@ -189,14 +190,14 @@ fn the_history_of_a_release_is_read_and_goes_on() {
         let file = bed.write("t.toml", TREE);
         bed.run(&[file.as_os_str()]);
         bed.wait_until_up();
-        let after = bed.ask(&["events", "--json", "--since", "36500d"]);
+        let after = bed.client_ok(&["events", "--json", "--since", "36500d"]);
         assert!(after.contains(&events), "{release}: the history does not go on\n{after}");
         bed.stop();
     }
 }
 
 #[test]
-fn units_that_a_release_installed_are_known_as_its_own() {
+fn units_installed_by_a_release_are_recognized_as_generated() {
     let bed = Bed::new();
     let root = bed.path().join("root");
     let units = root.join("etc/systemd/system");
@@ -221,7 +222,7 @@ fn units_that_a_release_installed_are_known_as_its_own() {
         "--dir",
         "/etc/woodward/trees",
     ];
-    if let Some(release) = making() {
+    if let Some(release) = recording() {
         let (code, text) = does("install", &install);
         assert_eq!(code, Some(0), "{text}");
         for (name, file) in files(&units).into_iter().filter(|(_, file)| !file.is_symlink()) {
@@ -258,7 +259,7 @@ mod table {
 
     /// Starts a process for each service that was running, and writes it into the table in place of the old
     /// one. The daemon's entry is cleared, so that no process is mistaken for it.
-    pub fn live_again(bed: &Bed, file: &Path, length: u64) -> BTreeMap<String, (Child, u64)> {
+    pub fn respawn_services(bed: &Bed, file: &Path, length: u64) -> BTreeMap<String, (Child, u64)> {
         let mut bytes = fs::read(file).expect("the table can be read");
         assert!(bytes.starts_with(b"woodtab1"), "this test knows no other table");
         bytes.resize(bytes.len().next_multiple_of(RECORD) + RECORD, 0);
@@ -326,7 +327,7 @@ mod journal {
     use super::*;
 
     /// Rewrites the first record, which names the boot, so that it refers to this boot.
-    pub fn of_this_boot(file: &Path) {
+    pub fn patch_boot(file: &Path) {
         let bytes = fs::read(file).expect("the journal can be read");
         let length = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes")) as usize;
         let mut header: serde_json::Value =
@@ -351,7 +352,7 @@ mod journal {
 /// The release's helper units are removed while its services run, and the next crash counts against the
 /// current restart budget.
 #[test]
-fn units_of_a_release_that_run_go_on_when_today_s_are_installed() {
+fn running_units_of_a_release_survive_installing_the_current_ones() {
     for release in releases() {
         let bed = Systemd::with(TREE, |_, into| {
             for (name, file) in files(&release.join("units")) {
@@ -364,13 +365,13 @@ fn units_of_a_release_that_run_go_on_when_today_s_are_installed() {
         let main = |unit: &str| bed.sh(&format!("systemctl show -P MainPID {unit}"));
         let before = [main("t-web"), main("t-pair-first")];
         bed.sh("woodward units install /etc/woodward/trees/t.toml --mode native 2>&1");
-        assert!(!bed.holds("ls /etc/systemd/system | grep -q meter"));
+        assert!(!bed.succeeds("ls /etc/systemd/system | grep -q meter"));
         assert_eq!([main("t-web"), main("t-pair-first")], before);
         bed.sh("systemctl kill -s KILL t-web");
         bed.wait(&format!("[ $(systemctl show -P MainPID t-web) != {} ] && {all_up}", before[0]));
         bed.sh("systemctl stop t");
-        assert!(!bed.holds("pgrep -x sleep"), "{}", bed.sh("ps ax"));
+        assert!(!bed.succeeds("pgrep -x sleep"), "{}", bed.sh("ps ax"));
         bed.sh("systemctl start t.target");
-        assert!(bed.holds(all_up));
+        assert!(bed.succeeds(all_up));
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use super::{making, name, none_broken, read, releases_with, write};
+use super::{assert_none_broken, name, read, recording, releases_with, write};
 use crate::support::bed::{Bed, kill};
-use crate::web::{Console, accounts, basic, fetch};
+use crate::web::{Console, basic_auth, create_accounts, fetch};
 
 const TREE: &str = r#"
 id = "t"
@@ -29,11 +29,11 @@ const REQUESTS: &str = "GET /, GET /session, GET /metrics, GET /changes, GET /v1
 #[test]
 fn released_routes_answer_with_the_same_status() {
     let status = |console: &Console, request: &str| {
-        fetch(console.address(), request, &[&console.key()], "").expect("the console answers").status
+        fetch(console.address(), request, &[&console.auth_header()], "").expect("the console answers").status
     };
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
-    if let Some(release) = making() {
+    if let Some(release) = recording() {
         let lines = REQUESTS.split(", ").map(|request| format!("{} {request}\n", status(&console, request)));
         return write(&release.join("web-routes"), &lines.collect::<String>());
     }
@@ -47,7 +47,7 @@ fn released_routes_answer_with_the_same_status() {
             }
         }
     }
-    none_broken(&broken);
+    assert_none_broken(&broken);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn released_metrics_keep_their_names_types_and_labels() {
         row["restarts"] == 1 && row["state"] == "up" && !row["health"].is_null()
     });
     let mut today = BTreeSet::new();
-    for line in bed.ask(&["metrics"]).lines() {
+    for line in bed.client_ok(&["metrics"]).lines() {
         if let Some(family) = line.strip_prefix("# TYPE ") {
             today.insert(family.to_owned());
         } else if let Some((metric, labels)) = line.split_once('{') {
@@ -67,7 +67,7 @@ fn released_metrics_keep_their_names_types_and_labels() {
             today.extend(names.map(|label| format!("{metric}{{{label}}}")));
         }
     }
-    if let Some(release) = making() {
+    if let Some(release) = recording() {
         return write(
             &release.join("metrics"),
             &today.into_iter().map(|line| line + "\n").collect::<String>(),
@@ -79,14 +79,14 @@ fn released_metrics_keep_their_names_types_and_labels() {
         let lost = released.lines().filter(|line| !today.contains(*line));
         broken.extend(lost.map(|line| format!("{}: {line}", name(&release))));
     }
-    none_broken(&broken);
+    assert_none_broken(&broken);
 }
 
 #[test]
 fn released_accounts_keep_their_passwords_and_roles() {
     let bed = Bed::up(TREE);
-    let setting = accounts(&bed);
-    if let Some(release) = making() {
+    let setting = create_accounts(&bed);
+    if let Some(release) = recording() {
         return write(&release.join("accounts"), &bed.read("accounts"));
     }
     for release in releases_with("accounts") {
@@ -94,7 +94,9 @@ fn released_accounts_keep_their_passwords_and_roles() {
             .expect("the file is writable");
         let console = Console::start(&bed, &["--set", &setting]);
         let status = |request: &str, account: &str| {
-            fetch(console.address(), request, &[&basic(account)], "").expect("the console answers").status
+            fetch(console.address(), request, &[&basic_auth(account)], "")
+                .expect("the console answers")
+                .status
         };
         assert_eq!(status("POST /v1/restart?path=a", "ana"), 200);
         assert_eq!(status("GET /v1/status", "vic"), 200);

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use crate::init::until;
-use crate::support::bed::{Bed, is_port_free, kill, lives, repository};
+use crate::support::bed::{Bed, is_alive, is_port_free, kill, repository};
 
 /// The offsets from an instance's base port of all ports that these tests use.
 const OFFSETS: [u16; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 12, 13, 20, 50, 52, 54, 56];
@@ -103,8 +103,8 @@ impl Acs {
     }
 
     /// Returns the paths of the services in the order in which they exited.
-    fn ended(&self) -> Vec<String> {
-        let facts = self.bed.ask(&["events", "--json"]);
+    fn exit_order(&self) -> Vec<String> {
+        let facts = self.bed.client_ok(&["events", "--json"]);
         let facts = facts
             .lines()
             .map(|line| serde_json::from_str::<serde_json::Value>(line).expect("a fact is JSON"));
@@ -144,7 +144,7 @@ pub fn free_instance() -> Instance {
 }
 
 #[test]
-fn a_hung_channel_is_found_and_restarted_with_its_logger_and_nobody_else() {
+fn a_hung_channel_is_restarted_with_only_its_logger() {
     let acs = Acs::up_with(&["check=500ms"]);
     acs.bed.wait("everybody to have answered", |bed| {
         let services = bed.status().into_iter().filter(|row| row["kind"] == "service");
@@ -157,7 +157,7 @@ fn a_hung_channel_is_found_and_restarted_with_its_logger_and_nobody_else() {
         kill(acs.bed.pid("acs/logging/channel"), libc::SIGSTOP);
     });
     assert_eq!(hung, ["acs/logging/channel", "acs/logging/logger"]);
-    let facts = acs.bed.ask(&["events", "--json"]);
+    let facts = acs.bed.client_ok(&["events", "--json"]);
     let facts =
         facts.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("a fact is JSON"));
     let sick: Vec<_> = facts.filter(|fact| fact["kind"] == "sick").map(|fact| fact["path"].clone()).collect();
@@ -171,9 +171,9 @@ fn all_fourteen_come_up_and_stop_in_the_reverse_order() {
     assert!(acs.bed.status().iter().all(|row| row["restarts"] == 0), "{:?}", acs.bed.status());
     acs.containers();
     let pids: Vec<i32> = acs.generations().keys().map(|path| acs.bed.pid(path)).collect();
-    acs.bed.ask(&["stop", "acs"]);
-    assert!(!pids.into_iter().any(lives));
-    let ends = acs.ended();
+    acs.bed.client_ok(&["stop", "acs"]);
+    assert!(!pids.into_iter().any(is_alive));
+    let ends = acs.exit_order();
     let at = |child: &str| {
         ends.iter().position(|path| path == child).unwrap_or_else(|| panic!("{child} in {ends:?}"))
     };
@@ -192,7 +192,7 @@ fn naming_restarts_alone_and_keeps_its_bindings() {
 }
 
 #[test]
-fn the_logger_follows_its_channel_but_not_the_other_way_round() {
+fn the_logger_restarts_with_its_channel_but_not_vice_versa() {
     let acs = Acs::up();
     assert_eq!(
         acs.restarted_by_kill_of("acs/logging/channel"),
@@ -233,19 +233,19 @@ fn a_container_that_crashes_or_exits_restarts_alone_and_logs_in_again() {
 }
 
 #[test]
-fn a_container_that_hangs_is_left_alone_until_a_person_restarts_it() {
+fn a_hung_container_is_left_alone_until_it_is_restarted_manually() {
     let acs = Acs::up();
     let path = "acs/containers/MountContainer";
     assert!(acs.ctl(&["fault", "MountContainer", "hang", "0"]).is_some(), "MountContainer takes no fault");
     acs.bed.wait("it to hang", |_| acs.ctl(&["ping", "MountContainer", "--timeout", "1"]).is_none());
     assert_eq!(acs.bed.row(path)["restarts"], 0);
-    let restart = || drop(acs.bed.ask(&["restart", path]));
+    let restart = || drop(acs.bed.client_ok(&["restart", path]));
     assert_eq!(acs.restarted_by(path, restart), [path]);
     acs.bed.wait("it to answer", |_| acs.ctl(&["ping", "MountContainer", "--timeout", "1"]).is_some());
 }
 
 #[test]
-fn sigterm_stops_all_and_leaves_nothing() {
+fn sigterm_stops_everything_without_leftovers() {
     let mut acs = Acs::up();
     std::mem::replace(&mut acs.bed, Bed::new()).stop();
 }

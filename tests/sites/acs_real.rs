@@ -32,7 +32,7 @@ const TAO: [&str; 3] =
     ["Naming_Service/tao_cosnaming", "IFR_Service/tao_ifr_service", "Notify_Service/tao_cosnotification"];
 
 /// Installs the stand-ins in `home/bin`, for PATH, and in `home/ace`, for `ACE_ROOT`.
-fn stand_ins(home: &Path) {
+fn install_stand_ins(home: &Path) {
     // Let another process write the file. If this one did, a child forked by another test could inherit the
     // descriptor, and executing the file would fail.
     let own = home.join("stand-in");
@@ -72,7 +72,7 @@ impl Acs {
     fn up(tree: &str) -> Acs {
         let instance = free_instance();
         let home = directory_outside_tmp();
-        stand_ins(home.path());
+        install_stand_ins(home.path());
         let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten().expect("a user").name;
         let mut acs = Acs { bed: Bed::new(), home, instance };
         let path = |name: &str| acs.home.path().join(name).display().to_string();
@@ -129,7 +129,7 @@ impl Acs {
     }
 
     /// Returns the instance's base port.
-    fn base(&self) -> u16 {
+    fn base_port(&self) -> u16 {
         3000 + 100 * self.instance.number()
     }
 
@@ -144,9 +144,9 @@ impl Acs {
 }
 
 #[test]
-fn a_real_acs_starts_restarts_and_stops_as_its_services_need_it() {
+fn a_real_acs_tree_starts_restarts_and_stops_in_order() {
     let acs = Acs::up(&repository("supervisors/acs-real.toml").display().to_string());
-    let base = acs.base();
+    let base = acs.base_port();
     let calls = acs.calls();
     let called = |text: &str| {
         calls.iter().position(|call| call.starts_with(text)).unwrap_or_else(|| panic!("no {text}"))
@@ -183,7 +183,7 @@ fn a_real_acs_starts_restarts_and_stops_as_its_services_need_it() {
 #[test]
 fn an_imported_acs_runs() {
     let acs = Acs::up("tests/config/acs-cdb/sample/expected/gas01/acs.toml");
-    let base = acs.base();
+    let base = acs.base_port();
     let calls = acs.calls();
     let has =
         |text: String| assert!(calls.iter().any(|call| call.contains(&text)), "no {text} in {calls:#?}");
@@ -201,7 +201,7 @@ fn templates_of_a_real_acs_run_side_by_side_under_systemd() {
     let text = text.replace("-/etc/acs/acs.env", "-/etc/woodward/trees/acs.env");
     let systemd = Systemd::with(&text, |file, units| {
         let home = file.parent().expect("a directory");
-        stand_ins(home);
+        install_stand_ins(home);
         let profile = "PATH=/etc/woodward/trees/bin:/usr/bin:/bin\n";
         fs::write(home.join("acs.env"), profile).expect("a profile");
         let mut generate = Command::new(program());
@@ -234,7 +234,7 @@ fn templates_of_a_real_acs_run_side_by_side_under_systemd() {
         let names: Vec<String> = names.iter().map(|name| format!("acs-{name}@{instance}.service")).collect();
         format!("systemctl is-active {}", names.join(" "))
     };
-    assert!(systemd.holds(&up(0)) && systemd.holds(&up(7)));
+    assert!(systemd.succeeds(&up(0)) && systemd.succeeds(&up(7)));
     // Container ports start at 4000 for instance 0, and at 3x50 for instance x.
     systemd.wait("grep -q 'maciContainer bilboContainer .*:4000 ' /srv/acs/tmp/ACS_INSTANCE.0/calls");
     systemd.wait("grep -q 'maciContainer bilboContainer .*:3750 ' /srv/acs/tmp/ACS_INSTANCE.7/calls");
@@ -255,6 +255,6 @@ fn templates_of_a_real_acs_run_side_by_side_under_systemd() {
     systemd.wait("test \"$(tail -n 1 /srv/acs/tmp/ACS_INSTANCE.7/calls)\" = maciManagerJ");
 
     systemd.sh("systemctl stop acs@7.service");
-    assert!(systemd.holds(&up(0)) && !systemd.holds(&up(7)));
-    assert!(systemd.holds("grep -q cdbjDALShutdown /srv/acs/tmp/ACS_INSTANCE.7/calls"));
+    assert!(systemd.succeeds(&up(0)) && !systemd.succeeds(&up(7)));
+    assert!(systemd.succeeds("grep -q cdbjDALShutdown /srv/acs/tmp/ACS_INSTANCE.7/calls"));
 }

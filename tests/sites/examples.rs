@@ -17,7 +17,7 @@ use crate::support::random::Random;
 use crate::support::wait;
 
 /// Returns whether the sites run at their full size, as with `make sites`.
-pub fn whole() -> bool {
+pub fn is_full_size() -> bool {
     std::env::var_os("SITES").is_some()
 }
 
@@ -45,7 +45,7 @@ impl Site {
     }
 
     /// Runs a program that must succeed, and returns its output.
-    fn ask(&self, mut command: Command) -> String {
+    fn stdout_of(&self, mut command: Command) -> String {
         let Output { status, stdout, stderr } =
             command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
         assert!(status.success(), "{command:?}: {}", String::from_utf8_lossy(&stderr));
@@ -63,21 +63,21 @@ impl Site {
         new.map(|(path, _)| (*path).to_owned()).collect()
     }
 
-    fn files(&self, dir: &str) -> usize {
+    fn count_files(&self, dir: &str) -> usize {
         let names = fs::read_dir(self.state().join(dir)).into_iter().flatten().flatten();
         names.filter(|entry| !entry.file_name().to_string_lossy().starts_with('.')).count()
     }
 }
 
 #[test]
-fn an_alert_is_analysed_whatever_dies() {
+fn jobs_and_alerts_are_analysed_despite_crashes() {
     let broker = repository("examples/integral/python/bin/comet-sendvo");
     assert!(broker.exists(), "{} is missing: examples/integral/install makes it", broker.display());
     let site = Site::up("integral", &["queue", "backup", "alerts"]);
     let mut put = Command::new(repository("examples/integral/jobq.py"));
     put.env("BEANSTALK", format!("127.0.0.1:{}", site.ports[0])).args(["put", "--tube", "osa"]);
     put.args((0..60).map(|n| format!("job {n}")));
-    site.ask(put);
+    site.stdout_of(put);
     let all =
         ["integral/analysis/queue", "integral/analysis/workers/worker0", "integral/analysis/workers/worker1"];
     assert_eq!(site.kill(all[0], &all), all, "a new queue has new workers");
@@ -90,16 +90,17 @@ fn an_alert_is_analysed_whatever_dies() {
     let mut send = Command::new(broker);
     send.args(["--host=127.0.0.1", &format!("--port={}", site.ports[2]), "-f"]);
     send.arg(repository("examples/integral/event.xml"));
-    site.ask(send);
-    site.bed
-        .wait_within(site_timeout(), "60 jobs and an alert to be analysed", |_| site.files("results") == 61);
+    site.stdout_of(send);
+    site.bed.wait_within(site_timeout(), "60 jobs and an alert to be analysed", |_| {
+        site.count_files("results") == 61
+    });
 
     fs::write(site.state().join("archive/one"), "first").expect("data");
-    site.bed.wait("the first data to be copied", |_| site.files("backup") == 1);
+    site.bed.wait("the first data to be copied", |_| site.count_files("backup") == 1);
     let archive = ["integral/archive/backup-store", "integral/archive/mirror"];
     assert_eq!(site.kill(archive[1], &archive), [archive[1]]);
     fs::write(site.state().join("archive/two"), "second").expect("data");
-    site.bed.wait("what arrived meanwhile to be copied", |_| site.files("backup") == 2);
+    site.bed.wait("what arrived meanwhile to be copied", |_| site.count_files("backup") == 2);
     site.bed.stop();
 }
 
@@ -110,7 +111,7 @@ fn seconds(since: Instant) -> String {
 
 #[test]
 fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
-    let jobs = if whole() { 3000 } else { 60 };
+    let jobs = if is_full_size() { 3000 } else { 60 };
     let site = Site::up("grid", &["controller", "node", "storage"]);
     let command = |program: &str, args: &[&str]| {
         let mut command = Command::new(program);
@@ -124,8 +125,8 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
     };
     let job = site.state().join("job.sh").display().to_string();
     let begin = Instant::now();
-    site.ask(command("sbatch", &[&format!("--array=0-{}", jobs - 1), &job]));
-    site.bed.wait_within(site_timeout(), "some jobs to end", |_| site.files("out") > 5);
+    site.stdout_of(command("sbatch", &[&format!("--array=0-{}", jobs - 1), &job]));
+    site.bed.wait_within(site_timeout(), "some jobs to end", |_| site.count_files("out") > 5);
     // Slurm saves its jobs every five seconds, and forgets them if the controller dies earlier.
     site.bed.wait("slurm to have saved the jobs", |_| {
         let saved = fs::read(site.state().join("slurm/state/job_state")).unwrap_or_default();
@@ -147,17 +148,17 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
     };
     let mut random = Random::new(1);
     let (mut kills, mut longest) = (0, 0.0_f64);
-    while kills == 0 || whole() && site.files("out") < jobs * 9 / 10 {
+    while kills == 0 || is_full_size() && site.count_files("out") < jobs * 9 / 10 {
         let killed = Instant::now();
         assert_eq!(site.kill(element[1], &element), element[1..], "a new controller has a new node daemon");
         (kills, longest) = (kills + 1, longest.max(killed.elapsed().as_secs_f64()));
-        let next = (site.files("out") + 300 + random.below(400)).min(jobs * 9 / 10);
+        let next = (site.count_files("out") + 300 + random.below(400)).min(jobs * 9 / 10);
         site.bed.wait_within(site_timeout(), "more jobs to end", |_| {
             resume();
-            !whole() || site.files("out") >= next
+            !is_full_size() || site.count_files("out") >= next
         });
     }
-    let before = site.files("out");
+    let before = site.count_files("out");
     site.bed.wait_within(
         site_timeout(),
         "all jobs to have ended, or to be in slurm's books and more of them to end",
@@ -168,7 +169,7 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
             let ended: BTreeSet<String> =
                 ended.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
             let known: BTreeSet<&str> = ended.iter().map(String::as_str).chain(queue.lines()).collect();
-            let goes_on = !whole() && ended.len() > before && known.len() == jobs;
+            let goes_on = !is_full_size() && ended.len() > before && known.len() == jobs;
             goes_on || ended.len() == jobs
         },
     );
@@ -184,7 +185,7 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
         "grid: {jobs} jobs in {}, controller killed {kills} times, back after {longest:.1} s at most: {} ended, {} done twice \
          and named",
         seconds(begin),
-        site.files("out"),
+        site.count_files("out"),
         twice.len()
     );
     assert_eq!(
@@ -196,10 +197,10 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
 
 /// At full size, the health check classes are used, which check every 20, 40 and 60 seconds.
 #[test]
-fn a_hung_service_is_back_the_sooner_the_more_critical_it_is() {
+fn a_hung_service_is_restarted_in_every_health_check_class() {
     let classes = ["critical", "not_so_critical", "not_critical"];
     let child = |(at, class): (usize, &&str)| {
-        let often = match whole() {
+        let often = match is_full_size() {
             true => format!("class = \"{class}\""),
             false => format!("every = \"{}ms\"", 200 * (at + 1)),
         };
@@ -234,7 +235,7 @@ pub struct Array {
 impl Array {
     /// Generates the database and the tree in `home`.
     pub fn new(home: &Path) -> Array {
-        let (containers, components) = if whole() { (34, 1251) } else { (8, 300) };
+        let (containers, components) = if is_full_size() { (34, 1251) } else { (8, 300) };
         let at = |name: &str| home.join(name).display().to_string();
         let run = |program: &Path, args: &[&str]| {
             let out = Command::new(program).args(args).output().expect("it can be run");
@@ -283,13 +284,13 @@ impl Array {
 }
 
 /// Returns a shell command that prints how many containers are logged in at the manager.
-pub fn logged_in() -> String {
+pub fn count_logins_command() -> String {
     let control = repository("examples/mini-acs/miniacs.py");
     format!("ACS_INSTANCE=0 {} ctl containers 2>/dev/null | wc -l", control.display())
 }
 
 #[test]
-fn an_array_comes_up_from_its_database_and_stands_the_loss_of_its_manager_and_its_naming_service() {
+fn an_imported_array_survives_crashes_of_its_manager_and_naming_service() {
     let home = directory_outside_tmp();
     let array = Array::new(home.path());
     // Only instance 0 has enough ports for this many containers.
@@ -301,7 +302,7 @@ fn an_array_comes_up_from_its_database_and_stands_the_loss_of_its_manager_and_it
     bed.wait_within(site_timeout(), "everything to be up", |bed| bed.client(&["is-up"]).status.success());
     let cold = seconds(begin);
     let all_logged_in = || {
-        let out = Command::new("sh").args(["-c", &logged_in()]).output().expect("a shell");
+        let out = Command::new("sh").args(["-c", &count_logins_command()]).output().expect("a shell");
         String::from_utf8_lossy(&out.stdout).trim() == array.containers.to_string()
     };
     bed.wait_within(site_timeout(), "all containers to be logged in", |_| all_logged_in());

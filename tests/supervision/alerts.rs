@@ -31,11 +31,11 @@ fn server(talk: impl Fn(TcpStream) -> String + Send + 'static) -> (u16, Receiver
 
 /// Handles one connection as a minimal SMTP server (RFC 5321), and returns what the client sent.
 fn smtp(stream: TcpStream) -> String {
-    smtp_but(stream, |_| None)
+    smtp_with_replies(stream, |_| None)
 }
 
 /// Like [`smtp`], but `answer` can override the reply to a line.
-fn smtp_but(mut stream: TcpStream, answer: impl Fn(&str) -> Option<&'static str>) -> String {
+fn smtp_with_replies(mut stream: TcpStream, answer: impl Fn(&str) -> Option<&'static str>) -> String {
     let mut reader = BufReader::new(stream.try_clone().expect("a copy"));
     let mut say = |text: &str| drop(stream.write_all(format!("{text}\r\n").as_bytes()));
     say("220 mail.test");
@@ -78,12 +78,12 @@ fn http(mut stream: TcpStream) -> String {
     String::from_utf8(body).expect("JSON is UTF-8")
 }
 
-fn heard(receiver: &Receiver<String>, what: &str) -> String {
+fn receive(receiver: &Receiver<String>, what: &str) -> String {
     receiver.recv_timeout(Duration::from_secs(60)).unwrap_or_else(|_| panic!("{what} received nothing"))
 }
 
 #[test]
-fn a_tree_that_gives_up_is_told_before_woodward_ends() {
+fn the_alert_for_giving_up_is_sent_before_woodward_exits() {
     let (mail, mails) = server(smtp);
     let (hook, hooks) = server(http);
     let mut bed = Bed::new();
@@ -94,7 +94,7 @@ fn a_tree_that_gives_up_is_told_before_woodward_ends() {
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
     bed.write("bad", "");
-    let text = heard(&mails, "the mail server");
+    let text = receive(&mails, "the mail server");
     assert!(
         text.contains("RCPT TO:<ops@site.test>") && text.contains("Subject: [woodward gas01] t gave up"),
         "{text}"
@@ -104,15 +104,17 @@ fn a_tree_that_gives_up_is_told_before_woodward_ends() {
     let head =
         ["MAIL FROM:<w@site.test>", "\nDate: ", "\nMessage-ID: <", "\nTo: Operators <ops@site.test>\r\n"];
     head.iter().for_each(|words| assert!(text.contains(words), "{words:?} in {text}"));
-    let json: serde_json::Value = serde_json::from_str(&heard(&hooks, "the webhook")).expect("it is JSON");
+    let json: serde_json::Value = serde_json::from_str(&receive(&hooks, "the webhook")).expect("it is JSON");
     assert_eq!((json["kind"].as_str(), json["path"].as_str()), (Some("tree_ended"), Some("t")), "{json}");
-    assert_eq!(bed.wait_for_the_end().code(), Some(1));
+    assert_eq!(bed.wait_for_exit().code(), Some(1));
 }
 
 #[test]
-fn an_address_that_is_refused_keeps_a_message_from_no_other() {
+fn a_rejected_recipient_does_not_block_the_others() {
     let (mail, mails) = server(|stream| {
-        smtp_but(stream, |word| word.contains("<gone@site.test>").then_some("550 nobody of that name"))
+        smtp_with_replies(stream, |word| {
+            word.contains("<gone@site.test>").then_some("550 nobody of that name")
+        })
     });
     let mut bed = Bed::new();
     bed.settings(&format!(
@@ -122,16 +124,16 @@ fn an_address_that_is_refused_keeps_a_message_from_no_other() {
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
     bed.write("bad", "");
-    while !heard(&mails, "the mail server").contains("t gave up") {}
-    assert_eq!(bed.wait_for_the_end().code(), Some(1));
+    while !receive(&mails, "the mail server").contains("t gave up") {}
+    assert_eq!(bed.wait_for_exit().code(), Some(1));
 }
 
 #[test]
-fn who_has_a_message_does_not_get_it_again_with_those_who_were_to_wait() {
+fn a_retry_goes_only_to_the_deferred_recipients() {
     // The server greylists one recipient for the first two attempts.
     let tries = AtomicUsize::new(0);
     let (mail, mails) = server(move |stream| {
-        smtp_but(stream, |word| {
+        smtp_with_replies(stream, |word| {
             let is_early = || tries.fetch_add(1, Ordering::Relaxed) < 2;
             (word == "RCPT TO:<grey@site.test>" && is_early()).then_some("450 greylisted, try again later")
         })
@@ -146,20 +148,20 @@ fn who_has_a_message_does_not_get_it_again_with_those_who_were_to_wait() {
     bed.write("bad", "");
     let mut taken = Vec::new();
     while !taken.iter().any(|text: &String| text.contains("<grey@")) {
-        let text = heard(&mails, "the mail server");
+        let text = receive(&mails, "the mail server");
         taken.extend(text.contains("Subject: ").then_some(text));
     }
     assert_eq!(taken.iter().filter(|text| text.contains("<ops@site.test>\r\n")).count(), 1, "{taken:?}");
-    assert_eq!(bed.wait_for_the_end().code(), Some(1));
+    assert_eq!(bed.wait_for_exit().code(), Some(1));
 }
 
 #[test]
-fn what_a_mail_server_has_not_taken_when_the_daemon_dies_the_next_one_sends() {
+fn the_next_daemon_sends_an_undelivered_alert() {
     let is_open = Arc::new(AtomicBool::new(false));
     let (mail, mails) = server({
         let is_open = is_open.clone();
         move |stream| {
-            smtp_but(stream, |word| {
+            smtp_with_replies(stream, |word| {
                 let is_refused = word.starts_with("RCPT ") && !is_open.load(Ordering::Relaxed);
                 is_refused.then_some("450 greylisted, try again later")
             })
@@ -179,10 +181,10 @@ fn what_a_mail_server_has_not_taken_when_the_daemon_dies_the_next_one_sends() {
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
     bed.write("bad", "");
-    while !heard(&mails, "the mail server").contains("RCPT ") {}
+    while !receive(&mails, "the mail server").contains("RCPT ") {}
     kill_the_daemon(&bed);
     is_open.store(true, Ordering::Relaxed);
-    while !heard(&mails, "the mail server").contains("t/a is parked") {}
+    while !receive(&mails, "the mail server").contains("t/a is parked") {}
     bed.stop();
 }
 
@@ -206,7 +208,7 @@ fn a_broken_alert_setting_is_reported_and_services_start() {
             command.env("SSL_CERT_FILE", "/missing").env_remove("SSL_CERT_DIR")
         });
         bed.wait_until_up();
-        bed.wait(report, |bed| bed.output().contains(report) && bed.ask(&["events"]).contains(report));
+        bed.wait(report, |bed| bed.output().contains(report) && bed.client_ok(&["events"]).contains(report));
         bed.stop();
     }
 }
@@ -221,12 +223,12 @@ fn the_webhook_works_when_the_mail_settings_are_broken() {
     bed.write("tree.toml", TREE);
     bed.write("bad", "");
     bed.run(&["tree.toml"]);
-    assert!(heard(&hooks, "the webhook").contains("t gave up"));
-    assert_eq!(bed.wait_for_the_end().code(), Some(1));
+    assert!(receive(&hooks, "the webhook").contains("t gave up"));
+    assert_eq!(bed.wait_for_exit().code(), Some(1));
 }
 
 #[test]
-fn what_a_person_stops_is_no_news() {
+fn a_manual_stop_raises_no_alert() {
     let mut bed = Bed::new();
     let sendmail = bed.path().join("sendmail");
     write_program(&sendmail, &format!("#!/bin/sh\ncat > {}/mail\n", bed.path().display()));
@@ -234,9 +236,9 @@ fn what_a_person_stops_is_no_news() {
     bed.write("tree.toml", "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
-    bed.ask(&["stop", "t/a"]);
+    bed.client_ok(&["stop", "t/a"]);
     let told = bed.path().join("mail");
-    bed.ask(&["shutdown"]);
+    bed.client_ok(&["shutdown"]);
     assert!(!told.exists(), "{}", bed.read("mail"));
 }
 
@@ -252,7 +254,7 @@ fn a_temporary_service_that_fails_raises_an_alert() {
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
     crate::support::bed::kill(bed.pid("t/a"), libc::SIGKILL);
-    let text = heard(&hooks, "the webhook");
+    let text = receive(&hooks, "the webhook");
     assert!(text.contains("t/a has failed") && text.contains("SIGKILL"), "{text}");
     bed.stop();
 }

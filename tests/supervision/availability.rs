@@ -17,13 +17,13 @@ fn figures(text: &str, path: &str) -> Value {
 }
 
 #[test]
-fn crashes_count_and_stops_by_hand_do_not() {
+fn crashes_count_as_interruptions_and_manual_stops_do_not() {
     let mut bed = Bed::up(&tree());
     kill(bed.pid("t/a"), libc::SIGKILL);
     bed.wait("the restart", |bed| bed.row("t/a")["restarts"] == 1);
     bed.wait_until_up();
-    bed.ask(&["stop", "t/b"]);
-    bed.ask(&["start", "t/b"]);
+    bed.client_ok(&["stop", "t/b"]);
+    bed.client_ok(&["start", "t/b"]);
     let state = bed.path().join("state");
     let check = |text: &str| {
         let of = |path: &str| figures(text, path);
@@ -33,14 +33,14 @@ fn crashes_count_and_stops_by_hand_do_not() {
         assert!(of("t/b")["planned"].to_string().contains("stopped by "), "{text}");
         assert_eq!(of("t")["goals"][0]["window"], "day");
     };
-    check(&bed.ask(&["availability", "--json"]));
-    assert_eq!(figures(&bed.ask(&["availability", "a", "--json"]), "t/a")["interruptions"], 1);
-    let text = bed.ask(&["availability"]);
+    check(&bed.client_ok(&["availability", "--json"]));
+    assert_eq!(figures(&bed.client_ok(&["availability", "a", "--json"]), "t/a")["interruptions"], 1);
+    let text = bed.client_ok(&["availability"]);
     assert!(text.starts_with("t: ") && text.lines().all(|line| line.chars().count() <= 80), "{text}");
 
     // Without a daemon, the history gives the same report, and the exit code shows that no daemon is running.
-    kill(bed.daemon(), libc::SIGTERM);
-    bed.wait_for_the_end();
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
     let state = state.to_str().expect("a path in UTF-8");
     let out = bed.client(&["availability", "--json", "--state", state]);
     assert_eq!(out.status.code(), Some(69));

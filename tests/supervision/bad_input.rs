@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::support::bed::{Bed, kill, lives};
+use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 /// Returns a tree with one service that has these keys.
@@ -74,7 +74,7 @@ fn a_second_daemon_on_one_socket_is_refused_and_names_the_first() {
     let file = bed.path().join("tree.toml");
     let (socket, other, state) = (bed.socket(), bed.path().join("other"), bed.path().join("state"));
     let text = |path: &PathBuf| path.to_str().expect("UTF-8").to_owned();
-    let first = bed.daemon().to_string();
+    let first = bed.keeper_pid().to_string();
     check_refused(&bed, &[&text(&file), "--socket", &text(&socket), "--state", &text(&other)], 75, &[&first]);
     check_refused(&bed, &[&text(&file), "--socket", &text(&other), "--state", &text(&state)], 75, &[&first]);
     assert_eq!((bed.pid("t/s"), bed.generation("t/s")), service);
@@ -92,24 +92,24 @@ fn a_stale_socket_is_replaced() {
 }
 
 #[test]
-fn without_a_free_descriptor_a_start_fails_and_is_tried_again() {
+fn a_start_without_free_descriptors_fails_and_is_retried() {
     let keys = r#"backoff = { immediate = 0, first = "50ms", max = "50ms" }"#;
     let bed = Bed::up(&format!("intensity = 100000\n{}{keys}\n", sleeper()));
     let set_limit = |files: u64| {
         let limit = format!("--nofile={files}:4096");
-        let prlimit = Command::new("prlimit").args(["--pid", &bed.daemon().to_string(), &limit]).status();
+        let prlimit = Command::new("prlimit").args(["--pid", &bed.keeper_pid().to_string(), &limit]).status();
         assert!(prlimit.expect("prlimit is there").success());
     };
     set_limit(0);
     kill(bed.pid("t/s"), libc::SIGKILL);
-    bed.wait("a failed start", |bed| bed.ask(&["events", "--json"]).contains("start_failed"));
+    bed.wait("a failed start", |bed| bed.client_ok(&["events", "--json"]).contains("start_failed"));
     set_limit(4096);
     bed.wait("the service again", |bed| bed.state("t/s") == "up");
     bed.stop();
 }
 
 #[test]
-fn what_a_service_leaves_behind_is_killed_before_its_restart() {
+fn leftover_processes_are_killed_before_a_restart() {
     let script =
         "setsid sleep 1000 & echo $! >> left; [ -e second ] && exec sleep 1000; touch second; exit 0";
     let bed = Bed::started(&tree(&format!("command = [\"sh\", \"-c\", {script:?}]")));
@@ -118,14 +118,14 @@ fn what_a_service_leaves_behind_is_killed_before_its_restart() {
     });
     let left: Vec<i32> =
         bed.read("left").lines().map(|line| line.parse().expect("a process number")).collect();
-    assert!(!lives(left[0]), "what the first generation left behind still runs");
-    assert!(lives(left[1]));
+    assert!(!is_alive(left[0]), "what the first generation left behind still runs");
+    assert!(is_alive(left[1]));
     bed.stop();
-    assert!(!lives(left[1]));
+    assert!(!is_alive(left[1]));
 }
 
 #[test]
-fn ready_from_a_stranger_is_not_believed() {
+fn ready_from_an_unrelated_process_is_ignored() {
     let script = "import os, socket, time\n\
                   while not os.path.exists('go'): time.sleep(0.01)\n\
                   s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
@@ -159,7 +159,7 @@ fn ready_from_a_stranger_is_not_believed() {
         }
         None => drop(stranger.send_to(b"READY=1", &address).expect("the socket takes it")),
     }
-    bed.wait("the stranger to be seen", |bed| bed.ask(&["events", "--json"]).contains("stranger"));
+    bed.wait("the stranger to be seen", |bed| bed.client_ok(&["events", "--json"]).contains("stranger"));
     assert_eq!(bed.state("t/s"), "starting");
     bed.write("go", "");
     bed.wait_until_up();
@@ -167,7 +167,7 @@ fn ready_from_a_stranger_is_not_believed() {
 }
 
 #[test]
-fn a_full_disk_for_logs_blocks_nobody() {
+fn a_full_log_disk_does_not_block_the_service() {
     let script =
         "i=0; while [ $i -lt 20000 ]; do echo line $i; i=$((i+1)); done; touch written; exec sleep 1000";
     let output = "output = { file = \"/dev/full\" }";
@@ -178,7 +178,7 @@ fn a_full_disk_for_logs_blocks_nobody() {
 }
 
 #[test]
-fn a_full_disk_behind_its_own_messages_ends_no_woodward() {
+fn woodward_survives_a_full_disk_for_its_own_output() {
     let mut bed = Bed::new();
     symlink("/dev/full", bed.path().join("output")).expect("a link can be made");
     let file = bed.write("tree.toml", &sleeper());
@@ -193,7 +193,7 @@ fn a_full_disk_behind_its_own_messages_ends_no_woodward() {
 }
 
 #[test]
-fn a_service_that_closes_its_output_goes_on() {
+fn a_service_that_closes_its_output_keeps_running() {
     let script = "exec >&- 2>&-; touch closed; exec sleep 1000";
     let bed = Bed::up(&tree(&format!("command = [\"sh\", \"-c\", {script:?}]")));
     bed.wait("its output to be closed", |bed| bed.path().join("closed").exists());
@@ -202,25 +202,25 @@ fn a_service_that_closes_its_output_goes_on() {
 }
 
 #[test]
-fn a_service_that_floods_its_output_delays_nobody() {
+fn flooding_output_does_not_delay_commands() {
     let text = tree("command = [\"yes\"]\noutput = { file = \"flood.log\", max_size = \"1M\", keep = 1 }");
     let bed = Bed::up(&text);
     bed.wait("a full file", |bed| bed.path().join("flood.log").metadata().is_ok_and(|m| m.len() > 500_000));
     let first = bed.generation("t/s");
-    bed.ask(&["restart", "t/s"]);
+    bed.client_ok(&["restart", "t/s"]);
     bed.wait("the second generation", |bed| bed.generation("t/s") > first && bed.state("t/s") == "up");
     bed.stop();
 }
 
 #[test]
-fn sigterm_in_the_first_milliseconds_leaves_nothing() {
+fn sigterm_during_startup_leaves_no_processes() {
     for milliseconds in [0, 1, 2, 3, 4, 5, 6, 8, 10, 12, 15, 20, 30, 50] {
         let mut bed = Bed::new();
         let file = bed.write("tree.toml", &sleeper());
         bed.run(&[file]);
         sleep(Duration::from_millis(milliseconds));
-        kill(bed.daemon(), libc::SIGTERM);
-        let status = bed.wait_for_the_end();
+        kill(bed.keeper_pid(), libc::SIGTERM);
+        let status = bed.wait_for_exit();
         // The signal may kill woodward before it has set up its handlers, in which case nothing was started.
         use std::os::unix::process::ExitStatusExt;
         assert!(
@@ -232,7 +232,7 @@ fn sigterm_in_the_first_milliseconds_leaves_nothing() {
 }
 
 #[test]
-fn what_a_run_in_the_background_cannot_write_down_is_said_to_be_lost() {
+fn a_detached_run_reports_that_it_cannot_write_its_log() {
     let bed = Bed::new();
     let file = bed.write("tree.toml", &sleeper());
     let mut command = Command::new("prlimit");
@@ -245,7 +245,7 @@ fn what_a_run_in_the_background_cannot_write_down_is_said_to_be_lost() {
 }
 
 #[test]
-fn a_file_that_may_grow_no_more_does_not_end_the_daemon() {
+fn the_file_size_limit_does_not_kill_the_daemon() {
     let mut bed = Bed::new();
     let script = "until [ -e go ]; do sleep 0.01; done; seq 10000; exec sleep 1000";
     let log = bed.path().join("log");
@@ -257,7 +257,7 @@ fn a_file_that_may_grow_no_more_does_not_end_the_daemon() {
     let prlimit = Command::new("prlimit").args(["--pid", &daemon.to_string(), "--fsize=16384"]).status();
     assert!(prlimit.expect("prlimit is there").success());
     bed.write("go", "");
-    bed.wait("the daemon to say so", |bed| bed.ask(&["events"]).contains("File too large"));
+    bed.wait("the daemon to say so", |bed| bed.client_ok(&["events"]).contains("File too large"));
     assert_eq!(daemon_pid(&bed), Some(daemon), "another daemon");
     bed.stop();
 }

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::support::bed::{Bed, lives};
+use crate::support::bed::{Bed, is_alive};
 
 /// Returns a tree with single-process services, a service with child processes, and a restart group.
 fn tree(root: &str) -> String {
@@ -42,7 +42,7 @@ fn faults(report: &Value) -> &Vec<Value> {
 }
 
 #[test]
-fn chaos_breaks_nothing_where_crashes_restart_by_list() {
+fn chaos_breaks_nothing_in_list_order() {
     let bed = started("strategy = \"rest_for_one\"", "chaos=on");
     let report = chaos(&bed, &["--seed", "7", "--for", "6s", "--rate", "5/s"]);
     // Faults are injected one at a time, so a run on a slow machine may have too few.
@@ -57,17 +57,17 @@ fn chaos_breaks_nothing_where_crashes_restart_by_list() {
         );
     }
     assert_eq!(report["availability"]["rows"][0]["path"], "t");
-    let facts = bed.ask(&["events", "--json"]);
+    let facts = bed.client_ok(&["events", "--json"]);
     assert!(facts.contains("\"kind\":\"chaos\"") && facts.contains("\"seed\":7"), "{facts}");
     bed.stop();
 }
 
 #[test]
-fn chaos_breaks_nothing_where_crashes_restart_by_dependencies_and_the_daemon_dies() {
+fn chaos_breaks_nothing_in_dependency_order_with_daemon_crashes() {
     let bed = started("order = \"dependencies\"", "chaos=on");
     let report = chaos(&bed, &["--seed", "3", "--for", "6s", "--rate", "5/s", "--daemon"]);
     assert!(faults(&report).iter().any(|fault| fault["kind"] == "daemon"), "{report}");
-    let facts = bed.ask(&["events", "--json"]);
+    let facts = bed.client_ok(&["events", "--json"]);
     assert!(
         facts.contains("\"fault\":\"daemon\""),
         "the next daemon has the last event of the killed one: {facts}"
@@ -79,11 +79,11 @@ fn chaos_breaks_nothing_where_crashes_restart_by_dependencies_and_the_daemon_die
 #[test]
 fn the_same_seed_plans_the_same_faults() {
     let bed = started("", "chaos=on");
-    let plan = |seed: &str| bed.ask(&["chaos", "t", "--seed", seed, "--for", "5m", "--dry-run"]);
+    let plan = |seed: &str| bed.client_ok(&["chaos", "t", "--seed", seed, "--for", "5m", "--dry-run"]);
     assert_eq!(plan("5"), plan("5"));
     assert_ne!(plan("5"), plan("6"));
     assert!(plan("5").lines().count() > 20 && plan("5").lines().all(|line| line.chars().count() <= 80));
-    let only = bed.ask(&["chaos", "t", "--on", "g", "--faults", "hang,flood", "--dry-run"]);
+    let only = bed.client_ok(&["chaos", "t", "--on", "g", "--faults", "hang,flood", "--dry-run"]);
     assert!(only.lines().skip(1).all(|line| line.contains("t/g/")), "{only}");
     bed.stop();
 }
@@ -100,7 +100,7 @@ fn chaos_is_refused_unless_it_is_allowed() {
 }
 
 #[test]
-fn what_is_stopped_goes_on_though_chaos_and_daemon_were_killed() {
+fn a_paused_service_resumes_after_chaos_and_the_daemon_are_killed() {
     let bed = started("", "chaos=on");
     let pid = bed.pid("t/a");
     let state = || {
@@ -124,7 +124,7 @@ fn what_is_stopped_goes_on_though_chaos_and_daemon_were_killed() {
     assert!(ask("path=t/a&fault=kill").contains("still active"), "one fault of a child at a time");
     assert!(ask("path=t&fault=daemon").contains("SIGKILL to the daemon"));
     bed.wait("it to go on", |_| state() != Some('T'));
-    assert!(lives(pid));
+    assert!(is_alive(pid));
     bed.wait_until_up();
     assert_eq!(bed.pid("t/a"), pid);
     bed.stop();

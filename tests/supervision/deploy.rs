@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::symlink;
 
-use crate::support::bed::{Bed, lives, write_program};
+use crate::support::bed::{Bed, is_alive, write_program};
 use crate::support::daemon::kill_the_daemon;
 
 /// Runs `woodward apply`, checks its exit code, and returns everything it printed.
@@ -46,7 +46,7 @@ fn a_failed_start_is_parked_and_undo_restores_the_last_release_that_worked() {
 }
 
 #[test]
-fn applying_the_same_file_again_retries_what_failed() {
+fn applying_the_same_file_again_retries_a_failed_start() {
     let bed = Bed::up(SITE);
     apply(&bed, &["--var", "run=test -e fixed && echo serving && exec sleep 1000"], 1);
     bed.write("fixed", "");
@@ -72,7 +72,7 @@ fn a_start_stays_on_trial_when_the_daemon_is_replaced() {
 }
 
 #[test]
-fn a_service_without_a_readiness_condition_fails_the_apply_if_it_exits_at_once() {
+fn an_immediate_exit_fails_the_apply_even_without_a_probe() {
     let bed = Bed::up(
         "id = \"t\"\nintensity = 0\nvars.p = \"sleep\"\n[[child]]\nid = \"a\"\ncommand = \"${p} 1000\"\n",
     );
@@ -83,7 +83,7 @@ fn a_service_without_a_readiness_condition_fails_the_apply_if_it_exits_at_once()
 }
 
 #[test]
-fn apply_says_what_it_waits_for_and_rolls_back_when_its_timeout_expires() {
+fn apply_shows_progress_and_rolls_back_on_timeout() {
     let bed = Bed::up(SITE);
     let text = apply(&bed, &["--rollback", "--timeout", "4s", "--var", "run=exec sleep 1000"], 75);
     assert!(text.contains("\nwaiting for t/web to become ready"), "{text}");
@@ -99,7 +99,7 @@ fn undo_leaves_alone_the_instances_that_a_failed_apply_did_not_reach() {
          template = { id = \"x\", command = \"${p} 100${arg.n}\", ready.exec = \"test ${p} = sleep\" }\n",
     );
     for arg in ["n=1", "n=2"] {
-        bed.ask(&["start", "t/p", "--arg", arg]);
+        bed.client_ok(&["start", "t/p", "--arg", arg]);
     }
     let second = bed.pid("t/p/x#2");
     assert!(apply(&bed, &["--var", "p=false"], 1).contains("t/p/x#1 is parked"));
@@ -137,7 +137,7 @@ fn workers(bed: &Bed) -> [i32; 2] {
 }
 
 #[test]
-fn a_changed_one_shot_runs_again_and_its_failure_leaves_the_pool_running() {
+fn a_changed_one_shot_reruns_and_its_failure_spares_the_pool() {
     for more in ["", "restart = \"temporary\""] {
         let bed = Bed::up(&with_migration(more));
         let first = workers(&bed);
@@ -153,7 +153,7 @@ fn a_changed_one_shot_runs_again_and_its_failure_leaves_the_pool_running() {
 }
 
 #[test]
-fn a_one_shot_that_runs_first_runs_once_and_its_failure_changes_nothing() {
+fn an_apply_first_one_shot_runs_once_and_its_failure_changes_nothing() {
     for more in ["apply_first = true", "apply_first = true\nrestart = \"temporary\""] {
         let bed = Bed::up(&with_migration(more));
         let first = workers(&bed);
@@ -171,7 +171,7 @@ fn a_one_shot_that_runs_first_runs_once_and_its_failure_changes_nothing() {
 }
 
 #[test]
-fn a_one_shot_that_runs_first_is_killed_when_its_time_is_up() {
+fn an_apply_first_one_shot_is_killed_on_timeout() {
     let bed = Bed::up(&with_migration("apply_first = true"));
     let first = workers(&bed);
     let text = apply(&bed, &["--rollback", "--timeout", "500ms", "--var", "release=slow"], 75);
@@ -183,7 +183,7 @@ fn a_one_shot_that_runs_first_is_killed_when_its_time_is_up() {
 }
 
 #[test]
-fn apply_returns_when_a_dependency_is_stopped_and_names_changes_that_need_a_restart() {
+fn apply_reports_stopped_dependencies_and_changes_that_need_a_restart() {
     let tree = |more: &str| {
         format!(
             "id = \"t\"\norder = \"dependencies\"\n[[child]]\nid = \"db\"\ncommand = \"sleep 1000\"\n\
@@ -193,14 +193,14 @@ fn apply_returns_when_a_dependency_is_stopped_and_names_changes_that_need_a_rest
     let bed = Bed::up(&tree(""));
     bed.write("tree.toml", &tree("before_start = \"true\""));
     assert!(apply(&bed, &[], 0).contains("not in effect until woodward restart t/web: before_start"));
-    bed.ask(&["stop", "db"]);
+    bed.client_ok(&["stop", "db"]);
     bed.write("tree.toml", &tree("nice = 5"));
     assert!(apply(&bed, &[], 1).contains("t/web cannot start because t/db is stopped"));
     bed.stop();
 }
 
 #[test]
-fn trees_are_added_and_removed_for_later_daemons_too() {
+fn added_and_removed_trees_persist_across_daemons() {
     let bed = Bed::up(SITE);
     let db = bed.pid("t/db");
     let has = |id: &str| bed.status().iter().any(|row| row["path"] == id && row["state"] == "up");
@@ -211,13 +211,13 @@ fn trees_are_added_and_removed_for_later_daemons_too() {
     apply(&bed, &["u.toml"], 0);
     let added = bed.pid("u/web");
     kill_the_daemon(&bed);
-    bed.ask(&["upgrade"]);
+    bed.client_ok(&["upgrade"]);
     assert_eq!((bed.pid("u/web"), bed.pid("t/db")), (added, db));
 
     apply(&bed, &["--remove", "t"], 0);
-    assert!(!lives(db) && !has("t"));
+    assert!(!is_alive(db) && !has("t"));
     kill_the_daemon(&bed);
-    bed.ask(&["upgrade"]);
+    bed.client_ok(&["upgrade"]);
     assert!(!has("t") && bed.client(&["is-up"]).status.success());
     apply(&bed, &["--undo"], 0);
     assert!(has("t"));
@@ -226,7 +226,7 @@ fn trees_are_added_and_removed_for_later_daemons_too() {
 }
 
 #[test]
-fn a_tree_that_was_started_inside_a_link_follows_the_link() {
+fn a_tree_started_through_a_symlink_follows_the_link() {
     let mut bed = Bed::new();
     let current = bed.path().join("current");
     for release in ["one", "two"] {
@@ -246,7 +246,7 @@ fn a_tree_that_was_started_inside_a_link_follows_the_link() {
     std::fs::remove_file(&current).and_then(|()| symlink("two", &current)).expect("a link");
     std::fs::remove_dir_all(bed.path().join("one")).expect("the old release is removed");
     apply(&bed, &[], 0);
-    bed.ask(&["restart", "app"]);
+    bed.client_ok(&["restart", "app"]);
     bed.wait("the second release", |bed| bed.read("ran") == "two\n");
     bed.stop();
 }

@@ -59,7 +59,7 @@ fn a_failed_rollout_stays_halted_when_the_daemon_is_replaced() {
         bed.write("fail", "");
         apply(&bed, &["--var", "r=9"], 1);
         kill_the_daemon(&bed);
-        bed.ask(&["upgrade"]);
+        bed.client_ok(&["upgrade"]);
         assert_eq!(others(&bed), before, "{more}");
         assert_eq!(bed.read("began").matches("release 9").count(), 1, "{more}");
         apply(&bed, &[], 1);
@@ -88,7 +88,7 @@ fn a_repeated_apply_waits_for_the_first_and_rolls_it_back() {
         begin(&bed, 9);
         std::thread::scope(|scope| {
             let repeated = scope.spawn(|| apply(&bed, &["--var", "r=9", "--rollback"], 1));
-            bed.wait("the second apply", |bed| bed.ask(&["events"]).matches("applied: ").count() >= 2);
+            bed.wait("the second apply", |bed| bed.client_ok(&["events"]).matches("applied: ").count() >= 2);
             bed.write("fail", "");
             let text = repeated.join().expect("the apply fails");
             assert!(text.contains(&format!("{failing} failed (exit 1")), "{text}");
@@ -134,19 +134,19 @@ fn the_hints_after_a_rollback_lead_to_the_failure() {
     let text = apply(&bed, &["--var", "r=9", "--rollback"], 1);
     assert!(!text.contains("is parked"), "{text}");
     assert!(text.contains("woodward events t/w0 and woodward logs t/w0"), "{text}");
-    assert!(bed.ask(&["events", "t/w0"]).contains("exit 1"));
-    assert!(bed.ask(&["logs", "t/w0"]).contains("release 9"));
+    assert!(bed.client_ok(&["events", "t/w0"]).contains("exit 1"));
+    assert!(bed.client_ok(&["logs", "t/w0"]).contains("release 9"));
 
     bed.write("u.toml", "id = \"u\"\n[[child]]\nid = \"a\"\ncommand = \"false\"\n");
     let text = apply(&bed, &["u.toml", "--rollback"], 1);
     assert!(text.contains("apply again without --rollback and run woodward why u/a"), "{text}");
     apply(&bed, &["u.toml"], 1);
-    assert!(bed.ask(&["why", "u/a"]).contains("exit 1"));
+    assert!(bed.client_ok(&["why", "u/a"]).contains("exit 1"));
     bed.stop();
 }
 
 #[test]
-fn undo_reverts_a_rollback_in_any_tree_and_says_when_there_is_nothing_to_undo() {
+fn undo_reverts_a_rollback_and_reports_when_nothing_is_left() {
     let bed = pool(1, "");
     let tree = |command: &str| format!("id = \"u\"\n[[child]]\nid = \"a\"\ncommand = \"{command}\"\n");
     bed.write("u.toml", &tree("sleep 1000"));

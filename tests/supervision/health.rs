@@ -30,27 +30,25 @@ fn facts(bed: &Bed, path: &str, kind: &str) -> Vec<Value> {
 
 /// A health check that detects a hang in about six seconds, which leaves enough time for a service that is
 /// merely slow.
-const OFTEN: &str =
+const FREQUENT_CHECK: &str =
     "health = { every = \"200ms\", timeout = \"2s\", misses = 3, shutdown = \"brutal_kill\" }";
 /// A timeout for services that must never be found unhealthy.
-const PATIENT: &str = "health.timeout = \"1m\"";
+const LONG_TIMEOUT: &str = "health.timeout = \"1m\"";
 
 #[test]
-fn what_hangs_is_sick_and_exactly_its_group_restarts() {
+fn a_hung_service_is_restarted_with_exactly_its_restart_group() {
     let ports = [free_port(), free_port(), free_port()];
     let tree = format!(
-        "id = \"t\"\nstrategy = \"rest_for_one\"\nintensity = 50\n[defaults]\n{OFTEN}\n{}{}{}",
-        server("a", ports[0], PATIENT),
+        "id = \"t\"\nstrategy = \"rest_for_one\"\nintensity = 50\n[defaults]\n{FREQUENT_CHECK}\n{}{}{}",
+        server("a", ports[0], LONG_TIMEOUT),
         server("b", ports[1], ""),
-        server("c", ports[2], PATIENT),
+        server("c", ports[2], LONG_TIMEOUT),
     );
     let bed = Bed::up(&tree);
     let [a, b, c] = ["t/a", "t/b", "t/c"].map(|path| bed.pid(path));
     bed.wait("some good answers", |bed| bed.row("t/b")["health"]["good"].as_u64() > Some(2));
     kill(b, libc::SIGSTOP);
-    bed.wait("b and c to restart", |bed| {
-        bed.row("t/b")["restarts"] == 1 && bed.row("t/c")["restarts"] == 1
-    });
+    bed.wait("b and c to restart", |bed| bed.row("t/b")["restarts"] == 1 && bed.row("t/c")["restarts"] == 1);
     bed.wait_until_up();
     assert_eq!(bed.pid("t/a"), a, "a starts before b, so it keeps running");
     assert!(bed.pid("t/b") != b && bed.pid("t/c") != c);
@@ -70,13 +68,13 @@ fn what_hangs_is_sick_and_exactly_its_group_restarts() {
 }
 
 #[test]
-fn what_is_stopped_hangs_though_the_kernel_accepts_for_it() {
+fn a_paused_service_fails_its_tcp_check_although_linux_accepts() {
     let port = free_port();
     let text =
         format!("import socket, time\nl = socket.create_server(('127.0.0.1', {port}))\ntime.sleep(1000)");
     let tree = format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"python3\", \"-c\", {text:?}]\n\
-         ready = {{ tcp = \"127.0.0.1:{port}\" }}\n{OFTEN}\n"
+         ready = {{ tcp = \"127.0.0.1:{port}\" }}\n{FREQUENT_CHECK}\n"
     );
     let bed = Bed::up(&tree);
     kill(bed.pid("t/s"), libc::SIGSTOP);
@@ -86,7 +84,7 @@ fn what_is_stopped_hangs_though_the_kernel_accepts_for_it() {
 }
 
 #[test]
-fn what_is_after_a_dead_service_is_not_asked_until_it_is_back() {
+fn health_checks_are_suspended_until_a_dependency_is_back() {
     let ports = [free_port(), free_port()];
     // The health check of b probes a, so it fails while a is down, as a client of a would.
     let tree = format!(
@@ -120,7 +118,7 @@ fn what_is_after_a_dead_service_is_not_asked_until_it_is_back() {
 /// Returns a service that sends `WATCHDOG=1` continuously and writes the count to the file `beats`.
 /// Generation `g` goes silent when the file `mute-g` exists, and sends `WATCHDOG=trigger` when `trigger-g`
 /// exists.
-fn fed(id: &str, keys: &str) -> String {
+fn watchdog_service(id: &str, keys: &str) -> String {
     let text = "import os, socket, time\n\
          s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
          s.setblocking(False)\n\
@@ -144,10 +142,10 @@ fn beats(bed: &Bed) -> u64 {
 }
 
 #[test]
-fn a_watchdog_that_is_not_fed_ends_its_service() {
+fn a_missed_or_triggered_watchdog_restarts_the_service() {
     let tree = format!(
         "id = \"t\"\nintensity = 50\n{}",
-        fed("s", "health = { watchdog = \"3s\", shutdown = \"brutal_kill\" }")
+        watchdog_service("s", "health = { watchdog = \"3s\", shutdown = \"brutal_kill\" }")
     );
     let bed = Bed::up(&tree);
     bed.wait("signs of life", |bed| bed.row("t/s")["health"]["good"].as_u64() > Some(3));
@@ -169,8 +167,8 @@ fn a_watchdog_that_is_not_fed_ends_its_service() {
 }
 
 #[test]
-fn a_daemon_that_did_not_run_blames_no_service() {
-    let tree = format!("id = \"t\"\n{}", fed("s", "health = { watchdog = \"3s\" }"));
+fn a_paused_daemon_does_not_make_a_watchdog_expire() {
+    let tree = format!("id = \"t\"\n{}", watchdog_service("s", "health = { watchdog = \"3s\" }"));
     let bed = Bed::up(&tree);
     bed.wait("signs of life", |bed| bed.row("t/s")["health"]["good"].as_u64() > Some(3));
     let daemon = daemon_pid(&bed).expect("a daemon runs");
@@ -212,9 +210,9 @@ fn a_starved_service_gets_one_grace_period_as_root() {
 }
 
 #[test]
-fn a_new_daemon_goes_on_watching() {
+fn a_new_daemon_continues_the_health_checks() {
     let port = free_port();
-    let tree = format!("id = \"t\"\nintensity = 50\n[defaults]\n{OFTEN}\n{}", server("a", port, ""));
+    let tree = format!("id = \"t\"\nintensity = 50\n[defaults]\n{FREQUENT_CHECK}\n{}", server("a", port, ""));
     let bed = Bed::up(&tree);
     let a = bed.pid("t/a");
     kill_the_daemon(&bed);
@@ -226,7 +224,7 @@ fn a_new_daemon_goes_on_watching() {
 }
 
 #[test]
-fn a_service_reloads_as_its_tree_says() {
+fn reload_and_signal_follow_the_tree_file() {
     let shell = |trap: &str| {
         format!("[\"sh\", \"-c\", {:?}]", format!("{trap}touch up; while :; do sleep 0.05; done"))
     };

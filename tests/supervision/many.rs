@@ -37,7 +37,7 @@ fn with_descriptors(command: &mut Command, most: u64) -> &mut Command {
 }
 
 #[test]
-fn services_and_their_commands_that_all_start_at_once_need_no_more_descriptors_than_when_they_run_as_root() {
+fn simultaneous_starts_and_hooks_stay_within_the_descriptor_limit_as_root() {
     const SERVICES: usize = 1100;
     let mut bed = Bed::new();
     let log = bed.path().join("ran");
@@ -51,8 +51,8 @@ fn services_and_their_commands_that_all_start_at_once_need_no_more_descriptors_t
     let file = bed.write("tree.toml", &tree(SERVICES, &keys));
     bed.run_with(&[file], |command| with_descriptors(command, 2048));
     bed.wait_until_up();
-    bed.ask(&["shutdown"]);
-    assert!(bed.wait_for_the_end().success());
+    bed.client_ok(&["shutdown"]);
+    assert!(bed.wait_for_exit().success());
     let (ran, output) = (bed.read("ran"), bed.output());
     let counts = ["before", "stop", "after"].map(|what| ran.lines().filter(|line| *line == what).count());
     assert_eq!(counts, [SERVICES; 3]);
@@ -62,16 +62,16 @@ fn services_and_their_commands_that_all_start_at_once_need_no_more_descriptors_t
 
 /// Starts and stops this many services below `t/many`, and then pauses the keeper, which handles no requests
 /// until SIGCONT.
-fn stopped_for_a_start(services: usize) -> Bed {
+fn with_paused_keeper(services: usize) -> Bed {
     let head = "id = \"t\"\n[[child]]\nid = \"many\"\norder = \"dependencies\"\n";
     let bed = Bed::up(&(head.to_owned() + &sleepers("child.child", services)));
-    bed.ask(&["stop", "t/many"]);
-    kill(bed.daemon(), libc::SIGSTOP);
+    bed.client_ok(&["stop", "t/many"]);
+    kill(bed.keeper_pid(), libc::SIGSTOP);
     bed
 }
 
 /// Runs a command on `t/many` without waiting for it.
-fn ask(bed: &Bed, verb: &str) -> Child {
+fn spawn_command(bed: &Bed, verb: &str) -> Child {
     bed.command()
         .args([verb, "t/many"])
         .stdout(Stdio::null())
@@ -85,32 +85,32 @@ fn starting(bed: &Bed) -> usize {
 }
 
 #[test]
-fn who_waits_for_its_turn_and_is_stopped_never_starts() {
+fn a_queued_start_that_is_stopped_never_runs() {
     const SERVICES: usize = 400;
-    let bed = stopped_for_a_start(SERVICES);
-    let mut start = ask(&bed, "start");
+    let bed = with_paused_keeper(SERVICES);
+    let mut start = spawn_command(&bed, "start");
     bed.wait("all to be starting", |bed| starting(bed) > SERVICES);
-    let mut stop = ask(&bed, "stop");
+    let mut stop = spawn_command(&bed, "stop");
     bed.wait("the stop to take effect", |bed| starting(bed) < SERVICES);
-    kill(bed.daemon(), libc::SIGCONT);
+    kill(bed.keeper_pid(), libc::SIGCONT);
     assert!(stop.wait().expect("it ends").success());
     start.wait().expect("it ends");
-    let started = bed.ask(&["events", "t/many"]).matches("started, pid").count();
+    let started = bed.client_ok(&["events", "t/many"]).matches("started, pid").count();
     assert!((SERVICES..SERVICES * 3 / 2).contains(&started), "{started} starts, the first ones among them");
     bed.stop();
 }
 
 #[test]
-fn who_waits_for_its_turn_when_the_daemon_dies_is_started_by_the_next_one_and_has_not_crashed() {
+fn the_next_daemon_runs_queued_starts_without_counting_a_crash() {
     const SERVICES: usize = 400;
-    let bed = stopped_for_a_start(SERVICES);
-    let mut start = ask(&bed, "start");
+    let bed = with_paused_keeper(SERVICES);
+    let mut start = spawn_command(&bed, "start");
     bed.wait("all to be starting", |bed| starting(bed) > SERVICES);
     kill(daemon_pid(&bed).expect("a daemon"), libc::SIGKILL);
-    kill(bed.daemon(), libc::SIGCONT);
+    kill(bed.keeper_pid(), libc::SIGCONT);
     start.wait().expect("it ends");
     bed.wait_until_up();
-    let facts = bed.ask(&["events", "t/many"]);
+    let facts = bed.client_ok(&["events", "t/many"]);
     assert_eq!(facts.lines().find(|fact| fact.contains("restart") || fact.contains("failed")), None);
     let rows = bed.status();
     assert_eq!(rows.iter().filter(|row| row["pid"].is_number()).count(), SERVICES);
@@ -118,7 +118,7 @@ fn who_waits_for_its_turn_when_the_daemon_dies_is_started_by_the_next_one_and_ha
 }
 
 #[test]
-fn trees_that_need_more_descriptors_than_there_are_are_told_beforehand() {
+fn check_warns_about_a_descriptor_limit_that_is_too_low() {
     let bed = Bed::new();
     let file = bed.write("tree.toml", &tree(400, ""));
     let check = |most| {

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::bed::{Bed, kill, lives};
+use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::kill_the_daemon;
 
 /// The Python prelude of a test service. `say` sends a message, optionally with descriptors, and `wait` waits
@@ -35,7 +35,7 @@ fn facts(bed: &Bed, path: &str, kind: &str) -> usize {
 }
 
 #[test]
-fn descriptors_cost_no_line_and_are_closed() {
+fn passed_descriptors_are_closed_and_the_message_is_still_handled() {
     let text = "r, w = os.pipe()\nsay('FDSTORE=1\\nFDNAME=x\\nREADY=1', [w, w, w])\nos.close(w)\n\
                 os.read(r, 1)\nsay('STATUS=closed')\ntime.sleep(1000)";
     let bed = Bed::up(&format!("id = \"t\"\n{}", child("s", text, "ready = { notify = true }")));
@@ -44,7 +44,7 @@ fn descriptors_cost_no_line_and_are_closed() {
 }
 
 #[test]
-fn who_asks_for_more_time_has_it_and_ends_in_its_own() {
+fn extend_timeout_prolongs_both_start_and_stop() {
     let text = "signal.signal(signal.SIGTERM, lambda *_: sys.exit(stop()))\n\
                 def stop():\n    say('EXTEND_TIMEOUT_USEC=60000000'); open('asked', 'w').close()\n    \
                 time.sleep(3.3); open('written', 'w').close()\n\
@@ -54,7 +54,7 @@ fn who_asks_for_more_time_has_it_and_ends_in_its_own() {
     // On a busy machine, the service may time out before it has asked for more time, so it must be retried.
     let bed = Bed::up(&format!("id = \"t\"\nintensity = 1000\n{}backoff = false\n", child("s", text, keys)));
     for _ in 0..5 {
-        bed.ask(&["stop", "t/s"]);
+        bed.client_ok(&["stop", "t/s"]);
         if bed.path().join("asked").exists() {
             break;
         }
@@ -67,7 +67,7 @@ fn who_asks_for_more_time_has_it_and_ends_in_its_own() {
 }
 
 #[test]
-fn a_service_that_replaces_itself_goes_on_and_ends_as_the_one_that_follows() {
+fn mainpid_hands_the_service_over_to_another_process() {
     // The first process exits as soon as the second has sent `MAINPID=` and `READY=1`.
     let text = "if os.fork() == 0:\n    say(f'MAINPID={os.getpid()}\\nREADY=1'); open('next', 'w').close()\n    \
                 time.sleep(1000)\nwait('next'); os.remove('next')\nsys.exit(3)";
@@ -78,12 +78,12 @@ fn a_service_that_replaces_itself_goes_on_and_ends_as_the_one_that_follows() {
     assert_eq!((bed.pid("t/s"), bed.generation("t/s")), (second, generation), "the next daemon finds it");
     kill(second, libc::SIGKILL);
     bed.wait("its restart", |bed| bed.row("t/s")["restarts"] == 1);
-    assert!(!lives(second));
+    assert!(!is_alive(second));
     bed.stop();
 }
 
 #[test]
-fn what_a_service_says_of_itself_is_shown_until_it_is_over_and_outlives_the_daemon() {
+fn reported_status_is_shown_and_survives_a_daemon_restart() {
     let text = "say('READY=1\\nWATCHDOG_USEC=0\\nSTATUS=serving')\nwait('reload')\nsay('RELOADING=1')\n\
                 wait('reloaded')\nsay('READY=1')\ntime.sleep(1000)";
     let keys = "ready = { notify = true }\nhealth = { watchdog = \"1s\" }";
@@ -101,7 +101,7 @@ fn what_a_service_says_of_itself_is_shown_until_it_is_over_and_outlives_the_daem
 }
 
 #[test]
-fn who_says_that_it_hangs_is_restarted_without_a_watchdog_in_the_tree() {
+fn watchdog_trigger_restarts_a_service_without_a_configured_watchdog() {
     let text = "say('READY=1')\nwait('hang')\nos.remove('hang')\nsay('WATCHDOG=trigger')\ntime.sleep(1000)";
     let bed = Bed::up(&format!("id = \"t\"\n{}", child("s", text, "ready = { notify = true }")));
     bed.write("hang", "");
@@ -111,7 +111,7 @@ fn who_says_that_it_hangs_is_restarted_without_a_watchdog_in_the_tree() {
 }
 
 #[test]
-fn why_a_service_fails_is_told_in_its_own_words() {
+fn a_reported_errno_explains_the_failure() {
     let text = "say('READY=1')\nwait('fail')\nsay('ERRNO=28')\nsys.exit(1)";
     let bed = Bed::up(&format!(
         "id = \"t\"\n{}",
@@ -119,7 +119,7 @@ fn why_a_service_fails_is_told_in_its_own_words() {
     ));
     bed.write("fail", "");
     bed.wait("its end", |bed| facts(bed, "t/s", "ended") == 1);
-    let why = bed.ask(&["why", "t/s"]);
+    let why = bed.client_ok(&["why", "t/s"]);
     assert!(why.contains("No space left on device"), "{why}");
     bed.stop();
 }
@@ -144,7 +144,7 @@ int main(void) {
 "#;
 
 #[test]
-fn the_words_of_a_service_that_ends_at_once_are_heard() {
+fn a_message_sent_just_before_exit_is_not_lost() {
     let mut bed = Bed::new();
     let source = bed.write("quick.c", QUICK);
     let quick = bed.path().join("quick");

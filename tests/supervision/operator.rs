@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::support::bed::{program, repository};
 
 #[test]
-fn random_commands_return_keep_their_promises_and_agree_with_the_processes() {
+fn random_commands_finish_and_leave_a_state_that_matches_the_processes() {
     let mut command = Command::new(repository("tests/operator/run"));
     let output =
         command.arg(program()).args(["--count", "12", "--jobs", "3"]).output().expect("Python is installed");

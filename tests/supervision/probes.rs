@@ -35,13 +35,13 @@ fn a_redirect_is_followed_and_the_last_result_is_shown() {
     };
     bed.wait("`why` to show the status", |bed| {
         serve(503);
-        let why = bed.ask(&["why", "a"]);
+        let why = bed.client_ok(&["why", "a"]);
         why.split_whitespace().collect::<Vec<_>>().join(" ").contains("(redirected to /health/: status 503)")
     });
     assert_eq!(bed.state("t/a"), "starting");
     bed.wait("`status` to show the status", |bed| {
         serve(503);
-        bed.ask(&["status"]).contains("503)")
+        bed.client_ok(&["status"]).contains("503)")
     });
     bed.wait("readiness", |bed| {
         serve(200);
@@ -86,7 +86,7 @@ health  = { exec = ["sh", "-c", "if [ -e ${dir}/bad ]; then echo LOADING >&2; ex
             .as_str()
             .is_some_and(|text| text.ends_with("sh: exit 1: LOADING"))
     });
-    let log = bed.ask(&["logs", "-n", "1000", "a"]);
+    let log = bed.client_ok(&["logs", "-n", "1000", "a"]);
     assert!(log.contains("own line") && log.contains("LOADING") && !log.contains("READY"), "{log}");
     // A check that is killed at its timeout counts as failed, even if it has printed PONG.
     let health = &bed.row("t/a")["health"];

@@ -35,7 +35,7 @@ fn check(command: &str, ready: &str) {
 }
 
 #[test]
-fn notify_is_ready_when_the_service_says_so() {
+fn a_notify_service_is_ready_when_it_sends_ready() {
     let say = "s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\na = os.environ['NOTIFY_SOCKET']\n\
                s.sendto(b'READY=1\\nSTATUS=serving', '\\0' + a[1:] if a[0] == '@' else a)";
     let bed = Bed::started(&tree(&python(say), "notify = true"));
@@ -48,12 +48,12 @@ fn notify_is_ready_when_the_service_says_so() {
 }
 
 #[test]
-fn a_newline_on_a_descriptor_is_ready() {
+fn a_newline_on_the_descriptor_makes_a_service_ready() {
     check(&shell("echo up >&3"), "fd = 3");
 }
 
 #[test]
-fn an_accepted_tcp_connection_is_ready() {
+fn an_accepted_tcp_connection_makes_a_service_ready() {
     let port = free_port();
     check(
         &python(&format!("l = socket.create_server(('127.0.0.1', {port}))")),
@@ -62,12 +62,12 @@ fn an_accepted_tcp_connection_is_ready() {
 }
 
 #[test]
-fn an_accepted_unix_connection_is_ready() {
+fn an_accepted_unix_connection_makes_a_service_ready() {
     check(&python("l = socket.socket(socket.AF_UNIX)\nl.bind('here')\nl.listen()"), "unix = \"here\"");
 }
 
 #[test]
-fn an_http_answer_is_ready() {
+fn an_http_response_makes_a_service_ready() {
     let port = free_port();
     let serve = format!(
         "import http.server\nhttp.server.HTTPServer(('127.0.0.1', {port}), http.server.SimpleHTTPRequestHandler).serve_forever()"
@@ -76,22 +76,22 @@ fn an_http_answer_is_ready() {
 }
 
 #[test]
-fn a_command_that_succeeds_is_ready() {
+fn a_successful_probe_command_makes_a_service_ready() {
     check(&shell("touch made"), "exec = [\"test\", \"-e\", \"made\"]");
 }
 
 #[test]
-fn a_line_of_output_is_ready() {
+fn a_matching_output_line_makes_a_service_ready() {
     check(&shell("echo the service is now running fine"), "log = \"is now running\"");
 }
 
 #[test]
-fn a_file_written_after_the_start_is_ready() {
+fn a_file_written_after_the_start_makes_a_service_ready() {
     check(&shell("echo IOR:0 > reference"), "file = \"reference\", contains = \"IOR:\"");
 }
 
 #[test]
-fn a_file_of_the_last_run_is_not_ready() {
+fn a_file_from_an_earlier_run_does_not_count_as_ready() {
     let mut bed = Bed::new();
     bed.write("reference", "IOR:0");
     let file = bed.write("tree.toml", &tree(&shell("echo IOR:1 > reference"), "file = \"reference\""));
@@ -106,12 +106,12 @@ fn a_file_of_the_last_run_is_not_ready() {
 }
 
 #[test]
-fn a_service_that_is_not_ready_in_time_is_stopped_and_tried_again() {
+fn a_service_not_ready_in_time_is_stopped_and_retried() {
     let text = "id = \"t\"\nintensity = 1000\n[[child]]\nid = \"s\"\ncommand = \"sleep 1000\"\n\
                 ready = { file = \"never\", within = \"3s\" }\nbackoff = { immediate = 1, first = \"1h\", max = \"1h\" }\n";
     let bed = Bed::started(text);
     bed.wait("two failed starts", |bed| {
-        let facts = bed.ask(&["events", "--json", "t/s"]);
+        let facts = bed.client_ok(&["events", "--json", "t/s"]);
         facts.matches("\"kind\":\"start_failed\"").count() == 2 && bed.state("t/s") == "backoff"
     });
     let row = bed.row("t/s");
@@ -121,7 +121,7 @@ fn a_service_that_is_not_ready_in_time_is_stopped_and_tried_again() {
 }
 
 #[test]
-fn an_end_before_it_is_ready_is_a_failed_start() {
+fn an_exit_before_readiness_is_a_failed_start() {
     let text = "id = \"t\"\nintensity = 1000\n[[child]]\nid = \"s\"\ncommand = [\"sh\", \"-c\", \"exit 42\"]\nready = { file = \"never\" }\n\
                 backoff = { immediate = 0, first = \"1h\", max = \"1h\" }\n";
     let bed = Bed::started(text);

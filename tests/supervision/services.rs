@@ -2,11 +2,11 @@
 
 use std::os::unix::process::CommandExt;
 
-use crate::support::bed::{Bed, kill, lives};
+use crate::support::bed::{Bed, is_alive, kill};
 
 /// Returns a service that logs its start and stop to the file `log`, and is ready once it has logged its
 /// start. Its shutdown timeout is generous.
-fn noting(id: &str) -> String {
+fn logging_service(id: &str) -> String {
     let script = format!(
         "trap 'echo -{id} >> log; exit 0' TERM; echo +{id} >> log; touch {id}.up; while :; do sleep 1000 & wait; done"
     );
@@ -17,7 +17,7 @@ fn noting(id: &str) -> String {
 }
 
 fn tree(root: &str, ids: &[&str]) -> String {
-    ids.iter().fold(format!("id = \"t\"\n{root}\n"), |text, id| text + &noting(id))
+    ids.iter().fold(format!("id = \"t\"\n{root}\n"), |text, id| text + &logging_service(id))
 }
 
 fn lines(bed: &Bed) -> Vec<String> {
@@ -28,19 +28,19 @@ fn lines(bed: &Bed) -> Vec<String> {
 fn children_start_in_list_order_and_stop_in_reverse() {
     let bed = Bed::up(&tree("", &["a", "b", "c"]));
     assert_eq!(lines(&bed), ["+a", "+b", "+c"]);
-    bed.ask(&["stop", "t/b"]);
+    bed.client_ok(&["stop", "t/b"]);
     assert_eq!(lines(&bed), ["+a", "+b", "+c", "-b"]);
-    bed.ask(&["start", "t/b"]);
-    bed.ask(&["restart", "t/a"]);
+    bed.client_ok(&["start", "t/b"]);
+    bed.client_ok(&["restart", "t/a"]);
     assert_eq!(lines(&bed)[4..], ["+b", "-a", "+a"]);
-    kill(bed.daemon(), libc::SIGTERM);
+    kill(bed.keeper_pid(), libc::SIGTERM);
     bed.wait("the end", |bed| lines(bed).len() == 10);
     assert_eq!(lines(&bed)[7..], ["-c", "-b", "-a"]);
     bed.stop();
 }
 
 #[test]
-fn a_crash_restarts_those_the_strategy_names() {
+fn a_crash_restarts_the_siblings_that_the_strategy_selects() {
     fn check(strategy: &str, expected: &[&str]) {
         let bed = Bed::up(&tree(&format!("strategy = {strategy:?}"), &["a", "b", "c"]));
         let paths = ["t/a", "t/b", "t/c"];
@@ -66,7 +66,7 @@ fn a_crash_restarts_those_the_strategy_names() {
 }
 
 #[test]
-fn a_transient_service_that_ends_well_stays_down() {
+fn a_transient_service_that_exits_successfully_stays_down() {
     let text = "id = \"t\"\n[[child]]\nid = \"s\"\nrestart = \"transient\"\ncommand = [\"sh\", \"-c\", \"exit 0\"]\n";
     let bed = Bed::started(text);
     bed.wait("its end", |bed| bed.state("t/s") == "stopped");
@@ -78,12 +78,12 @@ fn a_transient_service_that_ends_well_stays_down() {
 }
 
 #[test]
-fn a_root_that_gives_up_ends_the_daemon_with_1() {
+fn woodward_exits_with_1_when_the_root_gives_up() {
     let text = "id = \"t\"\nintensity = 2\n[[child]]\nid = \"s\"\ncommand = [\"false\"]\nbackoff = { immediate = 9 }\n";
     let mut bed = Bed::new();
     let file = bed.write("tree.toml", text);
     bed.run(&[file]);
-    assert_eq!(bed.wait_for_the_end().code(), Some(1), "{}", bed.output());
+    assert_eq!(bed.wait_for_exit().code(), Some(1), "{}", bed.output());
 }
 
 #[test]
@@ -98,9 +98,9 @@ fn a_second_start_uses_the_command_for_restarts() {
 }
 
 #[test]
-fn a_oneshot_is_done_when_it_ended_well_and_the_next_one_waits_for_it() {
+fn the_next_child_waits_until_a_oneshot_has_succeeded() {
     let text = "id = \"t\"\n[[child]]\nid = \"prepare\"\nkind = \"oneshot\"\ncommand = [\"sh\", \"-c\", \"while [ ! -e go ]; do sleep 0.01; done; echo prepared >> log\"]\n";
-    let bed = Bed::started(&(text.to_owned() + &noting("s")));
+    let bed = Bed::started(&(text.to_owned() + &logging_service("s")));
     bed.wait("the oneshot to run", |bed| bed.row("t/prepare")["pid"].is_number());
     assert_eq!(bed.state("t/s"), "waiting");
     bed.write("go", "");
@@ -122,11 +122,11 @@ fn a_oneshot_that_fails_is_tried_again() {
 }
 
 #[test]
-fn hooks_run_around_the_service_and_learn_how_it_ended() {
+fn hooks_run_around_the_service_and_receive_its_exit_status() {
     let hook = |text: &str| format!("[\"sh\", \"-c\", {:?}]", format!("echo {text} >> log"));
     let text = format!(
         "id = \"t\"\n{}before_start = [{}, {}]\nafter_ready = {}\nafter_stop = {}\n",
-        noting("s"),
+        logging_service("s"),
         hook("before 1 $WOODWARD_PATH"),
         hook("before 2"),
         hook("ready"),
@@ -138,7 +138,7 @@ fn hooks_run_around_the_service_and_learn_how_it_ended() {
     bed.wait("the restart", |bed| lines(bed).len() == 9);
     assert_eq!(lines(&bed)[4..6], ["after signal killed KILL", "before 1 t/s"]);
     bed.wait_until_up();
-    bed.ask(&["stop", "t/s"]);
+    bed.client_ok(&["stop", "t/s"]);
     assert_eq!(lines(&bed)[9..], ["-s", "after success exited 0"]);
     bed.stop();
 }
@@ -162,7 +162,7 @@ fn a_failing_hook_is_a_failed_start_and_leaves_nothing_running() {
 }
 
 #[test]
-fn a_service_gets_its_path_and_generation_and_no_other_variable_of_woodwards_as_root() {
+fn a_clean_environment_gains_only_path_and_generation_as_root() {
     let text = "id = \"t\"\n[[child]]\nid = \"s\"\npass_environment = false\nenvironment = { A = \"1\" }\n\
                 command = [\"/bin/sh\", \"-c\", \"cat /proc/$$/environ | tr '\\\\0' '\\\\n' | sort > env; exec sleep 1000\"]\nready = { file = \"env\", contains = \"WOODWARD_PATH\" }\n";
     let bed = Bed::up(text);
@@ -172,11 +172,11 @@ fn a_service_gets_its_path_and_generation_and_no_other_variable_of_woodwards_as_
     assert!(environment.contains("WOODWARD_PATH=t/s\n"));
     let pid = bed.pid("t/s");
     bed.stop();
-    assert!(!lives(pid));
+    assert!(!is_alive(pid));
 }
 
 #[test]
-fn whoever_started_woodward_is_told_when_all_is_up_and_when_it_stops() {
+fn the_service_manager_is_notified_of_readiness_status_and_stopping() {
     let bed = Bed::new();
     let file = bed.write("tree.toml", &tree("", &["a", "b"]));
     let address = bed.path().join("notify");
@@ -206,26 +206,26 @@ fn whoever_started_woodward_is_told_when_all_is_up_and_when_it_stops() {
 }
 
 #[test]
-fn standard_error_is_known_as_such_where_the_tree_keeps_it_separate() {
+fn separate_stderr_is_labelled_in_the_logs() {
     let bed = Bed::up(
         "id = \"t\"\n[[child]]\nid = \"a\"\nstderr = \"separate\"\n\
          command = [\"sh\", \"-c\", \"echo out; echo err >&2; exec sleep 1000\"]\n",
     );
-    bed.wait("both lines", |bed| bed.ask(&["logs"]).lines().count() == 2);
-    let lines = bed.ask(&["logs", "--json", "a"]);
+    bed.wait("both lines", |bed| bed.client_ok(&["logs"]).lines().count() == 2);
+    let lines = bed.client_ok(&["logs", "--json", "a"]);
     let lines = lines.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
     let mut known: Vec<String> = lines.map(|line| format!("{} {}", line["stream"], line["text"])).collect();
     known.sort();
     assert_eq!(known, ["\"stderr\" \"err\"", "\"stdout\" \"out\""]);
-    assert!(bed.ask(&["logs", "a"]).contains(" stderr: err\n"));
-    assert_eq!(bed.ask(&["logs", "--grep", "^ERR", "a"]).lines().count(), 0);
-    assert_eq!(bed.ask(&["logs", "--grep", "^o", "--since", "1h", "a"]).lines().count(), 1);
-    assert_eq!(bed.ask(&["logs", "--until", "1h", "a"]), "");
+    assert!(bed.client_ok(&["logs", "a"]).contains(" stderr: err\n"));
+    assert_eq!(bed.client_ok(&["logs", "--grep", "^ERR", "a"]).lines().count(), 0);
+    assert_eq!(bed.client_ok(&["logs", "--grep", "^o", "--since", "1h", "a"]).lines().count(), 1);
+    assert_eq!(bed.client_ok(&["logs", "--until", "1h", "a"]), "");
     bed.stop();
 }
 
 #[test]
-fn a_low_soft_limit_of_descriptors_is_the_services_and_not_woodwards() {
+fn a_low_soft_descriptor_limit_applies_only_to_the_services() {
     const SERVICES: usize = 40;
     let child = |n| {
         format!("[[child]]\nid = \"s{n}\"\ncommand = [\"sh\", \"-c\", \"ulimit -Sn; exec sleep 1000\"]\n")
@@ -248,14 +248,14 @@ fn a_low_soft_limit_of_descriptors_is_the_services_and_not_woodwards() {
     bed.wait_until_up();
     for n in [0, SERVICES - 1] {
         let path = format!("t/s{n}");
-        bed.wait("its line", |bed| bed.ask(&["logs", "-n", "1", &path]).trim_end().ends_with(" 64"));
+        bed.wait("its line", |bed| bed.client_ok(&["logs", "-n", "1", &path]).trim_end().ends_with(" 64"));
     }
     assert!(!bed.output().contains("Too many open files"), "{}", bed.output());
     bed.stop();
 }
 
 #[test]
-fn where_there_are_too_few_descriptors_starts_fail_and_the_daemon_lives() {
+fn running_out_of_descriptors_fails_starts_but_not_the_daemon() {
     let child = |n| format!("[[child]]\nid = \"s{n}\"\ncommand = [\"sleep\", \"1000\"]\n");
     let mut bed = Bed::new();
     let tree = format!("id = \"t\"\nintensity = 100000\n{}", (0..150).map(child).collect::<String>());
@@ -293,7 +293,7 @@ fn environment(bed: &Bed, path: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn a_service_finds_the_environment_of_its_user_as_root() {
+fn a_service_gets_the_variables_of_its_user_as_root() {
     let child = |id: &str, more: &str| format!("[[child]]\nid = {id:?}\ncommand = \"sleep 1000\"\n{more}\n");
     let text = [
         "id = \"t\"\n".to_owned(),
@@ -339,18 +339,18 @@ fn a_value_that_is_not_utf8_arrives_byte_for_byte() {
 }
 
 #[test]
-fn why_a_person_restarted_something_is_said_wherever_one_looks() {
+fn an_operators_message_appears_in_events_why_and_status() {
     let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
-    bed.ask(&["restart", "a", "-m", "new disk"]);
+    bed.client_ok(&["restart", "a", "-m", "new disk"]);
     for view in [&["events"][..], &["why", "a"], &["status", "a"]] {
-        let text = bed.ask(view);
+        let text = bed.client_ok(view);
         assert!(text.contains(": \"new disk\""), "{view:?}: {text}");
     }
     bed.stop();
 }
 
 #[test]
-fn what_a_service_said_before_it_failed_at_once_is_in_the_answer() {
+fn start_shows_the_output_of_a_service_that_fails_at_once() {
     let tree = "id = \"t\"\n[[child]]\nid = \"a\"\nautostart = false\nready = { tcp = \"127.0.0.1:1\" }\n\
                 command = [\"sh\", \"-c\", \"echo one; printf 'no such disk' >&2; exit 3\"]\n\
                 limit = { intensity = 0, period = \"1m\", exhausted = \"park\" }\n";

@@ -41,7 +41,7 @@ fn server_after(first: &str, connections: u32) -> String {
 }
 
 /// Connects to a [`server`] and returns the PID that it sends.
-fn ask(address: SocketAddr) -> std::io::Result<i32> {
+fn query_pid(address: SocketAddr) -> std::io::Result<i32> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(60)))?;
     let mut text = String::new();
@@ -50,7 +50,7 @@ fn ask(address: SocketAddr) -> std::io::Result<i32> {
 }
 
 #[test]
-fn a_service_finds_its_sockets_their_names_and_its_own_number() {
+fn a_service_receives_its_sockets_and_the_listen_variables() {
     let (tcp, udp) = (free_address(), free_address());
     let bed = Bed::new();
     let dir = bed.path().display().to_string();
@@ -84,7 +84,7 @@ fn a_service_finds_its_sockets_their_names_and_its_own_number() {
 }
 
 #[test]
-fn no_connection_is_refused_across_restarts_and_the_death_of_the_daemon() {
+fn no_connection_is_refused_during_restarts_or_daemon_crashes() {
     let address = free_address();
     let bed = Bed::up(&format!(
         "id = \"t\"\nintensity = 1000\n[[child]]\nid = \"s\"\nbackoff = {{ immediate = 1, first = \"200ms\", factor = 1 }}\n\
@@ -128,7 +128,7 @@ fn no_connection_is_refused_across_restarts_and_the_death_of_the_daemon() {
 }
 
 #[test]
-fn a_lazy_service_starts_at_the_first_connection_and_listens_again_after_a_calm_end() {
+fn a_lazy_service_starts_on_demand_and_listens_again_after_exiting() {
     let address = free_address();
     let bed = Bed::up(&format!(
         "id = \"t\"\nintensity = 0\n[[child]]\nid = \"s\"\nlisten = [{{ stream = \"{address}\", lazy = true }}]\n{}\
@@ -140,14 +140,14 @@ fn a_lazy_service_starts_at_the_first_connection_and_listens_again_after_a_calm_
     let generation = bed.generation("t/s");
     // The service may respond before woodward has learned that it is running.
     let first_answer = || {
-        let pid = ask(address).expect("an answer");
+        let pid = query_pid(address).expect("an answer");
         bed.wait("its process to be shown", |bed| bed.row("t/s")["pid"] == pid);
         pid
     };
     let mut pids = Vec::new();
     for _ in 0..3 {
         let pid = first_answer();
-        assert_eq!(ask(address).expect("an answer"), pid);
+        assert_eq!(query_pid(address).expect("an answer"), pid);
         bed.wait("it to listen again", |bed| bed.row("t/s")["status_text"].as_str() == Some(text));
         assert!(!pids.contains(&pid));
         pids.push(pid);
@@ -159,13 +159,13 @@ fn a_lazy_service_starts_at_the_first_connection_and_listens_again_after_a_calm_
     let pid = first_answer();
     kill_the_daemon(&bed);
     bed.wait_until_up();
-    assert_eq!((bed.pid("t/s"), ask(address).expect("an answer")), (pid, pid));
+    assert_eq!((bed.pid("t/s"), query_pid(address).expect("an answer")), (pid, pid));
     bed.wait("it to listen again", |bed| bed.row("t/s")["status_text"].as_str() == Some(text));
     bed.stop();
 }
 
 #[test]
-fn a_lazy_service_is_started_by_a_datagram_and_its_crash_is_a_crash() {
+fn a_datagram_starts_a_lazy_service_and_its_crash_counts() {
     let address = free_address();
     let bed = Bed::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nlisten = [{{ datagram = \"{address}\", lazy = true }}]\n\
@@ -177,13 +177,13 @@ fn a_lazy_service_is_started_by_a_datagram_and_its_crash_is_a_crash() {
     sender.send_to(b"hello\n", address).expect("a datagram can be sent");
     bed.wait("the restart", |bed| bed.generation("t/s") > before && bed.state("t/s") == "up");
     assert_eq!(bed.read("got"), "hello\n");
-    assert!(bed.ask(&["why", "t/s"]).contains("exit 3"), "{}", bed.ask(&["why", "t/s"]));
+    assert!(bed.client_ok(&["why", "t/s"]).contains("exit 3"), "{}", bed.client_ok(&["why", "t/s"]));
     assert_eq!(bed.row("t/s")["pid"].as_i64(), None);
     bed.stop();
 }
 
 #[test]
-fn a_lazy_service_that_ends_calmly_without_serving_is_not_started_in_a_circle() {
+fn a_lazy_service_that_exits_without_serving_does_not_loop() {
     let address = free_address();
     let bed = Bed::started(&format!(
         "id = \"t\"\nintensity = 3\nperiod = \"1h\"\n[[child]]\nid = \"s\"\ncommand = \"true\"\nbackoff = false\n\
@@ -201,24 +201,24 @@ fn a_lazy_service_that_ends_calmly_without_serving_is_not_started_in_a_circle() 
 }
 
 #[test]
-fn sockets_are_closed_while_a_service_is_stopped_by_hand_and_opened_when_it_is_started() {
+fn sockets_are_closed_while_a_service_is_manually_stopped() {
     let address = free_address();
     let bed = Bed::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nlisten = [{{ stream = \"{address}\" }}]\n{}",
         server(0)
     ));
-    let first = ask(address).expect("an answer");
-    bed.ask(&["restart", "t/s"]);
-    assert_ne!(ask(address).expect("an answer"), first);
-    bed.ask(&["stop", "t/s"]);
+    let first = query_pid(address).expect("an answer");
+    bed.client_ok(&["restart", "t/s"]);
+    assert_ne!(query_pid(address).expect("an answer"), first);
+    bed.client_ok(&["stop", "t/s"]);
     bed.wait("it to be closed", |_| TcpStream::connect(address).is_err());
-    bed.ask(&["start", "t/s"]);
-    assert!(ask(address).is_ok());
+    bed.client_ok(&["start", "t/s"]);
+    assert!(query_pid(address).is_ok());
     bed.stop();
 }
 
 #[test]
-fn a_unix_socket_left_by_a_dead_run_is_replaced_and_one_in_use_is_not_as_root() {
+fn a_unix_socket_is_replaced_only_if_it_is_stale_as_root() {
     let bed = Bed::new();
     let file = bed.path().join("s.sock");
     drop(std::os::unix::net::UnixListener::bind(&file).expect("a socket can be bound"));
@@ -238,13 +238,13 @@ fn a_unix_socket_left_by_a_dead_run_is_replaced_and_one_in_use_is_not_as_root() 
     second.wait("its end", |bed| bed.output().contains("Address already in use"));
     let who = format!("socket unix {}: Address already in use by ", file.display());
     assert!(second.output().contains(&who), "{}", second.output());
-    assert_ne!(second.wait_for_the_end().code(), Some(0));
+    assert_ne!(second.wait_for_exit().code(), Some(0));
     assert!(UnixStream::connect(&file).is_ok());
     first.stop();
 }
 
 #[test]
-fn a_socket_is_taken_back_from_its_service_when_the_keeper_was_killed() {
+fn a_new_keeper_recovers_sockets_from_the_running_service() {
     let address = free_address();
     let mut bed = Bed::new();
     let file = bed.path().join("s.sock");
@@ -257,12 +257,12 @@ fn a_socket_is_taken_back_from_its_service_when_the_keeper_was_killed() {
     let tree = bed.write("tree.toml", &tree);
     bed.run(&[&tree]);
     bed.wait("it to be up", |bed| bed.client(&["is-up"]).status.success());
-    let pid = ask(address).expect("an answer");
+    let pid = query_pid(address).expect("an answer");
     bed.kill_keeper();
-    assert_eq!(ask(address).expect("an answer"), pid);
+    assert_eq!(query_pid(address).expect("an answer"), pid);
     bed.run(&[&tree]);
     bed.wait("it to be up", |bed| bed.client(&["is-up"]).status.success());
-    assert_eq!((bed.pid("t/s"), ask(address).expect("an answer")), (pid, pid));
+    assert_eq!((bed.pid("t/s"), query_pid(address).expect("an answer")), (pid, pid));
     kill(pid, libc::SIGKILL);
     bed.wait("its back-off", |bed| bed.state("t/s") == "backoff");
     assert!(TcpStream::connect(address).is_ok() && UnixStream::connect(&file).is_ok());
@@ -270,7 +270,7 @@ fn a_socket_is_taken_back_from_its_service_when_the_keeper_was_killed() {
 }
 
 #[test]
-fn a_socket_is_taken_back_from_a_job_that_a_stop_has_left_alone_as_root() {
+fn sockets_are_recovered_from_a_surviving_background_process_as_root() {
     let address = free_address();
     let mut bed = Bed::new();
     let file = bed.path().join("s.sock");
@@ -287,13 +287,13 @@ fn a_socket_is_taken_back_from_a_job_that_a_stop_has_left_alone_as_root() {
     bed.run(&[&tree]);
     bed.wait("it to be up", |bed| bed.client(&["is-up"]).status.success());
     for keeper_dies in [false, true] {
-        let before = ask(address).expect("an answer");
+        let before = query_pid(address).expect("an answer");
         if keeper_dies {
             kill(before, libc::SIGKILL);
             bed.wait("its back-off", |bed| bed.state("t/s") == "backoff");
             bed.kill_keeper();
         } else {
-            bed.ask(&["stop", "t/s"]);
+            bed.client_ok(&["stop", "t/s"]);
             bed.wait("its end", |bed| bed.state("t/s") == "stopped");
         }
         // The background process does not accept connections, so this client is served after the next start.
@@ -302,7 +302,7 @@ fn a_socket_is_taken_back_from_a_job_that_a_stop_has_left_alone_as_root() {
             bed.run(&[&tree]);
             bed.wait("the next daemon", |bed| bed.client(&["status", "--json"]).status.success());
         }
-        bed.ask(&["start", "t/s"]);
+        bed.client_ok(&["start", "t/s"]);
         waits.set_read_timeout(Some(Duration::from_secs(60))).expect("a time");
         let mut text = String::new();
         waits.read_to_string(&mut text).expect("an answer");
@@ -313,7 +313,7 @@ fn a_socket_is_taken_back_from_a_job_that_a_stop_has_left_alone_as_root() {
 }
 
 #[test]
-fn libsystemd_finds_the_sockets_through_the_stage() {
+fn libsystemd_finds_the_sockets_inside_a_sandbox() {
     let address = free_address();
     let port = address.port();
     let sockets = tempfile::tempdir().expect("a directory can be made");

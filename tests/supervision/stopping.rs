@@ -6,10 +6,10 @@ use std::time::Duration;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 
-use crate::support::bed::{Bed, kill, lives};
+use crate::support::bed::{Bed, is_alive, kill};
 
 /// A generous shutdown timeout, for tests that check what a service does while it stops.
-const TIME: &str = "shutdown = \"30s\"";
+const LONG_SHUTDOWN: &str = "shutdown = \"30s\"";
 
 fn service(script: &str, keys: &str) -> String {
     format!(
@@ -18,35 +18,36 @@ fn service(script: &str, keys: &str) -> String {
 }
 
 #[test]
-fn a_service_that_ignores_its_signal_is_killed_when_its_time_is_over() {
+fn a_service_that_ignores_its_stop_signal_is_killed_on_timeout() {
     let bed = Bed::up(&service("trap '' TERM; touch up; exec sleep 1000", "shutdown = \"200ms\""));
     let pid = bed.pid("t/s");
-    bed.ask(&["stop", "t/s"]);
-    assert!(!lives(pid));
+    bed.client_ok(&["stop", "t/s"]);
+    assert!(!is_alive(pid));
     assert_eq!((bed.state("t/s").as_str(), bed.row("t/s")["exit"].as_str()), ("stopped", Some("SIGKILL")));
-    assert!(bed.ask(&["events", "--json"]).contains("\"killed\""));
+    assert!(bed.client_ok(&["events", "--json"]).contains("\"killed\""));
     bed.stop();
 }
 
 #[test]
-fn brutal_kill_does_not_ask() {
+fn brutal_kill_skips_the_stop_signal() {
     let bed = Bed::up(&service(
         "trap 'touch asked; exit 0' TERM; touch up; while :; do sleep 1000 & wait; done",
         "shutdown = \"brutal_kill\"",
     ));
-    bed.ask(&["stop", "t/s"]);
+    bed.client_ok(&["stop", "t/s"]);
     assert_eq!(bed.row("t/s")["exit"], "SIGKILL");
     assert!(!bed.path().join("asked").exists());
     bed.stop();
 }
 
 #[test]
-fn the_stop_command_comes_first_and_the_signal_gets_who_is_left() {
+fn the_stop_command_runs_before_the_stop_signal() {
     let script = "trap 'echo term >> log; exit 0' TERM; touch up; while :; do sleep 1000 & wait; done";
     let command = "echo command $MAINPID >> log";
-    let bed = Bed::up(&service(script, &format!("{TIME}\nstop.command = [\"sh\", \"-c\", {command:?}]")));
+    let bed =
+        Bed::up(&service(script, &format!("{LONG_SHUTDOWN}\nstop.command = [\"sh\", \"-c\", {command:?}]")));
     let pid = bed.pid("t/s");
-    bed.ask(&["stop", "t/s"]);
+    bed.client_ok(&["stop", "t/s"]);
     assert_eq!(bed.read("log"), format!("command {pid}\nterm\n"));
     bed.stop();
 }
@@ -57,11 +58,11 @@ fn a_stop_command_is_not_killed_with_the_process_it_stops() {
         "kill $MAINPID; while kill -0 $MAINPID 2>/dev/null; do :; done; sleep 0.3; echo over >> log";
     let bed = Bed::up(&service(
         "touch up; exec sleep 1000",
-        &format!("{TIME}\nstop.command = [\"sh\", \"-c\", {command:?}]"),
+        &format!("{LONG_SHUTDOWN}\nstop.command = [\"sh\", \"-c\", {command:?}]"),
     ));
-    bed.ask(&["stop", "t/s"]);
+    bed.client_ok(&["stop", "t/s"]);
     assert_eq!(bed.read("log"), "over\n");
-    bed.ask(&["start", "t/s"]);
+    bed.client_ok(&["start", "t/s"]);
     bed.stop();
 }
 
@@ -70,27 +71,29 @@ fn a_stop_command_that_takes_too_long_is_killed() {
     let command = "kill $MAINPID; sleep 1000";
     let keys = format!("shutdown = \"300ms\"\nstop.command = [\"sh\", \"-c\", {command:?}]");
     let bed = Bed::up(&service("touch up; exec sleep 1000", &keys));
-    bed.ask(&["stop", "t/s"]);
+    bed.client_ok(&["stop", "t/s"]);
     assert_eq!(bed.state("t/s"), "stopped");
     assert!(bed.leftovers().iter().all(|line| !line.contains("sleep 1000")), "{:?}", bed.leftovers());
     bed.stop();
 }
 
 #[test]
-fn the_stop_signal_is_the_one_of_the_file() {
+fn the_configured_stop_signal_is_sent() {
     let script = "trap 'echo int >> log; exit 0' INT; touch up; while :; do sleep 1000 & wait; done";
-    let bed = Bed::up(&service(script, &format!("{TIME}\nstop.signal = \"SIGINT\"")));
-    bed.ask(&["stop", "t/s"]);
+    let bed = Bed::up(&service(script, &format!("{LONG_SHUTDOWN}\nstop.signal = \"SIGINT\"")));
+    bed.client_ok(&["stop", "t/s"]);
     assert_eq!(bed.read("log"), "int\n");
     bed.stop();
 }
 
 #[test]
-fn in_group_mode_everybody_gets_the_signal_and_has_time() {
+fn in_group_mode_every_process_is_signalled_and_awaited() {
     let member = "sh -c 'trap \"sleep 0.2; echo member >> log; exit 0\" TERM; touch up; while :; do sleep 1000 & wait; done' &";
-    let bed =
-        Bed::up(&service(&format!("{member} exec sleep 1000"), &format!("{TIME}\nstop.kill = \"group\"")));
-    bed.ask(&["stop", "t/s"]);
+    let bed = Bed::up(&service(
+        &format!("{member} exec sleep 1000"),
+        &format!("{LONG_SHUTDOWN}\nstop.kill = \"group\""),
+    ));
+    bed.client_ok(&["stop", "t/s"]);
     assert_eq!(bed.read("log"), "member\n");
     bed.stop();
 }
@@ -109,20 +112,20 @@ fn a_thousand_children_stop_at_once_and_status_answers_meanwhile() {
             line.starts_with("sleep")
         })
     });
-    kill(bed.daemon(), libc::SIGTERM);
+    kill(bed.keeper_pid(), libc::SIGTERM);
     bed.wait("all to be stopping", |bed| {
         bed.status().iter().filter(|row| row["kind"] == "service" && row["state"] == "stopping").count()
             == 1000
     });
     bed.wait("the list of stopping services", |bed| bed.output().contains("and 997 more"));
     assert_eq!(bed.status().len(), 1001);
-    kill(bed.daemon(), libc::SIGTERM);
-    assert_eq!(bed.wait_for_the_end().code(), Some(0), "{}", bed.output());
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    assert_eq!(bed.wait_for_exit().code(), Some(0), "{}", bed.output());
     assert_eq!(bed.leftovers(), [] as [String; 0]);
 }
 
 #[test]
-fn an_essential_service_that_is_over_ends_its_tree_with_its_status() {
+fn woodward_exits_with_the_status_of_its_essential_service() {
     let ends = |service: &str| {
         let mut bed = Bed::new();
         let tree = format!(
@@ -132,7 +135,7 @@ fn an_essential_service_that_is_over_ends_its_tree_with_its_status() {
         let file = bed.write("tree.toml", &tree);
         bed.write("text", "no program");
         bed.run(&[file.as_os_str()]);
-        let status = bed.wait_for_the_end();
+        let status = bed.wait_for_exit();
         assert_eq!(bed.leftovers(), [] as [String; 0], "{service}");
         status.code()
     };
@@ -149,14 +152,14 @@ fn an_essential_service_that_is_over_ends_its_tree_with_its_status() {
     let hangs = "health = { exec = [\"false\"], every = \"100ms\", misses = 1 }";
     let obedient = "command = [\"sh\", \"-c\", \"trap 'exit 0' TERM; touch up; while :; do sleep 0.01; done\"]\nready.file = \"${dir}/up\"";
     assert_eq!(
-        ends(&format!("{obedient}\n{TIME}\n{hangs}\n{once}")),
+        ends(&format!("{obedient}\n{LONG_SHUTDOWN}\n{hangs}\n{once}")),
         Some(1),
         "an unhealthy service is a failure even if it exits with 0"
     );
 }
 
 #[test]
-fn no_woodward_is_shut_down_by_guess_while_another_says_nothing() {
+fn shutdown_does_not_guess_a_target_while_another_daemon_hangs() {
     let (clear, hangs) = (Bed::new(), Bed::new());
     let run = clear.path().join("run");
     let command = |bed: &Bed, words: &[&str]| {

@@ -12,7 +12,7 @@ fn tree(inner: &str, child: &str) -> String {
     )
 }
 
-fn at(path: &str, text: &str) -> Bed {
+fn run_at(path: &str, text: &str) -> Bed {
     let mut bed = Bed::new();
     let file = bed.write("tree.toml", text);
     bed.run(&[file.as_os_str(), "--at".as_ref(), path.as_ref()]);
@@ -23,7 +23,7 @@ const SLEEPS: &str = "command = [\"sh\", \"-c\", \"echo $FROM > from; exec sleep
 
 #[test]
 fn a_subtree_runs_alone_under_its_full_path() {
-    let bed = at("t/s", &tree("", SLEEPS));
+    let bed = run_at("t/s", &tree("", SLEEPS));
     bed.wait_until_up();
     let paths: Vec<String> =
         bed.status().iter().map(|row| row["path"].as_str().expect("text").to_owned()).collect();
@@ -36,10 +36,10 @@ fn a_subtree_runs_alone_under_its_full_path() {
 }
 
 #[test]
-fn the_end_of_a_subtree_is_the_end_of_the_run_and_its_code_says_which() {
+fn a_run_exits_with_the_result_of_its_subtree() {
     fn check(inner: &str, child: &str, code: i32) {
-        let mut bed = at("t/s", &tree(inner, child));
-        assert_eq!(bed.wait_for_the_end().code(), Some(code), "{inner}\n{}", bed.output());
+        let mut bed = run_at("t/s", &tree(inner, child));
+        assert_eq!(bed.wait_for_exit().code(), Some(code), "{inner}\n{}", bed.output());
         assert_eq!(bed.leftovers(), [] as [String; 0]);
     }
     let fails = "command = [\"sh\", \"-c\", \"exit 3\"]\nbackoff = false";
@@ -50,23 +50,23 @@ fn the_end_of_a_subtree_is_the_end_of_the_run_and_its_code_says_which() {
 }
 
 #[test]
-fn a_reload_looks_at_the_subtree_alone() {
-    let bed = at("t/s", &tree("", SLEEPS));
+fn sighup_applies_only_changes_inside_the_subtree() {
+    let bed = run_at("t/s", &tree("", SLEEPS));
     bed.wait_until_up();
     let before = i64::from(bed.pid("t/s/b"));
     bed.write("tree.toml", &tree("", SLEEPS).replacen("1000", "2000", 1));
-    kill(bed.daemon(), libc::SIGHUP);
+    kill(bed.keeper_pid(), libc::SIGHUP);
     bed.wait("the reload", |bed| bed.output().contains("applied t"));
     assert_eq!(i64::from(bed.pid("t/s/b")), before);
     bed.write("tree.toml", &tree("", SLEEPS).replace("1000", "2000"));
-    kill(bed.daemon(), libc::SIGHUP);
+    kill(bed.keeper_pid(), libc::SIGHUP);
     bed.wait("the restart", |bed| bed.row("t/s/b")["pid"].as_i64().is_some_and(|pid| pid != before));
     bed.stop();
 }
 
 #[test]
-fn what_runs_is_taken_over_by_the_next_run_of_the_same_subtree() {
-    let mut bed = at("t/s", &tree("", SLEEPS));
+fn the_next_run_of_a_subtree_adopts_its_services() {
+    let mut bed = run_at("t/s", &tree("", SLEEPS));
     bed.wait_until_up();
     let before = (bed.pid("t/s/b"), bed.generation("t/s/b"));
     bed.kill_keeper();
@@ -78,10 +78,10 @@ fn what_runs_is_taken_over_by_the_next_run_of_the_same_subtree() {
 }
 
 #[test]
-fn what_cannot_be_run_alone_starts_nothing() {
+fn an_invalid_subtree_path_starts_nothing() {
     fn check(path: &str, code: i32, output: &str) {
-        let mut bed = at(path, &tree("", SLEEPS));
-        assert_eq!(bed.wait_for_the_end().code(), Some(code), "{}", bed.output());
+        let mut bed = run_at(path, &tree("", SLEEPS));
+        assert_eq!(bed.wait_for_exit().code(), Some(code), "{}", bed.output());
         assert!(bed.output().contains(output), "{}", bed.output());
         assert_eq!(bed.leftovers(), [] as [String; 0]);
     }

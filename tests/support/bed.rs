@@ -16,14 +16,14 @@ use std::time::Duration;
 use serde_json::Value;
 
 /// The environment variable that marks every process of a [`Bed`]. Its value is the test directory.
-const MARK: &str = "WOODWARD_BED";
+const MARKER_VARIABLE: &str = "WOODWARD_BED";
 
 /// The program that was built with the tests. Only this build supports the fault injection hooks.
-const CHECKED: &str = env!("CARGO_BIN_EXE_woodward");
+const TEST_BUILD: &str = env!("CARGO_BIN_EXE_woodward");
 
 /// Returns the path of the program under test. `PROGRAM_UNDER_TEST` selects another build.
 pub fn program() -> PathBuf {
-    std::env::var_os("PROGRAM_UNDER_TEST").map_or_else(|| PathBuf::from(CHECKED), PathBuf::from)
+    std::env::var_os("PROGRAM_UNDER_TEST").map_or_else(|| PathBuf::from(TEST_BUILD), PathBuf::from)
 }
 
 /// Returns the absolute path of a file in this repository.
@@ -70,9 +70,9 @@ pub fn write_program(file: &Path, text: &str) {
 /// One `woodward run` and its directory. Dropping it kills everything that it started.
 pub struct Bed {
     dir: tempfile::TempDir,
-    daemon: Option<Child>,
+    keeper: Option<Child>,
     /// The PID of the daemon of a killed keeper until it is known to have exited, or 0.
-    former: AtomicI32,
+    orphaned_daemon: AtomicI32,
     settings: Option<PathBuf>,
     /// Environment variables that only the test build obeys.
     hooks: Vec<(&'static str, std::ffi::OsString)>,
@@ -85,7 +85,7 @@ impl Bed {
             .prefix("woodward-bed")
             .tempdir()
             .expect("a temporary directory can be made");
-        Bed { dir, daemon: None, former: AtomicI32::new(0), settings: None, hooks: Vec::new() }
+        Bed { dir, keeper: None, orphaned_daemon: AtomicI32::new(0), settings: None, hooks: Vec::new() }
     }
 
     /// Runs this tree and waits until it is up.
@@ -115,13 +115,13 @@ impl Bed {
 
     /// Makes daemons started from now on panic when they make a decision about this path, or about the
     /// `cluster`.
-    pub fn fail_at(&mut self, what: &str) {
+    pub fn panic_at(&mut self, what: &str) {
         // Printing a backtrace would make the panic take too long.
         self.hooks.extend([("WOODWARD_DEBUG_PANIC", what.into()), ("RUST_BACKTRACE", "0".into())]);
     }
 
     /// Makes woodward's wall clock run ahead by the number of milliseconds in this file.
-    pub fn clock_by(&mut self, file: &Path) {
+    pub fn set_clock_offset_file(&mut self, file: &Path) {
         self.hooks.push(("WOODWARD_TEST_WALL_CLOCK", file.into()));
     }
 
@@ -152,7 +152,7 @@ impl Bed {
             .arg("--state")
             .arg(self.path().join("state"));
         change(&mut command);
-        self.daemon =
+        self.keeper =
             Some(command.stdout(output).stderr(errors).spawn().expect("the program can be started"));
     }
 
@@ -163,15 +163,15 @@ impl Bed {
 
     /// Kills the keeper with SIGKILL and waits for it, so that `woodward run` can be started again.
     pub fn kill_keeper(&mut self) {
-        kill(self.daemon(), libc::SIGKILL);
-        self.wait_for_the_end();
+        kill(self.keeper_pid(), libc::SIGKILL);
+        self.wait_for_exit();
         // Search only now, because the keeper may have started a new daemon just before it died. A daemon
         // whose parent is in this test has its own keeper.
         let all = self.processes();
         let parent = |pid: i32| stat(pid).get(1).and_then(|parent| parent.parse().ok()).unwrap_or(0);
         let is_daemon = |pid: i32| command_line(pid).split(' ').nth(1) == Some("daemon");
         let former = all.iter().copied().find(|&pid| is_daemon(pid) && !all.contains(&parent(pid)));
-        *self.former.get_mut() = former.unwrap_or(0);
+        *self.orphaned_daemon.get_mut() = former.unwrap_or(0);
     }
 
     /// Returns a command for the program, with this test's environment.
@@ -179,12 +179,12 @@ impl Bed {
         // Each command appears to come from a different login, because taking over services must not depend
         // on that.
         static LOGINS: AtomicU32 = AtomicU32::new(0);
-        let program = if self.hooks.is_empty() { program() } else { PathBuf::from(CHECKED) };
+        let program = if self.hooks.is_empty() { program() } else { PathBuf::from(TEST_BUILD) };
         let mut command = Command::new(program);
         command
             .envs(self.hooks.iter().map(|(name, value)| (name, value)))
             .env("SSH_TTY", format!("/dev/pts/{}", LOGINS.fetch_add(1, Ordering::Relaxed)))
-            .env(MARK, self.path())
+            .env(MARKER_VARIABLE, self.path())
             .env("WOODWARD_SOCKET", self.socket())
             .env("WOODWARD_SETTINGS", self.settings.as_deref().unwrap_or(Path::new("/dev/null")))
             .current_dir(self.path())
@@ -237,32 +237,32 @@ impl Bed {
     }
 
     /// Returns whether the service's main process has executed its final `sleep 1000`.
-    pub fn last_sleeps(&self, path: &str) -> bool {
+    pub fn is_sleeping(&self, path: &str) -> bool {
         self.row(path)["pid"].as_i64().is_some_and(|pid| command_line(pid as i32).starts_with("sleep 1000"))
     }
 
     /// Runs a client command and returns its result.
     pub fn client(&self, args: &[&str]) -> Output {
-        self.outlive_the_former_daemon();
+        self.wait_for_orphaned_daemon();
         self.command().args(args).output().expect("the program can be started")
     }
 
     /// Waits until the daemon of a killed keeper has exited. It may still answer after `woodward run` was
     /// started again, but clients are meant to reach its successor.
-    fn outlive_the_former_daemon(&self) {
-        let former = self.former.load(Ordering::Relaxed);
-        if former == 0 || self.daemon.is_none() {
+    fn wait_for_orphaned_daemon(&self) {
+        let former = self.orphaned_daemon.load(Ordering::Relaxed);
+        if former == 0 || self.keeper.is_none() {
             return;
         }
         let deadline = wait::Deadline::normal();
-        while lives(former) && !deadline.has_passed() {
+        while is_alive(former) && !deadline.has_passed() {
             sleep(Duration::from_millis(5));
         }
-        self.former.store(0, Ordering::Relaxed);
+        self.orphaned_daemon.store(0, Ordering::Relaxed);
     }
 
     /// Runs a client command that must succeed, and returns its standard output.
-    pub fn ask(&self, args: &[&str]) -> String {
+    pub fn client_ok(&self, args: &[&str]) -> String {
         let out = self.client(args);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         assert!(
@@ -277,7 +277,7 @@ impl Bed {
 
     /// Returns the rows of `status --json`, in start order.
     pub fn status(&self) -> Vec<Value> {
-        serde_json::from_str(&self.ask(&["status", "--json"])).expect("status --json is a JSON array")
+        serde_json::from_str(&self.client_ok(&["status", "--json"])).expect("status --json is a JSON array")
     }
 
     /// Returns the status row of a path.
@@ -305,7 +305,7 @@ impl Bed {
     }
 
     /// Returns the directory of the cgroup that contains a service's main process.
-    pub fn control_group(&self, path: &str) -> PathBuf {
+    pub fn cgroup_dir(&self, path: &str) -> PathBuf {
         let pid = self.pid(path).to_string();
         let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).expect("it runs");
         let name = text.lines().find_map(|line| line.strip_prefix("0::/")).expect("a group of version 2");
@@ -318,8 +318,8 @@ impl Bed {
     }
 
     /// Returns the PID of `woodward run`, which is the keeper.
-    pub fn daemon(&self) -> i32 {
-        self.daemon.as_ref().expect("the daemon was started").id() as i32
+    pub fn keeper_pid(&self) -> i32 {
+        self.keeper.as_ref().expect("the daemon was started").id() as i32
     }
 
     /// Waits until `woodward is-up` succeeds.
@@ -344,15 +344,15 @@ impl Bed {
     }
 
     /// Waits until `woodward run` exits, and returns its status.
-    pub fn wait_for_the_end(&mut self) -> ExitStatus {
-        let mut daemon = self.daemon.take().expect("the daemon was started");
+    pub fn wait_for_exit(&mut self) -> ExitStatus {
+        let mut daemon = self.keeper.take().expect("the daemon was started");
         let deadline = wait::Deadline::normal();
         loop {
             if let Some(status) = daemon.try_wait().expect("our own child can be waited for") {
                 return status;
             }
             if deadline.has_passed() {
-                self.daemon = Some(daemon);
+                self.keeper = Some(daemon);
                 panic!("the daemon does not end\n{}", self.output());
             }
             sleep(Duration::from_millis(5));
@@ -361,8 +361,8 @@ impl Bed {
 
     /// Stops woodward with SIGTERM, and asserts that it exits with 0 and leaves nothing running.
     pub fn stop(mut self) {
-        kill(self.daemon(), libc::SIGTERM);
-        let status = self.wait_for_the_end();
+        kill(self.keeper_pid(), libc::SIGTERM);
+        let status = self.wait_for_exit();
         assert_eq!(status.code(), Some(0), "signal {:?}\n{}", status.signal(), self.output());
         assert_eq!(self.leftovers(), [] as [String; 0]);
     }
@@ -373,7 +373,7 @@ impl Bed {
     }
 
     fn processes(&self) -> Vec<i32> {
-        let mark = format!("{MARK}={}", self.path().display());
+        let mark = format!("{MARKER_VARIABLE}={}", self.path().display());
         let numbers = fs::read_dir("/proc")
             .expect("/proc is there")
             .filter_map(|e| e.ok()?.file_name().to_str()?.parse().ok());
@@ -388,7 +388,7 @@ impl Bed {
 
 impl Drop for Bed {
     fn drop(&mut self) {
-        if let Some(mut daemon) = self.daemon.take() {
+        if let Some(mut daemon) = self.keeper.take() {
             kill(daemon.id() as i32, libc::SIGKILL);
             daemon.wait().ok();
         }
@@ -401,14 +401,14 @@ impl Drop for Bed {
             left.into_iter().for_each(|pid| kill(pid, libc::SIGKILL));
             sleep(Duration::from_millis(20));
         }
-        self.remove_groups();
+        self.remove_cgroups();
     }
 }
 
 impl Bed {
     /// Removes the cgroups that a killed woodward left behind. Thousands of them slow the host down, and
     /// another directory may get the inode number that they are named after.
-    fn remove_groups(&self) {
+    fn remove_cgroups(&self) {
         let Ok(state) = fs::metadata(self.path().join("state")) else { return };
         let ours = format!("*/woodward-{:x}-{:x}*", state.dev(), state.ino());
         let found = ["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &ours, "-exec", "rmdir", "{}", "+"];
@@ -428,7 +428,7 @@ pub fn kill(pid: i32, signal: i32) {
 
 /// Returns whether a process is alive. Zombies and exiting processes are not, because a cgroup may count as
 /// empty before its last process is a zombie.
-pub fn lives(pid: i32) -> bool {
+pub fn is_alive(pid: i32) -> bool {
     const PF_EXITING: u64 = 4;
     let stat = stat(pid);
     let number = |n: usize| stat.get(n).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);

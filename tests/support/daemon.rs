@@ -6,7 +6,7 @@ use super::bed::{Bed, kill};
 
 /// Returns the process id of the daemon, which is a child of the keeper.
 pub fn daemon_pid(bed: &Bed) -> Option<i32> {
-    let keeper = bed.daemon();
+    let keeper = bed.keeper_pid();
     let look = || {
         let children =
             fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).unwrap_or_default();

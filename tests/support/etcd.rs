@@ -11,8 +11,8 @@ use crate::support::wait;
 
 /// The dial and command timeouts of `etcdctl`: short for requests that are retried, and long for those that
 /// are not.
-const SHORT: [&str; 2] = ["2s", "5s"];
-const LONG: [&str; 2] = ["60s", "60s"];
+const SHORT_TIMEOUTS: [&str; 2] = ["2s", "5s"];
+const LONG_TIMEOUTS: [&str; 2] = ["60s", "60s"];
 
 /// A running etcd cluster.
 pub struct Etcd {
@@ -30,13 +30,13 @@ struct Member {
 
 impl Etcd {
     /// Starts a cluster of this size, with the timing of the `fast` preset, and waits until it answers.
-    pub fn of(members: usize) -> Etcd {
-        Etcd::with(members, "http", &[])
+    pub fn with_members(members: usize) -> Etcd {
+        Etcd::with_flags(members, "http", &[])
     }
 
     /// Like [`Etcd::with_members`], with a URL scheme and additional flags. `{dir}` in a flag stands for the
     /// fixture's directory.
-    pub fn with(members: usize, scheme: &'static str, flags: &[&str]) -> Etcd {
+    pub fn with_flags(members: usize, scheme: &'static str, flags: &[&str]) -> Etcd {
         Etcd::prepared(members, scheme, flags, |_| {})
     }
 
@@ -113,7 +113,7 @@ impl Etcd {
     pub fn wait_for(&self, at: usize) {
         let url = self.url(at);
         let begun = Instant::now();
-        while !self.asked(&[&url], &["endpoint", "health"]).status.success() {
+        while !self.try_ctl(&[&url], &["endpoint", "health"]).status.success() {
             if begun.elapsed() > wait::timeout() {
                 let log = std::fs::read_to_string(self.dir.path().join(format!("m{at}.log")));
                 panic!("etcd did not come up:\n{}", log.unwrap_or_default());
@@ -175,7 +175,7 @@ impl Etcd {
         let begun = Instant::now();
         loop {
             for (at, member) in self.members.iter().enumerate().filter(|(_, m)| m.process.is_some()) {
-                let output = self.asked(&[&self.url(at)], &["endpoint", "status", "-w", "json"]);
+                let output = self.try_ctl(&[&self.url(at)], &["endpoint", "status", "-w", "json"]);
                 let output: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
                 let status = &output[0]["Status"];
                 if status["leader"].is_u64() && status["leader"] == status["header"]["member_id"] {
@@ -191,7 +191,7 @@ impl Etcd {
     /// Runs `etcdctl ARGS` against all members. It must succeed, and its output is returned.
     pub fn ctl(&self, args: &[&str]) -> String {
         let urls = self.urls();
-        let output = self.etcdctl(&urls.iter().map(String::as_str).collect::<Vec<_>>(), LONG, args);
+        let output = self.etcdctl(&urls.iter().map(String::as_str).collect::<Vec<_>>(), LONG_TIMEOUTS, args);
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "etcdctl {args:?}: {errors}");
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -201,7 +201,7 @@ impl Etcd {
     pub fn fill(&self) {
         let (much, begun) = ("x".repeat(100_000), Instant::now());
         loop {
-            let output = self.asked(&[&self.url(0)], &["put", "/filler", &much]);
+            let output = self.try_ctl(&[&self.url(0)], &["put", "/filler", &much]);
             let errors = String::from_utf8_lossy(&output.stderr);
             if errors.contains("database space exceeded") {
                 return;
@@ -211,8 +211,8 @@ impl Etcd {
     }
 
     /// Runs `etcdctl ARGS` with short timeouts, and returns the result even if it fails.
-    pub fn asked(&self, urls: &[&str], args: &[&str]) -> Output {
-        self.etcdctl(urls, SHORT, args)
+    pub fn try_ctl(&self, urls: &[&str], args: &[&str]) -> Output {
+        self.etcdctl(urls, SHORT_TIMEOUTS, args)
     }
 
     fn etcdctl(&self, urls: &[&str], [dial, command_timeout]: [&str; 2], args: &[&str]) -> Output {

@@ -26,7 +26,7 @@ fn records(bed: &Systemd, matches: &str) -> Vec<Value> {
 
 /// Returns the number of the service's last line, from its counter file. The file is briefly empty at each
 /// update.
-fn count(bed: &Systemd) -> u64 {
+fn last_line_number(bed: &Systemd) -> u64 {
     let number = bed.sh("until n=$(cat /run/count) && [ -n \"$n\" ]; do sleep 0.01; done; echo $n");
     number.parse().expect("a number")
 }
@@ -36,7 +36,7 @@ fn field<'a>(record: &'a Value, name: &str) -> &'a str {
 }
 
 #[test]
-fn lines_and_facts_are_found_by_path_and_explained() {
+fn output_and_events_are_found_by_path_and_have_catalog_entries() {
     let bed = up(
         "echo hello; echo '<3>bad'; head -c 100000 /dev/zero | tr '\\0' x; echo; echo last; exec sleep 1000",
     );
@@ -50,7 +50,8 @@ fn lines_and_facts_are_found_by_path_and_explained() {
     }
     assert_eq!((seen(1, "MESSAGE"), seen(1, "PRIORITY"), seen(1, "WOODWARD_SEQ")), ("bad", "3", "2"));
     // A line over journald's limit arrives complete, split into several records.
-    let long = |record: &Value| field(record, "MESSAGE").trim_end_matches(" [woodward: line continues]").len();
+    let long =
+        |record: &Value| field(record, "MESSAGE").trim_end_matches(" [woodward: line continues]").len();
     let last = lines.len() - 1;
     assert_eq!(lines[2..last].iter().map(long).sum::<usize>(), 100_000);
 
@@ -92,14 +93,14 @@ fn logs_searches_the_journal_for_lines_that_are_no_longer_in_memory() {
 }
 
 #[test]
-fn a_journald_that_is_away_for_a_while_costs_no_line_and_no_service_waits() {
+fn a_journald_outage_loses_no_line_and_blocks_no_service() {
     let bed = up("while :; do i=$((i+1)); echo line $i; echo $i > /run/count; sleep 0.02; done");
     bed.sh("systemctl stop systemd-journald.service 2>/dev/null; true");
-    let before = count(&bed);
+    let before = last_line_number(&bed);
     bed.wait(&format!("test \"$(cat /run/count)\" -gt {}", before + 100));
     assert!(bed.sh("woodward status --json").contains("\"up\""));
     bed.sh("systemctl start systemd-journald.service");
-    let last = count(&bed);
+    let last = last_line_number(&bed);
     bed.wait(&format!("journalctl WOODWARD_PATH=t/a | grep -q 'line {last}$'"));
     let lines = records(&bed, "WOODWARD_PATH=t/a SYSLOG_IDENTIFIER=t/a");
     let numbers: Vec<u64> =
@@ -109,7 +110,7 @@ fn a_journald_that_is_away_for_a_while_costs_no_line_and_no_service_waits() {
 }
 
 #[test]
-fn lines_reach_the_journal_through_deaths_of_the_daemon_and_numbers_tell_repetitions() {
+fn daemon_crashes_lose_no_line_and_sequence_numbers_identify_duplicates() {
     let bed = up("while :; do i=$((i+1)); echo line $i; echo $i > /run/count; sleep 0.005; done");
     let pid = bed.pid("t/a");
     for _ in 0..5 {
@@ -120,7 +121,7 @@ fn lines_reach_the_journal_through_deaths_of_the_daemon_and_numbers_tell_repetit
         ));
     }
     assert_eq!(bed.pid("t/a"), pid);
-    let last = count(&bed);
+    let last = last_line_number(&bed);
     bed.wait(&format!("journalctl WOODWARD_PATH=t/a | grep -q 'line {last}$'"));
     let mut seen: BTreeMap<u64, String> = BTreeMap::new();
     let mut repeated = 0;

@@ -79,14 +79,14 @@ impl Systemd {
     }
 
     /// Returns whether a shell script succeeds inside.
-    pub fn holds(&self, script: &str) -> bool {
+    pub fn succeeds(&self, script: &str) -> bool {
         self.bed("exec", ["--", "sh", "-c", script].map(OsStr::new)).status.success()
     }
 
     /// Waits until a shell script succeeds inside.
     pub fn wait(&self, script: &str) {
         let deadline = wait::Deadline::long();
-        while !self.holds(script) {
+        while !self.succeeds(script) {
             deadline.pause(|| format!("waiting for {script}\n{}", self.journal_of("*.service")));
         }
     }
@@ -133,18 +133,18 @@ fn text(out: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
 }
 
-fn two() -> String {
+fn two_service_tree() -> String {
     let child = |id: &str| format!("[[child]]\nid = {id:?}\ncommand = [\"sleep\", \"1000\"]\n");
     format!("id = \"t\"\n{}{}", child("a"), child("b"))
 }
 
-fn as_it_is(_: &str, text: String) -> String {
+fn unchanged(_: &str, text: String) -> String {
     text
 }
 
 /// Starts woodward with two services, and waits until both are in systemd's file descriptor store.
 fn started(change: impl Fn(&str, String) -> String) -> Systemd {
-    let bed = Systemd::up(&two(), change);
+    let bed = Systemd::up(&two_service_tree(), change);
     bed.sh("systemctl start woodward");
     bed.wait("woodward is-up");
     bed.wait("[ $(systemctl show -P NFileDescriptorStore woodward) = 2 ]");
@@ -152,20 +152,20 @@ fn started(change: impl Fn(&str, String) -> String) -> Systemd {
 }
 
 /// Waits until woodward's unit is ready with a main process other than `main`.
-fn wait_for_another(bed: &Systemd, main: &str) {
+fn wait_for_new_keeper(bed: &Systemd, main: &str) {
     bed.wait(&format!(
         "systemctl -q is-active woodward && [ $(systemctl show -P MainPID woodward) != {main} ] && woodward is-up"
     ));
 }
 
 #[test]
-fn a_killed_keeper_is_started_again_and_what_ended_meanwhile_is_known() {
-    let bed = started(as_it_is);
+fn a_killed_keeper_is_restarted_and_learns_of_missed_exits() {
+    let bed = started(unchanged);
     let (main, a, b) = (bed.property("MainPID"), bed.pid("t/a"), bed.pid("t/b"));
     // Freeze the keeper first, so that the service exits while nothing is watching it.
     let ended = format!("until grep -q '^State:.Z' /proc/{a}/status; do sleep 0.02; done");
     bed.sh(&format!("kill -STOP {main}; kill -TERM {a}; {ended}; kill -KILL {main}"));
-    wait_for_another(&bed, &main);
+    wait_for_new_keeper(&bed, &main);
     bed.wait_for_successor("t/a", a);
     assert_eq!(bed.pid("t/b"), b);
     let why = bed.sh("woodward why t/a");
@@ -176,9 +176,9 @@ fn a_killed_keeper_is_started_again_and_what_ended_meanwhile_is_known() {
 
 #[test]
 fn systemctl_stop_stops_all_in_order_and_leaves_nothing() {
-    let bed = started(as_it_is);
+    let bed = started(unchanged);
     bed.sh("systemctl stop woodward");
-    assert!(!bed.holds("pgrep -x 'sleep|woodward'"), "{}", bed.sh("ps ax"));
+    assert!(!bed.succeeds("pgrep -x 'sleep|woodward'"), "{}", bed.sh("ps ax"));
     assert_eq!(bed.property("Result"), "success");
     assert_eq!(bed.property("NFileDescriptorStore"), "0");
     let journal = bed.journal();
@@ -188,17 +188,17 @@ fn systemctl_stop_stops_all_in_order_and_leaves_nothing() {
 
 #[test]
 fn systemctl_restart_is_an_ordered_stop_and_a_start() {
-    let bed = started(as_it_is);
+    let bed = started(unchanged);
     let (main, a) = (bed.property("MainPID"), bed.pid("t/a"));
     bed.sh("systemctl restart woodward");
-    wait_for_another(&bed, &main);
+    wait_for_new_keeper(&bed, &main);
     assert_ne!(bed.pid("t/a"), a);
     assert_eq!(bed.sh("pgrep -cx sleep"), "2");
 }
 
 #[test]
 fn systemctl_reload_applies_what_has_changed_and_nothing_else() {
-    let bed = started(as_it_is);
+    let bed = started(unchanged);
     let (main, a, b) = (bed.property("MainPID"), bed.pid("t/a"), bed.pid("t/b"));
     bed.sh("sed -i '0,/1000/s//2000/' /etc/woodward/trees/t.toml; systemctl reload woodward");
     bed.wait("pgrep -fx 'sleep 2000'");
@@ -209,16 +209,16 @@ fn systemctl_reload_applies_what_has_changed_and_nothing_else() {
     bed.sh("echo nonsense >> /etc/woodward/trees/t.toml; systemctl reload woodward");
     bed.wait("journalctl -u woodward | grep -q 'nothing was changed'");
     assert_eq!(bed.pid("t/b"), b);
-    assert!(bed.holds("systemctl -q is-active woodward"));
+    assert!(bed.succeeds("systemctl -q is-active woodward"));
 }
 
 #[test]
-fn a_keeper_that_hangs_is_replaced_by_the_watchdog_and_services_live_on() {
+fn a_hung_keeper_is_replaced_and_its_services_keep_running() {
     // The interval must be long enough that a keeper waiting for CPU does not seem hung.
     let bed = started(|_, unit| unit.replace("WatchdogSec=30", "WatchdogSec=10"));
     let (main, a, b) = (bed.property("MainPID"), bed.pid("t/a"), bed.pid("t/b"));
     bed.sh(&format!("kill -STOP {main}"));
-    wait_for_another(&bed, &main);
+    wait_for_new_keeper(&bed, &main);
     assert_eq!((bed.pid("t/a"), bed.pid("t/b")), (a, b));
     assert!(bed.journal().contains("atchdog"), "{}", bed.journal());
     // A healthy keeper keeps its PID, and its watchdog timestamp advances.
@@ -229,7 +229,7 @@ fn a_keeper_that_hangs_is_replaced_by_the_watchdog_and_services_live_on() {
 
 /// journald attributes a record to a unit by looking up the process that sent it.
 #[test]
-fn last_words_are_found_under_the_unit_however_late_journald_reads_them() {
+fn final_messages_are_attributed_to_the_unit_when_journald_is_slow() {
     let wait = "[Service]\nEnvironment=WOODWARD_FLUSH_WITHIN=60s\n";
     let bed = started(|_, unit| unit.replace("[Service]\n", wait));
     // Restart journald to clear its process cache, then freeze it. A daemon that did not wait for journald
@@ -243,19 +243,19 @@ fn last_words_are_found_under_the_unit_however_late_journald_reads_them() {
 }
 
 #[test]
-fn upgraded_under_systemd_it_stays_the_main_process() {
-    let bed = started(as_it_is);
+fn an_upgrade_under_systemd_keeps_the_main_pid() {
+    let bed = started(unchanged);
     let (main, a) = (bed.property("MainPID"), bed.pid("t/a"));
     bed.sh("cp /usr/bin/woodward /usr/bin/woodward-new && woodward upgrade /usr/bin/woodward-new");
     bed.wait("woodward is-up");
     assert_eq!((bed.property("MainPID"), bed.pid("t/a")), (main.clone(), a));
     assert_eq!(bed.sh(&format!("readlink /proc/{main}/exe")), "/usr/bin/woodward-new");
     bed.sh("systemctl stop woodward");
-    assert!(!bed.holds("pgrep -x 'sleep|woodward-new'"));
+    assert!(!bed.succeeds("pgrep -x 'sleep|woodward-new'"));
 }
 
 #[test]
-fn the_units_are_in_order() {
+fn the_shipped_units_pass_the_verifier() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     for file in ["woodward.service", "woodward@.service"] {
         fs::copy(repository("units").join(file), dir.path().join(file)).expect("copied");
@@ -273,7 +273,7 @@ fn with_a_unit(keys: &str) -> Systemd {
     let tree = "id = \"t\"\nsemantics = \"otp\"\nintensity = 3\nperiod = \"1h\"\nstrategy = \"rest_for_one\"\n\
          [[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n\
          [[child]]\nid = \"u\"\nunit = \"own.service\"\nshutdown = \"5s\"\n";
-    let bed = Systemd::up(tree, as_it_is);
+    let bed = Systemd::up(tree, unchanged);
     let unit = format!("[Service]\nType=exec\nExecStart=sleep 1000\n{keys}\n");
     bed.sh(&format!("cat >/etc/systemd/system/own.service <<'END'\n{unit}END\nsystemctl daemon-reload"));
     bed
@@ -310,20 +310,20 @@ fn an_existing_unit_is_a_child_like_any_other() {
     // Killing the wrapper stops the unit, which is then started again.
     restarted_by(&format!("kill -9 {}", bed.pid("t/u")));
     bed.sh("woodward stop t/u");
-    assert!(!bed.holds("systemctl is-active own"));
+    assert!(!bed.succeeds("systemctl is-active own"));
     bed.sh("woodward start t/u && systemctl is-active own && systemctl stop woodward");
-    assert!(!bed.holds("systemctl is-active own"));
+    assert!(!bed.succeeds("systemctl is-active own"));
 }
 
 /// systemd unloads such a unit as soon as it is down, and forgets why it stopped.
 #[test]
-fn an_existing_unit_that_a_person_stops_stays_down() {
+fn an_existing_unit_stopped_manually_stays_down() {
     let bed = with_a_unit("");
     bed.sh("systemctl start woodward");
     bed.wait("woodward is-up && systemctl is-active own");
     bed.sh("systemctl stop own");
     bed.wait("woodward status --json | grep -q 'own.service was stopped manually'");
-    assert!(!bed.holds("systemctl is-active own"));
+    assert!(!bed.succeeds("systemctl is-active own"));
     // When it is started manually again, woodward adopts it without a restart.
     bed.sh("systemctl start own");
     let started = bed.sh("systemctl show own -P InvocationID");
@@ -345,5 +345,5 @@ fn a_unit_that_systemd_restarts_by_itself_is_refused() {
     let bed = with_a_unit("Restart=always");
     bed.sh("systemctl start woodward || true");
     bed.wait("journalctl -o cat | grep -q 'systemd also restarts it (Restart=always)'");
-    assert!(!bed.holds("systemctl is-active own"));
+    assert!(!bed.succeeds("systemctl is-active own"));
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::sites::examples::{Array, logged_in};
+use crate::sites::examples::{Array, count_logins_command};
 use crate::support::bed::{program, repository};
 
 /// A test systemd with a directory of packages. Dropping it shuts everything down.
@@ -11,11 +11,11 @@ struct Host(String);
 
 impl Host {
     fn up(packages: &Path) -> Host {
-        Host::seeing("packages", packages, &[])
+        Host::with_mounts("packages", packages, &[])
     }
 
     /// Boots a host that also has these directories mounted.
-    fn seeing(name: &str, packages: &Path, directories: &[&Path]) -> Host {
+    fn with_mounts(name: &str, packages: &Path, directories: &[&Path]) -> Host {
         let host = Host(format!("{name}-{}", std::process::id()));
         let mut args = vec!["up".to_owned(), "-n".to_owned(), host.0.clone()];
         args.extend(["-b".to_owned(), format!("{}:/packages", packages.display())]);
@@ -53,11 +53,11 @@ fn text(out: &Output) -> String {
 fn package(kind: &str, version: &str, directory: &Path) -> PathBuf {
     let mut build = Command::new(repository("units/package/build"));
     build.args([kind.as_ref(), program().as_os_str(), directory.as_os_str()]);
-    made(build.env("VERSION", version))
+    build_package(build.env("VERSION", version))
 }
 
 /// Runs a command that builds a package, and returns the path that it prints.
-fn made(command: &mut Command) -> PathBuf {
+fn build_package(command: &mut Command) -> PathBuf {
     let out = command.env("COMPRESS", "gzip").output().expect("it can be started");
     assert!(out.status.success(), "{}", text(&out));
     let path = PathBuf::from(String::from_utf8_lossy(&out.stdout).trim());
@@ -91,7 +91,7 @@ fn a_package_is_installed_upgraded_under_running_services_and_removed() {
     assert_eq!(host.sh("pgrep -x sleep"), service, "it does not notice");
     assert_ne!(host.sh("pgrep -f 'woodward daemon'"), daemon, "the new program runs");
     host.sh("rm /etc/woodward/trees/t.toml; systemctl stop woodward");
-    trees(&host, directory.path());
+    check_tree_packages(&host, directory.path());
     // Also cover a tree with its own woodward instance, which systemd restarts after any exit.
     host.sh(&run.replace("start woodward;", "enable --now woodward@t;"));
     host.sh("dpkg -r woodward 2>&1");
@@ -106,7 +106,7 @@ fn a_package_is_installed_upgraded_under_running_services_and_removed() {
 }
 
 #[test]
-fn the_checkers_of_both_kinds_find_no_error() {
+fn lintian_and_rpmlint_find_no_error() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let tree = directory.path().join("site.toml");
     std::fs::write(&tree, "id = \"site\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n")
@@ -114,7 +114,7 @@ fn the_checkers_of_both_kinds_find_no_error() {
     let of_tree = |kind: &str| {
         let mut command = Command::new(program());
         command.args(["units", "package", kind, "--maintainer", "site <site@packages.invalid>", "-o"]);
-        made(command.arg(directory.path()).arg(&tree))
+        build_package(command.arg(directory.path()).arg(&tree))
     };
     for package in [package("deb", "0.1.0", directory.path()), of_tree("--deb")] {
         let out = Command::new("lintian").args(["--allow-root", "--fail-on", "error"]).arg(package).output();
@@ -136,7 +136,7 @@ fn the_checkers_of_both_kinds_find_no_error() {
 /// The package needs nothing that only a developer's machine has, and its removal leaves only the operator's
 /// files.
 #[test]
-fn a_system_with_the_least_there_is_takes_the_package_and_is_rid_of_it() {
+fn the_package_installs_and_uninstalls_on_a_minimal_system() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let rpm = "rpm --root $PWD --dbpath /var/lib/rpm";
     let ways = [
@@ -173,7 +173,7 @@ fn a_system_with_the_least_there_is_takes_the_package_and_is_rid_of_it() {
 const RPM: &str = "rpm --dbpath /var/lib/rpm-of-the-test";
 
 /// Installs, upgrades and removes a packaged tree, as a deb and as an RPM.
-fn trees(host: &Host, packages: &Path) {
+fn check_tree_packages(host: &Host, packages: &Path) {
     let site = tempfile::tempdir().expect("a directory can be made");
     let serve = site.path().join("serve it");
     std::fs::write(&serve, "#!/bin/sh\nexec sleep 3003\n").expect("written");
@@ -185,7 +185,7 @@ fn trees(host: &Host, packages: &Path) {
         std::fs::write(&tree, format!("{text}command = \"sleep 200{version}\"\n")).expect("written");
         let mut command = Command::new(program());
         command.args(["units", "package", kind, "--package-version", &version.to_string(), "-o"]);
-        let file = made(command.arg(packages).arg(&tree));
+        let file = build_package(command.arg(packages).arg(&tree));
         format!("/packages/{}", file.file_name().expect("a name").to_string_lossy())
     };
     let rpm = [format!("{RPM} -i --nodeps"), format!("{RPM} -U --nodeps"), format!("{RPM} -e")];
@@ -236,13 +236,13 @@ fn an_array_of_antennas_is_one_package() {
     for (name, value) in array.vars(Path::new("/var/lib/acs")) {
         package.args(["--var", &format!("{name}={value}")]);
     }
-    made(package.arg(&array.tree));
+    build_package(package.arg(&array.tree));
     self::package("deb", "0.1.0", &packages);
-    let host = Host::seeing("array", &packages, &[&repository("")]);
+    let host = Host::with_mounts("array", &packages, &[&repository("")]);
     host.sh("rm -f /usr/sbin/policy-rc.d; dpkg -i --force-depends /packages/*.deb 2>&1");
     let all = format!(
         "timeout 600 sh -c 'until [ $({}) = {} ]; do sleep 0.2; done'",
-        logged_in(),
+        count_logins_command(),
         array.containers
     );
     host.sh(&all);

@@ -24,7 +24,7 @@ fn options(mode: Mode) -> Options {
 }
 
 /// Boots a systemd with the units of a tree.
-fn made(text: &str, options: &Options) -> Systemd {
+fn boot_with_units(text: &str, options: &Options) -> Systemd {
     Systemd::with(text, |file, units| write(file, units, options))
 }
 
@@ -46,10 +46,13 @@ fn child(id: &str, more: &str) -> String {
 const UP: &str = "systemctl -q is-active t && woodward is-up";
 
 #[test]
-fn a_tree_as_one_unit_lives_like_one_under_woodward() {
-    let bed = made(&format!("id = \"t\"\n{}{}", child("a", ""), child("b", "")), &options(Mode::Supervised));
+fn a_supervised_unit_restarts_applies_and_stops_like_woodward_run() {
+    let bed = boot_with_units(
+        &format!("id = \"t\"\n{}{}", child("a", ""), child("b", "")),
+        &options(Mode::Supervised),
+    );
     bed.sh("systemctl start t");
-    assert!(bed.holds(UP));
+    assert!(bed.succeeds(UP));
     let (main, a, b) = (bed.sh("systemctl show -P MainPID t"), bed.pid("t/a"), bed.pid("t/b"));
     // woodward restarts a crashed service.
     bed.sh(&format!("kill -KILL {a}"));
@@ -66,7 +69,7 @@ fn a_tree_as_one_unit_lives_like_one_under_woodward() {
     assert_eq!(bed.pid("t/b"), b);
     assert_eq!(bed.sh("systemctl show -P Slice t"), "t.slice");
     bed.sh("systemctl stop t");
-    assert!(!bed.holds("pgrep -x 'sleep|woodward'"));
+    assert!(!bed.succeeds("pgrep -x 'sleep|woodward'"));
     assert_eq!(bed.sh("systemctl show -P Result t"), "success");
     let journal = bed.journal_of("t");
     let (b, a) = (journal.rfind("t/b: asked to stop"), journal.rfind("t/a: asked to stop"));
@@ -74,8 +77,11 @@ fn a_tree_as_one_unit_lives_like_one_under_woodward() {
 }
 
 #[test]
-fn a_tree_that_has_ended_stays_ended_and_its_unit_says_how() {
-    let bed = made(&format!("id = \"t\"\nintensity = 0\n{}", child("a", "")), &options(Mode::Supervised));
+fn an_exited_tree_stays_down_and_its_unit_shows_the_status() {
+    let bed = boot_with_units(
+        &format!("id = \"t\"\nintensity = 0\n{}", child("a", "")),
+        &options(Mode::Supervised),
+    );
     let ended = "[ $(systemctl show -P ActiveState t) = STATE ]";
     // The tree gives up.
     bed.sh("systemctl start t");
@@ -84,7 +90,7 @@ fn a_tree_that_has_ended_stays_ended_and_its_unit_says_how() {
     bed.wait(&ended.replace("STATE", "failed"));
     assert_eq!(bed.sh("systemctl show -P ExecMainStatus t"), "1");
     assert_eq!(bed.sh("systemctl show -P NRestarts t"), "0");
-    assert!(!bed.holds("pgrep -x 'sleep|woodward'"));
+    assert!(!bed.succeeds("pgrep -x 'sleep|woodward'"));
     // The tree receives SIGTERM.
     bed.sh("systemctl start t; systemctl kill --kill-who=main --signal=TERM t");
     bed.wait(&ended.replace("STATE", "inactive"));
@@ -121,7 +127,7 @@ fn mostly_native() -> Options {
 
 #[test]
 fn a_supervised_subtree_is_a_worker_of_its_native_parent() {
-    let bed = made(&mixed(), &mostly_native());
+    let bed = boot_with_units(&mixed(), &mostly_native());
     assert_eq!(
         bed.sh("cd /etc/systemd/system; ls t*.service | tr '\\n' ' '"),
         "t-a.service t-s.service t-z.service t.service"
@@ -153,16 +159,16 @@ fn a_supervised_subtree_is_a_worker_of_its_native_parent() {
     bed.wait_for_successor("t/s/b", b);
     crash("t/s/b");
     bed.wait("! systemctl is-active t t-a t-s t-z | grep -qvE 'inactive|failed'");
-    assert!(!bed.holds("pgrep -x 'sleep|woodward'"), "{}", bed.sh("ps ax"));
+    assert!(!bed.succeeds("pgrep -x 'sleep|woodward'"), "{}", bed.sh("ps ax"));
 }
 
 #[test]
-fn a_mixed_tree_stops_in_order_through_both_worlds() {
-    let bed = made(&mixed(), &mostly_native());
+fn a_mixed_tree_stops_in_order_across_native_and_supervised_units() {
+    let bed = boot_with_units(&mixed(), &mostly_native());
     bed.sh("systemctl start t");
     bed.wait(ALL_UP);
     bed.sh("systemctl stop t");
-    assert!(!bed.holds("pgrep -x 'sleep|woodward'"), "{}", bed.sh("ps ax"));
+    assert!(!bed.succeeds("pgrep -x 'sleep|woodward'"), "{}", bed.sh("ps ax"));
     let journal = bed.journal_of("t*");
     let ends = ["Stopped t-z", "t/s/c: asked to stop", "t/s/b: asked to stop", "Stopped t-s", "Stopped t-a"];
     let places = ends.map(|end| journal.find(end).unwrap_or_else(|| panic!("no {end}: {journal}")));
@@ -179,12 +185,12 @@ fn score(bed: &Systemd, unit: &str) -> f64 {
 }
 
 #[test]
-fn what_no_service_needs_is_forbidden_to_all_and_woodward_still_works() {
+fn woodward_works_in_a_unit_hardened_like_all_its_services() {
     let strict = |id: &str| child(id, "harden = \"strict\"\nuser = \"nobody\"\nmemory_max = \"64M\"");
     let text = format!("id = \"t\"\n{}{}", strict("a"), strict("b"));
-    let bed = made(&text, &options(Mode::Supervised));
+    let bed = boot_with_units(&text, &options(Mode::Supervised));
     bed.sh("systemctl start t");
-    assert!(bed.holds(UP), "{}", bed.journal_of("t"));
+    assert!(bed.succeeds(UP), "{}", bed.journal_of("t"));
     let a = bed.pid("t/a");
     assert_eq!(bed.sh(&format!("ps -o user= -p {a}")), "nobody");
     assert_eq!(bed.sh(&format!("grep NoNewPrivs /proc/{a}/status | cut -f2")), "1");
@@ -199,21 +205,21 @@ fn what_no_service_needs_is_forbidden_to_all_and_woodward_still_works() {
     bed.wait("pgrep -fx 'sleep 2000' && woodward is-up");
     let hardened = score(&bed, "t");
     bed.sh("systemctl stop t");
-    assert!(!bed.holds("pgrep -x 'sleep|woodward'"));
-    let free = made(&text.replace("harden = \"strict\"\n", ""), &options(Mode::Supervised));
+    assert!(!bed.succeeds("pgrep -x 'sleep|woodward'"));
+    let free = boot_with_units(&text.replace("harden = \"strict\"\n", ""), &options(Mode::Supervised));
     let open = score(&free, "t");
     assert!(hardened < 7.0 && open > 9.0, "{hardened} of {open}");
 }
 
 #[test]
-fn a_user_has_a_tree_as_one_unit() {
+fn a_supervised_unit_works_under_a_user_manager() {
     let text = format!("id = \"t\"\n{}", child("a", ""));
-    let bed = made(&text, &Options { scope: Scope::User, ..options(Mode::Supervised) });
+    let bed = boot_with_units(&text, &Options { scope: Scope::User, ..options(Mode::Supervised) });
     bed.sh("mkdir -p /etc/systemd/user; mv /etc/systemd/system/t.service /etc/systemd/user/; mkdir -p /run/user/0");
     bed.sh("systemctl start user@0.service");
     let user = "XDG_RUNTIME_DIR=/run/user/0 systemctl --user";
     bed.sh(&format!("{user} start t"));
-    assert!(bed.holds(&format!("{user} -q is-active t && woodward is-up")));
+    assert!(bed.succeeds(&format!("{user} -q is-active t && woodward is-up")));
     let (main, a) = (bed.sh(&format!("{user} show -P MainPID t")), bed.pid("t/a"));
     bed.sh(&format!("kill -KILL {main}"));
     bed.wait(&format!(
@@ -221,13 +227,13 @@ fn a_user_has_a_tree_as_one_unit() {
     ));
     assert_eq!(bed.pid("t/a"), a);
     bed.sh(&format!("{user} stop t"));
-    assert!(!bed.holds("pgrep -x 'sleep|woodward'"));
+    assert!(!bed.succeeds("pgrep -x 'sleep|woodward'"));
 }
 
 #[test]
-fn a_tree_that_is_to_reboot_does_so_when_it_gives_up_and_for_nothing_else() {
+fn exhausted_reboot_reboots_only_when_the_tree_gives_up() {
     let text = format!("id = \"t\"\nintensity = 0\nexhausted = \"reboot\"\n{}", child("a", ""));
-    let bed = made(&text, &options(Mode::Supervised));
+    let bed = boot_with_units(&text, &options(Mode::Supervised));
     bed.sh("systemctl start t");
     let main = bed.sh("systemctl show -P MainPID t");
     bed.sh(&format!("kill -KILL {main}"));
@@ -236,11 +242,11 @@ fn a_tree_that_is_to_reboot_does_so_when_it_gives_up_and_for_nothing_else() {
     bed.sh("systemctl start t || true");
     bed.wait("[ $(systemctl show -P ActiveState t) = failed ]");
     bed.sh("cat /root/t.toml > /etc/woodward/trees/t.toml; systemctl start t");
-    assert!(bed.holds(UP));
+    assert!(bed.succeeds(UP));
     let a = bed.pid("t/a");
-    bed.holds(&format!("kill -KILL {a}"));
+    bed.succeeds(&format!("kill -KILL {a}"));
     let deadline = wait::Deadline::long();
-    while bed.holds("! systemctl is-system-running | grep -q stopping") {
+    while bed.succeeds("! systemctl is-system-running | grep -q stopping") {
         deadline.pause(|| "it does not go down".into());
     }
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::systemd::Systemd;
 
-const WITH: &str = "--mode native --dir /etc/woodward/trees --program /usr/bin/woodward";
+const FLAGS: &str = "--mode native --dir /etc/woodward/trees --program /usr/bin/woodward";
 
 fn child(id: &str, more: &str) -> String {
     format!("[[child]]\nid = {id:?}\ncommand = [\"sleep\", \"1000\"]\nbackoff = false\n{more}\n")
@@ -17,18 +17,18 @@ fn tree(children: &[String]) -> String {
 }
 
 /// One booted systemd on which the tree is changed repeatedly.
-struct Applied {
+struct ApplyFixture {
     bed: Systemd,
 }
 
-impl Applied {
+impl ApplyFixture {
     fn write(&self, text: &str) {
         self.bed.sh(&format!("cat > /etc/woodward/trees/t.toml <<'END'\n{text}\nEND"));
     }
 
     fn apply(&self, flags: &str) -> BTreeMap<String, String> {
         let output =
-            self.bed.sh(&format!("woodward units apply /etc/woodward/trees/t.toml {WITH} {flags} --json"));
+            self.bed.sh(&format!("woodward units apply /etc/woodward/trees/t.toml {FLAGS} {flags} --json"));
         let output: Vec<Value> = serde_json::from_str(&output).expect("an array");
         let text = |value: &Value| value.as_str().expect("text").to_owned();
         output.iter().map(|row| (text(&row["unit"]), text(&row["what"]))).collect()
@@ -36,7 +36,7 @@ impl Applied {
 
     /// Returns the main PID of each running unit of the tree, once all jobs are done. systemctl does not wait
     /// for propagated restarts.
-    fn mains(&self) -> BTreeMap<String, String> {
+    fn main_pids(&self) -> BTreeMap<String, String> {
         self.bed.wait("! systemctl list-jobs --no-legend | grep -q '[.]service'");
         let shown = self.bed.sh("systemctl show -p Id -p MainPID 't*.service'");
         let value = |line: &str| line.split_once('=').map(|(_, value)| value.to_owned());
@@ -52,11 +52,11 @@ impl Applied {
     /// units restart, start and stop.
     fn check(&self, children: &[String], restarts: &str, starts: &str, stops: &str) {
         self.write(&tree(children));
-        let before = self.mains();
+        let before = self.main_pids();
         let dry = self.apply("--dry-run");
-        assert_eq!(self.mains(), before, "a dry run does nothing");
+        assert_eq!(self.main_pids(), before, "a dry run does nothing");
         assert_eq!(self.apply(""), dry);
-        let after = self.mains();
+        let after = self.main_pids();
         let of = |what: &str| {
             let names = dry.iter().filter(|(name, output)| *output == what && name.ends_with(".service"));
             names.map(|(name, _)| name.trim_end_matches(".service")).collect::<Vec<_>>().join(" ")
@@ -79,15 +79,15 @@ impl Applied {
 }
 
 #[test]
-fn exactly_what_was_foretold_gets_a_new_process() {
+fn exactly_the_predicted_units_restart_start_and_stop() {
     let bed = Systemd::with(&tree(&[child("a", ""), child("b", ""), child("c", "")]), |_, _| {});
-    let applied = Applied { bed };
+    let applied = ApplyFixture { bed };
     // For a stopped tree, only the files are written.
     applied.apply("");
-    assert!(applied.mains().is_empty());
+    assert!(applied.main_pids().is_empty());
     applied.apply("--now");
     assert_eq!(
-        applied.mains().keys().map(String::as_str).collect::<Vec<_>>(),
+        applied.main_pids().keys().map(String::as_str).collect::<Vec<_>>(),
         ["t-a.service", "t-b.service", "t-c.service", "t.service"]
     );
     let [a, c] = ["a", "c"].map(|id| child(id, ""));
@@ -105,43 +105,43 @@ fn exactly_what_was_foretold_gets_a_new_process() {
     let n2 = with("n", "environment = { X = \"1\" }");
     applied.check(&[a.clone(), b3, n2, c], "t-c t-n", "t-a", "");
     applied.bed.sh("systemctl stop t");
-    assert!(applied.mains().is_empty());
+    assert!(applied.main_pids().is_empty());
 }
 
 #[test]
-fn a_restart_that_an_apply_did_not_get_to_is_done_by_the_next() {
+fn the_next_apply_finishes_the_restarts_of_an_interrupted_one() {
     let [a, b] = ["a", "b"].map(|id| child(id, ""));
-    let applied = Applied { bed: Systemd::with(&tree(&[a.clone(), b]), |_, _| {}) };
+    let applied = ApplyFixture { bed: Systemd::with(&tree(&[a.clone(), b]), |_, _| {}) };
     applied.apply("--now");
-    let before = applied.mains();
+    let before = applied.main_pids();
     applied.write(&tree(&[a, child("b", "environment = { X = \"1\" }")]));
     let refuses = "#!/bin/sh\n[ $1 != daemon-reload ] || exit 1\nexec /usr/bin/systemctl \"$@\"";
     applied.bed.sh(&format!(
         "mkdir /tmp/bin; printf '%s' '{refuses}' > /tmp/bin/systemctl; chmod +x /tmp/bin/systemctl
-         ! PATH=/tmp/bin:$PATH woodward units apply /etc/woodward/trees/t.toml {WITH}"
+         ! PATH=/tmp/bin:$PATH woodward units apply /etc/woodward/trees/t.toml {FLAGS}"
     ));
-    assert_eq!(applied.mains(), before);
+    assert_eq!(applied.main_pids(), before);
     assert_eq!(applied.apply(""), BTreeMap::from([("t-b.service".to_owned(), "restarts".to_owned())]));
-    let after = applied.mains();
+    let after = applied.main_pids();
     assert_eq!(after["t-a.service"], before["t-a.service"]);
     assert_ne!(after["t-b.service"], before["t-b.service"]);
     assert!(applied.apply("").is_empty());
 }
 
 #[test]
-fn what_is_asked_for_is_done_though_nobody_reads_what_it_says() {
-    let applied = Applied { bed: Systemd::with(&tree(&[child("a", "")]), |_, _| {}) };
+fn install_and_apply_finish_even_if_standard_output_is_closed() {
+    let applied = ApplyFixture { bed: Systemd::with(&tree(&[child("a", "")]), |_, _| {}) };
     // The pipe's reader is already closed when the command starts.
     let unread = |verb: &str, flags: &str| {
-        let command = format!("woodward units {verb} /etc/woodward/trees/t.toml {WITH} {flags}");
+        let command = format!("woodward units {verb} /etc/woodward/trees/t.toml {FLAGS} {flags}");
         applied.bed.sh(&format!(
             "rm -f /tmp/gone; mkfifo /tmp/gone; exec 3<>/tmp/gone 4>/tmp/gone 3<&-; {command} >&4"
         ));
     };
     unread("install", "--now --json");
-    let before = applied.mains();
+    let before = applied.main_pids();
     assert!(before.contains_key("t-a.service"), "{before:?}");
     applied.write(&tree(&[child("a", "environment = { X = \"1\" }")]));
     unread("apply", "");
-    assert_ne!(applied.mains()["t-a.service"], before["t-a.service"]);
+    assert_ne!(applied.main_pids()["t-a.service"], before["t-a.service"]);
 }

@@ -31,7 +31,7 @@ fn lines(unit: &Path, key: &str) -> Vec<Value> {
 }
 
 #[test]
-fn every_line_of_every_unit_is_of_the_tree() {
+fn every_generated_line_is_attributed_to_the_tree() {
     let check = |flags: &[&str]| {
         let dir = generated(&repository("supervisors/acs.toml"), flags);
         let files = fs::read_dir(dir.path()).expect("it is there").map(|entry| entry.expect("a file").path());
@@ -56,7 +56,7 @@ fn every_line_of_every_unit_is_of_the_tree() {
 }
 
 #[test]
-fn a_line_leads_to_its_place_in_the_tree_or_to_whoever_wrote_it() {
+fn a_line_is_traced_to_its_tree_key_or_a_manual_change() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let tree = dir.path().join("t.toml");
     let text = "id = \"t\"\nstrategy = \"one_for_all\"\nshutdown = \"1m\"\n[defaults]\nshutdown = \"3s\"\n\

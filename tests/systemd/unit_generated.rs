@@ -10,7 +10,7 @@ use std::sync::Once;
 use crate::support::bed::{program, repository};
 
 /// The flags that make the units independent of the machine that generates them.
-const FIXED: [&str; 10] = [
+const FIXED_FLAGS: [&str; 10] = [
     "--mode",
     "native",
     "--systemd",
@@ -52,7 +52,7 @@ fn write(tree: &Path, units: &Path) {
 
 fn generate(tree: &Path, units: &Path, how: &str) -> Output {
     let mut command = Command::new(program());
-    command.args(["units", "generate"]).arg(tree).arg("-o").arg(units).args(FIXED).arg(how);
+    command.args(["units", "generate"]).arg(tree).arg("-o").arg(units).args(FIXED_FLAGS).arg(how);
     command.output().expect("it starts")
 }
 
@@ -133,7 +133,7 @@ fn table(scores: &BTreeMap<String, String>) -> [(&'static str, String); 2] {
 }
 
 #[test]
-fn generated_units_are_those_of_the_trees() {
+fn the_committed_units_are_up_to_date() {
     let mut wrong = Vec::new();
     for (tree, units) in trees() {
         let out = generate(&tree, &units, "--check");
@@ -158,7 +158,7 @@ fn every_generated_unit_passes_the_verifier() {
 
 /// Shows that the verifier really checks something.
 #[test]
-fn the_verifier_sees_a_wrong_key_a_wrong_value_and_a_program_that_is_not_there() {
+fn the_verifier_rejects_bad_keys_bad_values_and_missing_programs() {
     let (_, units) =
         trees().into_iter().find(|(tree, _)| tree.ends_with("minimal.toml")).expect("it is there");
     let there = programs(&units);

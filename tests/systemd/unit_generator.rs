@@ -13,7 +13,7 @@ fn tree(id: &str, seconds: u32) -> String {
 }
 
 #[test]
-fn a_reload_picks_up_trees_that_came_changed_and_went() {
+fn daemon_reload_picks_up_added_changed_and_removed_trees() {
     let bed = Systemd::up(&tree("t", 1001), |_, text| text);
     bed.sh(
         "ln -s /usr/bin/woodward /etc/systemd/system-generators/woodward-generator; systemctl daemon-reload",
@@ -33,11 +33,11 @@ fn a_reload_picks_up_trees_that_came_changed_and_went() {
     bed.wait("pgrep -fx '/bin/sleep 1002'");
     // A removed tree loses its units. Stopping it first is up to the operator.
     bed.sh("systemctl stop t.service; rm /etc/woodward/trees/*.toml; systemctl daemon-reload");
-    assert!(!bed.holds("systemctl cat t.service") && !bed.holds("pgrep -x sleep"));
+    assert!(!bed.succeeds("systemctl cat t.service") && !bed.succeeds("pgrep -x sleep"));
     // No units are generated if `woodward.service` runs the trees.
     bed.sh("echo 'id = \"w\"' > /etc/woodward/trees/w.toml; systemctl enable woodward.service");
     bed.sh("systemctl daemon-reload");
-    assert!(!bed.holds("systemctl cat w.service"));
+    assert!(!bed.succeeds("systemctl cat w.service"));
 }
 
 /// Runs the generator as systemd does, through a link with the generator's name.
@@ -52,7 +52,7 @@ fn generator(trees: &Path, out: &Path) -> Output {
 }
 
 #[test]
-fn called_twice_it_writes_the_same_and_what_is_broken_is_named() {
+fn the_generator_is_repeatable_and_reports_broken_trees() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let (trees, out) = (dir.path().join("trees"), dir.path().join("normal"));
     fs::create_dir(&trees).and_then(|()| fs::create_dir(&out)).expect("made");

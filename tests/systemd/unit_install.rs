@@ -29,15 +29,15 @@ fn up() -> Systemd {
 const INSTALL: &str = "woodward units install /etc/woodward/trees/t.toml --mode native";
 
 #[test]
-fn installed_a_tree_runs_and_removed_it_leaves_no_file_no_link_and_no_process() {
+fn an_installed_tree_runs_and_its_removal_leaves_nothing() {
     let bed = up();
     let everything = "find /etc/systemd /run/systemd/system /run/woodward-units/* | sort";
     let before = bed.sh(&format!("{everything}; true"));
     let output = bed.sh(&format!("{INSTALL} --now"));
     assert!(output.ends_with("t.service: enabled; running"), "{output}");
     bed.wait("pgrep -fx '/bin/sleep 1003'");
-    assert!(bed.holds("test -L /etc/systemd/system/multi-user.target.wants/t.service"));
-    assert!(bed.holds("systemctl cat t-first.service | grep -q Generated"));
+    assert!(bed.succeeds("test -L /etc/systemd/system/multi-user.target.wants/t.service"));
+    assert!(bed.succeeds("systemctl cat t-first.service | grep -q Generated"));
     // A second install changes no file and restarts nothing.
     let pid = bed.sh("pgrep -fx '/bin/sleep 1001'");
     bed.sh(&format!("{INSTALL} 2>&1 | grep ' 0 new, 0 changed, 0 removed'"));
@@ -48,13 +48,13 @@ fn installed_a_tree_runs_and_removed_it_leaves_no_file_no_link_and_no_process() 
     let output = bed.sh("woodward units remove /etc/woodward/trees/t.toml");
     assert!(output.contains("t-third.service.d was kept"), "{output}");
     bed.sh("rm -r /etc/systemd/system/t-third.service.d");
-    assert!(!bed.holds("pgrep -x sleep"), "{}", bed.sh("ps ax"));
+    assert!(!bed.succeeds("pgrep -x sleep"), "{}", bed.sh("ps ax"));
     bed.wait("! systemctl list-units --all --plain --no-legend 't.*' 't-*' | grep .");
     assert_eq!(bed.sh(&format!("{everything}; true")), before);
 }
 
 #[test]
-fn a_child_that_the_tree_no_longer_has_is_stopped_alone_and_its_unit_goes() {
+fn removing_a_child_stops_and_deletes_only_its_unit() {
     let bed = up();
     bed.sh(&format!("{INSTALL} --now"));
     bed.wait("pgrep -fx '/bin/sleep 1003'");
@@ -62,17 +62,17 @@ fn a_child_that_the_tree_no_longer_has_is_stopped_alone_and_its_unit_goes() {
     bed.sh("sed -i 's/\"second\"/\"other\"/' /etc/woodward/trees/t.toml");
     let output = bed.sh(&format!("{INSTALL} 2>&1"));
     assert!(!output.contains(" 0 removed"), "{output}");
-    assert!(!bed.holds("pgrep -fx '/bin/sleep 1002'") && !bed.holds("systemctl cat t-second.service"));
+    assert!(!bed.succeeds("pgrep -fx '/bin/sleep 1002'") && !bed.succeeds("systemctl cat t-second.service"));
     assert_eq!(bed.sh("pgrep -fx '/bin/sleep 1003'"), third, "rest_for_one says nothing of a removal");
 }
 
 #[test]
-fn presets_of_the_host_decide_whether_a_tree_starts_with_it() {
+fn host_presets_decide_whether_a_tree_starts_at_boot() {
     let bed = up();
     bed.sh("mkdir -p /etc/systemd/system-preset; echo 'disable t.service' > /etc/systemd/system-preset/10-t.preset");
     let output = bed.sh(INSTALL);
     assert!(output.contains("t.service: not enabled"), "{output}");
-    assert!(!bed.holds("test -e /etc/systemd/system/multi-user.target.wants/t.service"));
+    assert!(!bed.succeeds("test -e /etc/systemd/system/multi-user.target.wants/t.service"));
     // A unit that was enabled manually stays enabled.
     bed.sh("systemctl enable t.service");
     assert!(bed.sh(INSTALL).contains("t.service: enabled"));
@@ -81,20 +81,21 @@ fn presets_of_the_host_decide_whether_a_tree_starts_with_it() {
     let output = bed.sh("! woodward units remove t 2>&1");
     assert!(output.contains("t-first.service: it was edited manually"), "{output}");
     assert!(
-        bed.holds("systemctl -q is-active t.service") && bed.holds("test -e /etc/systemd/system/t.service")
+        bed.succeeds("systemctl -q is-active t.service")
+            && bed.succeeds("test -e /etc/systemd/system/t.service")
     );
     bed.sh("woodward units remove t --force");
-    assert!(!bed.holds("test -e /etc/systemd/system/t-first.service"));
+    assert!(!bed.succeeds("test -e /etc/systemd/system/t-first.service"));
 }
 
 #[test]
-fn another_root_and_a_user_are_installed_for_without_touching_what_runs() {
+fn installing_into_another_root_or_user_scope_leaves_the_system_alone() {
     let bed = up();
     bed.sh("mkdir -p /tmp/root/etc/systemd/system /tmp/root/usr/lib/systemd/system");
     let output = bed.sh(&format!("{INSTALL} --root /tmp/root"));
     assert!(output.contains("t.service: enabled"), "{output}");
-    assert!(bed.holds("test -L /tmp/root/etc/systemd/system/multi-user.target.wants/t.service"));
-    assert!(!bed.holds("systemctl cat t.service"));
+    assert!(bed.succeeds("test -L /tmp/root/etc/systemd/system/multi-user.target.wants/t.service"));
+    assert!(!bed.succeeds("systemctl cat t.service"));
     bed.sh("woodward units remove t --root /tmp/root");
     assert_eq!(bed.sh("find /tmp/root -type f -o -type l"), "");
 
@@ -102,13 +103,13 @@ fn another_root_and_a_user_are_installed_for_without_touching_what_runs() {
     let user = "export XDG_RUNTIME_DIR=/run/user/0 HOME=/root;";
     let output = bed.sh(&format!("{user} {INSTALL} --user-scope --now"));
     assert!(output.contains("t.service: enabled; running"), "{output}");
-    assert!(bed.holds("test -e /root/.config/systemd/user/t-first.service"));
+    assert!(bed.succeeds("test -e /root/.config/systemd/user/t-first.service"));
     bed.sh(&format!("{user} woodward units remove t --user-scope"));
-    assert!(!bed.holds("pgrep -x sleep"), "{}", bed.sh("ps ax"));
+    assert!(!bed.succeeds("pgrep -x sleep"), "{}", bed.sh("ps ax"));
 }
 
 #[test]
-fn a_template_is_put_in_place_and_its_instances_go_with_it() {
+fn removing_a_template_also_removes_its_instances() {
     let bed = up();
     bed.sh("sed -i 's/^strategy.*/[vars]\\nn = 1/; s/100\\([12]\\)\"/100${n}\"/' /etc/woodward/trees/t.toml");
     let install = format!("{INSTALL} --template n=1..3");
@@ -119,12 +120,12 @@ fn a_template_is_put_in_place_and_its_instances_go_with_it() {
     bed.sh("systemctl enable --now t@2.service t@3.service");
     bed.wait("pgrep -fx '/bin/sleep 1002' && pgrep -fx '/bin/sleep 1003'");
     bed.sh("woodward units remove t");
-    assert!(!bed.holds("pgrep -x sleep"), "{}", bed.sh("ps ax"));
+    assert!(!bed.succeeds("pgrep -x sleep"), "{}", bed.sh("ps ax"));
     assert_eq!(bed.sh("find /etc/systemd/system -name 't[-@.]*'"), "");
 }
 
 #[test]
-fn a_tree_under_other_names_leaves_no_link_to_the_old_ones() {
+fn changing_the_prefix_leaves_no_links_to_the_old_units() {
     let bed = up();
     bed.sh(INSTALL);
     let links = "ls /etc/systemd/system/multi-user.target.wants";
@@ -135,7 +136,7 @@ fn a_tree_under_other_names_leaves_no_link_to_the_old_ones() {
 }
 
 #[test]
-fn where_nothing_can_be_removed_nothing_is_stopped() {
+fn remove_stops_nothing_if_the_directory_is_read_only() {
     let bed = up();
     bed.sh(&format!("{INSTALL} --now"));
     bed.wait("pgrep -fx '/bin/sleep 1003'");
@@ -147,7 +148,7 @@ fn where_nothing_can_be_removed_nothing_is_stopped() {
 }
 
 #[test]
-fn units_that_no_manifest_lists_are_found_again_by_what_the_verb_advises() {
+fn following_the_hint_recovers_from_a_lost_manifest() {
     let bed = up();
     bed.sh(INSTALL);
     let manifest = "/etc/systemd/system/.woodward-units.json";
@@ -165,7 +166,7 @@ fn units_that_no_manifest_lists_are_found_again_by_what_the_verb_advises() {
 }
 
 #[test]
-fn where_no_restart_can_be_noted_each_waits_as_long_as_systemd_counts_and_no_tree_gives_up() {
+fn a_full_runtime_directory_keeps_the_backoff_and_the_tree_running() {
     let backoff = "backoff = { immediate = 0, first = \"1h\", max = \"1h\" }\ninitial_start = \"fail\"";
     let tree = TREE.replace("strategy = \"rest_for_one\"", &format!("defaults.{backoff}"));
     let bed = Systemd::up(&tree, |_, text| text);
@@ -174,7 +175,7 @@ fn where_no_restart_can_be_noted_each_waits_as_long_as_systemd_counts_and_no_tre
     bed.sh(&format!("{INSTALL} --now && systemctl start t.target"));
     bed.sh("systemctl kill --signal=KILL t-first.service");
     bed.wait("systemctl show -P StatusText t-first.service | grep -q '^restart 1 in '");
-    assert!(bed.holds("systemctl -q is-active t.service t-second.service"));
+    assert!(bed.succeeds("systemctl -q is-active t.service t-second.service"));
 }
 
 #[test]

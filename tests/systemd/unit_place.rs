@@ -83,7 +83,7 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn what_is_the_same_is_not_touched() {
+fn unchanged_files_are_not_rewritten() {
     let fixture = Fixture::new(TREE);
     fixture.generate();
     let before = fs::metadata(fixture.unit("t-web.service")).expect("it is there");
@@ -94,7 +94,7 @@ fn what_is_the_same_is_not_touched() {
 }
 
 #[test]
-fn a_child_that_the_tree_no_longer_has_leaves_no_file_and_its_drop_ins_stay() {
+fn a_removed_child_loses_its_unit_but_keeps_its_drop_ins() {
     let fixture = Fixture::new(TREE);
     fixture.generate();
     let mine = fixture.unit("t-mail.service.d");
@@ -108,7 +108,7 @@ fn a_child_that_the_tree_no_longer_has_leaves_no_file_and_its_drop_ins_stay() {
 }
 
 #[test]
-fn what_a_person_wrote_or_changed_is_neither_overwritten_nor_removed() {
+fn manually_written_or_edited_files_are_not_overwritten_or_removed() {
     let fixture = Fixture::new(TREE);
     fs::create_dir(fixture.units()).expect("made");
     fs::write(fixture.unit("t-web.service"), "[Service]\nExecStart=/bin/true\n").expect("written");
@@ -142,7 +142,7 @@ fn what_a_person_wrote_or_changed_is_neither_overwritten_nor_removed() {
 }
 
 #[test]
-fn two_trees_share_a_directory_and_take_nothing_from_each_other() {
+fn two_trees_share_a_directory_without_overwriting_each_other() {
     let fixture = Fixture::new(TREE);
     fixture.generate();
     let first = names(&fixture.units());
@@ -159,7 +159,7 @@ fn two_trees_share_a_directory_and_take_nothing_from_each_other() {
 }
 
 #[test]
-fn check_and_diff_say_what_differs_and_end_with_1() {
+fn check_and_diff_report_differences_and_exit_1() {
     let fixture = Fixture::new(TREE);
     fixture.check("check", &["-o", "units"], 1, &["units/t-web.service: missing"]);
     fixture.generate();
@@ -194,7 +194,7 @@ fn a_dry_run_prints_every_file_and_writes_none() {
 }
 
 #[test]
-fn units_hold_nothing_of_the_machine_that_made_them() {
+fn units_do_not_depend_on_the_generating_machine() {
     let tree = r#"
 id = "t"
 [[child]]
@@ -213,7 +213,7 @@ command = ["${dir}/bin/${host}", "${env.NOT_FOR_UNITS:-default}", "${env.FOR_UNI
 }
 
 #[test]
-fn what_lies_beside_a_tree_is_read_here_and_named_where_it_will_lie() {
+fn included_files_are_read_locally_but_named_by_their_target_path() {
     let fixture = Fixture::new("id = \"t\"\n[[child]]\nid = \"sub\"\ninclude = \"${dir}/sub/s.toml\"\n");
     let sub = fixture.dir.path().join("sub");
     fs::create_dir(&sub).expect("made");
@@ -229,7 +229,7 @@ fn what_lies_beside_a_tree_is_read_here_and_named_where_it_will_lie() {
 }
 
 #[test]
-fn a_unit_with_a_secret_in_it_is_for_root_alone() {
+fn a_unit_that_contains_a_secret_is_readable_only_by_its_owner() {
     let tree = TREE.replace("\"2000\"]", "\"2000\"]\nenvironment_file = \"secrets\"");
     let fixture = Fixture::new(&tree);
     // systemd would parse this file differently, so its values are copied into the unit.
@@ -244,7 +244,7 @@ fn a_unit_with_a_secret_in_it_is_for_root_alone() {
 }
 
 #[test]
-fn a_broken_tree_writes_nothing_and_ends_with_78() {
+fn a_broken_tree_writes_nothing_and_exits_78() {
     let fixture = Fixture::new("id = \"t\"\n[[child]]\nid = \"web\"\ncomand = \"x\"\n");
     fixture.check(
         "generate",

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 
-use super::{Console, TREE, accounts};
+use super::{Console, TREE, create_accounts};
 use crate::support::bed::{Bed, repository};
 use crate::support::etcd::Etcd;
 
@@ -16,36 +16,36 @@ fn browser(what: &str, console: &Console, args: &[&str]) -> Command {
     command
 }
 
-fn does(what: &str, console: &Console, args: &[&str]) {
+fn run_scenario(what: &str, console: &Console, args: &[&str]) {
     let out = browser(what, console, args).output().expect("node can be started");
     assert!(out.status.success(), "{what}: {}", String::from_utf8_lossy(&out.stderr));
 }
 
 #[test]
-fn a_click_restarts_a_child_and_the_page_sees_it_happen() {
+fn a_click_restarts_a_child_and_the_page_updates() {
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
-    does("restart", &console, &["t/b"]);
+    run_scenario("restart", &console, &["t/b"]);
     assert_eq!(bed.row("t/b")["restarts"], 1);
     drop(console);
     bed.stop();
 }
 
 /// Starts a proxy that serves the console under `/trees/`, and returns the proxy's address.
-fn under_a_path(console: String) -> String {
+fn start_prefix_proxy(console: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let own = listener.local_addr().expect("it has an address").to_string();
     std::thread::spawn(move || {
         for browser in listener.incoming().flatten() {
             let console = console.clone();
-            std::thread::spawn(move || pass_on(browser, &console));
+            std::thread::spawn(move || forward_request(browser, &console));
         }
     });
     own
 }
 
 /// Forwards one request. Requests outside the prefix get no response.
-fn pass_on(mut browser: TcpStream, console: &str) -> io::Result<()> {
+fn forward_request(mut browser: TcpStream, console: &str) -> io::Result<()> {
     let mut request = BufReader::new(browser.try_clone()?);
     let mut line = String::new();
     request.read_line(&mut line)?;
@@ -69,18 +69,18 @@ fn pass_on(mut browser: TcpStream, console: &str) -> io::Result<()> {
 }
 
 #[test]
-fn behind_a_proxy_it_may_be_under_a_path() {
+fn the_page_works_under_a_proxy_path_prefix() {
     let bed = Bed::up(TREE);
     let mut console = Console::start(&bed, &[]);
     let own = console.address().to_owned();
-    console.link = console.link.replace(&own, &(under_a_path(own.clone()) + "/trees"));
-    does("restart", &console, &["t/b"]);
+    console.link = console.link.replace(&own, &(start_prefix_proxy(own.clone()) + "/trees"));
+    run_scenario("restart", &console, &["t/b"]);
     drop(console);
     bed.stop();
 }
 
 #[test]
-fn a_click_counts_though_the_page_changes_while_the_button_is_pressed() {
+fn a_click_is_not_lost_when_the_page_updates_during_it() {
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
     let mut browser = browser("press", &console, &["t/a", "t/b"])
@@ -89,48 +89,48 @@ fn a_click_counts_though_the_page_changes_while_the_button_is_pressed() {
         .expect("node can be started");
     let mut lines = BufReader::new(browser.stdout.take().expect("it is piped")).lines();
     assert_eq!(lines.next().and_then(Result::ok).as_deref(), Some("here"));
-    bed.ask(&["restart", "t/b"]);
+    bed.client_ok(&["restart", "t/b"]);
     assert!(browser.wait().expect("node ends").success());
     drop(console);
     bed.stop();
 }
 
 #[test]
-fn a_viewer_is_offered_nothing_to_change() {
+fn a_viewer_is_offered_no_commands() {
     let bed = Bed::up(TREE);
-    let console = Console::start(&bed, &["--set", &accounts(&bed)]);
-    does("look", &console, &["t/b", "vic", "vic"]);
+    let console = Console::start(&bed, &["--set", &create_accounts(&bed)]);
+    run_scenario("look", &console, &["t/b", "vic", "vic"]);
     drop(console);
     bed.stop();
 }
 
 #[test]
-fn who_comes_through_a_proxy_needs_not_load_the_page_again_for_a_new_console() {
+fn a_proxy_user_gets_a_new_session_without_reloading() {
     let bed = Bed::up(TREE);
     let secret = "0123456789abcdef";
     let file = format!("web_proxy_secret={}", bed.write("secret", secret).display());
-    let args = ["--set", &accounts(&bed), "--set", "web_proxy_header=X-Remote-User", "--set", &file];
+    let args = ["--set", &create_accounts(&bed), "--set", "web_proxy_header=X-Remote-User", "--set", &file];
     let console = Console::start(&bed, &args);
-    does("renewed", &console, &["t/b", "carl", secret]);
+    run_scenario("renewed", &console, &["t/b", "carl", secret]);
     assert_eq!(bed.row("t/b")["restarts"], 1);
     drop(console);
     bed.stop();
 }
 
 #[test]
-fn text_of_a_service_is_text() {
+fn markup_from_a_service_is_shown_as_text() {
     let harm = "<script>window.harm = 1</script><img src=x onerror='window.harm = 1'>";
     let bed = Bed::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"a\"\ndescription = \"{harm}\"\ncommand = [\"sh\", \"-c\", 'echo \"$0\"; exec sleep 1000', \"{harm}\"]\n"
     ));
     let console = Console::start(&bed, &[]);
-    does("text", &console, &["t/a", harm]);
+    run_scenario("text", &console, &["t/a", harm]);
     drop(console);
     bed.stop();
 }
 
 #[test]
-fn a_line_that_comes_again_is_shown_though_the_output_goes_elsewhere() {
+fn a_repeated_line_is_shown_after_line_numbers_restart() {
     let tree = |keys: &str| {
         let command = r#"command = ["sh", "-c", "echo listening; exec sleep 1000"]"#;
         format!("id = \"t\"\n[[child]]\nid = \"a\"\n{command}\n{keys}")
@@ -145,7 +145,7 @@ fn a_line_that_comes_again_is_shown_though_the_output_goes_elsewhere() {
     assert_eq!(lines.next().and_then(Result::ok).as_deref(), Some("here"));
     // Lines are numbered from 1 again.
     bed.write("tree.toml", &tree(&format!("output = {{ file = {:?} }}\n", bed.path().join("a.log"))));
-    bed.ask(&["apply"]);
+    bed.client_ok(&["apply"]);
     assert!(browser.wait().expect("node ends").success());
     drop(console);
     bed.stop();
@@ -162,14 +162,14 @@ fn a_changed_tree_file_is_shown_and_applied() {
             "id = \"b\"\ncommand = [\"sleep\", \"1001\"]",
         ),
     );
-    does("apply", &console, &["t/b"]);
+    run_scenario("apply", &console, &["t/b"]);
     assert_eq!((bed.generation("t/a"), bed.row("t/b")["restarts"].as_u64()), (2, Some(1)));
     drop(console);
     bed.stop();
 }
 
 #[test]
-fn a_daemon_that_is_away_is_said_to_be_and_the_page_goes_on_with_the_next() {
+fn the_page_reports_a_missing_daemon_and_reconnects() {
     let mut bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
     let mut browser =
@@ -187,7 +187,7 @@ fn a_daemon_that_is_away_is_said_to_be_and_the_page_goes_on_with_the_next() {
 }
 
 #[test]
-fn a_daemon_that_hangs_is_named_while_the_trees_of_others_are_shown() {
+fn a_hung_daemon_is_named_while_other_trees_are_shown() {
     let mut bed = Bed::up(TREE);
     let sockets = bed.path().join("sockets");
     std::fs::create_dir(&sockets).expect("a directory");
@@ -195,25 +195,25 @@ fn a_daemon_that_hangs_is_named_while_the_trees_of_others_are_shown() {
     let silent = std::os::unix::net::UnixListener::bind(sockets.join("silent.sock")).expect("a socket");
     bed.settings(&format!("runtime_directory = \"{}\"\n", sockets.display()));
     let console = Console::start_with(&bed, &[], |command| command.env_remove("WOODWARD_SOCKET"));
-    does("silent", &console, &["t/b", "silent.sock"]);
+    run_scenario("silent", &console, &["t/b", "silent.sock"]);
     drop((console, silent));
     bed.stop();
 }
 
 #[test]
-fn a_thousand_services_are_folded_and_each_is_found_by_its_name() {
+fn a_thousand_services_are_collapsed_and_searchable() {
     // The services are not started, because only the page is tested here.
     let bed = Bed::up(
         "id = \"t\"\nstrategy = \"one_for_one\"\n[[child]]\nid = \"w${n}\"\neach.n = 1000\nautostart = false\ncommand = [\"sleep\", \"1000\"]\n",
     );
     let console = Console::start(&bed, &[]);
-    does("many", &console, &["t/w777"]);
+    run_scenario("many", &console, &["t/w777"]);
     drop(console);
     bed.stop();
 }
 
 /// Returns a node's cluster status, or null while it has none.
-fn sheet(bed: &Bed) -> serde_json::Value {
+fn cluster_status(bed: &Bed) -> serde_json::Value {
     serde_json::from_slice(&bed.client(&["cluster", "status", "--json"]).stdout).unwrap_or_default()
 }
 
@@ -223,22 +223,22 @@ fn a_group_is_moved_by_a_click() {
     let tree = "id = \"g\"\n[failover]\nnodes = [\"one\", \"two\"]\n\
                 timing = { beat = \"500ms\", hold = \"15s\", wait = \"18s\" }\n\
                 [[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n";
-    let etcd = Etcd::of(1);
+    let etcd = Etcd::with_members(1);
     let nodes = ["one", "two"].map(|node| {
         let mut bed = Bed::new();
         bed.settings(&format!("node = \"{node}\"\netcd = [\"{}\"]\n", etcd.url(0)));
         let file = bed.write("tree.toml", tree);
         bed.run(&[file]);
-        bed.wait("the node to join", |bed| sheet(bed)["term"].is_object());
+        bed.wait("the node to join", |bed| cluster_status(bed)["term"].is_object());
         bed
     });
-    nodes[0].wait("the group to be up", |bed| sheet(bed)["groups"][0]["phase"] == "active");
+    nodes[0].wait("the group to be up", |bed| cluster_status(bed)["groups"][0]["phase"] == "active");
     nodes[0].wait("the other node to be seen", |bed| {
-        let sheet = sheet(bed);
+        let sheet = cluster_status(bed);
         let other = &sheet["groups"][0]["candidates"][1];
         other["node"] == "two" && other["why_not"] == serde_json::json!([])
     });
     let console = Console::start(&nodes[0], &[]);
-    does("move", &console, &["g", "one", "two"]);
-    assert_eq!(sheet(&nodes[0])["groups"][0]["node"], "two");
+    run_scenario("move", &console, &["g", "one", "two"]);
+    assert_eq!(cluster_status(&nodes[0])["groups"][0]["node"], "two");
 }

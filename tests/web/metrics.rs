@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::sites::acs::Acs;
 use crate::support::bed::{Bed, free_port, kill, repository};
-use crate::web::{Console, accounts, fetch};
+use crate::web::{Console, create_accounts, fetch};
 
 const TREE: &str = r#"
 id       = "t"
@@ -28,16 +28,16 @@ fn value(text: &str, sample: &str) -> Option<f64> {
 }
 
 #[test]
-fn a_restart_is_counted_by_its_reason_and_so_are_those_that_go_along() {
+fn restarts_are_counted_by_reason_including_siblings() {
     let bed = Bed::up(TREE);
     let up = |path: &str| format!("woodward_child_up{{tree=\"t\",path=\"{path}\"}}");
-    assert_eq!(value(&bed.ask(&["metrics"]), &up("t/first")), Some(1.0));
+    assert_eq!(value(&bed.client_ok(&["metrics"]), &up("t/first")), Some(1.0));
     let before = bed.generation("t/second");
     kill(bed.pid("t/first"), libc::SIGKILL);
     bed.wait("the second to be restarted", |bed| bed.generation("t/second") > before);
     bed.wait_until_up();
-    bed.ask(&["restart", "second"]);
-    let text = bed.ask(&["metrics"]);
+    bed.client_ok(&["restart", "second"]);
+    let text = bed.client_ok(&["metrics"]);
     let restarts = |path: &str, reason: &str| {
         value(&text, &format!("woodward_restarts_total{{tree=\"t\",path=\"{path}\",reason=\"{reason}\"}}"))
     };
@@ -48,14 +48,14 @@ fn a_restart_is_counted_by_its_reason_and_so_are_those_that_go_along() {
     // A process that has just been executed uses hardly any memory.
     bed.wait("its memory", |bed| {
         let memory =
-            value(&bed.ask(&["metrics"]), "woodward_child_memory_bytes{tree=\"t\",path=\"t/first\"}");
+            value(&bed.client_ok(&["metrics"]), "woodward_child_memory_bytes{tree=\"t\",path=\"t/first\"}");
         memory.is_some_and(|bytes| bytes > 4096.0)
     });
     bed.stop();
 }
 
 #[test]
-fn without_a_daemon_there_are_no_metrics_but_a_reason() {
+fn without_a_daemon_the_metrics_command_fails_with_a_reason() {
     let out = Bed::new().client(&["metrics"]);
     assert_eq!((out.status.code(), out.stdout.len()), (Some(69), 0));
     assert!(String::from_utf8_lossy(&out.stderr).contains("cannot reach a daemon"));
@@ -71,7 +71,7 @@ fn promtool(args: &[&str]) -> Output {
 }
 
 #[test]
-fn the_rules_of_the_example_raise_the_alarms_they_are_meant_for() {
+fn the_example_alerting_rules_pass_their_tests() {
     for args in [["test", "rules", "woodward.test.yml"], ["check", "rules", "woodward.rules.yml"]] {
         let out = promtool(&args);
         assert!(out.status.success(), "{args:?}: {}", String::from_utf8_lossy(&out.stdout));
@@ -129,10 +129,10 @@ impl Drop for Prometheus {
 }
 
 #[test]
-fn prometheus_watches_an_acs_through_three_kills_and_raises_the_alarm_of_the_third() {
+fn prometheus_counts_restarts_and_alerts_on_a_parked_service() {
     let acs = Acs::up();
     let bed = &acs.bed;
-    let console = Console::start(bed, &["--set", &accounts(bed)]);
+    let console = Console::start(bed, &["--set", &create_accounts(bed)]);
     let prometheus = Prometheus::start(bed, &console);
     let up = || prometheus.value("sum(woodward_child_up{tree=\"acs\"})");
     bed.wait("the first scrape", |_| up() == Some(14.0));
@@ -171,7 +171,7 @@ fn prometheus_watches_an_acs_through_three_kills_and_raises_the_alarm_of_the_thi
 }
 
 #[test]
-fn a_daemon_that_goes_away_when_it_was_just_found_takes_no_figures_of_others_with_it() {
+fn a_daemon_exiting_during_a_scrape_does_not_affect_the_others() {
     let mut bed = Bed::up(TREE);
     let sockets = bed.path().join("sockets");
     std::fs::create_dir(&sockets).expect("a directory");
@@ -195,7 +195,7 @@ fn a_daemon_that_goes_away_when_it_was_just_found_takes_no_figures_of_others_wit
 }
 
 #[test]
-fn a_daemon_that_does_not_answer_is_named_by_what_is_about_all() {
+fn commands_about_all_trees_name_an_unresponsive_daemon() {
     let mut bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     let sockets = bed.path().join("sockets");
     std::fs::create_dir(&sockets).expect("a directory");
@@ -231,9 +231,9 @@ fn the_console_reports_a_tree_that_gave_up_after_its_daemon_has_exited() {
     let mut bed = Bed::up(&TREE.replace("strategy", "intensity = 0\nstrategy"));
     let state = bed.path().join("state").display().to_string();
     kill(bed.pid("t/first"), libc::SIGKILL);
-    bed.wait_for_the_end();
+    bed.wait_for_exit();
     let console = Console::start(&bed, &["--state", &state]);
-    let text = console.ask("GET /metrics", &[&console.key()], "").body;
+    let text = console.request("GET /metrics", &[&console.auth_header()], "").body;
     assert_eq!(value(&text, "woodward_up"), Some(0.0), "{text}");
     assert_eq!(
         value(&text, "woodward_condition{tree=\"t\",path=\"t\",condition=\"failed\"}"),

@@ -53,8 +53,8 @@ impl Console {
     }
 
     /// Starts a console for both daemons, with the settings of the first.
-    fn of_all(bed: &mut Bed, other: &Bed) -> Console {
-        side_by_side(bed, other);
+    fn for_both(bed: &mut Bed, other: &Bed) -> Console {
+        share_runtime_directory(bed, other);
         Console::start_with(bed, &[], |command| command.env_remove("WOODWARD_SOCKET"))
     }
 
@@ -65,27 +65,27 @@ impl Console {
     }
 
     /// Returns the `Authorization` header with the key from the printed link.
-    pub fn key(&self) -> String {
+    pub fn auth_header(&self) -> String {
         format!("Authorization: Bearer {}", self.link.rsplit('=').next().expect("a key"))
     }
 
-    fn ask(&self, request: &str, headers: &[&str], body: &str) -> Answer {
+    fn request(&self, request: &str, headers: &[&str], body: &str) -> HttpResponse {
         fetch(self.address(), request, headers, body).expect("the console answers")
     }
 
     fn status(&self, request: &str, headers: &[&str]) -> u16 {
-        self.ask(request, headers, "").status
+        self.request(request, headers, "").status
     }
 
     /// Logs in as the page does, and returns the cookie and token headers of the session.
     fn log_in(&self, body: &str) -> [String; 2] {
         let json = "Content-Type: application/json";
-        let answer = self.ask("POST /login", &[json], body);
+        let answer = self.request("POST /login", &[json], body);
         assert_eq!(answer.status, 200, "{}", answer.body);
         let cookie = answer.header("set-cookie");
         assert!(cookie.contains("httponly; samesite=strict"), "{cookie}");
         let cookie = format!("Cookie: {}", cookie.split(';').next().expect("a cookie"));
-        let session = self.ask("GET /session", &[&cookie], "").json();
+        let session = self.request("GET /session", &[&cookie], "").json();
         let token = session["token"].as_str().expect("a session has a token");
         [cookie, format!("X-Woodward-Token: {token}")]
     }
@@ -93,7 +93,7 @@ impl Console {
 
 /// Sends one HTTP request. A correct `Host` header is added unless `headers` has one. Returns `None` if there
 /// is no response.
-pub fn fetch(address: &str, request: &str, headers: &[&str], body: &str) -> Option<Answer> {
+pub fn fetch(address: &str, request: &str, headers: &[&str], body: &str) -> Option<HttpResponse> {
     let mut stream = TcpStream::connect(address).ok()?;
     let mut head = format!("{request} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n", body.len());
     if !headers.iter().any(|header| header.starts_with("Host:")) {
@@ -106,7 +106,7 @@ pub fn fetch(address: &str, request: &str, headers: &[&str], body: &str) -> Opti
     let all = String::from_utf8_lossy(&all).into_owned();
     let (head, body) = all.split_once("\r\n\r\n")?;
     let status = head.split(' ').nth(1)?.parse().ok()?;
-    Some(Answer { status, head: head.to_lowercase(), body: body.to_owned() })
+    Some(HttpResponse { status, head: head.to_lowercase(), body: body.to_owned() })
 }
 
 impl Drop for Console {
@@ -116,14 +116,14 @@ impl Drop for Console {
     }
 }
 
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     /// The status line and headers, in lowercase.
     head: String,
     body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     fn header(&self, name: &str) -> &str {
         let prefix = format!("{name}: ");
         self.head.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap_or_else(|| panic!("no {name}"))
@@ -139,7 +139,7 @@ impl Answer {
 
 /// Creates the accounts `ana` (operator), `vic` (viewer) and `carl` (admin, proxy only). The passwords equal
 /// the names. Returns the `web_accounts` setting.
-pub fn accounts(bed: &Bed) -> String {
+pub fn create_accounts(bed: &Bed) -> String {
     let file = format!("web_accounts={}", bed.path().join("accounts").display());
     for (name, role, more) in
         [("ana", "operator", None), ("vic", "viewer", None), ("carl", "admin", Some("--no-password"))]
@@ -153,7 +153,7 @@ pub fn accounts(bed: &Bed) -> String {
     file
 }
 
-pub fn basic(name: &str) -> String {
+pub fn basic_auth(name: &str) -> String {
     // These are `ana:ana`, `vic:vic` and `ana:vic` in Base64.
     let known = [("ana", "YW5hOmFuYQ=="), ("vic", "dmljOnZpYw=="), ("wrong", "YW5hOnZpYw==")];
     let (_, both) = known.iter().find(|(known, _)| *known == name).expect("it is known");
@@ -161,16 +161,16 @@ pub fn basic(name: &str) -> String {
 }
 
 #[test]
-fn the_link_lets_in_who_has_it_and_nobody_else() {
+fn the_printed_link_is_required_for_access() {
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
-    let page = console.ask("GET /", &[], "");
+    let page = console.request("GET /", &[], "");
     assert!(page.status == 200 && page.header("content-security-policy").contains("script-src 'self'"));
     assert_eq!(console.status("GET /v1/status", &[]), 403);
     assert_eq!(console.status("GET /metrics", &["Authorization: Bearer 0"]), 403);
     let json = "Content-Type: application/json";
-    assert_eq!(console.ask("POST /login", &[json], "{\"key\":\"0\"}").status, 401);
-    assert_eq!(console.ask("GET /v1/status", &[&console.key()], "").json()[1]["path"], "t/a");
+    assert_eq!(console.request("POST /login", &[json], "{\"key\":\"0\"}").status, 401);
+    assert_eq!(console.request("GET /v1/status", &[&console.auth_header()], "").json()[1]["path"], "t/a");
     let key = console.link.rsplit('=').next().expect("a key");
     let [cookie, _] = console.log_in(&format!("{{\"key\":\"{key}\"}}"));
     assert_eq!(console.status("GET /v1/status", &[&cookie]), 200);
@@ -179,13 +179,13 @@ fn the_link_lets_in_who_has_it_and_nobody_else() {
 }
 
 #[test]
-fn a_role_does_what_it_may_and_the_record_says_who_it_was() {
+fn roles_limit_commands_and_events_name_the_user() {
     let bed = Bed::up(TREE);
-    let console = Console::start(&bed, &["--set", &accounts(&bed)]);
-    let [viewer, operator] = [basic("vic"), basic("ana")];
+    let console = Console::start(&bed, &["--set", &create_accounts(&bed)]);
+    let [viewer, operator] = [basic_auth("vic"), basic_auth("ana")];
     assert_eq!(console.status("GET /v1/why?path=t/a", &[&viewer]), 200);
-    assert_eq!(console.status("GET /v1/why?path=t/a", &[&basic("wrong")]), 401);
-    let refused = console.ask("POST /v1/restart?path=t/b", &[&viewer], "");
+    assert_eq!(console.status("GET /v1/why?path=t/a", &[&basic_auth("wrong")]), 401);
+    let refused = console.request("POST /v1/restart?path=t/b", &[&viewer], "");
     assert_eq!(refused.status, 403);
     assert!(
         refused.json()["error"].as_str().is_some_and(|error| error.contains("it requires the role operator"))
@@ -193,7 +193,7 @@ fn a_role_does_what_it_may_and_the_record_says_who_it_was() {
     let generation = bed.generation("t/b");
     assert_eq!(console.status("POST /v1/restart?path=t/b&text=lenses", &[&operator]), 200);
     assert!(bed.generation("t/b") > generation);
-    let facts = bed.ask(&["events", "--json", "t/b"]);
+    let facts = bed.client_ok(&["events", "--json", "t/b"]);
     assert!(facts.contains("\"ana through ") && facts.contains("lenses"), "{facts}");
     assert_eq!(console.status("POST /v1/apply", &[&operator]), 403);
     // Endpoints and parameters that the console does not forward are refused for every role.
@@ -205,9 +205,9 @@ fn a_role_does_what_it_may_and_the_record_says_who_it_was() {
 }
 
 #[test]
-fn a_page_from_elsewhere_neither_reads_nor_steers() {
+fn cross_site_requests_can_neither_read_nor_change_anything() {
     let bed = Bed::up(TREE);
-    let console = Console::start(&bed, &["--set", &accounts(&bed)]);
+    let console = Console::start(&bed, &["--set", &create_accounts(&bed)]);
     let [cookie, token] = console.log_in("{\"name\":\"ana\",\"password\":\"ana\"}");
     let restart = "POST /v1/restart?path=t/b";
     let generation = bed.generation("t/b");
@@ -233,14 +233,14 @@ fn a_page_from_elsewhere_neither_reads_nor_steers() {
 }
 
 #[test]
-fn a_proxy_says_who_it_is_if_it_proves_itself() {
+fn a_proxy_with_the_shared_secret_may_name_the_user() {
     let bed = Bed::up(TREE);
     let secret = bed.write("secret", "0123456789abcdef\n");
     let secret = format!("web_proxy_secret={}", secret.display());
-    let args = ["--set", &accounts(&bed), "--set", "web_proxy_header=X-Remote-User", "--set", &secret];
+    let args = ["--set", &create_accounts(&bed), "--set", "web_proxy_header=X-Remote-User", "--set", &secret];
     let console = Console::start(&bed, &args);
     let (carl, proof) = ("X-Remote-User: carl", "X-Woodward-Secret: 0123456789abcdef");
-    assert_eq!(console.ask("GET /session", &[carl, proof], "").json()["role"], "admin");
+    assert_eq!(console.request("GET /session", &[carl, proof], "").json()["role"], "admin");
     let passed_on = "Authorization: Basic Y2FybDpvdGhlcg==";
     assert_eq!(console.status("GET /session", &[carl, proof, passed_on]), 200, "the proxy's own password");
     for headers in [&[carl][..], &[carl, "X-Woodward-Secret: 0"], &["X-Remote-User: eve", proof]] {
@@ -257,7 +257,7 @@ fn a_proxy_says_who_it_is_if_it_proves_itself() {
 }
 
 #[test]
-fn a_secret_of_an_environment_is_in_no_answer() {
+fn environment_secrets_appear_in_no_response() {
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
     let changed = TREE.replace("swordfish", "catfish");
@@ -272,7 +272,7 @@ fn a_secret_of_an_environment_is_in_no_answer() {
         "POST /v1/apply",
         "GET /v1/events?n=500",
     ] {
-        let answer = console.ask(request, &[&console.key()], "");
+        let answer = console.request(request, &[&console.auth_header()], "");
         assert_eq!(answer.status, 200, "{request}: {}", answer.body);
         assert!(!answer.body.contains("fish"), "{request}: {}", answer.body);
         let names = answer.body.contains("environment.PASSWORD");
@@ -281,7 +281,7 @@ fn a_secret_of_an_environment_is_in_no_answer() {
     // An error is reported with its location, but without the source line that a terminal would show.
     bed.write("tree.toml", &changed.replace("{ PASSWORD", "{ 1 = 2, PASSWORD"));
     for request in ["GET /changes", "POST /v1/apply"] {
-        let answer = console.ask(request, &[&console.key()], "");
+        let answer = console.request(request, &[&console.auth_header()], "");
         assert!(answer.body.contains("tree.toml:8:"), "{request}: {}", answer.body);
         assert!(!answer.body.contains("fish"), "{request}: {}", answer.body);
     }
@@ -290,7 +290,7 @@ fn a_secret_of_an_environment_is_in_no_answer() {
 }
 
 /// Makes clients that use the settings of `bed`, and name no socket, find both daemons.
-fn side_by_side(bed: &mut Bed, other: &Bed) {
+fn share_runtime_directory(bed: &mut Bed, other: &Bed) {
     let sockets = bed.path().join("sockets");
     std::fs::create_dir(&sockets).expect("a directory");
     for (bed, name) in [(&*bed, "t.sock"), (other, "u.sock")] {
@@ -300,20 +300,21 @@ fn side_by_side(bed: &mut Bed, other: &Bed) {
 }
 
 /// Returns a tree with one service that prints a line.
-fn talks(id: &str) -> String {
+fn tree_with_output(id: &str) -> String {
     format!(
         "id = \"{id}\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", \"echo up; exec sleep 1000\"]\n"
     )
 }
 
 #[test]
-fn who_asks_for_one_tree_changes_no_other() {
-    let (mut bed, other) = (Bed::up(&talks("t")), Bed::up(&talks("u")));
-    let console = Console::of_all(&mut bed, &other);
+fn applying_one_tree_never_changes_another() {
+    let (mut bed, other) = (Bed::up(&tree_with_output("t")), Bed::up(&tree_with_output("u")));
+    let console = Console::for_both(&mut bed, &other);
     let generation = bed.generation("t/a");
-    bed.write("tree.toml", &talks("t").replace("1000", "2000"));
+    bed.write("tree.toml", &tree_with_output("t").replace("1000", "2000"));
     other.stop();
-    let apply = |tree: &str| console.ask(&format!("POST /v1/apply?tree={tree}"), &[&console.key()], "");
+    let apply =
+        |tree: &str| console.request(&format!("POST /v1/apply?tree={tree}"), &[&console.auth_header()], "");
     bed.wait("the other one to be gone", |_| apply("u").status == 400);
     assert_eq!(bed.generation("t/a"), generation);
     assert_eq!(apply("t").status, 200);
@@ -323,12 +324,12 @@ fn who_asks_for_one_tree_changes_no_other() {
 }
 
 #[test]
-fn who_follows_several_daemons_first_reads_what_there_is_in_the_order_of_time() {
-    let (mut bed, other) = (Bed::up(&talks("t")), Bed::up(&talks("u")));
-    bed.ask(&["restart", "t/a"]);
-    let count = |bed: &Bed| bed.ask(&["events", "--json"]).lines().count();
+fn following_several_daemons_starts_with_past_events_in_time_order() {
+    let (mut bed, other) = (Bed::up(&tree_with_output("t")), Bed::up(&tree_with_output("u")));
+    bed.client_ok(&["restart", "t/a"]);
+    let count = |bed: &Bed| bed.client_ok(&["events", "--json"]).lines().count();
     let all = count(&bed) + count(&other);
-    side_by_side(&mut bed, &other);
+    share_runtime_directory(&mut bed, &other);
     let mut command = bed.command();
     command.args(["events", "-f", "--json"]).env_remove("WOODWARD_SOCKET").stdout(Stdio::piped());
     let mut follower = command.spawn().expect("the program can be started");
@@ -338,7 +339,7 @@ fn who_follows_several_daemons_first_reads_what_there_is_in_the_order_of_time() 
     let told: Vec<Value> = facts.by_ref().take(all).collect();
     assert!(told.is_sorted_by_key(|fact| fact["at"].as_u64()), "{told:?}");
     for (bed, path) in [(&other, "u/a"), (&bed, "t/a")] {
-        bed.ask(&["restart", path]);
+        bed.client_ok(&["restart", path]);
         let next = facts.by_ref().next().expect("it goes on");
         assert_eq!(
             (next["kind"].as_str(), next["path"].as_str()),
@@ -354,17 +355,17 @@ fn who_follows_several_daemons_first_reads_what_there_is_in_the_order_of_time() 
 }
 
 #[test]
-fn what_is_asked_about_all_is_told_of_every_daemon_in_the_order_of_time() {
-    let (mut bed, other) = (Bed::up(&talks("t")), Bed::up(&talks("u")));
+fn queries_without_a_path_merge_all_daemons_in_time_order() {
+    let (mut bed, other) = (Bed::up(&tree_with_output("t")), Bed::up(&tree_with_output("u")));
     // The first daemon has both the oldest and the newest events.
-    bed.ask(&["restart", "t/a"]);
+    bed.client_ok(&["restart", "t/a"]);
     bed.wait("both to have said something", |bed| {
-        [(bed, 2), (&other, 1)].iter().all(|(bed, lines)| bed.ask(&["logs"]).lines().count() == *lines)
+        [(bed, 2), (&other, 1)].iter().all(|(bed, lines)| bed.client_ok(&["logs"]).lines().count() == *lines)
     });
-    let console = Console::of_all(&mut bed, &other);
-    let key = console.key();
+    let console = Console::for_both(&mut bed, &other);
+    let key = console.auth_header();
     let ask = |address: &str| {
-        let answer = console.ask(&format!("GET /v1/{address}"), &[&key], "");
+        let answer = console.request(&format!("GET /v1/{address}"), &[&key], "");
         assert_eq!(answer.status, 200, "{address}: {}", answer.body);
         let json = answer.json();
         json.get("rows").unwrap_or(&json).as_array().expect("an array").clone()
@@ -391,7 +392,7 @@ fn what_is_asked_about_all_is_told_of_every_daemon_in_the_order_of_time() {
     let told: Vec<Value> = facts.by_ref().take(before.len()).map(fact).collect();
     assert_eq!(told, before);
     for (bed, path) in [(&other, "u/a"), (&bed, "t/a")] {
-        bed.ask(&["restart", path]);
+        bed.client_ok(&["restart", path]);
         let ready = facts.by_ref().map(fact).find(|fact| fact["kind"] == "ready");
         assert_eq!(ready.expect("it goes on")["path"], path);
     }
@@ -401,7 +402,7 @@ fn what_is_asked_about_all_is_told_of_every_daemon_in_the_order_of_time() {
 }
 
 #[test]
-fn what_cannot_be_served_is_said_with_a_remedy() {
+fn configuration_errors_are_reported_with_a_hint() {
     let bed = Bed::new();
     let output = |args: &[&str]| {
         let out = bed.client(&[&["web"], args].concat());
@@ -422,7 +423,7 @@ fn what_cannot_be_served_is_said_with_a_remedy() {
 }
 
 #[test]
-fn that_the_accounts_are_gone_is_said() {
+fn an_empty_or_missing_accounts_file_is_reported() {
     let bed = Bed::up(TREE);
     let file = bed.write("accounts", "");
     let said = std::fs::File::create(bed.path().join("said")).expect("a file");
@@ -430,14 +431,14 @@ fn that_the_accounts_are_gone_is_said() {
     let console = Console::start_with(&bed, &args, |command| command.stderr(said));
     assert!(bed.read("said").contains("accounts has no accounts\nhint: woodward web --add-user"));
     std::fs::remove_file(&file).expect("it was there");
-    assert_eq!(console.status("GET /v1/status", &[&basic("ana")]), 401);
+    assert_eq!(console.status("GET /v1/status", &[&basic_auth("ana")]), 401);
     assert!(bed.read("said").contains("accounts: No such file"), "{}", bed.read("said"));
     drop(console);
     bed.stop();
 }
 
 #[test]
-fn with_a_certificate_it_speaks_https_also_after_it_was_renewed() {
+fn https_keeps_working_after_the_certificate_is_renewed() {
     let bed = Bed::up(TREE);
     let sh = |script: &str| {
         let mut command = std::process::Command::new("sh");
@@ -451,7 +452,7 @@ fn with_a_certificate_it_speaks_https_also_after_it_was_renewed() {
     let console = Console::start(&bed, &args);
     let url = format!("https://{}/metrics", console.address());
     let speaks_by = |certificate: &str| {
-        let ask = format!("curl -sS --cacert {certificate} -H '{}' {url}", console.key());
+        let ask = format!("curl -sS --cacert {certificate} -H '{}' {url}", console.auth_header());
         bed.wait(&format!("https by {certificate}"), |_| {
             String::from_utf8_lossy(&sh(&ask).stdout).contains("woodward_up 1")
         });
@@ -473,7 +474,7 @@ fn with_a_certificate_it_speaks_https_also_after_it_was_renewed() {
 }
 
 #[test]
-fn as_a_unit_it_starts_when_somebody_has_an_account() {
+fn the_systemd_unit_starts_only_once_an_account_exists() {
     let bed = Systemd::up(TREE, |_, text| text);
     bed.sh("systemctl start woodward");
     bed.sh("systemctl start woodward-web; ! systemctl -q is-active woodward-web");
@@ -494,5 +495,5 @@ fn accounts_are_listed_without_their_password_hashes() {
     };
     assert_eq!(list(&format!("web_accounts={}", bed.path().join("accounts").display())), "");
     let expected = "ana   operator  password\nvic   viewer    password\ncarl  admin     proxy only\n";
-    assert_eq!(list(&accounts(&bed)), expected);
+    assert_eq!(list(&create_accounts(&bed)), expected);
 }

@@ -7,7 +7,7 @@ use std::process::{Child, Command};
 
 use serde_json::Value;
 
-use super::{Console, TREE, accounts};
+use super::{Console, TREE, create_accounts};
 use crate::support::bed::{Bed, free_port, repository};
 use crate::support::wait;
 
@@ -37,7 +37,7 @@ impl Proxy {
         let directory = bed.path().display().to_string();
         bed.write("proxy-secret", SECRET);
         bed.settings(&blocks("toml").concat().replace("/etc/woodward", &directory));
-        let console = Console::start(&bed, &["--set", &accounts(&bed)]);
+        let console = Console::start(&bed, &["--set", &create_accounts(&bed)]);
         let script = format!(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -out certificate.pem \
              -subj /CN={NAME} -addext subjectAltName=DNS:{NAME} && \

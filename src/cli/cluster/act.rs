@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
-use super::{Member, as_json};
+use super::{Connection, as_json};
 use crate::control::client::Client;
 use crate::control::cluster::sheet::{Part, Sheet};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::format::about;
 use crate::report::{self, Code, Failure};
-use crate::ui::wait::{self as waiting, Timeout, Wait};
+use crate::ui::wait::{self as waiting, Timeout, WaitMonitor};
 use crate::values::quantities;
 
 /// The interval between two polls of the cluster status.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// If a request has not appeared in the status after this time, it came and went between two polls. A current
 /// daemon responds only when it has seen the request, but one of the first release sees it a moment later.
@@ -58,9 +58,9 @@ pub struct WaitArgs {
 
 impl WaitArgs {
     /// Starts the messages about waiting. The command reports its own timeout, unless a daemon or Pacemaker blocks it.
-    fn watch(&self, action: &str) -> Wait {
+    fn start_wait(&self, action: &str) -> WaitMonitor {
         let timeout = Timeout { timeout: Some(self.timeout + PROPAGATION_TIME) };
-        Wait::start_with_hint(action, &timeout, "check the progress with woodward cluster status")
+        WaitMonitor::start_with_hint(action, &timeout, "check the progress with woodward cluster status")
     }
 }
 
@@ -143,15 +143,15 @@ pub struct ConfirmArgs {
 }
 
 /// Runs `cluster move`.
-pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
-    let watch = args.wait.watch(&format!("move {}", args.group));
-    let mut member = Member::find(&args.request.output.target)?;
-    let group = member.group(&args.group)?;
-    let node = args.node.as_deref().map(|node| member.node(node)).transpose()?;
-    let before = member.sheet.group(&group).cloned();
-    ask(&member, "move", &[("group", Some(&group)), ("node", node.as_deref())], &args.request.message)?;
+pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
+    let watch = args.wait.start_wait(&format!("move {}", args.group));
+    let mut member = Connection::find(&args.request.output.target)?;
+    let group = member.resolve_group(&args.group)?;
+    let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
+    let before = member.status.group(&group).cloned();
+    submit(&member, "move", &[("group", Some(&group)), ("node", node.as_deref())], &args.request.message)?;
     let Some(before) = before.filter(|_| !args.wait.no_wait) else {
-        return end(
+        return print_result(
             &mut member,
             &args.request.output,
             &format!("{group}: move requested; not waiting for it"),
@@ -161,10 +161,10 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
     // The request appears in the status after a short delay. Once it has appeared and gone, it has been
     // carried out or refused.
     let (asked, mut wished) = (clock::now(), false);
-    let after = wait(&mut member, args.wait.timeout, |sheet| {
+    let after = poll_until(&mut member, args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
-        progress.look(part);
-        watch.for_text(awaited(part));
+        progress.update(part);
+        watch.waiting_for(describe_next_step(part));
         let moved = part.epoch > before.epoch && is_settled(part);
         wished |= part.wish.is_some();
         let gone = part.wish.is_none() && (wished || clock::now() > asked + PROPAGATION_TIME);
@@ -173,16 +173,16 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
         (moved || given_up).then(|| part.clone())
     })?;
     progress.close();
-    let Some(part) = after else { return late(&group, "move", args.wait.timeout) };
+    let Some(part) = after else { return timed_out(&group, "move", args.wait.timeout) };
     if part.epoch == before.epoch {
         let on = part.node.unwrap_or_default();
         let message = format!("cannot move {group}: the move did not happen, and it is still on {on}");
         return Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")));
     }
     let missed = node.as_deref().filter(|wanted| part.node.as_deref() != Some(wanted));
-    let gap = progress.without.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
+    let gap = progress.downtime.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
     if let (Some(on), None, Some("active")) = (&part.node, missed, part.phase.as_deref()) {
-        return end(
+        return print_result(
             &mut member,
             &args.request.output,
             &format!("{group} is on {on}, epoch {}{gap}", part.epoch),
@@ -195,13 +195,13 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
 
 /// Runs `cluster drain`.
 pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
-    let watch = args.wait.watch(&format!("drain {}", args.node));
-    let mut member = Member::find(&args.request.output.target)?;
-    let node = member.node(&args.node)?;
-    let moved: Vec<String> = member.sheet.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
-    ask(&member, "drain", &[("node", Some(&node))], &args.request.message)?;
+    let watch = args.wait.start_wait(&format!("drain {}", args.node));
+    let mut member = Connection::find(&args.request.output.target)?;
+    let node = member.resolve_node(&args.node)?;
+    let moved: Vec<String> = member.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
+    submit(&member, "drain", &[("node", Some(&node))], &args.request.message)?;
     if args.wait.no_wait {
-        return end(
+        return print_result(
             &mut member,
             &args.request.output,
             &format!("{node}: drain requested; not waiting for it"),
@@ -209,19 +209,22 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     }
     let mut progresses: BTreeMap<String, Progress> = BTreeMap::new();
     let quiet = args.request.output.json;
-    let done = wait(&mut member, args.wait.timeout, |sheet| {
+    let done = poll_until(&mut member, args.wait.timeout, |sheet| {
         let mut all = sheet.node(&node)?.drained.is_some();
         for name in &moved {
             let part = sheet.group(name)?;
-            progresses.entry(name.clone()).or_insert_with(|| Progress::new(quiet).of_several()).look(part);
+            progresses
+                .entry(name.clone())
+                .or_insert_with(|| Progress::new(quiet).with_line_per_step())
+                .update(part);
             if part.node.as_deref() == Some(&node) || !is_settled(part) {
                 all = false;
-                watch.for_text(awaited(part));
+                watch.waiting_for(describe_next_step(part));
             }
         }
         all.then(|| sheet.clone())
     })?;
-    let Some(sheet) = done else { return late(&node, "drain", args.wait.timeout) };
+    let Some(sheet) = done else { return timed_out(&node, "drain", args.wait.timeout) };
     let down: Vec<&str> = moved
         .iter()
         .filter_map(|name| sheet.group(name))
@@ -231,59 +234,63 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let rest =
         if down.is_empty() { String::new() } else { format!("; no node could take {}", down.join(", ")) };
     let text = format!("{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}");
-    let code = end(&mut member, &args.request.output, &text)?;
+    let code = print_result(&mut member, &args.request.output, &text)?;
     Ok(if down.is_empty() { code } else { Code::Failed })
 }
 
 /// Runs `cluster undrain`.
 pub fn undrain(args: &UndrainArgs) -> Result<Code, Failure> {
-    let mut member = Member::find(&args.output.target)?;
-    let node = member.node(&args.node)?;
-    ask(&member, "undrain", &[("node", Some(&node))], &None)?;
-    end(&mut member, &args.output, &format!("{node} may run groups again"))
+    let mut member = Connection::find(&args.output.target)?;
+    let node = member.resolve_node(&args.node)?;
+    submit(&member, "undrain", &[("node", Some(&node))], &None)?;
+    print_result(&mut member, &args.output, &format!("{node} may run groups again"))
 }
 
 /// Runs `cluster maintenance`.
 pub fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
-    let mut member = Member::find(&args.request.output.target)?;
+    let mut member = Connection::find(&args.request.output.target)?;
     let on = args.on == "on";
     let flag = if on { "true" } else { "false" };
-    ask(&member, "maintenance", &[("on", Some(flag))], &args.request.message)?;
+    submit(&member, "maintenance", &[("on", Some(flag))], &args.request.message)?;
     let text = match on {
         true => {
             "maintenance mode is on: automatic starts, moves and takeovers are suspended until `woodward cluster maintenance off`"
         }
         false => "maintenance mode is off",
     };
-    end(&mut member, &args.request.output, text)
+    print_result(&mut member, &args.request.output, text)
 }
 
 /// Runs `cluster forgive`.
 pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
-    let mut member = Member::find(&args.output.target)?;
-    let group = member.group(&args.group)?;
-    let node = args.node.as_deref().map(|node| member.node(node)).transpose()?;
-    ask(&member, "forgive", &[("group", Some(&group)), ("node", node.as_deref())], &None)?;
+    let mut member = Connection::find(&args.output.target)?;
+    let group = member.resolve_group(&args.group)?;
+    let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
+    submit(&member, "forgive", &[("group", Some(&group)), ("node", node.as_deref())], &None)?;
     let nodes = node.unwrap_or_else(|| "every node".to_owned());
-    end(&mut member, &args.output, &format!("{group} may run on {nodes} again"))
+    print_result(&mut member, &args.output, &format!("{group} may run on {nodes} again"))
 }
 
 /// Runs `cluster start`.
 pub fn start(args: &StartArgs) -> Result<Code, Failure> {
-    let watch = args.wait.watch(&format!("start {}", args.group));
-    let mut member = Member::find(&args.output.target)?;
-    let group = member.group(&args.group)?;
-    let before = member.sheet.group(&group).map_or(0, |part| part.epoch);
-    ask(&member, "start", &[("group", Some(&group))], &None)?;
+    let watch = args.wait.start_wait(&format!("start {}", args.group));
+    let mut member = Connection::find(&args.output.target)?;
+    let group = member.resolve_group(&args.group)?;
+    let before = member.status.group(&group).map_or(0, |part| part.epoch);
+    submit(&member, "start", &[("group", Some(&group))], &None)?;
     if args.wait.no_wait {
-        return end(&mut member, &args.output, &format!("{group}: start requested; not waiting for it"));
+        return print_result(
+            &mut member,
+            &args.output,
+            &format!("{group}: start requested; not waiting for it"),
+        );
     }
     let mut progress = Progress::new(args.output.json);
     let asked = clock::now();
-    let part = wait(&mut member, args.wait.timeout, |sheet| {
+    let part = poll_until(&mut member, args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
-        progress.look(part);
-        watch.for_text(awaited(part));
+        progress.update(part);
+        watch.waiting_for(describe_next_step(part));
         // The request first leaves the group without a node, in an epoch of its own. That is not the final
         // result.
         let up = part.phase.as_deref() == Some("active");
@@ -294,9 +301,9 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
     })?;
     progress.close();
     match part {
-        None => late(&group, "start", args.wait.timeout),
+        None => timed_out(&group, "start", args.wait.timeout),
         Some(Part { node: Some(node), epoch, .. }) => {
-            end(&mut member, &args.output, &format!("{group} is on {node}, epoch {epoch}"))
+            print_result(&mut member, &args.output, &format!("{group} is on {node}, epoch {epoch}"))
         }
         Some(part) => {
             let message = format!("cannot start {group}: {}", part.why);
@@ -307,22 +314,26 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
 
 /// Runs `cluster confirm`.
 pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
-    let mut member = Member::find(&args.output.target)?;
+    let mut member = Connection::find(&args.output.target)?;
     let Some(node) = &args.node else {
-        ask(&member, "restored", &[], &None)?;
-        return end(
+        submit(&member, "restored", &[], &None)?;
+        return print_result(
             &mut member,
             &args.output,
             "the current contents of etcd are accepted: all nodes rejoin automatically",
         );
     };
-    let node = member.node(node)?;
-    ask(&member, "confirm", &[("node", Some(&node))], &None)?;
-    end(&mut member, &args.output, &format!("{node} is confirmed to be off: its groups may be taken over"))
+    let node = member.resolve_node(node)?;
+    submit(&member, "confirm", &[("node", Some(&node))], &None)?;
+    print_result(
+        &mut member,
+        &args.output,
+        &format!("{node} is confirmed to be off: its groups may be taken over"),
+    )
 }
 
 /// Describes the next step of a group, to follow the words "waiting for".
-fn awaited(part: &Part) -> String {
+fn describe_next_step(part: &Part) -> String {
     let group = &part.group;
     match (&part.node, part.phase.as_deref()) {
         (Some(node), Some("active" | "stopping")) => format!("{group} to stop on {node}"),
@@ -342,45 +353,45 @@ fn is_settled(part: &Part) -> bool {
 
 /// Sends a command to the backend. Parameters without a value are left out, and `message` is the operator's
 /// reason.
-pub fn ask(
-    member: &Member,
+pub fn submit(
+    member: &Connection,
     verb: &str,
     query: &[(&str, Option<&str>)],
     message: &Option<String>,
 ) -> Result<(), Failure> {
     let words = query.iter().copied().chain([("text", message.as_deref())]);
     let words: Vec<(&str, &str)> = words.filter_map(|(name, value)| Some((name, value?))).collect();
-    member.tell(verb, &words)
+    member.send_command(verb, &words)
 }
 
 /// Polls the cluster status until `done` returns a value. Returns `None` if `within` passes first.
-pub fn wait<T>(
-    member: &mut Member,
+pub fn poll_until<T>(
+    member: &mut Connection,
     within: Duration,
     mut done: impl FnMut(&Sheet) -> Option<T>,
 ) -> Result<Option<T>, Failure> {
     let end = clock::now() + within;
     loop {
-        if let Some(known) = done(member.look()?) {
+        if let Some(known) = done(member.refresh()?) {
             return Ok(Some(known));
         }
         if clock::now() >= end {
             return Ok(None);
         }
-        Client::pause(RETRY_DELAY);
+        Client::pause(POLL_INTERVAL);
     }
 }
 
-fn late(what: &str, verb: &str, within: Duration) -> Result<Code, Failure> {
+fn timed_out(what: &str, verb: &str, within: Duration) -> Result<Code, Failure> {
     let message = format!("timed out waiting for the {verb} of {what} after {}", about(within));
     Err(Failure::new(Code::TryAgain, message)
         .hint("the operation continues; check its progress with `woodward cluster status`"))
 }
 
 /// Prints the final message, or with `--json` the whole cluster status.
-pub fn end(member: &mut Member, output: &OutputArgs, text: &str) -> Result<Code, Failure> {
+pub fn print_result(member: &mut Connection, output: &OutputArgs, text: &str) -> Result<Code, Failure> {
     if output.json {
-        report::print(&as_json(member.look()?)?);
+        report::print(&as_json(member.refresh()?)?);
     } else {
         report::print(&format!("{text}\n"));
     }
@@ -391,28 +402,28 @@ pub fn end(member: &mut Member, output: &OutputArgs, text: &str) -> Result<Code,
 struct Progress {
     quiet: bool,
     /// Prints each step on its own line, because several groups are reported at once.
-    several: bool,
-    told: Vec<String>,
-    down: Option<Time>,
+    line_per_step: bool,
+    steps: Vec<String>,
+    down_since: Option<Time>,
     /// The time from stopping on one node until being up on the other.
-    without: Option<Duration>,
+    downtime: Option<Duration>,
 }
 
 impl Progress {
     fn new(quiet: bool) -> Progress {
-        Progress { quiet, several: false, told: Vec::new(), down: None, without: None }
+        Progress { quiet, line_per_step: false, steps: Vec::new(), down_since: None, downtime: None }
     }
 
-    fn of_several(self) -> Progress {
-        Progress { several: true, ..self }
+    fn with_line_per_step(self) -> Progress {
+        Progress { line_per_step: true, ..self }
     }
 
-    fn look(&mut self, part: &Part) {
+    fn update(&mut self, part: &Part) {
         let now = clock::now();
         let up = part.phase.as_deref() == Some("active");
-        match (up, self.down) {
-            (false, None) => self.down = Some(now),
-            (true, Some(since)) if self.without.is_none() => self.without = Some(now.since(since)),
+        match (up, self.down_since) {
+            (false, None) => self.down_since = Some(now),
+            (true, Some(since)) if self.downtime.is_none() => self.downtime = Some(now.since(since)),
             _ => {}
         }
         let node = part.node.as_deref().unwrap_or("no node");
@@ -424,20 +435,20 @@ impl Progress {
             None if part.node.is_some() => format!("assigned to {node}"),
             None => "on no node".to_owned(),
         };
-        if self.told.last() == Some(&step) || (self.told.is_empty() && up) {
+        if self.steps.last() == Some(&step) || (self.steps.is_empty() && up) {
             return;
         }
-        let begins = self.told.is_empty() || self.several;
+        let begins = self.steps.is_empty() || self.line_per_step;
         let front = if begins { format!("{}  ", part.group) } else { ", ".to_owned() };
         if !self.quiet {
-            waiting::print(&format!("{front}{step}{}", if self.several { "\n" } else { "" }));
+            waiting::print(&format!("{front}{step}{}", if self.line_per_step { "\n" } else { "" }));
         }
-        self.told.push(step);
+        self.steps.push(step);
     }
 
     /// Ends the progress line.
     fn close(&mut self) {
-        if !self.told.is_empty() && !self.quiet && !self.several {
+        if !self.steps.is_empty() && !self.quiet && !self.line_per_step {
             waiting::print("\n");
         }
     }

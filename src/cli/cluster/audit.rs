@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::as_json;
-use crate::audit::{Audit, Record, audit, nodes};
+use crate::audit::{Audit, NodeLog, audit, nodes};
 use crate::control::client::Client;
 use crate::control::offline;
 use crate::control::target;
@@ -18,7 +18,7 @@ use crate::ui::style::{Style, WIDTH, wrap};
 use crate::values::quantities;
 
 /// The current file of a history directory.
-const HISTORY: &str = "history.jsonl";
+const HISTORY_FILE: &str = "history.jsonl";
 
 /// Check the nodes' event logs for a group that ran twice
 ///
@@ -47,7 +47,7 @@ pub struct Args {
 
 /// Runs `cluster audit`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let records = records(args)?;
+    let records = load_logs(args)?;
     let nodes: Vec<&str> = records.iter().map(|record| record.node.as_str()).collect();
     let error = u64::try_from(args.clock_error.as_millis()).unwrap_or(u64::MAX);
     let mut found = audit(&records, error);
@@ -62,8 +62,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     if args.json {
         report::print(&as_json(&found)?);
     } else {
-        let pages: Vec<String> = found.iter().map(|audit| page(audit, error, clock::zone)).collect();
-        report::print(&Style::here().text(&pages.join("\n")));
+        let pages: Vec<String> = found.iter().map(|audit| render(audit, error, clock::zone)).collect();
+        report::print(&Style::for_stdout().for_locale(&pages.join("\n")));
     }
     Ok(match () {
         () if found.iter().any(|audit| !audit.overlaps.is_empty()) => Code::Failed,
@@ -73,10 +73,10 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 }
 
 /// Reads the event logs that `args` names and merges them into one log per node.
-fn records(args: &Args) -> Result<Vec<Record>, Failure> {
+fn load_logs(args: &Args) -> Result<Vec<NodeLog>, Failure> {
     let mut all: Vec<Vec<FactLine>> = Vec::new();
     for file in &args.files {
-        all.push(of_file(file)?);
+        all.push(read_events(file)?);
     }
     for socket in &args.sockets {
         let client = Client::find(Some(socket), &target::host())?;
@@ -86,9 +86,9 @@ fn records(args: &Args) -> Result<Vec<Record>, Failure> {
     }
     if args.files.is_empty() && args.sockets.is_empty() {
         let kept = target::host().kept(None);
-        all.extend(kept.values().filter_map(offline::facts));
+        all.extend(kept.values().filter_map(offline::read_events));
     }
-    let records = nodes::records(all);
+    let records = nodes::merge_by_node(all);
     match records.is_empty() {
         true => {
             let hint = "run `woodward events --since 30d --json > FILE` on each node, then `woodward cluster audit FILE...`";
@@ -99,8 +99,8 @@ fn records(args: &Args) -> Result<Vec<Record>, Failure> {
     }
 }
 
-fn of_file(file: &Path) -> Result<Vec<FactLine>, Failure> {
-    if let Some(facts) = story::find(file, None)? {
+fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
+    if let Some(facts) = story::read_history(file, None)? {
         return Ok(facts);
     }
     let cannot = |why: String| Failure::new(Code::Config, format!("cannot audit {}: {why}", file.display()));
@@ -121,10 +121,10 @@ fn of_file(file: &Path) -> Result<Vec<FactLine>, Failure> {
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let mut lines = lines.map(|(n, line)| (n, serde_json::from_str::<Line>(line))).peekable();
     if matches!(lines.peek(), Some((_, Ok(Line::Kept { .. })))) {
-        if file.ends_with(HISTORY) {
+        if file.ends_with(HISTORY_FILE) {
             // Read the whole directory, because this file may correct the timestamps in the older files.
             let directory = file.parent().filter(|above| !above.as_os_str().is_empty());
-            if let Some(facts) = story::find(directory.unwrap_or(Path::new(".")), None)? {
+            if let Some(facts) = story::read_history(directory.unwrap_or(Path::new(".")), None)? {
                 return Ok(facts);
             }
         }
@@ -144,7 +144,7 @@ fn of_file(file: &Path) -> Result<Vec<FactLine>, Failure> {
 }
 
 /// Renders the result for one group, beginning with the verdict.
-fn page(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
+fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     let mut out = String::new();
     let mut say = |text: &str, indent: usize| {
         for (n, line) in wrap(text, WIDTH - indent).iter().enumerate() {

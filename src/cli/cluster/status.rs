@@ -1,6 +1,6 @@
 //! `woodward cluster status`.
 
-use crate::cli::cluster::{Member, as_json};
+use crate::cli::cluster::{Connection, as_json};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::target::Target;
 use crate::report::{self, Code, Failure};
@@ -23,9 +23,9 @@ pub struct Args {
 /// Runs `cluster status`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let show = || {
-        let member = Member::find(&args.target)?;
-        let report = member.get("/v1/cluster")?.unwrap_or_else(|| ClusterReport::from(member.sheet));
-        if args.json { as_json(&report) } else { Ok(page(&report, Style::here())) }
+        let member = Connection::find(&args.target)?;
+        let report = member.get("/v1/cluster")?.unwrap_or_else(|| ClusterReport::from(member.status));
+        if args.json { as_json(&report) } else { Ok(page(&report, Style::for_stdout())) }
     };
     if args.watch {
         watch(show);

@@ -1,7 +1,7 @@
 //! `woodward cluster what-if kill NODE`: previews what would happen to a node's groups. The preview uses the
 //! same placement code as a real failover.
 
-use super::{Member, as_json};
+use super::{Connection, as_json};
 use crate::control::client::encode;
 use crate::control::cluster::sheet::{Foretold, Sheet};
 use crate::control::target::Target;
@@ -13,11 +13,11 @@ use crate::values::durations::tenths;
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: What,
+    what: Scenario,
 }
 
 #[derive(clap::Subcommand)]
-enum What {
+enum Scenario {
     /// Preview a simultaneous power failure of these nodes
     Kill {
         /// The names of the nodes
@@ -33,17 +33,20 @@ enum What {
 
 /// Runs `cluster what-if`, which changes nothing.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let What::Kill { nodes, json, target } = &args.what;
-    let member = Member::find(target)?;
-    let nodes = nodes.iter().map(|node| member.node(node)).collect::<Result<Vec<_>, _>>()?;
+    let Scenario::Kill { nodes, json, target } = &args.what;
+    let member = Connection::find(target)?;
+    let nodes = nodes.iter().map(|node| member.resolve_node(node)).collect::<Result<Vec<_>, _>>()?;
     let uri = format!("/v1/cluster/foresee?dead={}", encode(&nodes.join(",")));
     let foretold: Vec<Foretold> = match member.get(&uri)? {
         Some(foretold) => foretold,
-        None => crate::pacemaker::status::foresee(&member.sheet, &nodes)
+        None => crate::pacemaker::status::preview(&member.status, &nodes)
             .map_err(|why| Failure::new(Code::Failed, format!("cannot predict the outcome: {why}")))?,
     };
-    let text =
-        if *json { as_json(&foretold)? } else { page(&member.sheet, &nodes, &foretold, Style::here()) };
+    let text = if *json {
+        as_json(&foretold)?
+    } else {
+        page(&member.status, &nodes, &foretold, Style::for_stdout())
+    };
     report::print(&text);
     Ok(Code::Done)
 }
@@ -61,7 +64,7 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
     for one in foretold {
         let front = format!("{:<name$}  {}", one.group, one.from);
         let (place, text) = match (&one.to, &one.why) {
-            (Some(node), _) => (format!("to {node:<to$}"), up(sheet, one)),
+            (Some(node), _) => (format!("to {node:<to$}"), describe_takeover(sheet, one)),
             (None, why) => (
                 "stays down".to_owned(),
                 why.clone().unwrap_or_else(|| "no node is able to run it".to_owned()),
@@ -85,11 +88,11 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
         let text = format!("not affected: {}", others.join(", "));
         wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     }
-    style.text(&out)
+    style.for_locale(&out)
 }
 
 /// Describes how long a takeover would take, like `up after 4.2s: 3.0s wait + 1.2s start`.
-fn up(sheet: &Sheet, one: &Foretold) -> String {
+fn describe_takeover(sheet: &Sheet, one: &Foretold) -> String {
     let wait = sheet.node(&one.from).and_then(|node| node.timing).map(|[_, _, wait]| wait);
     let mut text = match (one.predicted, wait, one.start_took) {
         (Some(all), Some(wait), Some(start)) => {
@@ -111,10 +114,10 @@ fn up(sheet: &Sheet, one: &Foretold) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ui::samples::night;
+    use crate::ui::samples::degraded_cluster;
 
     #[test]
-    fn where_each_group_goes_in_which_order_and_what_stays_down() {
+    fn the_preview_shows_destinations_start_order_and_groups_that_stay_down() {
         let one = |group: &str, to: Option<&str>, why: Option<&str>, order, predicted, start_took| Foretold {
             group: group.to_owned(),
             from: "gas02".to_owned(),
@@ -137,7 +140,7 @@ mod tests {
                 Some(90),
             ),
         ];
-        let text = page(&night(), &["gas02".to_owned()], &foretold, Style::plain(true));
+        let text = page(&degraded_cluster(), &["gas02".to_owned()], &foretold, Style::plain(true));
         assert!(text.lines().all(|line| width(line) <= WIDTH), "{text}");
         insta::assert_snapshot!(text, @r#"
         if gas02 dies now, as seen from gas02 (preview only)

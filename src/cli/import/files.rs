@@ -83,29 +83,29 @@ pub struct Compose {
 
 /// Runs `import supervisord`.
 pub fn supervisord(args: &Supervisord) -> Result<Code, Failure> {
-    let asked = asked(&args.file, &args.common);
-    finish(&args.file, &args.common, import::supervisord::import(&asked))
+    let asked = import_request(&args.file, &args.common);
+    write_and_report(&args.file, &args.common, import::supervisord::import(&asked))
 }
 
 /// Runs `import procfile`.
 pub fn procfile(args: &Procfile) -> Result<Code, Failure> {
     let foreman =
         procfile::Foreman { formation: args.formation.clone(), port: args.port, env: args.env.clone() };
-    let asked = asked(&args.file, &args.common);
-    finish(&args.file, &args.common, procfile::import(&asked, &foreman))
+    let asked = import_request(&args.file, &args.common);
+    write_and_report(&args.file, &args.common, procfile::import(&asked, &foreman))
 }
 
 /// Runs `import compose`.
 pub fn compose(args: &Compose) -> Result<Code, Failure> {
-    let asked = asked(&args.file, &args.common);
+    let asked = import_request(&args.file, &args.common);
     let path = asked.environment.get("PATH").cloned().unwrap_or_default();
     let is_here = |program: &&&str| std::env::split_paths(&path).any(|dir| dir.join(program).is_file());
     let here = ["docker", "podman"].iter().find(is_here).copied().unwrap_or("docker");
     let engine = args.engine.as_deref().unwrap_or(here);
-    finish(&args.file, &args.common, import::compose::import(&asked, engine))
+    write_and_report(&args.file, &args.common, import::compose::import(&asked, engine))
 }
 
-fn asked(file: &Path, common: &Common) -> Asked {
+fn import_request(file: &Path, common: &Common) -> Asked {
     let tree::Options { environment, host, .. } = tree::Options::of_this_process();
     let tree = common.output.as_ref().and_then(|output| std::path::absolute(output).ok());
     Asked {
@@ -117,7 +117,11 @@ fn asked(file: &Path, common: &Common) -> Asked {
     }
 }
 
-fn finish(file: &Path, common: &Common, imported: Result<Imported, Vec<String>>) -> Result<Code, Failure> {
+fn write_and_report(
+    file: &Path,
+    common: &Common,
+    imported: Result<Imported, Vec<String>>,
+) -> Result<Code, Failure> {
     let imported = imported.map_err(|wrong| {
         let message = format!("cannot import {}:\n  {}", file.display(), wrong.join("\n  "));
         Failure::new(Code::Config, message)
@@ -128,12 +132,12 @@ fn finish(file: &Path, common: &Common, imported: Result<Imported, Vec<String>>)
         None => report::print(&imported.text),
     }
     for note in &imported.notes {
-        report::say(format_args!("note: {note}"));
+        report::print_stderr(format_args!("note: {note}"));
     }
     for left in &imported.left {
-        report::say(format_args!("left: {left}"));
+        report::print_stderr(format_args!("left: {left}"));
     }
-    report::say(match imported.left.len() {
+    report::print_stderr(match imported.left.len() {
         0 => "everything was imported".to_owned(),
         1 => "1 item was not imported".to_owned(),
         n => format!("{n} items were not imported"),
@@ -177,12 +181,13 @@ fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
     }
     // The environment may contain passwords, so the file must not be world-readable.
     let mode = if text.contains("environment = {") { 0o640 } else { 0o644 };
-    put(output, text, mode).map_err(|error| Failure::new(Code::Failed, cannot(&tree::plain(&error))))
+    write_atomically(output, text, mode)
+        .map_err(|error| Failure::new(Code::Failed, cannot(&tree::describe_io_error(&error))))
 }
 
 /// Writes a file atomically, so that a full disk does not destroy the existing tree. An existing file keeps
 /// its owner and mode, and symbolic links to it stay valid.
-pub fn put(output: &Path, text: &str, mode: u32) -> io::Result<()> {
+pub fn write_atomically(output: &Path, text: &str, mode: u32) -> io::Result<()> {
     let open = |path: &Path| File::options().write(true).create(true).truncate(true).mode(mode).open(path);
     let file = fs::canonicalize(output).unwrap_or_else(|_| output.to_owned());
     let there = fs::metadata(&file).ok();
@@ -194,7 +199,7 @@ pub fn put(output: &Path, text: &str, mode: u32) -> io::Result<()> {
         _ => return open(&file)?.write_all(text.as_bytes()),
     };
     let written = out.write_all(text.as_bytes()).and_then(|()| {
-        there.as_ref().map_or(Ok(()), |there| take_after(&out, there))?;
+        there.as_ref().map_or(Ok(()), |there| copy_owner_and_mode(&out, there))?;
         out.sync_all()?;
         fs::rename(&new, &file)
     });
@@ -205,7 +210,7 @@ pub fn put(output: &Path, text: &str, mode: u32) -> io::Result<()> {
 }
 
 /// Gives a new file the owner and mode of the file that it replaces.
-pub(super) fn take_after(new: &File, there: &Metadata) -> io::Result<()> {
+pub(super) fn copy_owner_and_mode(new: &File, there: &Metadata) -> io::Result<()> {
     // Only root may change the owner, so an error is ignored.
     let _ = fchown(new, Some(there.uid()), Some(there.gid()));
     new.set_permissions(there.permissions())
@@ -219,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_goes_into_a_pipe_or_a_device_without_a_look_at_what_is_in_it() {
+    fn a_pipe_or_device_is_written_without_being_read_first() {
         assert!(write(Path::new("/dev/null"), "a tree", false).is_ok());
         let directory = tempfile::tempdir().expect("a directory can be made");
         let pipe = directory.path().join("pipe");
@@ -233,19 +238,19 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_is_written_whole_or_stays_as_it_was() {
+    fn a_tree_is_replaced_atomically() {
         let directory = tempfile::tempdir().expect("a directory can be made");
         let (file, link) = (directory.path().join("site.toml"), directory.path().join("link.toml"));
         fs::write(&file, "old").expect("written");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("its own");
         std::os::unix::fs::symlink(&file, &link).expect("a link can be made");
-        put(&link, "new", 0o644).expect("written");
+        write_atomically(&link, "new", 0o644).expect("written");
         assert!(link.is_symlink());
         let mode = fs::metadata(&file).expect("there").permissions().mode();
         assert_eq!((fs::read_to_string(&file).expect("readable").as_str(), mode & 0o777), ("new", 0o600));
         // Simulate a full disk by making the temporary file impossible to create.
         fs::create_dir(directory.path().join(".site.toml.new")).expect("a directory can be made");
-        assert!(put(&file, "newer", 0o644).is_err());
+        assert!(write_atomically(&file, "newer", 0o644).is_err());
         assert_eq!(fs::read_to_string(&file).expect("readable"), "new");
     }
 }

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-pub(super) use files::put;
+pub(super) use files::write_atomically;
 
 use super::check::summary;
 use crate::acs::{self, Hand};
@@ -77,7 +77,7 @@ struct AcsCdb {
     #[arg(long, value_name = "HOST")]
     manager_host: Option<String>,
     /// Host of one container, or of all containers that have no host
-    #[arg(long = "host", value_name = "[CONTAINER=]HOST", value_parser = host)]
+    #[arg(long = "host", value_name = "[CONTAINER=]HOST", value_parser = parse_host)]
     hosts: Vec<(Option<String>, String)>,
     /// Directory to write the trees to
     #[arg(short, long = "output", value_name = "DIR", required_unless_present = "dry_run")]
@@ -94,7 +94,7 @@ struct AcsCdb {
 }
 
 /// The name of the tree file in each host's directory.
-const TREE: &str = "acs.toml";
+const TREE_FILE: &str = "acs.toml";
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
@@ -111,7 +111,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// Parses the `[CONTAINER=]HOST` argument of `--host`.
-fn host(text: &str) -> Result<(Option<String>, String), String> {
+fn parse_host(text: &str) -> Result<(Option<String>, String), String> {
     let (container, host) = match text.rsplit_once('=') {
         Some((container, host)) => (Some(container.to_owned()), host),
         None => (None, text),
@@ -120,9 +120,9 @@ fn host(text: &str) -> Result<(Option<String>, String), String> {
 }
 
 fn acs_cdb(args: &AcsCdb) -> Result<Code, Failure> {
-    let input = input(args)?;
+    let input = read_input(args)?;
     let there = match &args.output {
-        Some(dir) => there(dir)?,
+        Some(dir) => read_existing_trees(dir)?,
         None => BTreeMap::new(),
     };
     let options = acs::Options {
@@ -142,18 +142,18 @@ fn acs_cdb(args: &AcsCdb) -> Result<Code, Failure> {
     let text: String = import.said.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
     let text = text + &import.summary;
     let Some(dir) = &args.output else {
-        report::say(text.trim_end());
+        report::print_stderr(text.trim_end());
         report::print(&import.trees.into_values().collect::<Vec<_>>().join("\n"));
         return Ok(Code::Done);
     };
-    let changes = Changes::of(dir, &import.trees, &there);
+    let changes = Changes::compare(dir, &import.trees, &there);
     let text = text + &changes.text();
     if args.check || args.dry_run {
         report::print(&text);
-        let differs = args.check && !changes.is_none();
+        let differs = args.check && !changes.is_empty();
         return Ok(if differs { Code::Failed } else { Code::Done });
     }
-    if let Some(file) = changes.by_hand.first().filter(|_| !args.force) {
+    if let Some(file) = changes.edited_manually.first().filter(|_| !args.force) {
         report::print(&text);
         let message = format!("cannot write {}: it was edited manually; nothing was written", file.display());
         let layers = file.with_extension("d");
@@ -162,16 +162,16 @@ fn acs_cdb(args: &AcsCdb) -> Result<Code, Failure> {
     }
     let trees = import.trees.iter().filter(|(host, text)| there.get(*host) != Some(*text));
     // Write the files before printing, because a closed output pipe terminates the program.
-    let written = write(dir, &trees.collect::<Vec<_>>());
+    let written = write_trees(dir, &trees.collect::<Vec<_>>());
     report::print(&text);
     written?;
-    with_layers(dir, import.trees.keys())
+    check_with_layers(dir, import.trees.keys())
 }
 
 /// Checks each written tree together with its local layers, which may refer to children that no longer exist.
-fn with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) -> Result<Code, Failure> {
+fn check_with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) -> Result<Code, Failure> {
     for host in hosts {
-        let file = dir.join(host).join(TREE);
+        let file = dir.join(host).join(TREE_FILE);
         if file.with_extension("d").is_dir()
             && let Err(diagnostics) = tree::load(&file, &tree::Options::of_this_process())
         {
@@ -191,14 +191,14 @@ fn with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) -> Resul
 struct Changes {
     lines: Vec<String>,
     diffs: String,
-    by_hand: Vec<PathBuf>,
+    edited_manually: Vec<PathBuf>,
 }
 
 impl Changes {
-    fn of(dir: &Path, trees: &BTreeMap<String, String>, there: &BTreeMap<String, String>) -> Changes {
-        let mut changes = Changes { lines: Vec::new(), diffs: String::new(), by_hand: Vec::new() };
+    fn compare(dir: &Path, trees: &BTreeMap<String, String>, there: &BTreeMap<String, String>) -> Changes {
+        let mut changes = Changes { lines: Vec::new(), diffs: String::new(), edited_manually: Vec::new() };
         for (host, new) in trees {
-            let file = dir.join(host).join(TREE);
+            let file = dir.join(host).join(TREE_FILE);
             let name = file.display();
             let Some(old) = there.get(host) else {
                 changes.lines.push(format!("{name}: new"));
@@ -214,26 +214,26 @@ impl Changes {
             };
             changes.lines.push(format!("{name}: {whose}"));
             changes.lines.extend(acs::changes(old, new).into_iter().map(|line| format!("  {line}")));
-            changes.diffs += &unified(&name.to_string(), &name.to_string(), old, new, Style::here());
+            changes.diffs += &unified(&name.to_string(), &name.to_string(), old, new, Style::for_stdout());
             if acs::hand(old) != Hand::Import {
-                changes.by_hand.push(file);
+                changes.edited_manually.push(file);
             }
         }
         for (host, old) in there.iter().filter(|(host, _)| !trees.contains_key(*host)) {
             if acs::hand(old) != Hand::Foreign {
-                let file = dir.join(host).join(TREE);
+                let file = dir.join(host).join(TREE_FILE);
                 changes.lines.push(format!("{}: nothing runs on {host} now; remove it", file.display()));
             }
         }
         changes
     }
 
-    fn is_none(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
 
     fn text(&self) -> String {
-        if self.is_none() {
+        if self.is_empty() {
             return "no tree changes\n".to_owned();
         }
         let lines: String = self.lines.iter().map(|line| format!("{line}\n")).collect();
@@ -242,23 +242,23 @@ impl Changes {
 }
 
 /// Reads the trees that are already in the directory, keyed by host.
-fn there(dir: &Path) -> Result<BTreeMap<String, String>, Failure> {
+fn read_existing_trees(dir: &Path) -> Result<BTreeMap<String, String>, Failure> {
     let mut there = BTreeMap::new();
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(there),
-        Err(error) => return Err(cannot("read", dir, &error)),
+        Err(error) => return Err(io_failure("read", dir, &error)),
     };
     for entry in entries {
-        let host = entry.map_err(|error| cannot("read", dir, &error))?.file_name();
-        let file = dir.join(&host).join(TREE);
+        let host = entry.map_err(|error| io_failure("read", dir, &error))?.file_name();
+        let file = dir.join(&host).join(TREE_FILE);
         match input::read(&file) {
             Ok(bytes) => {
                 let text = String::from_utf8_lossy(&bytes).into_owned();
                 there.insert(host.to_string_lossy().into_owned(), text);
             }
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
-            Err(error) => return Err(cannot("read", &file, &error)),
+            Err(error) => return Err(io_failure("read", &file, &error)),
         }
     }
     Ok(there)
@@ -266,34 +266,34 @@ fn there(dir: &Path) -> Result<BTreeMap<String, String>, Failure> {
 
 /// Writes all trees to temporary files, then renames them into place. So a reader never sees a partial tree,
 /// and a full disk changes nothing.
-fn write(dir: &Path, trees: &[(&String, &String)]) -> Result<(), Failure> {
+fn write_trees(dir: &Path, trees: &[(&String, &String)]) -> Result<(), Failure> {
     let mut ready = Vec::new();
     for (host, text) in trees {
-        let file = dir.join(host).join(TREE);
+        let file = dir.join(host).join(TREE_FILE);
         // Replace the target of a symbolic link, not the link. The owner and mode are copied below, so that
         // the tree stays readable whatever the umask.
         let file = fs::canonicalize(&file).unwrap_or(file);
         // The name includes the host, because the links of several hosts may point into one directory.
-        let fresh = file.with_file_name(format!(".{host}.{TREE}.new"));
+        let fresh = file.with_file_name(format!(".{host}.{TREE_FILE}.new"));
         let written = fs::create_dir_all(dir.join(host)).and_then(|()| {
             let mut out = fs::File::create(&fresh)?;
-            fs::metadata(&file).map_or(Ok(()), |there| files::take_after(&out, &there))?;
+            fs::metadata(&file).map_or(Ok(()), |there| files::copy_owner_and_mode(&out, &there))?;
             out.write_all(text.as_bytes())?;
             out.sync_all()
         });
         ready.push((fresh, file));
         if let Err(error) = written {
             ready.iter().for_each(|(fresh, _)| drop(fs::remove_file(fresh)));
-            return Err(cannot("write", &ready[ready.len() - 1].1, &error));
+            return Err(io_failure("write", &ready[ready.len() - 1].1, &error));
         }
     }
     for (fresh, file) in ready {
-        fs::rename(&fresh, &file).map_err(|error| cannot("write", &file, &error))?;
+        fs::rename(&fresh, &file).map_err(|error| io_failure("write", &file, &error))?;
     }
     Ok(())
 }
 
-fn cannot(what: &str, path: &Path, error: &io::Error) -> Failure {
+fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {
     let code = match error.kind() {
         io::ErrorKind::PermissionDenied => Code::NotPermitted,
         io::ErrorKind::FileTooLarge => Code::Config,
@@ -302,12 +302,12 @@ fn cannot(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(code, format!("cannot {what} {}: {error}", path.display()))
 }
 
-fn input(args: &AcsCdb) -> Result<acs::Input, Failure> {
-    let maci = maci(&args.cdb)?;
+fn read_input(args: &AcsCdb) -> Result<acs::Input, Failure> {
+    let maci = find_maci_directory(&args.cdb)?;
     let mut database = Database::default();
     database.collect(&maci, "")?;
     let file = |path: &PathBuf| -> Result<acs::File, Failure> {
-        let bytes = input::read(path).map_err(|error| cannot("read", path, &error))?;
+        let bytes = input::read(path).map_err(|error| io_failure("read", path, &error))?;
         Ok(acs::File { path: String::new(), shown: path.display().to_string(), bytes })
     };
     Ok(acs::Input {
@@ -318,7 +318,7 @@ fn input(args: &AcsCdb) -> Result<acs::Input, Failure> {
 }
 
 /// Returns the `MACI` directory, which contains the records.
-fn maci(cdb: &Path) -> Result<PathBuf, Failure> {
+fn find_maci_directory(cdb: &Path) -> Result<PathBuf, Failure> {
     let itself = (cdb.file_name().is_some_and(|name| name == "MACI")).then(|| cdb.to_path_buf());
     let candidates = [cdb.join("CDB/MACI"), cdb.join("MACI")].into_iter().chain(itself);
     candidates.into_iter().find(|dir| dir.is_dir()).ok_or_else(|| {
@@ -340,7 +340,7 @@ struct Database {
 impl Database {
     /// Reads all XML files below a directory, except hidden ones.
     fn collect(&mut self, dir: &Path, path: &str) -> Result<(), Failure> {
-        let too_much = |exceeded: limits::Exceeded| cannot("read", dir, &exceeded.into());
+        let too_much = |exceeded: limits::Exceeded| io_failure("read", dir, &exceeded.into());
         let resolved = input::resolved(dir);
         if self.directories.contains(&resolved) {
             return Err(Failure::new(
@@ -350,7 +350,7 @@ impl Database {
         }
         self.directories.push(resolved);
         limits::NESTING.check(self.directories.len()).map_err(too_much)?;
-        let entries = input::list(dir).map_err(|error| cannot("read", dir, &error))?;
+        let entries = input::list(dir).map_err(|error| io_failure("read", dir, &error))?;
         limits::CDB_ENTRIES.add(&mut self.entries, entries.len()).map_err(too_much)?;
         for file in entries {
             let name = file.file_name().and_then(|name| name.to_str());
@@ -359,7 +359,7 @@ impl Database {
             if file.is_dir() {
                 self.collect(&file, &path)?;
             } else if name.ends_with(".xml") {
-                let bytes = input::read(&file).map_err(|error| cannot("read", &file, &error))?;
+                let bytes = input::read(&file).map_err(|error| io_failure("read", &file, &error))?;
                 limits::TOTAL_FILE_SIZE.add(&mut self.bytes, bytes.len()).map_err(too_much)?;
                 self.records.push(acs::File { path, shown: file.display().to_string(), bytes });
             }
@@ -374,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trees_that_are_written_anew_keep_their_modes_and_their_links() {
+    fn rewritten_trees_keep_their_modes_and_symlinks() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory can be made");
         let hosts = ["gas01", "gas02"].map(str::to_owned);
@@ -383,13 +383,13 @@ mod tests {
             fs::create_dir(dir.path().join(host)).expect("a directory can be made");
             fs::write(real(host), "old").expect("written");
             fs::set_permissions(real(host), fs::Permissions::from_mode(0o664)).expect("its own");
-            std::os::unix::fs::symlink(real(host), dir.path().join(host).join(TREE)).expect("a link");
+            std::os::unix::fs::symlink(real(host), dir.path().join(host).join(TREE_FILE)).expect("a link");
         }
         let trees = hosts.each_ref().map(|host| (host, host));
-        write(dir.path(), &trees).unwrap_or_else(|failure| panic!("{failure}"));
+        write_trees(dir.path(), &trees).unwrap_or_else(|failure| panic!("{failure}"));
         for host in &hosts {
             let mode = fs::metadata(real(host)).expect("there").permissions().mode();
-            assert!(dir.path().join(host).join(TREE).is_symlink());
+            assert!(dir.path().join(host).join(TREE_FILE).is_symlink());
             assert_eq!(
                 (fs::read_to_string(real(host)).expect("readable"), mode & 0o777),
                 (host.clone(), 0o664)
@@ -398,9 +398,9 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_for_one_container_or_for_all_without() {
-        assert_eq!(host("gas01"), Ok((None, "gas01".to_owned())));
-        assert_eq!(host("CAMERA/Sim=gas02"), Ok((Some("CAMERA/Sim".to_owned()), "gas02".to_owned())));
-        assert!(host("X=").is_err());
+    fn the_host_option_may_name_a_container() {
+        assert_eq!(parse_host("gas01"), Ok((None, "gas01".to_owned())));
+        assert_eq!(parse_host("CAMERA/Sim=gas02"), Ok((Some("CAMERA/Sim".to_owned()), "gas02".to_owned())));
+        assert!(parse_host("X=").is_err());
     }
 }

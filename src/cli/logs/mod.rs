@@ -11,20 +11,20 @@ use std::process::ExitCode;
 use hyper::Method;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::events::history_of;
+use super::events::read_history;
 use crate::control::client::{Client, encode};
 use crate::control::comes_after;
 use crate::control::message::Dropped;
-use crate::control::offline::Last;
-use crate::control::target::{Target, hear_each, misread};
+use crate::control::offline::LastKnown;
+use crate::control::target::{Target, invalid_response, query_each};
 use crate::log_search::filter;
 use crate::log_search::filter::Filter;
-use crate::log_search::search::{Entry, Search, StreamKey};
+use crate::log_search::search::{FoundLine, Search, StreamKey};
 use crate::record::kinds::FactKind;
 use crate::record::stores::{Store, StoredFile};
 use crate::record::{JOURNAL, Line};
-use crate::report::{self, Code, Failure, say};
-use paths::{Query, Scope, Selected};
+use crate::report::{self, Code, Failure, print_stderr};
+use paths::{Query, ResolvedScope, Scope};
 use printer::Printer;
 
 /// Show service output
@@ -52,13 +52,13 @@ pub struct Args {
 }
 
 /// The number of lines that are shown by default.
-const LINES: usize = 50;
+const DEFAULT_LINES: usize = 50;
 /// A line count that exceeds what any daemon has in memory.
-const ALL: usize = 1_000_000_000;
+const ALL_LINES: usize = 1_000_000_000;
 /// The maximum length of the path list in a request. With a longer list, the client does the filtering.
-const MAX_QUERY: usize = 8 << 10;
+const MAX_PATH_LIST_BYTES: usize = 8 << 10;
 /// Ends the warning about a daemon that does not respond.
-const MISSING: &str = "its lines are missing";
+const NO_RESPONSE_NOTE: &str = "its lines are missing";
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
@@ -68,14 +68,15 @@ pub fn run(args: Args) -> ExitCode {
 fn logs(args: &Args) -> Result<(), Failure> {
     let filter = Filter::new(&args.filter)?;
     let (state, target) = (args.state.as_deref(), &args.target);
-    let scope = Scope { paths: &args.paths, state, target, follow: args.follow, missing: MISSING };
+    let scope =
+        Scope { paths: &args.paths, state, target, follow: args.follow, no_response_note: NO_RESPONSE_NOTE };
     let client = target.client();
     // A search keeps all log files open, so that rotation cannot hide one.
     let _ = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     match scope.select(client.as_ref().map_err(Failure::clone))? {
-        Selected::Running(client, queries) => from_daemons(args, &filter, client, &queries),
-        Selected::Stored { known, paths, failure } => {
+        ResolvedScope::Running(client, queries) => from_daemons(args, &filter, client, &queries),
+        ResolvedScope::Stored { known, paths, failure } => {
             from_histories(args, &filter, known, &paths);
             Err(failure)
         }
@@ -85,14 +86,14 @@ fn logs(args: &Args) -> Result<(), Failure> {
 fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<'_>]) -> Result<(), Failure> {
     let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
     let mut printer = Printer::new(args.json, &paths);
-    let most = args.lines.unwrap_or(LINES);
+    let most = args.lines.unwrap_or(DEFAULT_LINES);
     // Filters apply before the limit, and a follower must know which lines are old.
     let needs_all =
         filter.is_set() || args.follow || queries.iter().any(|(_, paths)| path_list(paths).is_none());
     let uri =
         |route: &str, paths: &[String]| format!("/v1/{route}?path={}", path_list(paths).unwrap_or_default());
-    let answers = hear_each(queries, MISSING, |(endpoint, paths)| {
-        let count = if needs_all { ALL } else { most };
+    let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
+        let count = if needs_all { ALL_LINES } else { most };
         client.get::<Vec<Line>>(endpoint, &format!("{}&n={count}", uri("logs", paths)))
     })?;
     let mut memory: Vec<Line> =
@@ -109,11 +110,11 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
                     stores.extend(more.into_iter().filter(|store| paths::contains(selected, &store.path)))
                 }
                 Err(problem) => {
-                    say(format_args!("warning: only recent lines are searched: {}", problem.error))
+                    print_stderr(format_args!("warning: only recent lines are searched: {}", problem.error))
                 }
             }
         }
-        let histories = || queries.iter().map(|(endpoint, _)| history_of(client, endpoint)).collect();
+        let histories = || queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect();
         print(args, filter, Search::new(filter, &stores, memory, histories), &mut printer);
     } else {
         memory[memory.len().saturating_sub(most)..].iter().for_each(|line| printer.line(line));
@@ -125,7 +126,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
     // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
     let requests = queries
         .iter()
-        .map(|(endpoint, paths)| (*endpoint, format!("{}&n={ALL}&follow=true", uri("logs", paths))));
+        .map(|(endpoint, paths)| (*endpoint, format!("{}&n={ALL_LINES}&follow=true", uri("logs", paths))));
     client.stream(&Method::GET, requests.collect(), |text| {
         match serde_json::from_str::<Line>(text) {
             Ok(line) => {
@@ -136,7 +137,8 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
                 }
             }
             Err(_) => {
-                let Dropped { dropped } = serde_json::from_str(text).map_err(|error| misread(&error))?;
+                let Dropped { dropped } =
+                    serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
                 let note = format!("({dropped} lines were dropped here: this reader was too slow)");
                 report::print(&format!("{}\n", if args.json { text } else { &note }));
             }
@@ -148,15 +150,15 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
 
 /// Encodes paths for a request, unless there are too many.
 fn path_list(paths: &[String]) -> Option<String> {
-    Some(encode(&paths.join(","))).filter(|list| list.len() <= MAX_QUERY)
+    Some(encode(&paths.join(","))).filter(|list| list.len() <= MAX_PATH_LIST_BYTES)
 }
 
 /// Shows stored output without a daemon. The `started` events name the log files, and crash events have their last lines.
-fn from_histories(args: &Args, filter: &Filter, known: Vec<Last>, paths: &[String]) {
+fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[String]) {
     let owner = args.state.as_ref().and_then(|state| state.metadata().ok()).map(|state| state.uid());
     let journal_uid =
         Path::new(JOURNAL).exists().then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
-    let facts = || known.iter().flat_map(|last| &last.all);
+    let facts = || known.iter().flat_map(|last| &last.all_events);
     let starts = facts().filter(|fact| fact.is(FactKind::Started) && fact.number("pid").is_some());
     let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
     let mut writers: HashMap<&str, usize> = HashMap::new();
@@ -183,13 +185,14 @@ fn from_histories(args: &Args, filter: &Filter, known: Vec<Last>, paths: &[Strin
         .collect();
     let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
     lines.sort_by_key(|line| line.at);
-    let search = Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all).collect());
+    let search =
+        Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all_events).collect());
     print(args, filter, search, &mut Printer::new(args.json, paths));
 }
 
 /// Prints the result of a search, or its last lines, followed by its warnings.
 fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Printer) {
-    let Some(most) = args.lines.or((!filter.has_range()).then_some(LINES)) else {
+    let Some(most) = args.lines.or((!filter.has_range()).then_some(DEFAULT_LINES)) else {
         let warnings = search.run(|entry| printer.line(&entry.line));
         printer.flush();
         return warnings.print(filter.since);
@@ -197,7 +200,7 @@ fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Pri
     if !filter.is_set() {
         search.skip_to_last(most);
     }
-    let (mut last, mut omitted) = (VecDeque::<Entry>::new(), 0u64);
+    let (mut last, mut omitted) = (VecDeque::<FoundLine>::new(), 0u64);
     let warnings = search.run(|entry| {
         if last.len() < most {
             return last.push_back(entry.clone());
@@ -212,13 +215,13 @@ fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Pri
     last.iter().for_each(|entry| printer.line(&entry.line));
     printer.flush();
     if omitted > 0 && args.lines.is_none() && filter.is_set() {
-        say(format_args!(
+        print_stderr(format_args!(
             "note: showing the last {most} of {} matching lines; use -n for more",
             omitted + most as u64
         ));
     }
     warnings.print(if omitted > 0 {
-        last.front().map_or(u64::MAX, |first| first.order + 1)
+        last.front().map_or(u64::MAX, |first| first.sort_time + 1)
     } else {
         filter.since
     });

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use crate::cli::cluster::not_here;
+use crate::cli::cluster::explain_not_found;
 use crate::cli::selection::{is_pattern, matching};
 use crate::control::client::{Client, Endpoint};
-use crate::control::offline::{self, Last};
+use crate::control::offline::{self, LastKnown};
 use crate::control::target::{Target, warn_if_silent};
 use crate::report::{Code, Failure};
 use crate::runtime::view::Row;
@@ -14,13 +14,13 @@ use crate::runtime::view::Row;
 pub type Query<'c> = (&'c Endpoint, Vec<String>);
 
 /// The services that the command line selects, and where their data is.
-pub enum Selected<'c> {
+pub enum ResolvedScope<'c> {
     /// Services of running daemons.
     Running(&'c Client, Vec<Query<'c>>),
     /// Services that only the histories know. The command shows what is stored and then reports `failure`.
     Stored {
         /// The trees that have a history.
-        known: Vec<Last>,
+        known: Vec<LastKnown>,
         /// The full paths. No paths means everything.
         paths: Vec<String>,
         /// Why no daemon can answer.
@@ -39,13 +39,13 @@ pub struct Scope<'a> {
     /// Whether `--follow` was given, which requires a running daemon.
     pub follow: bool,
     /// Ends the warning about a daemon that does not respond.
-    pub missing: &'a str,
+    pub no_response_note: &'a str,
 }
 
 impl Scope<'_> {
     /// Resolves the paths. `client` is the result of looking for daemons.
-    pub fn select<'c>(&self, client: Result<&'c Client, Failure>) -> Result<Selected<'c>, Failure> {
-        let known = || offline::known(self.state, self.target.is_settled());
+    pub fn select<'c>(&self, client: Result<&'c Client, Failure>) -> Result<ResolvedScope<'c>, Failure> {
+        let known = || offline::known_trees(self.state, self.target.has_explicit_socket());
         let client = match client {
             Ok(client) => client,
             Err(failure) if failure.code == Code::NoDaemon && !self.follow => {
@@ -53,12 +53,12 @@ impl Scope<'_> {
                 if known.is_empty() {
                     return Err(failure);
                 }
-                return Ok(Selected::Stored { paths: self.in_histories(&known)?, known, failure });
+                return Ok(ResolvedScope::Stored { paths: self.in_histories(&known)?, known, failure });
             }
             Err(failure) => return Err(failure),
         };
         match self.in_daemons(client) {
-            Ok(queries) => Ok(Selected::Running(client, queries)),
+            Ok(queries) => Ok(ResolvedScope::Running(client, queries)),
             // The path may belong to a tree whose own daemon is not running.
             Err(unknown) if unknown.code == Code::Usage && !self.follow => {
                 let known = known();
@@ -66,7 +66,7 @@ impl Scope<'_> {
                 let Some(gone) = paths.iter().find(|path| client.locate(path).is_err()) else {
                     return Err(unknown);
                 };
-                Ok(Selected::Stored { failure: offline::gone(client, gone), known, paths })
+                Ok(ResolvedScope::Stored { failure: offline::path_not_running(client, gone), known, paths })
             }
             Err(failure) => Err(failure),
         }
@@ -74,7 +74,7 @@ impl Scope<'_> {
 
     fn in_daemons<'c>(&self, client: &'c Client) -> Result<Vec<Query<'c>>, Failure> {
         if self.paths.is_empty() || self.paths.iter().any(|asked| is_pattern(asked)) {
-            warn_if_silent(client, self.missing);
+            warn_if_silent(client, self.no_response_note);
         }
         let mut queries: Vec<Query<'c>> =
             client.endpoints().iter().map(|endpoint| (endpoint, Vec::new())).collect();
@@ -92,7 +92,7 @@ impl Scope<'_> {
                 }
             } else {
                 let (owner, path) =
-                    client.locate(asked).map_err(|problem| not_here(client, asked, problem))?;
+                    client.locate(asked).map_err(|problem| explain_not_found(client, asked, problem))?;
                 let query = queries.iter_mut().find(|(endpoint, _)| endpoint.socket == owner.socket);
                 found = query.map(|(_, paths)| paths.push(path)).is_some();
             }
@@ -104,7 +104,7 @@ impl Scope<'_> {
         Ok(queries)
     }
 
-    fn in_histories(&self, known: &[Last]) -> Result<Vec<String>, Failure> {
+    fn in_histories(&self, known: &[LastKnown]) -> Result<Vec<String>, Failure> {
         let mut paths = Vec::new();
         for asked in self.paths {
             if !is_pattern(asked) {

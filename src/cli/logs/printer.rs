@@ -6,7 +6,7 @@ use crate::record::{Line, format};
 use crate::report;
 
 /// The buffer is written when it has this many bytes.
-const FLUSH_AT: usize = 64 << 10;
+const FLUSH_THRESHOLD: usize = 64 << 10;
 
 /// Writes lines to standard output through a buffer.
 pub struct Printer {
@@ -35,10 +35,10 @@ impl Printer {
             // A line consists of text and numbers, which always serialize.
             self.buffer.push_str(&serde_json::to_string(line).unwrap_or_default());
         } else {
-            self.text(line);
+            self.append_text(line);
         }
         self.buffer.push('\n');
-        if self.buffer.len() >= FLUSH_AT {
+        if self.buffer.len() >= FLUSH_THRESHOLD {
             self.flush();
         }
     }
@@ -49,7 +49,7 @@ impl Printer {
         self.buffer.clear();
     }
 
-    fn text(&mut self, line: &Line) {
+    fn append_text(&mut self, line: &Line) {
         let second = line.at / 1000;
         if self.time.as_ref().is_none_or(|(known, _)| *known != second) {
             self.time = Some((second, self.format_time(line.at)));

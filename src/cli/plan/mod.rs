@@ -6,13 +6,13 @@ mod json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::check::{reading_for, variable};
+use super::check::{read_tree_with_format, variable};
 use crate::control::resolve;
 use crate::report::{self, Code, Failure};
 use crate::secrets::hide_value;
 use crate::tree::{Options, Reading, WrittenKey};
 use crate::ui;
-use crate::ui::style::lines;
+use crate::ui::style::wrap_indented;
 use crate::ui::style::{Style, WIDTH, blanks, width};
 use crate::ui::svg;
 
@@ -46,32 +46,32 @@ pub fn run(args: Args) -> ExitCode {
 
 fn show(args: Args) -> Result<Code, Failure> {
     let options = Options { vars: args.set, ..Options::of_this_process() };
-    let (reading, plan) = reading_for(&args.file, &options, args.json)?;
+    let (reading, plan) = read_tree_with_format(&args.file, &options, args.json)?;
     if args.json {
         let value = match &args.path {
-            Some(asked) => json::keys(&reading, find(&reading, asked)?),
+            Some(asked) => json::keys(&reading, resolve_path(&reading, asked)?),
             None if args.vars => json::variables(&reading),
             None => json::tree(&plan),
         };
         report::print(&format!("{value}\n"));
         return Ok(Code::Done);
     }
-    let style = Style::here();
+    let style = Style::for_stdout();
     let text = match args.path {
-        Some(asked) => child(&reading, &asked)?,
-        None if args.vars => variables(&reading),
+        Some(asked) => format_child_keys(&reading, &asked)?,
+        None if args.vars => format_variables(&reading),
         None if args.svg => {
             report::print(&svg::plan(&plan));
             return Ok(Code::Done);
         }
         None => ui::plan::tree(&plan, &reading.variables, style),
     };
-    report::print(&style.text(&text));
+    report::print(&style.for_locale(&text));
     Ok(Code::Done)
 }
 
 /// Returns the full path of the child that `asked` names.
-fn find<'r>(reading: &'r Reading, asked: &str) -> Result<&'r str, Failure> {
+fn resolve_path<'r>(reading: &'r Reading, asked: &str) -> Result<&'r str, Failure> {
     let mut paths: Vec<&str> = reading.said.iter().map(|written| written.path.as_str()).collect();
     paths.dedup();
     let found = resolve::candidates(asked, paths.iter().copied());
@@ -90,8 +90,8 @@ fn find<'r>(reading: &'r Reading, asked: &str) -> Result<&'r str, Failure> {
 }
 
 /// Formats every key of one child.
-fn child(reading: &Reading, asked: &str) -> Result<String, Failure> {
-    let path = find(reading, asked)?;
+fn format_child_keys(reading: &Reading, asked: &str) -> Result<String, Failure> {
+    let path = resolve_path(reading, asked)?;
     let all: Vec<&WrittenKey> = reading.said.iter().filter(|written| written.path == path).collect();
     let origin =
         |written: &WrittenKey| written.place.as_ref().map(|place| format!("{}:{}", place.file, place.line));
@@ -103,13 +103,13 @@ fn child(reading: &Reading, asked: &str) -> Result<String, Failure> {
     let defaults: Vec<String> =
         defaults.map(|written| format!("{} = {}", written.key, written.value)).collect();
     if !defaults.is_empty() {
-        text += &lines(&format!("  defaults: {}", defaults.join(", ")), 4);
+        text += &wrap_indented(&format!("  defaults: {}", defaults.join(", ")), 4);
     }
     Ok(text)
 }
 
 /// Formats every variable with its value and origin.
-fn variables(reading: &Reading) -> String {
+fn format_variables(reading: &Reading) -> String {
     table(
         reading
             .variables

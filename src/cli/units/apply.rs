@@ -18,17 +18,17 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use super::asked::Asked;
-use super::asked::refused;
-use super::install::{ending, free};
+use super::install::{check_name_conflicts, units_to_disable};
+use super::render_args::RenderArgs;
+use super::render_args::strict_failure;
 use super::summary::Report;
-use crate::report::{self, Code, Failure, say};
+use crate::report::{self, Code, Failure, print_stderr};
 use crate::systemd::Rendered;
-use crate::systemd::place::{Place, agreed};
-use crate::systemd::systemctl::{Manager, loaded};
+use crate::systemd::systemctl::{Manager, unit_patterns};
+use crate::systemd::unit_dir::{UnitDir, check_ownership};
 use crate::ui::style::{blanks, width};
-use crate::ui::wait::{Timeout, Wait};
-use crate::units::forecast::{Because, Fate, Forecast, Model, What, foresee};
+use crate::ui::wait::{Timeout, WaitMonitor};
+use crate::units::forecast::{Because, Fate, Forecast, Model, What, forecast_with_pending};
 use crate::units::manifest::{self, File, Step};
 
 /// Update a tree's units and restart those that changed
@@ -39,7 +39,7 @@ use crate::units::manifest::{self, File, Step};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    asked: Asked,
+    asked: RenderArgs,
     /// Directory of the units [default: systemd's unit directory]
     #[arg(short, long, value_name = "DIR")]
     output: Option<PathBuf>,
@@ -61,7 +61,7 @@ pub struct Args {
 
 /// The predicted effect on one unit, as a row of the report.
 #[derive(Serialize)]
-struct Consequence {
+struct ChangeRow {
     unit: String,
     what: &'static str,
     because: String,
@@ -69,46 +69,46 @@ struct Consequence {
 
 /// Runs `woodward units apply`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let _wait = Wait::for_systemd("apply the units", &args.timeout);
+    let _wait = WaitMonitor::for_systemd("apply the units", &args.timeout);
     let rendered = args.asked.render()?;
-    rendered.warnings.iter().for_each(say);
-    if let Some(refused) = refused(&rendered, args.asked.strict) {
-        Report::of(&rendered).tell(&rendered, false)?;
+    rendered.warnings.iter().for_each(print_stderr);
+    if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
+        Report::new(&rendered).print(&rendered, false)?;
         return Err(refused);
     }
     let manager = Manager::new(rendered.options.scope, None);
-    let dir = args.output.clone().map_or_else(|| manager.directory(), Ok)?;
+    let dir = args.output.clone().map_or_else(|| manager.unit_directory(), Ok)?;
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
-    let mut place = if args.dry_run { Place::look(&dir)? } else { Place::open(&dir)? };
+    let mut place = if args.dry_run { UnitDir::open_read_only(&dir)? } else { UnitDir::open(&dir)? };
     let steps = place.steps(&rendered.plan.tree.id, &files)?;
-    let forecast = foretell(args, &rendered, &manager, &place, &files, &steps)?;
-    let told = text(&rendered.plan.tree.id, &forecast, args.json)?;
-    let heard = args.dry_run || announce(&told);
+    let forecast = predict_changes(args, &rendered, &manager, &place, &files, &steps)?;
+    let told = format_forecast(&rendered.plan.tree.id, &forecast, args.json)?;
+    let heard = args.dry_run || print_plan(&told);
     if args.dry_run {
         report::print(&told);
     }
-    free(&rendered, None, &dir, &steps)?;
-    agreed(&dir, &steps, args.force)?;
+    check_name_conflicts(&rendered, None, &dir, &steps)?;
+    check_ownership(&dir, &steps, args.force)?;
     if args.dry_run {
         return Ok(Code::Done);
     }
     let tree = &rendered.plan.tree.id;
     let after = place.manifest().clone().with(tree, &rendered.options, &files);
     // Units in a directory given with `--output` were never enabled, so there is nothing to disable.
-    let ends = if args.output.is_none() { ending(&place, &steps) } else { Vec::new() };
-    place.carry_out(tree, after, &files, &steps, || {
-        prepare(&manager, &forecast)?;
+    let ends = if args.output.is_none() { units_to_disable(&place, &steps) } else { Vec::new() };
+    place.apply_steps(tree, after, &files, &steps, || {
+        stop_and_mark(&manager, &forecast)?;
         manager.disable(ends.iter().copied())
     })?;
-    if manager.runs() {
-        let done = manager.reload().and_then(|()| carry_out(&manager, &forecast));
-        done.map_err(|failure| failure.hint(left(&forecast)))?;
+    if manager.is_running() {
+        let done = manager.daemon_reload().and_then(|()| start_and_restart(&manager, &forecast));
+        done.map_err(|failure| failure.hint(recovery_hint(&forecast)))?;
     }
     Ok(if heard { Code::Done } else { Code::Failed })
 }
 
 /// Returns the hint that tells the operator how to finish an apply that systemd did not complete.
-fn left(forecast: &Forecast) -> String {
+fn recovery_hint(forecast: &Forecast) -> String {
     let hint = "the files are installed; run the same command again to finish the pending restarts";
     match forecast.of(What::Start) {
         starts if starts.is_empty() => hint.to_owned(),
@@ -118,11 +118,11 @@ fn left(forecast: &Forecast) -> String {
 
 /// Prints the plan. A closed pipe (`| head -1`) is ignored, so that the apply still runs. Returns `false`
 /// after any other write error.
-pub(super) fn announce(text: &str) -> bool {
+pub(super) fn print_plan(text: &str) -> bool {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            say(format_args!("cannot write to standard output: {error}"));
+            print_stderr(format_args!("cannot write to standard output: {error}"));
             false
         }
         _ => true,
@@ -130,34 +130,34 @@ pub(super) fn announce(text: &str) -> bool {
 }
 
 /// Predicts what writing `files` would do to the active units.
-fn foretell(
+fn predict_changes(
     args: &Args,
     rendered: &Rendered,
     manager: &Manager,
-    place: &Place,
+    place: &UnitDir,
     files: &[File],
     steps: &[Step],
 ) -> Result<Forecast, Failure> {
     let there: Vec<(&str, String)> = steps
         .iter()
         .filter(|step| step.what != manifest::What::New)
-        .map(|step| (step.name.as_str(), place.text(&step.name)))
+        .map(|step| (step.name.as_str(), place.read_text(&step.name)))
         .collect();
     let names: BTreeSet<&str> =
         there.iter().map(|(name, _)| *name).chain(files.iter().map(|file| file.name.as_str())).collect();
-    let Now { up, marked, instances } = now(manager, &names)?;
+    let UnitStates { active, marked, instances } = query_unit_states(manager, &names)?;
     let old = Model::of(there.iter().map(|(name, text)| (*name, text.as_str())), &instances);
     let new = Model::of(files.iter().map(|file| (file.name.as_str(), file.text.as_str())), &instances);
     let root = rendered.rendering.units.first().map(|unit| unit.name.clone());
     let wanted = root.into_iter().filter(|_| args.now).collect();
-    Ok(foresee(&old, &new, &up, &marked, &wanted))
+    Ok(forecast_with_pending(&old, &new, &active, &marked, &wanted))
 }
 
 /// The current state of a tree's units in systemd.
 #[derive(Default)]
-pub(super) struct Now {
+pub(super) struct UnitStates {
     /// The units that are active, activating or reloading.
-    pub up: BTreeSet<String>,
+    pub active: BTreeSet<String>,
     /// The units that an earlier apply marked for a restart that has not happened yet.
     pub marked: BTreeSet<String>,
     /// The loaded instances of template units.
@@ -165,16 +165,16 @@ pub(super) struct Now {
 }
 
 /// Queries systemd for the state of the named units, including the instances of any templates.
-pub(super) fn now(manager: &Manager, names: &BTreeSet<&str>) -> Result<Now, Failure> {
-    let Now { mut up, mut marked, mut instances } = Now::default();
-    if !manager.runs() {
-        say(format_args!("warning: systemd is not running, so only the files are considered"));
-        return Ok(Now::default());
+pub(super) fn query_unit_states(manager: &Manager, names: &BTreeSet<&str>) -> Result<UnitStates, Failure> {
+    let UnitStates { active: mut up, mut marked, mut instances } = UnitStates::default();
+    if !manager.is_running() {
+        print_stderr(format_args!("warning: systemd is not running, so only the files are considered"));
+        return Ok(UnitStates::default());
     }
     let names: Vec<&str> = names.iter().copied().collect();
-    let patterns = loaded(&names);
+    let patterns = unit_patterns(&names);
     let list = ["list-units", "--all", "--plain", "--full", "--no-legend", "--no-pager"];
-    for line in manager.tell(&list, patterns.iter().map(String::as_str))?.lines() {
+    for line in manager.systemctl(&list, patterns.iter().map(String::as_str))?.lines() {
         let mut words = line.split_whitespace();
         let (Some(name), Some(state)) = (words.next(), words.nth(1)) else { continue };
         if !names.contains(&name) {
@@ -185,7 +185,7 @@ pub(super) fn now(manager: &Manager, names: &BTreeSet<&str>) -> Result<Now, Fail
         }
     }
     if !up.is_empty() {
-        let units = manager.tell(&["show", "--property=Id,Markers"], up.iter().map(String::as_str))?;
+        let units = manager.systemctl(&["show", "--property=Id,Markers"], up.iter().map(String::as_str))?;
         let units = units.split("\n\n").filter(|unit| unit.contains("needs-restart"));
         marked.extend(
             units
@@ -193,42 +193,42 @@ pub(super) fn now(manager: &Manager, names: &BTreeSet<&str>) -> Result<Now, Fail
                 .map(str::to_owned),
         );
     }
-    Ok(Now { up, marked, instances })
+    Ok(UnitStates { active: up, marked, instances })
 }
 
 /// Stops the removed units and marks the units that must restart.
-pub(super) fn prepare(manager: &Manager, forecast: &Forecast) -> Result<(), Failure> {
+pub(super) fn stop_and_mark(manager: &Manager, forecast: &Forecast) -> Result<(), Failure> {
     let stops = forecast.of(What::Stop);
     if !stops.is_empty() {
-        manager.tell(&["stop", "--job-mode=ignore-requirements"], stops)?;
+        manager.systemctl(&["stop", "--job-mode=ignore-requirements"], stops)?;
     }
     for unit in forecast.roots() {
-        manager.tell(&["set-property", "--runtime"], [unit, "Markers=+needs-restart"])?;
+        manager.systemctl(&["set-property", "--runtime"], [unit, "Markers=+needs-restart"])?;
     }
     Ok(())
 }
 
 /// Starts and restarts the units in the forecast. The restarts form one transaction.
-pub(super) fn carry_out(manager: &Manager, forecast: &Forecast) -> Result<(), Failure> {
+pub(super) fn start_and_restart(manager: &Manager, forecast: &Forecast) -> Result<(), Failure> {
     let starts = forecast.of(What::Start);
     if !starts.is_empty() {
         // Do not wait yet, because a restarted unit may have to be ordered after these starts.
-        manager.tell(&["start", "--no-block"], starts.iter().copied())?;
+        manager.systemctl(&["start", "--no-block"], starts.iter().copied())?;
     }
     if !forecast.roots().is_empty() {
-        manager.tell(&["reload-or-restart", "--marked"], [])?;
+        manager.systemctl(&["reload-or-restart", "--marked"], [])?;
         // systemctl waits only for the marked units, not for those that restart with them.
-        manager.settled(&forecast.of(What::Restart))?;
+        manager.wait_for_jobs(&forecast.of(What::Restart))?;
     }
     if !starts.is_empty() {
-        manager.tell(&["start"], starts)?;
+        manager.systemctl(&["start"], starts)?;
     }
     Ok(())
 }
 
 /// Formats the forecast as a table or as JSON.
-pub(super) fn text(tree: &str, forecast: &Forecast, json: bool) -> Result<String, Failure> {
-    let consequences: Vec<Consequence> = forecast.fates.iter().map(consequence).collect();
+pub(super) fn format_forecast(tree: &str, forecast: &Forecast, json: bool) -> Result<String, Failure> {
+    let consequences: Vec<ChangeRow> = forecast.fates.iter().map(change_row).collect();
     if json {
         let text = serde_json::to_string_pretty(&consequences)
             .map_err(|error| Failure::new(Code::Failed, format!("cannot write the report: {error}")))?;
@@ -239,13 +239,13 @@ pub(super) fn text(tree: &str, forecast: &Forecast, json: bool) -> Result<String
     let mut out = format!("{tree}: {restart} restart, {start} start, {stop} stop");
     out += if consequences.is_empty() { "; nothing changes\n" } else { "\n" };
     let wide = consequences.iter().map(|consequence| width(&consequence.unit)).max().unwrap_or(0);
-    for Consequence { unit, what, because } in consequences {
+    for ChangeRow { unit, what, because } in consequences {
         out += &format!("  {what:8}  {unit}{}  {because}\n", blanks(wide - width(&unit)));
     }
     Ok(out)
 }
 
-fn consequence(fate: &Fate) -> Consequence {
+fn change_row(fate: &Fate) -> ChangeRow {
     let what = match fate.what {
         What::Stop => "stops",
         What::Restart => "restarts",
@@ -267,5 +267,5 @@ fn consequence(fate: &Fate) -> Consequence {
         Because::Gone => "no longer in the tree".to_owned(),
         Because::Wanted => "--now".to_owned(),
     };
-    Consequence { unit: fate.unit.clone(), what, because }
+    ChangeRow { unit: fate.unit.clone(), what, because }
 }

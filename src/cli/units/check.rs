@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use super::asked::Asked;
-use super::asked::refused;
+use super::render_args::RenderArgs;
+use super::render_args::strict_failure;
 use super::summary::Report;
 use crate::report::{self, Code, Failure};
 use crate::systemd::Rendered;
-use crate::systemd::place::{Place, why};
+use crate::systemd::unit_dir::{UnitDir, describe_conflict};
 use crate::units::manifest::{self, File, Step, What};
 
 /// Check that a directory's units match a tree
@@ -17,7 +17,7 @@ use crate::units::manifest::{self, File, Step, What};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    asked: Asked,
+    asked: RenderArgs,
     /// Directory of the units
     #[arg(short, long, value_name = "DIR")]
     output: PathBuf,
@@ -29,9 +29,9 @@ pub struct Args {
 /// Runs `woodward units check`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let rendered = args.asked.render()?;
-    let report = Report::of(&rendered);
-    if let Some(refused) = refused(&rendered, args.asked.strict) {
-        report.tell(&rendered, args.json)?;
+    let report = Report::new(&rendered);
+    if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
+        report.print(&rendered, args.json)?;
         return Err(refused);
     }
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
@@ -46,21 +46,21 @@ pub fn check(
     mut report: Report,
     json: bool,
 ) -> Result<Code, Failure> {
-    let place = Place::look(dir)?;
+    let place = UnitDir::open_read_only(dir)?;
     let tree = &rendered.plan.tree.id;
     let steps = place.steps(tree, files)?;
     let listed = place.manifest().clone().with(tree, &rendered.options, files) == *place.manifest();
-    report.files(dir, &steps);
+    report.add_file_changes(dir, &steps);
     if json {
-        report.tell(rendered, json)?;
+        report.print(rendered, json)?;
     } else {
-        report::print(&text(dir, &steps, listed));
+        report::print(&format_differences(dir, &steps, listed));
     }
     let same = listed && steps.iter().all(|step| step.what == What::Same);
     Ok(if same { Code::Done } else { Code::Failed })
 }
 
-fn text(dir: &Path, steps: &[Step], listed: bool) -> String {
+fn format_differences(dir: &Path, steps: &[Step], listed: bool) -> String {
     let mut out = String::new();
     for step in steps.iter().filter(|step| step.what != What::Same) {
         let what = match step.what {
@@ -69,7 +69,7 @@ fn text(dir: &Path, steps: &[Step], listed: bool) -> String {
             What::Removed => "it is no longer in the tree",
             What::Same => continue,
         };
-        let whose = step.hands_off.as_ref().map(|hands_off| format!("; {}", why(hands_off)));
+        let whose = step.hands_off.as_ref().map(|hands_off| format!("; {}", describe_conflict(hands_off)));
         out += &format!("{}: {what}{}\n", dir.join(&step.name).display(), whose.unwrap_or_default());
     }
     let different = out.lines().count();

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::asked::Asked;
+use super::render_args::RenderArgs;
 use crate::report::{self, Code, Failure};
-use crate::systemd::place::{Place, why};
+use crate::systemd::unit_dir::{UnitDir, describe_conflict};
 use crate::ui::diff::hunks;
 use crate::ui::style::Style;
 use crate::units::manifest::{self, File, Step, What};
@@ -15,7 +15,7 @@ use crate::units::manifest::{self, File, Step, What};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    asked: Asked,
+    asked: RenderArgs,
     /// Directory of the units
     #[arg(short, long, value_name = "DIR")]
     output: PathBuf,
@@ -25,24 +25,24 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let rendered = args.asked.render()?;
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
-    let place = Place::look(&args.output)?;
+    let place = UnitDir::open_read_only(&args.output)?;
     let steps = place.steps(&rendered.plan.tree.id, &files)?;
-    let style = Style::here();
+    let style = Style::for_stdout();
     let mut out = String::new();
     for step in steps.iter().filter(|step| step.what != What::Same) {
         let file = files.iter().find(|file| file.name == step.name);
-        out += &one(place.dir(), step, &place.text(&step.name), file, style);
+        out += &diff_file(place.dir(), step, &place.read_text(&step.name), file, style);
     }
     report::print(&out);
     Ok(if out.is_empty() { Code::Done } else { Code::Failed })
 }
 
 /// Returns the diff of one file. `there` is its current text.
-fn one(dir: &Path, step: &Step, there: &str, file: Option<&File>, style: Style) -> String {
+fn diff_file(dir: &Path, step: &Step, there: &str, file: Option<&File>, style: Style) -> String {
     let path = dir.join(&step.name).display().to_string();
     let mut out = String::new();
     if let Some(hands_off) = &step.hands_off {
-        out += &format!("# {path}: {}\n", why(hands_off));
+        out += &format!("# {path}: {}\n", describe_conflict(hands_off));
     }
     let shall = file.map(|file| file.text.as_str()).unwrap_or_default();
     if there == shall {

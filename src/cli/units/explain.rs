@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::super::check::{reading, variable};
-use super::asked::Asked;
-use crate::report::{self, Code, Failure, say};
+use super::super::check::{read_tree, variable};
+use super::render_args::RenderArgs;
+use crate::report::{self, Code, Failure, print_stderr};
 use crate::secrets::hide;
-use crate::systemd::place::Place;
-use crate::systemd::search_path::Named;
+use crate::systemd::search_path::UnitSelection;
+use crate::systemd::unit_dir::UnitDir;
 use crate::tree::WrittenKey;
 use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::explain::{Explained, Origin, explain};
@@ -69,10 +69,10 @@ struct Row<'e> {
 
 /// Runs `woodward units explain`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let graph = Named::one(&args.unit, args.user_scope).read()?;
-    let loaded = &asked(&graph)?.loaded;
-    let unit = found(args, loaded)?;
-    let mut lines = explain(loaded, unit.rendered.as_ref(), unit.whole);
+    let graph = UnitSelection::single(&args.unit, args.user_scope).read()?;
+    let loaded = &requested_unit(&graph)?.loaded;
+    let unit = regenerate(args, loaded)?;
+    let mut lines = explain(loaded, unit.rendered.as_ref(), unit.unedited);
     if let Some(key) = &args.key {
         lines.retain(|line| line.key.eq_ignore_ascii_case(key));
         if lines.is_empty() {
@@ -82,30 +82,30 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         }
     }
     if args.json {
-        let rows: Vec<Row<'_>> = lines.iter().map(|line| row(line, &unit.written)).collect();
+        let rows: Vec<Row<'_>> = lines.iter().map(|line| row(line, &unit.tree_keys)).collect();
         let text = serde_json::to_string_pretty(&rows)
             .map_err(|error| Failure::new(Code::Failed, format!("cannot write the lines: {error}")))?;
         report::print(&(text + "\n"));
         return Ok(Code::Done);
     }
-    report::print(&text(&lines, &unit.written));
+    report::print(&format_lines(&lines, &unit.tree_keys));
     Ok(Code::Done)
 }
 
-fn asked(graph: &UnitGraph) -> Result<&units::read::graph::Unit, Failure> {
+fn requested_unit(graph: &UnitGraph) -> Result<&units::read::graph::Unit, Failure> {
     let nothing = || Failure::new(Code::Config, "cannot explain the unit: it does not exist");
     graph.units.iter().find(|unit| unit.asked).ok_or_else(nothing)
 }
 
 /// What the current tree file generates for a unit.
-struct OfTree {
+struct Regenerated {
     rendered: Option<units::Unit>,
-    written: Vec<WrittenKey>,
-    whole: bool,
+    tree_keys: Vec<WrittenKey>,
+    unedited: bool,
 }
 
 /// Renders the unit's tree again, with the options that the unit was generated with.
-fn found(args: &Args, loaded: &Loaded) -> Result<OfTree, Failure> {
+fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
     let name = &loaded.name.full;
     let value = |key| loaded.last("X-Woodward", key).map(|a| a.value.clone());
     let cannot = |why: &str| Failure::new(Code::Config, format!("cannot explain {name}: {why}"));
@@ -116,7 +116,7 @@ fn found(args: &Args, loaded: &Loaded) -> Result<OfTree, Failure> {
     let fragment = loaded.files.first().map(PathBuf::from).unwrap_or_default();
     let dir = fragment.parent().unwrap_or(Path::new("."));
     let file = fragment.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    let place = Place::look(dir)?;
+    let place = UnitDir::open_read_only(dir)?;
     let owned = place.manifest().trees.get(&id);
     let source = loaded
         .last("Unit", "SourcePath")
@@ -127,18 +127,18 @@ fn found(args: &Args, loaded: &Loaded) -> Result<OfTree, Failure> {
         return Err(cannot("it does not name its tree file").hint("give the tree file with --tree TREE"));
     };
     let tree = args.tree.clone().unwrap_or_else(|| source.clone());
-    let marks_of = |file: &str| Marked::read(&place.text(file));
+    let marks_of = |file: &str| GenerationHints::read(&place.read_text(file));
     let others = owned.into_iter().flat_map(|owned| owned.files.keys());
-    let marked: Vec<Marked> = others.map(|file| marks_of(file)).chain([marks_of(&file)]).collect();
+    let marked: Vec<GenerationHints> = others.map(|file| marks_of(file)).chain([marks_of(&file)]).collect();
     let started = marked.iter().find_map(|marked| marked.program.clone());
     let stem = file.split_once('.').map_or(&*file, |(stem, _)| stem).trim_end_matches('@');
-    let asked = Asked {
+    let asked = RenderArgs {
         dir: (tree != source).then(|| source.parent().map(Path::to_path_buf)).flatten(),
         tree,
         mode: Mode::Auto,
         systemd: owned.map(|owned| units::Release(owned.systemd)),
         user_scope: args.user_scope,
-        prefix: prefix(stem, &path),
+        prefix: recover_prefix(stem, &path),
         strict: false,
         accept: Vec::new(),
         env: args.env.clone(),
@@ -147,22 +147,27 @@ fn found(args: &Args, loaded: &Loaded) -> Result<OfTree, Failure> {
         template: None,
         program: started,
     };
-    let how = asked.for_reading(&asked.vars);
-    let (reading, plan) = reading(&asked.tree, &how)?;
-    let options = asked.options(how);
-    let chosen: BTreeMap<String, String> = marked.into_iter().filter_map(|marked| marked.chosen).collect();
+    let how = asked.tree_options(&asked.vars);
+    let (reading, plan) = read_tree(&asked.tree, &how)?;
+    let options = asked.render_options(how);
+    let chosen: BTreeMap<String, String> =
+        marked.into_iter().filter_map(|marked| marked.supervised).collect();
     let rendering = units::auto::as_chosen(&plan, &options, &chosen)
         .map_err(|error| Failure::new(Code::Config, error.to_string()))?;
     let rendered = rendering.units.into_iter().find(|unit| unit.name == file);
     if rendered.is_none() {
-        say(format_args!("warning: {} no longer generates {file}", asked.tree.display()));
+        print_stderr(format_args!("warning: {} no longer generates {file}", asked.tree.display()));
     }
-    Ok(OfTree { rendered, written: reading.said, whole: manifest::is_whole(&place.text(&file)) })
+    Ok(Regenerated {
+        rendered,
+        tree_keys: reading.said,
+        unedited: manifest::is_whole(&place.read_text(&file)),
+    })
 }
 
 /// Recovers the `--prefix` from a unit's name and its child's path. The name of an auxiliary unit also has a
 /// suffix.
-fn prefix(stem: &str, path: &str) -> String {
+fn recover_prefix(stem: &str, path: &str) -> String {
     let own = names::stem("", path);
     // Use the last match, because the prefix may contain the tree's name, as in `acs2-acs`.
     let before = stem.strip_suffix(&*own).or_else(|| Some(&stem[..stem.rfind(&format!("{own}-"))?]));
@@ -170,15 +175,15 @@ fn prefix(stem: &str, path: &str) -> String {
 }
 
 /// The rendering options that can be recovered from one generated file.
-struct Marked {
+struct GenerationHints {
     /// For a supervised unit, the subtree's path and the reason why it is supervised.
-    chosen: Option<(String, String)>,
+    supervised: Option<(String, String)>,
     /// The path of the `woodward` binary, if the unit runs it.
     program: Option<PathBuf>,
 }
 
-impl Marked {
-    fn read(text: &str) -> Marked {
+impl GenerationHints {
+    fn read(text: &str) -> GenerationHints {
         let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)).map(str::to_owned);
         let supervised = value("Mode=").is_some_and(|mode| mode == Mode::Supervised.name());
         let reason = value("Reason=").unwrap_or_default().replace("%%", "%");
@@ -187,12 +192,15 @@ impl Marked {
         let words = started.flat_map(str::split_whitespace);
         let mut programs =
             words.filter_map(|word| word.get(word.find('/')?..).filter(|p| p.ends_with("/woodward")));
-        Marked { chosen: path.map(|path| (path, reason)), program: programs.next().map(PathBuf::from) }
+        GenerationHints {
+            supervised: path.map(|path| (path, reason)),
+            program: programs.next().map(PathBuf::from),
+        }
     }
 }
 
 /// Returns the `file:line` of the tree key behind a unit line, or `default` if the key has its default value.
-fn place(why: &Why, written: &[WrittenKey]) -> Option<String> {
+fn key_location(why: &Why, written: &[WrittenKey]) -> Option<String> {
     let below = format!("{}.", why.key);
     let mut of_it = written.iter().filter(|written| written.path == why.path && !why.key.is_empty());
     let found = of_it.find(|written| written.key == why.key || written.key.starts_with(&below))?;
@@ -202,7 +210,7 @@ fn place(why: &Why, written: &[WrittenKey]) -> Option<String> {
     })
 }
 
-fn text(lines: &[Explained], written: &[WrittenKey]) -> String {
+fn format_lines(lines: &[Explained], written: &[WrittenKey]) -> String {
     let mut out = String::new();
     let mut last = String::new();
     for line in lines {
@@ -217,7 +225,7 @@ fn text(lines: &[Explained], written: &[WrittenKey]) -> String {
         }
         let missing = matches!(line.origin, Origin::Missing(_));
         out += &format!("{}{}={}\n", if missing { "# " } else { "" }, line.key, hide(&[], &line.value));
-        for text in wrap(&words(line, written), WIDTH - 4) {
+        for text in wrap(&describe_origin(line, written), WIDTH - 4) {
             out += &format!("{}{text}\n", blanks(4));
         }
     }
@@ -225,10 +233,10 @@ fn text(lines: &[Explained], written: &[WrittenKey]) -> String {
 }
 
 /// Describes where a line comes from.
-fn words(line: &Explained, written: &[WrittenKey]) -> String {
+fn describe_origin(line: &Explained, written: &[WrittenKey]) -> String {
     let of = |why: &Why| {
         let key = if why.key.is_empty() { why.path.clone() } else { format!("{} of {}", why.key, why.path) };
-        let place = place(why, written).map(|place| format!(" ({place})")).unwrap_or_default();
+        let place = key_location(why, written).map(|place| format!(" ({place})")).unwrap_or_default();
         format!("{key}{place}: {}", why.rule)
     };
     match &line.origin {
@@ -236,7 +244,9 @@ fn words(line: &Explained, written: &[WrittenKey]) -> String {
         Origin::Mark => "identifies the tree that owns this file".to_owned(),
         Origin::DropIn => format!("set manually in line {} of a drop-in", line.line),
         Origin::Hand => format!("line {} was edited manually after the file was generated", line.line),
-        Origin::Former => "out of date: the tree file or the flags have changed since this line was generated".to_owned(),
+        Origin::Former => {
+            "out of date: the tree file or the flags have changed since this line was generated".to_owned()
+        }
         Origin::Missing(why) => format!("missing from the file, but the tree generates it; {}", of(why)),
     }
 }
@@ -259,7 +269,7 @@ fn row<'e>(line: &'e Explained, written: &[WrittenKey]) -> Row<'e> {
         origin,
         path: why.map(|why| why.path.as_str()),
         tree_key: why.map(|why| why.key).filter(|key| !key.is_empty()),
-        place: why.and_then(|why| place(why, written)),
+        place: why.and_then(|why| key_location(why, written)),
         rule: why.map(|why| why.rule),
     }
 }
@@ -269,9 +279,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_may_have_the_name_of_the_tree_in_it() {
-        let check =
-            |stem: &str, path: &str, expected: &str| assert_eq!(prefix(stem, path), expected, "{stem}");
+    fn the_prefix_is_recovered_even_if_it_contains_the_tree_name() {
+        let check = |stem: &str, path: &str, expected: &str| {
+            assert_eq!(recover_prefix(stem, path), expected, "{stem}")
+        };
         check("acs2-acs", "acs", "acs2-");
         check("acs2-acs-cdb", "acs/cdb", "acs2-");
         check("acs", "acs", "");

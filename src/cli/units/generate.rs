@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use super::asked::Asked;
-use super::asked::refused;
 use super::check;
+use super::render_args::RenderArgs;
+use super::render_args::strict_failure;
 use super::summary::Report;
 use crate::report::{self, Code, Failure};
-use crate::systemd::place::{Place, agreed};
+use crate::systemd::unit_dir::{UnitDir, check_ownership};
 use crate::units::manifest;
 
 /// Generate systemd units from a tree
@@ -18,7 +18,7 @@ use crate::units::manifest;
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    asked: Asked,
+    asked: RenderArgs,
     /// Directory for the units [default: standard output]
     #[arg(short, long, value_name = "DIR")]
     output: Option<PathBuf>,
@@ -39,17 +39,17 @@ pub struct Args {
 /// Runs `woodward units generate`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let rendered = args.asked.render()?;
-    let mut report = Report::of(&rendered);
-    if let Some(refused) = refused(&rendered, args.asked.strict) {
-        report.tell(&rendered, args.json)?;
+    let mut report = Report::new(&rendered);
+    if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
+        report.print(&rendered, args.json)?;
         return Err(refused);
     }
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
     let Some(dir) = args.output.as_ref().filter(|_| !args.dry_run) else {
         if args.json {
-            report.texts(&files);
+            report.add_texts(&files);
         }
-        report.tell(&rendered, args.json)?;
+        report.print(&rendered, args.json)?;
         if !args.json {
             report::print(&manifest::together(&files));
         }
@@ -58,16 +58,16 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     if args.check {
         return check::check(&rendered, &files, dir, report, args.json);
     }
-    let mut place = Place::open(dir)?;
+    let mut place = UnitDir::open(dir)?;
     let steps = place.steps(&rendered.plan.tree.id, &files)?;
-    report.files(dir, &steps);
-    let agreed = agreed(dir, &steps, args.force);
+    report.add_file_changes(dir, &steps);
+    let agreed = check_ownership(dir, &steps, args.force);
     if agreed.is_ok() {
         let tree = &rendered.plan.tree.id;
         let after = place.manifest().clone().with(tree, &rendered.options, &files);
-        place.carry_out(tree, after, &files, &steps, || Ok(()))?;
-        report.done();
+        place.apply_steps(tree, after, &files, &steps, || Ok(()))?;
+        report.mark_written();
     }
-    report.tell(&rendered, args.json)?;
+    report.print(&rendered, args.json)?;
     agreed.map(|()| Code::Done)
 }

@@ -3,15 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
-use super::asked::Asked;
-use super::asked::refused;
+use super::render_args::RenderArgs;
+use super::render_args::strict_failure;
 use super::summary::Report;
 use crate::report::{self, Code, Failure};
 use crate::systemd::Rendered;
-use crate::systemd::place::{Place, agreed};
-use crate::systemd::search_path::shadowed;
-use crate::systemd::systemctl::{Manager, loaded};
-use crate::ui::wait::{Timeout, Wait};
+use crate::systemd::search_path::shadowed_units;
+use crate::systemd::systemctl::{Manager, unit_patterns};
+use crate::systemd::unit_dir::{UnitDir, check_ownership};
+use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::units::manifest::{self, Step, What};
 use crate::units::{Section, Unit};
 
@@ -24,7 +24,7 @@ use crate::units::{Section, Unit};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    asked: Asked,
+    asked: RenderArgs,
     /// Also start the tree
     #[arg(long, conflicts_with = "root")]
     now: bool,
@@ -43,22 +43,26 @@ pub struct Args {
 
 /// Runs `woodward units install`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let _wait = Wait::for_systemd("install the units", &args.timeout);
+    let _wait = WaitMonitor::for_systemd("install the units", &args.timeout);
     let rendered = args.asked.render()?;
-    let mut report = Report::of(&rendered);
+    let mut report = Report::new(&rendered);
     let manager = Manager::new(rendered.options.scope, args.root.as_deref());
-    let dir = manager.directory()?;
-    if args.now && !manager.runs() {
+    let dir = manager.unit_directory()?;
+    if args.now && !manager.is_running() {
         let failure =
             Failure::new(Code::Failed, format!("cannot start {}: systemd is not running", report.tree));
         return Err(failure.hint("nothing was written; omit --now to only install the units"));
     }
-    if let Some(refused) = refused(&rendered, args.asked.strict) {
-        report.tell(&rendered, args.json)?;
+    if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
+        report.print(&rendered, args.json)?;
         return Err(refused);
     }
-    let entries =
-        rendered.rendering.units.iter().filter(|unit| is_entry(unit)).map(|unit| unit.name.as_str());
+    let entries = rendered
+        .rendering
+        .units
+        .iter()
+        .filter(|unit| has_install_section(unit))
+        .map(|unit| unit.name.as_str());
     let (templates, entries): (Vec<&str>, Vec<&str>) = entries.partition(|name| name.contains("@."));
     if let Some(template) = templates.first().filter(|_| args.now) {
         let failure = Failure::usage(format!("cannot start {template}: it is a template"));
@@ -69,42 +73,43 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
     let tree = &rendered.plan.tree.id;
-    let mut place = Place::open(&dir)?;
+    let mut place = UnitDir::open(&dir)?;
     let steps = place.steps(tree, &files)?;
-    free(&rendered, args.root.as_deref(), &dir, &steps)?;
-    agreed(&dir, &steps, args.force)?;
-    report.files(&dir, &steps);
+    check_name_conflicts(&rendered, args.root.as_deref(), &dir, &steps)?;
+    check_ownership(&dir, &steps, args.force)?;
+    report.add_file_changes(&dir, &steps);
     let going = steps.iter().filter(|step| step.what == What::Removed).map(|step| step.name.as_str());
     // Slices are not stopped: a slice has no process of its own, and exists as long as it contains any.
     let going: Vec<&str> = going.filter(|name| !name.ends_with(".slice")).collect();
-    let ends = ending(&place, &steps);
+    let ends = units_to_disable(&place, &steps);
     let after = place.manifest().clone().with(tree, &rendered.options, &files);
     let fresh: Vec<&str> = entries.iter().copied().filter(|name| is_new(&steps, name)).collect();
     let unset: Vec<String> =
         after.unset(tree).filter(|name| !fresh.contains(&name.as_str())).cloned().collect();
     let both = fresh.iter().map(|name| (*name).to_owned()).chain(unset.clone()).collect();
     let after = after.with_unset(tree, both);
-    place.carry_out(tree, after, &files, &steps, || {
-        stop_alone(&manager, &going)?;
+    place.apply_steps(tree, after, &files, &steps, || {
+        stop_without_dependents(&manager, &going)?;
         manager.disable(ends.iter().copied())
     })?;
-    report.done();
+    report.mark_written();
     preset(&manager, &[], &fresh)?;
     // A unit that an operator has enabled since the interrupted install stays enabled.
     preset(&manager, &["--preset-mode=enable-only"], &unset.iter().map(String::as_str).collect::<Vec<_>>())?;
-    place.note(place.manifest().clone().with_unset(tree, Vec::new()))?;
-    manager.reload()?;
+    place.save_manifest(place.manifest().clone().with_unset(tree, Vec::new()))?;
+    manager.daemon_reload()?;
     if !args.json {
-        report.tell(&rendered, false)?;
+        report.print(&rendered, false)?;
     }
-    let started = if args.now { manager.tell(&["start"], entries.iter().copied()).map(drop) } else { Ok(()) };
+    let started =
+        if args.now { manager.systemctl(&["start"], entries.iter().copied()).map(drop) } else { Ok(()) };
     // Write to standard output last, so that no work is left undone if the pipe is closed.
     if args.json {
-        report.tell(&rendered, true)?;
+        report.print(&rendered, true)?;
     }
     started?;
     if !args.json {
-        report::print(&outcome(&manager, &entries));
+        report::print(&format_unit_states(&manager, &entries));
         templates.iter().for_each(|template| {
             let instance = template.replace("@.", "@INSTANCE.");
             report::print(&format!("{template} is a template; run systemctl enable --now {instance}\n"));
@@ -115,10 +120,15 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
 /// Fails if a new unit would shadow another unit of the same name, usually one from a package. That unit
 /// would be ignored, and its process would be mistaken for a service of the tree.
-pub fn free(rendered: &Rendered, root: Option<&Path>, dir: &Path, steps: &[Step]) -> Result<(), Failure> {
+pub fn check_name_conflicts(
+    rendered: &Rendered,
+    root: Option<&Path>,
+    dir: &Path,
+    steps: &[Step],
+) -> Result<(), Failure> {
     let new = steps.iter().filter(|step| step.what == What::New).map(|step| step.name.as_str());
     let tree = &rendered.plan.tree.id;
-    let taken = shadowed(rendered.options.scope, root.unwrap_or(Path::new("/")), dir, tree, new);
+    let taken = shadowed_units(rendered.options.scope, root.unwrap_or(Path::new("/")), dir, tree, new);
     if taken.is_empty() {
         return Ok(());
     }
@@ -133,20 +143,20 @@ pub fn free(rendered: &Rendered, root: Option<&Path>, dir: &Path, steps: &[Step]
 
 /// Returns the removed units that have an `[Install]` section. They must be disabled, or their links would
 /// remain.
-pub fn ending<'s>(place: &Place, steps: &'s [Step]) -> Vec<&'s str> {
+pub fn units_to_disable<'s>(place: &UnitDir, steps: &'s [Step]) -> Vec<&'s str> {
     let going = steps.iter().filter(|step| step.what == What::Removed).map(|step| step.name.as_str());
-    going.filter(|name| place.is_entry(name)).collect()
+    going.filter(|name| place.has_install_section(name)).collect()
 }
 
 /// Applies the host's presets to these units. `how` holds extra flags for `systemctl preset`.
 fn preset(manager: &Manager, how: &[&str], units: &[&str]) -> Result<(), Failure> {
-    let no_reload: &[&str] = if manager.runs() { &["--no-reload"] } else { &[] };
+    let no_reload: &[&str] = if manager.is_running() { &["--no-reload"] } else { &[] };
     let words = [&["preset"], how, no_reload].concat();
-    if units.is_empty() { Ok(()) } else { manager.tell(&words, units.iter().copied()).map(drop) }
+    if units.is_empty() { Ok(()) } else { manager.systemctl(&words, units.iter().copied()).map(drop) }
 }
 
 /// Returns whether the unit can be enabled to start at boot. Such a unit starts all the others.
-fn is_entry(unit: &Unit) -> bool {
+fn has_install_section(unit: &Unit) -> bool {
     unit.lines.iter().any(|line| line.section == Section::Install)
 }
 
@@ -155,22 +165,22 @@ fn is_new(steps: &[Step], name: &str) -> bool {
 }
 
 /// Stops removed units by their own rules, without propagating the stop to other units.
-fn stop_alone(manager: &Manager, units: &[&str]) -> Result<(), Failure> {
-    if units.is_empty() || !manager.runs() {
+fn stop_without_dependents(manager: &Manager, units: &[&str]) -> Result<(), Failure> {
+    if units.is_empty() || !manager.is_running() {
         return Ok(());
     }
-    let units = loaded(units);
-    manager.tell(&["stop", "--job-mode=ignore-dependencies"], units.iter().map(String::as_str)).map(drop)
+    let units = unit_patterns(units);
+    manager.systemctl(&["stop", "--job-mode=ignore-dependencies"], units.iter().map(String::as_str)).map(drop)
 }
 
 /// Formats one line per unit, stating whether it is enabled and running.
-fn outcome(manager: &Manager, entries: &[&str]) -> String {
+fn format_unit_states(manager: &Manager, entries: &[&str]) -> String {
     let mut out = String::new();
     for unit in entries {
         // Both `is-enabled` and `is-active` answer "no" with a nonzero exit status.
-        let enabled = manager.tell(&["is-enabled"], [*unit]).is_ok();
+        let enabled = manager.systemctl(&["is-enabled"], [*unit]).is_ok();
         let enabled = if enabled { "enabled" } else { "not enabled; use systemctl enable or a preset" };
-        let active = manager.runs() && manager.tell(&["is-active"], [*unit]).is_ok();
+        let active = manager.is_running() && manager.systemctl(&["is-active"], [*unit]).is_ok();
         out += &format!("{unit}: {enabled}{}\n", if active { "; running" } else { "" });
     }
     out

@@ -9,7 +9,6 @@
 //! ```
 
 mod apply;
-mod asked;
 mod check;
 mod diff;
 mod explain;
@@ -19,6 +18,7 @@ mod install;
 mod lint;
 mod package;
 mod remove;
+mod render_args;
 mod summary;
 mod switch;
 
@@ -33,12 +33,12 @@ use crate::systemd::{admission, directories, exec};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: UnitsCommand,
 }
 
 #[derive(Subcommand)]
 #[command(defer = true)]
-enum Verb {
+enum UnitsCommand {
     Generate(generate::Args),
     Apply(apply::Args),
     Explain(explain::Args),
@@ -75,23 +75,23 @@ enum Verb {
 /// Runs the selected `units` subcommand.
 pub fn run(args: Args) -> ExitCode {
     report::end(match args.verb {
-        Verb::Generate(args) => generate::run(&args),
-        Verb::Apply(args) => apply::run(&args),
-        Verb::Explain(args) => explain::run(&args),
-        Verb::Lint(args) => lint::run(&args),
-        Verb::Import(args) => import::run(&args),
-        Verb::Exec(args) => exec::run(&args),
-        Verb::Directories(args) => directories::run(&args),
-        Verb::Check(args) => check::run(&args),
-        Verb::Diff(args) => diff::run(&args),
-        Verb::Install(args) => install::run(&args),
-        Verb::Remove(args) => remove::run(&args),
-        Verb::Package(args) => package::run(*args),
-        Verb::Switch(args) => switch::run(&args),
-        Verb::Admit(args) => return admission::admit(&args),
-        Verb::Up(args) => return admission::up(&args),
-        Verb::Failed(args) => return admission::failed(&args),
-        Verb::Ended(args) => return admission::ended(&args),
-        Verb::Close(args) => return admission::close(&args),
+        UnitsCommand::Generate(args) => generate::run(&args),
+        UnitsCommand::Apply(args) => apply::run(&args),
+        UnitsCommand::Explain(args) => explain::run(&args),
+        UnitsCommand::Lint(args) => lint::run(&args),
+        UnitsCommand::Import(args) => import::run(&args),
+        UnitsCommand::Exec(args) => exec::run(&args),
+        UnitsCommand::Directories(args) => directories::run(&args),
+        UnitsCommand::Check(args) => check::run(&args),
+        UnitsCommand::Diff(args) => diff::run(&args),
+        UnitsCommand::Install(args) => install::run(&args),
+        UnitsCommand::Remove(args) => remove::run(&args),
+        UnitsCommand::Package(args) => package::run(*args),
+        UnitsCommand::Switch(args) => switch::run(&args),
+        UnitsCommand::Admit(args) => return admission::admit(&args),
+        UnitsCommand::Up(args) => return admission::up(&args),
+        UnitsCommand::Failed(args) => return admission::failed(&args),
+        UnitsCommand::Ended(args) => return admission::ended(&args),
+        UnitsCommand::Close(args) => return admission::close(&args),
     })
 }

@@ -1,10 +1,12 @@
 //! `woodward units package`.
 
-use crate::cli::units::asked::Asked;
-use crate::cli::units::asked::refused;
+use crate::cli::units::render_args::RenderArgs;
+use crate::cli::units::render_args::strict_failure;
 use crate::cli::units::summary::Report;
 use crate::report::{self, Code, Failure};
-use crate::systemd::package::{PROGRAM, Package, build, default_name, name, version};
+use crate::systemd::package::{
+    PROGRAM, Package, build, default_name, parse_package_name, parse_package_version,
+};
 use std::path::PathBuf;
 
 /// Build a .deb or .rpm package of a tree and its units
@@ -17,7 +19,7 @@ use std::path::PathBuf;
 #[command(group(clap::ArgGroup::new("kind").required(true)))]
 pub struct Args {
     #[command(flatten)]
-    asked: Asked,
+    asked: RenderArgs,
     /// Build a Debian package (requires dpkg)
     #[arg(long, group = "kind")]
     deb: bool,
@@ -28,10 +30,10 @@ pub struct Args {
     #[arg(short, long, value_name = "DIR", default_value = ".")]
     output: PathBuf,
     /// Package name [default: woodward-tree-ID]
-    #[arg(long, value_name = "NAME", value_parser = name)]
+    #[arg(long, value_name = "NAME", value_parser = parse_package_name)]
     name: Option<String>,
     /// Package version [default: time of the last change]
-    #[arg(long, value_name = "VERSION", value_parser = version)]
+    #[arg(long, value_name = "VERSION", value_parser = parse_package_version)]
     package_version: Option<String>,
     /// Package maintainer
     #[arg(long, value_name = "NAME <ADDRESS>", default_value = "root <root@localhost>")]
@@ -51,7 +53,7 @@ pub fn run(mut args: Args) -> Result<Code, Failure> {
     let source = args.asked.tree.clone();
     let name = match args.name.take() {
         Some(name) => name,
-        None => default_name(&crate::daemon::trees::id_of(&source).unwrap_or_default())?,
+        None => default_name(&crate::daemon::trees::literal_tree_id(&source).unwrap_or_default())?,
     };
     let there = PathBuf::from("/usr/share").join(&name);
     if args.asked.dir.replace(there.clone()).is_some() {
@@ -60,9 +62,9 @@ pub fn run(mut args: Args) -> Result<Code, Failure> {
     }
     args.asked.program.get_or_insert_with(|| PROGRAM.into());
     let rendered = args.asked.render()?;
-    let report = Report::of(&rendered);
-    report.tell(&rendered, false)?;
-    if let Some(refused) = refused(&rendered, args.asked.strict) {
+    let report = Report::new(&rendered);
+    report.print(&rendered, false)?;
+    if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
         return Err(refused);
     }
     let package = Package {

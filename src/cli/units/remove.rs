@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::daemon::trees::id_of;
+use crate::daemon::trees::literal_tree_id;
 use crate::report::{self, Code, Failure};
-use crate::systemd::place::{ANEW, Place, agreed};
 use crate::systemd::systemctl::slices_of;
-use crate::systemd::systemctl::{Manager, loaded};
-use crate::ui::wait::{Timeout, Wait};
+use crate::systemd::systemctl::{Manager, unit_patterns};
+use crate::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownership};
+use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::units::{Scope, manifest};
 
 /// Stop a tree and remove its units
@@ -34,47 +34,49 @@ pub struct Args {
 
 /// Runs `woodward units remove`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let _wait = Wait::for_systemd("remove the units", &args.timeout);
+    let _wait = WaitMonitor::for_systemd("remove the units", &args.timeout);
     let scope = if args.user_scope { Scope::User } else { Scope::System };
     let manager = Manager::new(scope, args.root.as_deref());
-    let dir = manager.directory()?;
-    let id = id_of(&args.tree).unwrap_or_else(|| args.tree.to_string_lossy().into_owned());
-    let mut place = Place::look(&dir)?;
+    let dir = manager.unit_directory()?;
+    let id = literal_tree_id(&args.tree).unwrap_or_else(|| args.tree.to_string_lossy().into_owned());
+    let mut place = UnitDir::open_read_only(&dir)?;
     if place.manifest().trees.contains_key(&id) {
         // Lock and reread the manifest, which another command may change while this one waits.
-        place = Place::open(&dir)?;
+        place = UnitDir::open(&dir)?;
     }
     let Some(owned) = place.manifest().trees.get(&id).cloned() else {
-        return Err(unknown(&place, &id, &dir));
+        return Err(unknown_tree_error(&place, &id, &dir));
     };
     let steps = place.steps(&id, &[])?;
-    agreed(&dir, &steps, args.force)?;
-    place.writable()?;
+    check_ownership(&dir, &steps, args.force)?;
+    place.check_writable()?;
     let names: Vec<&str> = owned.files.keys().map(String::as_str).collect();
-    if manager.runs() {
+    if manager.is_running() {
         let (there, gone): (Vec<&str>, Vec<&str>) =
             names.iter().copied().partition(|name| steps.iter().any(|step| step.name == *name));
         if !there.is_empty() {
-            manager.tell(&["stop"], loaded(&there).iter().map(String::as_str))?;
+            manager.systemctl(&["stop"], unit_patterns(&there).iter().map(String::as_str))?;
         }
         // A unit whose file is missing may still be running. If it is not, the stop fails, which is harmless.
-        loaded(&gone).iter().for_each(|name| drop(manager.tell(&["stop"], [name.as_str()])));
+        unit_patterns(&gone).iter().for_each(|name| drop(manager.systemctl(&["stop"], [name.as_str()])));
     }
-    manager.disable(names.iter().copied().filter(|name| place.is_entry(name)))?;
-    let texts: Vec<_> = names.iter().map(|name| place.text(name)).collect();
+    manager.disable(names.iter().copied().filter(|name| place.has_install_section(name)))?;
+    let texts: Vec<_> = names.iter().map(|name| place.read_text(name)).collect();
     let slices = slices_of(texts.iter().map(|text| &**text));
     let mut after = place.manifest().clone();
     after.trees.remove(&id);
-    place.carry_out(&id, after, &[], &steps, || Ok(()))?;
+    place.apply_steps(&id, after, &[], &steps, || Ok(()))?;
     // This removes only empty drop-in directories, so no operator's file is lost.
     names.iter().for_each(|name| drop(std::fs::remove_dir(dir.join(format!("{name}.d")))));
-    manager.reload()?;
-    if manager.runs() {
+    manager.daemon_reload()?;
+    if manager.is_running() {
         // `reset-failed` fails for a unit that is not loaded, which is harmless.
-        loaded(&names).iter().for_each(|name| drop(manager.tell(&["reset-failed"], [name.as_str()])));
+        unit_patterns(&names)
+            .iter()
+            .for_each(|name| drop(manager.systemctl(&["reset-failed"], [name.as_str()])));
         for slice in &slices {
-            if manager.tell(&["show", "-P", "RequiredBy"], [slice.as_str()])?.is_empty() {
-                manager.tell(&["stop"], [slice.as_str()])?;
+            if manager.systemctl(&["show", "-P", "RequiredBy"], [slice.as_str()])?.is_empty() {
+                manager.systemctl(&["stop"], [slice.as_str()])?;
             }
         }
     }
@@ -86,10 +88,13 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-fn unknown(place: &Place, id: &str, dir: &Path) -> Failure {
+fn unknown_tree_error(place: &UnitDir, id: &str, dir: &Path) -> Failure {
     let failure = Failure::usage(format!("cannot remove {id}: it has no units in {}", dir.display()));
-    if let Some(unit) = place.unlisted(id) {
-        let hint = format!("{unit} belongs to the tree, but {} does not list it; {ANEW}", manifest::FILE);
+    if let Some(unit) = place.find_unit_of_tree(id) {
+        let hint = format!(
+            "{unit} belongs to the tree, but {} does not list it; {LOST_MANIFEST_HINT}",
+            manifest::FILE
+        );
         return failure.hint(hint);
     }
     let trees: Vec<&str> = place.manifest().trees.keys().map(String::as_str).collect();

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use crate::report::{self, Code, Failure, say, say_as_it_is};
+use crate::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 use crate::systemd::Rendered;
 use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::Mode;
@@ -103,7 +103,7 @@ pub struct Misfit {
 
 impl Report {
     /// Builds the report of a rendering.
-    pub fn of(rendered: &Rendered) -> Report {
+    pub fn new(rendered: &Rendered) -> Report {
         let Rendered { plan, options, rendering, .. } = rendered;
         let accepted = |deviation| options.accepted.contains(&deviation);
         Report {
@@ -148,14 +148,14 @@ impl Report {
     }
 
     /// Adds the text of each file to the report.
-    pub fn texts(&mut self, files: &[File]) {
+    pub fn add_texts(&mut self, files: &[File]) {
         for (unit, file) in self.units.iter_mut().zip(files) {
             unit.text = Some(file.text.clone());
         }
     }
 
     /// Adds the changes to a directory to the report.
-    pub fn files(&mut self, dir: &Path, steps: &[Step]) {
+    pub fn add_file_changes(&mut self, dir: &Path, steps: &[Step]) {
         let names = |what| {
             let steps = steps.iter().filter(|step| step.what == what);
             steps.map(|step| step.name.clone()).collect::<Vec<_>>()
@@ -174,15 +174,15 @@ impl Report {
     }
 
     /// Records that the file changes were carried out.
-    pub fn done(&mut self) {
+    pub fn mark_written(&mut self) {
         self.files.iter_mut().for_each(|files| files.written = true);
     }
 
     /// Prints the warnings about the tree, then the report.
-    pub fn tell(&self, rendered: &Rendered, json: bool) -> Result<(), Failure> {
-        rendered.warnings.iter().for_each(say);
+    pub fn print(&self, rendered: &Rendered, json: bool) -> Result<(), Failure> {
+        rendered.warnings.iter().for_each(print_stderr);
         if !json {
-            say_as_it_is(self.text());
+            print_stderr_raw(self.text());
             return Ok(());
         }
         let text = serde_json::to_string_pretty(self)
@@ -192,7 +192,7 @@ impl Report {
     }
 
     /// Groups the deviations that have the same name and text, each group with its paths.
-    fn alike(&self) -> Vec<(&Deviation, Vec<&str>)> {
+    fn grouped_deviations(&self) -> Vec<(&Deviation, Vec<&str>)> {
         let mut alike: Vec<(&Deviation, Vec<&str>)> = Vec::new();
         for deviates in &self.deviations {
             let same = |(first, _): &&mut (&Deviation, _)| {
@@ -217,17 +217,20 @@ impl Report {
             self.release
         );
         for choice in &self.choices {
-            out += &lines(&format!("{}: {} mode. Reason: {}", choice.path, choice.mode, choice.reason), 2);
+            out += &wrap_indented(
+                &format!("{}: {} mode. Reason: {}", choice.path, choice.mode, choice.reason),
+                2,
+            );
         }
-        for (first, paths) in self.alike() {
+        for (first, paths) in self.grouped_deviations() {
             let accepted = if first.accepted { ", accepted" } else { "" };
             let head = format!("{}{accepted}: {}", first.name, first.text);
-            out += &lines(&head, 2);
-            out += &lines(&paths.join(", "), 4);
+            out += &wrap_indented(&head, 2);
+            out += &wrap_indented(&paths.join(", "), 4);
         }
         for Misfit { unit, key, value } in &self.misfits {
             let what = if key.is_empty() { value.clone() } else { format!("{key}={value}") };
-            out += &lines(&format!("{unit}: does not fit the template: {what}"), 2);
+            out += &wrap_indented(&format!("{unit}: does not fit the template: {what}"), 2);
         }
         if let Some(files) = self.files.as_ref().filter(|files| files.written) {
             let Files { directory, new, changed, removed, same, drop_ins, .. } = files;
@@ -243,6 +246,6 @@ impl Report {
 }
 
 /// Wraps text and indents each line.
-fn lines(text: &str, indent: usize) -> String {
+fn wrap_indented(text: &str, indent: usize) -> String {
     wrap(text, WIDTH - indent).into_iter().map(|line| format!("{}{line}\n", blanks(indent))).collect()
 }

@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use super::apply::{Now, announce, carry_out, now, prepare, text};
+use super::apply::{
+    UnitStates, format_forecast, print_plan, query_unit_states, start_and_restart, stop_and_mark,
+};
 use crate::report::{Code, Failure};
 use crate::systemd::systemctl::Manager;
 use crate::units::Scope;
-use crate::units::forecast::{Model, foresee};
+use crate::units::forecast::{Model, forecast_with_pending};
 
 /// Apply the units of an upgraded package to the running services
 #[derive(clap::Args)]
@@ -41,14 +43,14 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         args.units.iter().map(|name| read("/usr/lib/systemd/system", name)).collect::<Result<_, _>>()?;
     let names: BTreeSet<&str> = old.iter().chain(&new).map(|(name, _)| name.as_str()).collect();
     let manager = Manager::new(Scope::System, None);
-    let Now { up, marked, instances } = now(&manager, &names)?;
+    let UnitStates { active, marked, instances } = query_unit_states(&manager, &names)?;
     let model = |files: &[(String, String)]| {
         Model::of(files.iter().map(|(name, text)| (name.as_str(), text.as_str())), &instances)
     };
-    let forecast = foresee(&model(&old), &model(&new), &up, &marked, &BTreeSet::new());
-    announce(&text("units", &forecast, false)?);
-    prepare(&manager, &forecast)?;
-    manager.reload()?;
-    carry_out(&manager, &forecast)?;
+    let forecast = forecast_with_pending(&model(&old), &model(&new), &active, &marked, &BTreeSet::new());
+    print_plan(&format_forecast("units", &forecast, false)?);
+    stop_and_mark(&manager, &forecast)?;
+    manager.daemon_reload()?;
+    start_and_restart(&manager, &forecast)?;
     Ok(Code::Done)
 }

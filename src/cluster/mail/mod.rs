@@ -11,50 +11,50 @@ use tokio::time::{Instant, sleep};
 use woodward_engine::cluster::{Fact, Name};
 
 pub use crate::alert::Settings;
-use crate::alert::{Post, REPEAT_AFTER};
+use crate::alert::{Alerter, REPEAT_AFTER};
 use crate::os::{Os, clock};
 
 /// An etcd outage that is shorter than this, such as a leader election, causes no alert.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const MIN_OUTAGE: Duration = Duration::from_secs(5);
 
 /// Sends the alerts for cluster events. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Mail {
-    post: Post,
+    post: Alerter,
     /// The state of the etcd outage, and when the last outage alert was sent.
-    away: Arc<Mutex<(Away, Option<Instant>)>>,
+    outage: Arc<Mutex<(Outage, Option<Instant>)>>,
 }
 
 /// Whether etcd is unreachable, and whether that has been reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Away {
+enum Outage {
     /// etcd responds.
     No,
     /// etcd does not respond, and no alert has been sent yet. The number identifies the outage.
-    Silent(u64),
+    Unreported(u64),
     /// An alert has been sent.
-    Told,
+    Reported,
 }
 
 impl Mail {
     /// Starts the delivery of alerts with these settings.
     pub fn start(settings: Settings, os: Os) -> Result<Mail, String> {
-        Post::start(settings, os).map(Mail::of)
+        Alerter::start(settings, os).map(Mail::with_post)
     }
 
     /// Sends alerts through an existing delivery queue.
-    pub(crate) fn of(post: Post) -> Mail {
-        Mail { post, away: Arc::new(Mutex::new((Away::No, None))) }
+    pub(crate) fn with_post(post: Alerter) -> Mail {
+        Mail { post, outage: Arc::new(Mutex::new((Outage::No, None))) }
     }
 
     /// Queues an alert if the event calls for one. Does not block.
     pub fn tell(&self, fact: &Fact) {
         match fact {
-            Fact::StoreAway { left } => self.store_away(*left),
+            Fact::StoreAway { left } => self.schedule_outage_alert(*left),
             // After an outage that outlasted its lease, a node rejoins instead of reporting `StoreBack`.
             Fact::StoreBack | Fact::Joined { .. } => {
-                let before = std::mem::replace(&mut lock(&self.away).0, Away::No);
-                if before == Away::Told {
+                let before = std::mem::replace(&mut lock(&self.outage).0, Outage::No);
+                if before == Outage::Reported {
                     self.send(&Fact::StoreBack);
                 }
             }
@@ -69,23 +69,23 @@ impl Mail {
 
     /// Sends an alert unless etcd comes back soon. If an outage was reported recently, the alert is delayed
     /// until it may be repeated.
-    fn store_away(&self, left: u64) {
+    fn schedule_outage_alert(&self, left: u64) {
         static ABSENCES: AtomicU64 = AtomicU64::new(0);
         let absence = ABSENCES.fetch_add(1, Ordering::Relaxed);
         let patience = {
-            let (away, told) = &mut *lock(&self.away);
-            if *away != Away::No {
+            let (away, told) = &mut *lock(&self.outage);
+            if *away != Outage::No {
                 return;
             }
-            *away = Away::Silent(absence);
-            told.map_or(TIMEOUT, |told| REPEAT_AFTER.saturating_sub(told.elapsed()).max(TIMEOUT))
+            *away = Outage::Unreported(absence);
+            told.map_or(MIN_OUTAGE, |told| REPEAT_AFTER.saturating_sub(told.elapsed()).max(MIN_OUTAGE))
         };
         let mail = self.clone();
         tokio::spawn(async move {
             sleep(patience).await;
-            let mut away = lock(&mail.away);
-            if away.0 == Away::Silent(absence) {
-                *away = (Away::Told, Some(Instant::now()));
+            let mut away = lock(&mail.outage);
+            if away.0 == Outage::Unreported(absence) {
+                *away = (Outage::Reported, Some(Instant::now()));
                 drop(away);
                 let left = left.saturating_sub(patience.as_millis() as u64);
                 mail.send(&Fact::StoreAway { left });
@@ -94,8 +94,9 @@ impl Mail {
     }
 
     fn send(&self, fact: &Fact) {
-        let (node, cluster): (Name, &str) = (self.post.me.node.as_str().into(), &self.post.me.cluster);
-        if let Some(notification) = notification::of(fact, &node, cluster, clock::wall()) {
+        let (node, cluster): (Name, &str) =
+            (self.post.settings.node.as_str().into(), &self.post.settings.cluster);
+        if let Some(notification) = notification::for_event(fact, &node, cluster, clock::wall()) {
             self.post.send(&notification);
         }
     }

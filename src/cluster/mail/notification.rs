@@ -11,7 +11,7 @@ use crate::record::format as time;
 
 /// Returns the alert for an event on the node `me`, or `None` if the event needs no alert. `at` is in
 /// milliseconds since 1970.
-pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notification> {
+pub(super) fn for_event(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notification> {
     let (kind, clause) = messages::fact(fact);
     let plain = |what: String, help: &str| (what, vec![("Do", help.to_owned())], true);
     let (what, rows, repeats) = match fact {
@@ -24,7 +24,7 @@ pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notif
                 ("From", from_where.to_owned()),
                 ("To", to.to_string()),
                 ("Why", messages::why(why)),
-                ("Do", after_move(group, from.as_deref(), why)),
+                ("Do", advice_after_move(group, from.as_deref(), why)),
             ];
             (what, rows, false)
         }
@@ -101,7 +101,7 @@ pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notif
     })
 }
 
-fn after_move(group: &str, from: Option<&str>, why: &Why) -> String {
+fn advice_after_move(group: &str, from: Option<&str>, why: &Why) -> String {
     let from = from.unwrap_or("its previous node");
     match why {
         Why::Dead { fenced: Some(false), .. } => {
@@ -126,12 +126,12 @@ mod tests {
     }
 
     #[test]
-    fn a_move_is_told_by_its_new_owner_with_all_that_a_person_asks() {
+    fn the_new_owner_sends_a_complete_alert_for_a_move() {
         let fact = given("h1", Some("h2"), Why::Dead { silent: 3000, fenced: Some(false) });
-        assert_eq!(of(&fact, &"h1".into(), "site", 0), None);
-        let notification = of(&fact, &"h2".into(), "site", 0).expect("it is told");
+        assert_eq!(for_event(&fact, &"h1".into(), "site", 0), None);
+        let notification = for_event(&fact, &"h2".into(), "site", 0).expect("it is told");
         assert_eq!(notification.subject, "[woodward site] acs moves from h1 to h2");
-        let mail = notification.mail(&["ops@site".to_owned(), "x@y\nBcc: z".to_owned()], Some("w@h2"));
+        let mail = notification.to_email(&["ops@site".to_owned(), "x@y\nBcc: z".to_owned()], Some("w@h2"));
         let (head, body) = mail.split_once("\n\n").expect("head and body");
         assert!(
             head.starts_with("To: ops@site, x@y?Bcc: z\nFrom: w@h2\nSubject: [woodward site] acs"),
@@ -145,12 +145,12 @@ mod tests {
         ] {
             assert!(body.contains(row), "{row}:\n{body}");
         }
-        assert_eq!(notification.json()["group"], "acs");
-        assert_eq!(notification.json()["to"], "h2");
+        assert_eq!(notification.to_json()["group"], "acs");
+        assert_eq!(notification.to_json()["to"], "h2");
     }
 
     #[test]
-    fn nobody_is_woken_for_what_goes_as_it_should() {
+    fn routine_events_send_no_alert() {
         let me: Name = "h2".into();
         let quiet = [
             given("h2", Some("h2"), Why::Rejoined),
@@ -160,7 +160,7 @@ mod tests {
             Fact::Active { group: "acs".into(), epoch: Epoch(9), took: 1 },
         ];
         for fact in quiet {
-            assert_eq!(of(&fact, &me, "site", 0), None, "{fact:?}");
+            assert_eq!(for_event(&fact, &me, "site", 0), None, "{fact:?}");
         }
         let loud = [
             given("h1", None, Why::Broken("h1: gave up\r\nSubject: x".to_owned())),
@@ -171,8 +171,8 @@ mod tests {
             Fact::Stuck { group: "acs".into(), epoch: Epoch(9) },
         ];
         for fact in loud {
-            let notification = of(&fact, &me, "site", 0).expect("it is told");
-            let mail = notification.mail(&["ops@site".to_owned()], None);
+            let notification = for_event(&fact, &me, "site", 0).expect("it is told");
+            let mail = notification.to_email(&["ops@site".to_owned()], None);
             let (head, body) = mail.split_once("\n\n").expect("head and body");
             assert_eq!(head.lines().filter(|line| line.starts_with("Subject: ")).count(), 1, "{mail}");
             assert!(body.contains("\nDo:   ") && body.contains("1970-01-01"), "{body}");

@@ -21,7 +21,7 @@ use super::api::DaemonApi;
 use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
-use super::server::{Peer, ServerState, one};
+use super::server::{Peer, ServerState, resolve_one};
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, span};
@@ -30,7 +30,7 @@ use crate::runtime::apply::{Forecast, Refused, Reload, Wanted};
 use crate::runtime::set::Set;
 use crate::runtime::{Who, apply_first};
 use crate::values::quantities::duration;
-use outcome::{Expected, Progress};
+use outcome::{ApplyExpectations, Progress};
 
 /// How often the state of the services is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -52,7 +52,7 @@ pub(super) async fn apply<H: DaemonApi>(
     let file = params.parsed("file", "an absolute path", |text| {
         Some(PathBuf::from(text)).filter(|file| file.is_absolute())
     })?;
-    let vars = params.all_below("var");
+    let vars = params.take_prefixed("var");
     let rollback = params.flag("rollback")?;
     let request = match (params.flag("undo")?, params.take("remove")) {
         (false, None) => Request::Change(Wanted::File(file, vars)),
@@ -78,8 +78,8 @@ pub(super) async fn set<H: DaemonApi>(
     mut params: Params,
 ) -> Result<Response, Problem> {
     let asked = params.required("path")?;
-    let path = one(&server.daemon, &asked)?;
-    let set = Set { path, values: params.all_below("set"), save: params.flag("save")? };
+    let path = resolve_one(&server.daemon, &asked)?;
+    let set = Set { path, values: params.take_prefixed("set"), save: params.flag("save")? };
     respond(server.daemon, Request::Change(Wanted::Set(set)), false, peer, params).await
 }
 
@@ -111,7 +111,7 @@ async fn respond<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let (dry, wait) = (params.flag("dry_run")?, !params.flag("no_wait")?);
     let timeout = params.parsed("timeout", "a duration such as 30s", |text| duration(text).ok())?;
-    let who = peer.who(&mut params);
+    let who = peer.requester(&mut params);
     params.finish()?;
     if rollback && !wait {
         return Err(Problem::new(
@@ -119,19 +119,20 @@ async fn respond<H: DaemonApi>(
             "cannot apply: a rollback has to wait for the outcome, and `no_wait` is set",
         ));
     }
-    let (sender, response) = follow::lines();
+    let (sender, response) = follow::json_lines_response();
     let (accept, accepted) = oneshot::channel();
     let facts = daemon.follow_facts();
-    let takes_over = !matches!(request, Request::Change(Wanted::Set(_)) | Request::Remove(_));
+    let includes_unfinished = !matches!(request, Request::Change(Wanted::Set(_)) | Request::Remove(_));
     let (accept, began) = (Some(accept), Instant::now());
-    let run = Run { daemon, who, facts, sender, accept, dry, wait, takes_over, timeout, began };
+    let run =
+        ApplyTask { daemon, who, facts, sender, accept, dry, wait, includes_unfinished, timeout, began };
     tokio::spawn(run.serve(request, rollback));
-    accepted.await.unwrap_or_else(|_| Err(problem(&Refused::Closed)))?;
+    accepted.await.unwrap_or_else(|_| Err(problem_for_refusal(&Refused::Closed)))?;
     Ok(response)
 }
 
 /// One apply, from reading the files to its outcome.
-struct Run<H> {
+struct ApplyTask<H> {
     daemon: H,
     who: Who,
     facts: Receiver<Arc<FactLine>>,
@@ -141,7 +142,7 @@ struct Run<H> {
     dry: bool,
     wait: bool,
     /// Whether to also wait for services that an earlier apply started and that have not come up.
-    takes_over: bool,
+    includes_unfinished: bool,
     timeout: Option<Duration>,
     /// The start of the timeout.
     began: Instant,
@@ -152,25 +153,25 @@ struct Failure {
     problem: Problem,
     lines: Vec<Line>,
     /// Whether the apply itself left services down, so that an undo would help.
-    calls_for_undo: bool,
+    needs_undo: bool,
     /// The service that failed, and a description of the failure that is still true after a rollback.
     culprit: Option<(String, String)>,
 }
 
 impl From<Problem> for Failure {
     fn from(problem: Problem) -> Failure {
-        Failure { problem, lines: Vec::new(), calls_for_undo: false, culprit: None }
+        Failure { problem, lines: Vec::new(), needs_undo: false, culprit: None }
     }
 }
 
-impl<H: DaemonApi> Run<H> {
+impl<H: DaemonApi> ApplyTask<H> {
     async fn serve(mut self, request: Request, rollback: bool) {
         let is_undo = matches!(request, Request::Change(Wanted::Before));
         let last_generation = self.last_generation();
         let Some(reloads) = self.submit(request).await else { return };
-        let mut outcomes = self.follow(reloads, last_generation).await;
+        let mut outcomes = self.wait_for_all(reloads, last_generation).await;
         let failed =
-            |(_, failure): &&(String, Option<Failure>)| failure.as_ref().is_some_and(|f| f.calls_for_undo);
+            |(_, failure): &&(String, Option<Failure>)| failure.as_ref().is_some_and(|f| f.needs_undo);
         let failed: Vec<String> = outcomes.iter().filter(failed).map(|(tree, _)| tree.clone()).collect();
         let rolled_back = match rollback && !failed.is_empty() {
             true => Some(self.roll_back(failed).await),
@@ -179,12 +180,12 @@ impl<H: DaemonApi> Run<H> {
         for failure in outcomes.iter_mut().filter_map(|(_, failure)| failure.as_mut()) {
             let problem = &mut failure.problem;
             match &rolled_back {
-                _ if !failure.calls_for_undo && rollback && problem.code == 75 => {
+                _ if !failure.needs_undo && rollback && problem.code == 75 => {
                     problem.error.push_str("; no rollback was done");
                     problem.hint =
                         Some("check woodward status, and go back with woodward apply --undo".to_owned());
                 }
-                _ if !failure.calls_for_undo => {}
+                _ if !failure.needs_undo => {}
                 Some(Ok(())) => {
                     if let Some((path, history)) = &failure.culprit {
                         problem.error = format!("cannot apply: {history}");
@@ -242,11 +243,11 @@ impl<H: DaemonApi> Run<H> {
                     }
                     Ok(fact) if fact.is(FactKind::Applied) => first = None,
                     Ok(_) | Err(RecvError::Lagged(_)) => {}
-                    Err(RecvError::Closed) => break problem(&Refused::Closed),
+                    Err(RecvError::Closed) => break problem_for_refusal(&Refused::Closed),
                 },
                 result = &mut submitted => match result {
                     Ok(reloads) => return Some(reloads),
-                    Err(refused) => break problem(&refused),
+                    Err(refused) => break problem_for_refusal(&refused),
                 },
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                     let path = first.as_ref().map_or("", |fact| &fact.path);
@@ -272,7 +273,11 @@ impl<H: DaemonApi> Run<H> {
     }
 
     /// Sends the forecasts and waits for every tree. Generations after `last_generation` were started by this apply.
-    async fn follow(&mut self, reloads: Vec<Reload>, last_generation: u64) -> Vec<(String, Option<Failure>)> {
+    async fn wait_for_all(
+        &mut self,
+        reloads: Vec<Reload>,
+        last_generation: u64,
+    ) -> Vec<(String, Option<Failure>)> {
         self.begin_response();
         for reload in &reloads {
             self.send(&Step::Forecast(reload.forecast.clone())).await;
@@ -303,8 +308,8 @@ impl<H: DaemonApi> Run<H> {
     ) -> Result<(), Failure> {
         let tree = &forecast.tree;
         let plan = self.daemon.heads().into_iter().find(|plan| *plan.tree.id == **tree);
-        let mut expected = Expected::new(forecast, plan.as_deref(), last_generation);
-        if self.takes_over {
+        let mut expected = ApplyExpectations::new(forecast, plan.as_deref(), last_generation);
+        if self.includes_unfinished {
             expected.add(self.daemon.unfinished(tree.clone()).await);
         }
         let interrupted = |why: &str| Problem::new(75, format!("cannot finish applying {tree}: {why}"));
@@ -323,30 +328,26 @@ impl<H: DaemonApi> Run<H> {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             let progress = expected.progress(&self.daemon.view(), is_carried_out);
-            self.pass_on_facts(trees).await;
+            self.forward_events(trees).await;
             match progress {
                 Progress::Done => {
                     // The children of a supervisor that an earlier apply added are known only once it has started.
-                    if !self.takes_over || !expected.add(self.daemon.unfinished(tree.clone()).await) {
+                    if !self.includes_unfinished || !expected.add(self.daemon.unfinished(tree.clone()).await)
+                    {
                         return Ok(());
                     }
                 }
                 Progress::Waiting(what) if self.deadline().is_some_and(|at| at <= Instant::now()) => {
                     let problem =
                         interrupted(&self.timed_out(&what)).hint("check the result with woodward status");
-                    return Err(Failure { calls_for_undo: true, ..problem.into() });
+                    return Err(Failure { needs_undo: true, ..problem.into() });
                 }
                 Progress::Waiting(_) => {}
                 Progress::Failed { why, history, path, generation } => {
                     let problem = Problem::new(1, format!("applied, but not up: {why}"));
                     let problem = problem.hint(format!("find the cause with woodward why {path}"));
                     let lines = self.last_lines(&path, generation).await;
-                    return Err(Failure {
-                        problem,
-                        lines,
-                        calls_for_undo: true,
-                        culprit: Some((path, history)),
-                    });
+                    return Err(Failure { problem, lines, needs_undo: true, culprit: Some((path, history)) });
                 }
                 Progress::TreeDown(why) => {
                     let problem = Problem::new(1, format!("applied, but not up: {why}"));
@@ -361,12 +362,13 @@ impl<H: DaemonApi> Run<H> {
         self.began = Instant::now();
         let last_generation = self.last_generation();
         let who = Who { text: Some("rollback of a failed apply".to_owned()), ..self.who.clone() };
-        let reloads = self.daemon.roll_back(trees, who).await.map_err(|refused| problem(&refused))?;
-        let outcomes = self.follow(reloads, last_generation).await;
+        let reloads =
+            self.daemon.roll_back(trees, who).await.map_err(|refused| problem_for_refusal(&refused))?;
+        let outcomes = self.wait_for_all(reloads, last_generation).await;
         outcomes.into_iter().find_map(|(_, failure)| failure).map_or(Ok(()), |failure| Err(failure.problem))
     }
 
-    async fn pass_on_facts(&mut self, trees: &[String]) {
+    async fn forward_events(&mut self, trees: &[String]) {
         // Forward only the events queued now, so that a busy tree cannot delay checking the outcome.
         for _ in 0..self.facts.len() {
             if let Ok(fact) = self.facts.try_recv()
@@ -419,11 +421,11 @@ impl<H: DaemonApi> Run<H> {
 
     async fn send(&mut self, step: &Step) {
         self.begin_response();
-        let _ = self.sender.send(follow::line(step)).await;
+        let _ = self.sender.send(follow::json_line(step)).await;
     }
 }
 
-fn problem(refused: &Refused) -> Problem {
+fn problem_for_refusal(refused: &Refused) -> Problem {
     let error = refused.to_string();
     match refused {
         Refused::Closed => Problem::new(75, error),

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use woodward_engine::trial::MIN_UPTIME;
 
-use crate::control::waiting::{Cause, Rows, describe, next_change};
+use crate::control::waiting::{Blocker, RowIndex, describe, next_change};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::format::from_rfc3339;
@@ -26,28 +26,33 @@ pub(super) enum Progress {
 }
 
 /// A path that has to come up.
-struct Start {
+struct ExpectedStart {
     path: String,
     /// The generation that has to be replaced, or 0.
     replaces: u64,
 }
 
 /// What an apply has to achieve.
-pub(super) struct Expected<'a> {
+pub(super) struct ApplyExpectations<'a> {
     /// The root, unless a cluster decides whether it runs here.
     root: Option<&'a str>,
     /// The paths that start or restart.
-    starting: Vec<Start>,
+    starting: Vec<ExpectedStart>,
     /// The highest generation before the apply. Higher ones were started by it.
     last_generation: u64,
 }
 
-impl<'a> Expected<'a> {
-    pub(super) fn new(forecast: &'a Forecast, plan: Option<&Plan>, last_generation: u64) -> Expected<'a> {
+impl<'a> ApplyExpectations<'a> {
+    pub(super) fn new(
+        forecast: &'a Forecast,
+        plan: Option<&Plan>,
+        last_generation: u64,
+    ) -> ApplyExpectations<'a> {
         let starting = forecast.paths.iter().filter(|path| matches!(path.what, What::Restart | What::Start));
-        let starting = starting.map(|path| Start { path: path.path.clone(), replaces: path.generation });
+        let starting =
+            starting.map(|path| ExpectedStart { path: path.path.clone(), replaces: path.generation });
         let root = plan.is_some_and(|plan| plan.failover.is_none()).then_some(&*forecast.tree);
-        Expected { root, starting: starting.collect(), last_generation }
+        ApplyExpectations { root, starting: starting.collect(), last_generation }
     }
 
     /// Also expects these paths, which an earlier apply has started. Returns whether any of them was not expected yet.
@@ -55,21 +60,21 @@ impl<'a> Expected<'a> {
         let known: HashSet<&str> = self.starting.iter().map(|start| &*start.path).collect();
         paths.retain(|path| !known.contains(&**path));
         let is_more = !paths.is_empty();
-        self.starting.extend(paths.into_iter().map(|path| Start { path, replaces: 0 }));
+        self.starting.extend(paths.into_iter().map(|path| ExpectedStart { path, replaces: 0 }));
         is_more
     }
 
     /// Evaluates the progress of the apply. `is_carried_out` is whether the engine has issued every stop and
     /// start that it can.
     pub(super) fn progress(&self, view: &View, is_carried_out: bool) -> Progress {
-        let rows = Rows::new(view.rows());
+        let rows = RowIndex::new(view.rows());
         let (mut waiting, mut blocked) = (None, None);
         for expected in &self.starting {
             // A temporary child that has finished has no row.
             let Some(row) = rows.get(&expected.path) else { continue };
             let is_service = row.kind != Kind::Supervisor;
             let is_new = row.generation > self.last_generation;
-            match (row.state, rows.cause(row)) {
+            match (row.state, rows.find_blocker(row)) {
                 (State::Parked | State::Backoff, _) if is_new || is_carried_out => {
                     return self.failed(row, row);
                 }
@@ -82,10 +87,10 @@ impl<'a> Expected<'a> {
                 (State::Up | State::Done, _) => {}
                 (State::Stopped, _)
                     if is_new && row.exit.as_deref() == Some("exit 0") && !is_stopped_by_hand(row) => {}
-                (_, Cause::Moving(cause)) if cause.state != State::Backoff => {
+                (_, Blocker::InTransition(cause)) if cause.state != State::Backoff => {
                     waiting = waiting.or_else(|| Some(next_change(cause)));
                 }
-                (_, Cause::Moving(cause) | Cause::Stuck(cause)) => {
+                (_, Blocker::InTransition(cause) | Blocker::Stuck(cause)) => {
                     blocked =
                         blocked.filter(|(row, cause): &(&Row, &Row)| row != cause).or(Some((row, cause)));
                 }

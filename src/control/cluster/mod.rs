@@ -31,7 +31,7 @@ use sheet::{Foretold, Sheet};
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The commands of `POST /v1/cluster/{verb}`.
-const VERBS: &str = "move, drain, undrain, maintenance, pause, forgive, start, confirm, remove, restored";
+const COMMANDS: &str = "move, drain, undrain, maintenance, pause, forgive, start, confirm, remove, restored";
 
 /// `GET /v1/cluster`: returns the cluster status.
 pub(super) async fn show<H: DaemonApi>(
@@ -39,7 +39,7 @@ pub(super) async fn show<H: DaemonApi>(
     params: Params,
 ) -> Result<Response, Problem> {
     params.finish()?;
-    let handle = handle(&server)?;
+    let handle = cluster_handle(&server)?;
     let sheet =
         Sheet::of(&handle.view(), &server.cluster_name(), handle.members(), clock::lasting(), clock::wall());
     let sheet = Sheet { agents: handle.looks(), ..sheet };
@@ -47,13 +47,13 @@ pub(super) async fn show<H: DaemonApi>(
 }
 
 /// `GET /v1/cluster/fence?node=`: tests the fence agents of a node without changing its power state.
-pub(super) async fn look<H: DaemonApi>(
+pub(super) async fn test_fence_agents<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
 ) -> Result<Response, Problem> {
     let node = params.required("node")?;
     params.finish()?;
-    Ok(json(StatusCode::OK, &handle(&server)?.look(&node).await))
+    Ok(json(StatusCode::OK, &cluster_handle(&server)?.look(&node).await))
 }
 
 /// `GET /v1/cluster/record`: returns the cluster events and service starts in this node's whole history, for
@@ -79,13 +79,13 @@ pub(super) async fn record<H: DaemonApi>(
 }
 
 /// `GET /v1/cluster/foresee?dead=A,B`: predicts where the failover groups would go if these nodes failed.
-pub(super) async fn foresee<H: DaemonApi>(
+pub(super) async fn preview<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
 ) -> Result<Response, Problem> {
     let dead = params.required("dead")?;
     params.finish()?;
-    let view = handle(&server)?.view();
+    let view = cluster_handle(&server)?.view();
     let dead: Vec<Name> = dead.split(',').map(Name::from).collect();
     let known = |node: &Name| {
         view.register.member(node).is_some() || view.groups.iter().any(|group| group.nodes.contains(node))
@@ -100,18 +100,18 @@ pub(super) async fn foresee<H: DaemonApi>(
 }
 
 /// `POST /v1/cluster/COMMAND?group=&node=&on=&lasts=&text=`.
-pub(super) async fn ask<H: DaemonApi>(
+pub(super) async fn handle_command<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     Path(verb): Path<String>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
 ) -> Result<Response, Problem> {
-    let handle = handle(&server)?;
+    let handle = cluster_handle(&server)?;
     let mut name = |name: &str| params.take(name).map(|text| Name::from(text.as_str()));
     let (group, node) = (name("group"), name("node"));
     let on = params.flag("on")?;
     let lasts = params.take("lasts").map(|lasts| lasts.parse().map(Duration::from_millis));
-    let Who { by, text } = peer.who(&mut params);
+    let Who { by, text } = peer.requester(&mut params);
     let order = Order { by, text };
     params.finish()?;
     let missing = |what: &str| Problem::new(64, format!("cannot {verb}: `{what}=` is missing in the query"));
@@ -132,7 +132,7 @@ pub(super) async fn ask<H: DaemonApi>(
             _ => return Err(Problem::new(64, "cannot pause: `lasts=` must be a number of milliseconds")),
         },
         other => {
-            return Err(Problem::new(64, format!("cannot {other}: unknown cluster command")).hint(VERBS));
+            return Err(Problem::new(64, format!("cannot {other}: unknown cluster command")).hint(COMMANDS));
         }
     };
     match tokio::time::timeout(TIMEOUT, handle.request(request)).await {
@@ -150,7 +150,7 @@ pub(super) async fn ask<H: DaemonApi>(
     }
 }
 
-fn handle<H: DaemonApi>(server: &ServerState<H>) -> Result<Handle, Problem> {
+fn cluster_handle<H: DaemonApi>(server: &ServerState<H>) -> Result<Handle, Problem> {
     server.cluster.clone().ok_or_else(|| {
         Problem::new(64, "cannot run cluster commands: this node is not part of a cluster")
             .hint("add a [failover] table to a tree and set `etcd` in woodward.toml")

@@ -285,10 +285,10 @@ impl Sheet {
             maintenance: view.register.maintenance().map(Word::from),
             pause: view.pause.map(left),
             store: store.into_iter().map(Member::from).collect(),
-            nodes: nodes(view).iter().map(|node| one_node(view, node, now)).collect(),
-            groups: groups(view).iter().map(|group| one_group(view, group, now, wall)).collect(),
+            nodes: node_names(view).iter().map(|node| node_status(view, node, now)).collect(),
+            groups: group_names(view).iter().map(|group| group_status(view, group, now, wall)).collect(),
             agents: Vec::new(),
-            differ: differ(view, &Name::default()),
+            differ: differing_nodes(view, &Name::default()),
         }
     }
 
@@ -330,7 +330,7 @@ impl Foretold {
 }
 
 /// Returns the names of all nodes that have joined or that a group lists.
-fn nodes(view: &View) -> Vec<Name> {
+fn node_names(view: &View) -> Vec<Name> {
     let joined = view.register.entries.keys().filter_map(|key| match key {
         Key::Epoch(node) | Key::Drained(node) => Some(node.clone()),
         _ => None,
@@ -343,7 +343,7 @@ fn nodes(view: &View) -> Vec<Name> {
 }
 
 /// Returns the names of all groups. Those whose trees are on this node come first, in start order.
-fn groups(view: &View) -> Vec<Name> {
+fn group_names(view: &View) -> Vec<Name> {
     let mut all: Vec<Name> = view.groups.iter().map(|group| group.name.clone()).collect();
     let owned = view.register.entries.keys().filter_map(|key| match key {
         Key::Owner(group) => Some(group.clone()),
@@ -361,7 +361,7 @@ fn groups(view: &View) -> Vec<Name> {
 ///
 /// A node whose heartbeats are missing is not reported as alive. It may still be running, during a pause or
 /// because this node is the one cut off, but that cannot be known.
-fn seen(view: &View, name: &Name, now: Time) -> (Seen, Option<u64>) {
+fn observed_state(view: &View, name: &Name, now: Time) -> (Seen, Option<u64>) {
     let sight = view.seen.iter().find(|(node, _)| node == name).map_or(Sight::Absent, |(_, sight)| *sight);
     let timing = view.register.member(name).map_or(Timing::NORMAL, |member| member.timing);
     match sight {
@@ -379,8 +379,8 @@ fn seen(view: &View, name: &Name, now: Time) -> (Seen, Option<u64>) {
 
 /// Returns the nodes whose version of the tree `of` differs from this node's. With an empty name, compares
 /// the settings instead. If this node has no version, the first member is the reference.
-fn differ(view: &View, of: &Name) -> Vec<String> {
-    let members = nodes(view).into_iter().filter_map(|node| {
+fn differing_nodes(view: &View, of: &Name) -> Vec<String> {
+    let members = node_names(view).into_iter().filter_map(|node| {
         let member = view.register.member(&node).filter(|member| member.fenced.is_none())?;
         let version =
             member.versions.iter().find(|(name, _)| name == of).map(|(_, version)| version.clone())?;
@@ -394,7 +394,7 @@ fn differ(view: &View, of: &Name) -> Vec<String> {
 }
 
 /// Describes the fencing that a group is waiting for after its node has died.
-fn waits(view: &View, rules: &Group) -> Option<String> {
+fn pending_fencing(view: &View, rules: &Group) -> Option<String> {
     let node = view.register.owner(&rules.name)?.1.node.as_ref()?;
     let ended = view.register.member(node)?.fenced.as_ref().is_some_and(|by| by != node);
     if !ended || rules.fencing == Fencing::None || view.register.maintenance().is_some() {
@@ -407,9 +407,9 @@ fn waits(view: &View, rules: &Group) -> Option<String> {
     Some(format!("waits for fencing of {node}{why}"))
 }
 
-fn one_node(view: &View, name: &Name, now: Time) -> Node {
+fn node_status(view: &View, name: &Name, now: Time) -> Node {
     let member = view.register.member(name);
-    let (state, silent) = seen(view, name, now);
+    let (state, silent) = observed_state(view, name, now);
     let power = view.fences.iter().find(|(node, _)| node == name).map(|(_, fenced)| match fenced {
         Fenced::Off => "off",
         Fenced::Tried => "tried",
@@ -428,12 +428,12 @@ fn one_node(view: &View, name: &Name, now: Time) -> Node {
         fenced_by: member.and_then(|member| member.fenced.as_ref()).map(Name::to_string),
         power: power.map(str::to_owned),
         timing: timing.map(|timing| [timing.beat, timing.hold, timing.wait].map(ms)),
-        groups: groups(view).iter().filter(|group| has(group)).map(Name::to_string).collect(),
+        groups: group_names(view).iter().filter(|group| has(group)).map(Name::to_string).collect(),
         trees: member.map_or(Vec::new(), |member| member.groups.iter().map(Name::to_string).collect()),
     }
 }
 
-fn one_group(view: &View, name: &Name, now: Time, wall: u64) -> Part {
+fn group_status(view: &View, name: &Name, now: Time, wall: u64) -> Part {
     let register = &view.register;
     let rules = view.groups.iter().find(|group| group.name == *name);
     let owned = register.owner(name);
@@ -441,8 +441,9 @@ fn one_group(view: &View, name: &Name, now: Time, wall: u64) -> Part {
     let epoch = owned.map_or(0, |(epoch, _)| epoch.0);
     let state = register.state(name);
     // A phase that the owner reported is only valid while the owner is alive.
-    let at_work =
-        owner.and_then(|owner| owner.node.as_ref()).is_none_or(|node| seen(view, node, now).0 == Seen::Alive);
+    let at_work = owner
+        .and_then(|owner| owner.node.as_ref())
+        .is_none_or(|node| observed_state(view, node, now).0 == Seen::Alive);
     let phase = state.filter(|state| state.epoch.0 == epoch && at_work);
     let text = |name: &Option<Name>| name.as_deref().map(str::to_owned);
     Part {
@@ -458,7 +459,7 @@ fn one_group(view: &View, name: &Name, now: Time, wall: u64) -> Part {
             None if register.revision == 0 => "unknown: etcd has not responded yet".to_owned(),
             None => "it has not been placed yet".to_owned(),
         },
-        phase: phase.map(|state| word(state.phase).to_owned()),
+        phase: phase.map(|state| phase_name(state.phase).to_owned()),
         phase_since: phase.map(|state| state.since),
         start_took: state.and_then(|state| state.start_took),
         stop_took: state.and_then(|state| state.stop_took),
@@ -468,8 +469,8 @@ fn one_group(view: &View, name: &Name, now: Time, wall: u64) -> Part {
             able: probe.result.as_ref().map(Result::is_ok),
             why: probe.result.as_ref().and_then(|result| result.as_ref().err().cloned()),
         }),
-        waits: rules.and_then(|rules| waits(view, rules)),
-        differ: differ(view, name),
+        waits: rules.and_then(|rules| pending_fencing(view, rules)),
+        differ: differing_nodes(view, name),
         candidates: rules.map_or(Vec::new(), |rules| candidates(view, rules, wall)),
     }
 }
@@ -486,7 +487,7 @@ fn candidates(view: &View, rules: &Group, wall: u64) -> Vec<Candidate> {
     rules.nodes.iter().map(one).collect()
 }
 
-fn word(phase: Phase) -> &'static str {
+fn phase_name(phase: Phase) -> &'static str {
     match phase {
         Phase::Starting => "starting",
         Phase::Active => "active",

@@ -19,11 +19,11 @@ use tokio::net::UnixListener;
 use tokio::sync::oneshot;
 
 use super::api::DaemonApi;
-use super::bind::Unlink;
+use super::bind::SocketFileGuard;
 use super::message::{Daemon, Found, Problem, Up};
 use super::params::Params;
 use super::upgrade::Upgrades;
-use super::{apply, ask, chaos, follow, resolve, show, shutdown, upgrade, uptime, usage};
+use super::{apply, chaos, commands, follow, resolve, show, shutdown, upgrade, uptime, usage};
 use crate::cluster;
 use crate::record::Who;
 use crate::record::format::{is_within, printable};
@@ -51,7 +51,7 @@ pub async fn serve<H: DaemonApi>(
     listener: UnixListener,
     server_config: ServerConfig,
 ) -> std::io::Result<()> {
-    let _unlink = Unlink::of(&listener);
+    let _unlink = SocketFileGuard::for_listener(&listener);
     let app = router(daemon, server_config).into_make_service_with_connect_info::<Peer>();
     axum::serve(listener, app).await
 }
@@ -108,21 +108,25 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/chaos", get(chaos::processes::<H>).post(chaos::inject::<H>))
         .route("/v1/cluster", get(super::cluster::show::<H>))
         .route("/v1/cluster/record", get(super::cluster::record::<H>))
-        .route("/v1/cluster/foresee", get(super::cluster::foresee::<H>))
-        .route("/v1/cluster/fence", get(super::cluster::look::<H>))
-        .route("/v1/cluster/{verb}", post(super::cluster::ask::<H>))
-        .route("/v1/{verb}", post(ask::ask::<H>))
+        .route("/v1/cluster/foresee", get(super::cluster::preview::<H>))
+        .route("/v1/cluster/fence", get(super::cluster::test_fence_agents::<H>))
+        .route("/v1/cluster/{verb}", post(super::cluster::handle_command::<H>))
+        .route("/v1/{verb}", post(commands::handle_command::<H>))
         .fallback(no_such_route)
         .method_not_allowed_fallback(wrong_method)
-        .layer(middleware::from_fn_with_state(server.daemon.clone(), caught_up::<H>))
+        .layer(middleware::from_fn_with_state(server.daemon.clone(), wait_for_current_view::<H>))
         .layer(middleware::from_fn(super::request_size::limit))
-        .layer(middleware::from_fn_with_state(group, let_in))
+        .layer(middleware::from_fn_with_state(group, authorize))
         .with_state(server)
 }
 
 /// Middleware that waits for the view to be up to date. A client that follows events and then queries the
 /// status misses nothing in between.
-async fn caught_up<H: DaemonApi>(State(daemon): State<H>, request: Request, next: Next) -> Response {
+async fn wait_for_current_view<H: DaemonApi>(
+    State(daemon): State<H>,
+    request: Request,
+    next: Next,
+) -> Response {
     daemon.caught_up().await;
     next.run(request).await
 }
@@ -148,7 +152,7 @@ impl Connected<IncomingStream<'_, UnixListener>> for Peer {
 
 impl Peer {
     /// Returns whether the peer is the daemon's own user, root, or a member of `group`.
-    fn may(&self, own: u32, group: Option<Gid>) -> bool {
+    fn is_allowed(&self, own: u32, group: Option<Gid>) -> bool {
         let Some(uid) = self.uid else { return false };
         uid == own || uid == 0 || group.is_some_and(|group| self.is_member(uid, group))
     }
@@ -166,7 +170,7 @@ impl Peer {
 
     /// Returns the requester and the reason for a request. A client such as the web console names the user
     /// that it acts for in `by=`.
-    pub(super) fn who(&self, params: &mut Params) -> Who {
+    pub(super) fn requester(&self, params: &mut Params) -> Who {
         let own = self.name();
         let by = match params.take("by").filter(|by| *by != own) {
             Some(by) => format!("{} through {own}", printable(&by)),
@@ -188,21 +192,21 @@ impl Peer {
     }
 }
 
-async fn let_in(
+async fn authorize(
     State(group): State<Option<Gid>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let (own, changes) = (geteuid().as_raw(), request.method() != Method::GET);
-    if changes || !peer.may(own, None) {
+    if changes || !peer.is_allowed(own, None) {
         // Users and groups may come from a directory server that hangs. Look them up on a thread, so that
         // only this request waits.
         let look_up = move || {
-            let may = peer.may(own, group);
+            let may = peer.is_allowed(own, group);
             (may, Peer { name: (changes || !may).then(|| peer.name()), ..peer.clone() })
         };
-        let (may, peer) = aside(look_up).await;
+        let (may, peer) = run_blocking(look_up).await;
         if !may {
             let error = format!("access denied for {}: this daemon belongs to another user", peer.name());
             let hint = "run the command as that user, as root, or as a member of the group in the `socket_group` setting";
@@ -226,7 +230,7 @@ async fn let_in(
 ///
 /// If no thread can be created, the work runs on the current one. So a service that has used up all threads
 /// can still be stopped.
-pub(super) async fn aside<T: Send + 'static>(work: impl Fn() -> T + Clone + Send + 'static) -> T {
+pub(super) async fn run_blocking<T: Send + 'static>(work: impl Fn() -> T + Clone + Send + 'static) -> T {
     let (tell, told) = oneshot::channel();
     let there = work.clone();
     // If the thread cannot be created, the sender is dropped at once.
@@ -252,13 +256,13 @@ impl IntoResponse for Problem {
 /// Returns a JSON response. It ends with a newline, so that the output of `curl` looks right in a terminal.
 pub(super) fn json<T: Serialize + ?Sized>(status: StatusCode, body: &T) -> Response {
     match serde_json::to_vec(body) {
-        Ok(text) => written(status, text),
+        Ok(text) => raw_json(status, text),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }
 
 /// Like [`json`], for a body that is already serialized.
-fn written(status: StatusCode, mut text: Vec<u8>) -> Response {
+fn raw_json(status: StatusCode, mut text: Vec<u8>) -> Response {
     text.push(b'\n');
     (status, [(header::CONTENT_TYPE, "application/json")], Body::from(text)).into_response()
 }
@@ -280,7 +284,7 @@ fn candidates<H: DaemonApi>(daemon: &H, asked: &str) -> Found {
 }
 
 /// Resolves `asked` to exactly one full path, or fails with a hint.
-pub(super) fn one<H: DaemonApi>(daemon: &H, asked: &str) -> Result<String, Problem> {
+pub(super) fn resolve_one<H: DaemonApi>(daemon: &H, asked: &str) -> Result<String, Problem> {
     let Found { mut paths, nearest } = candidates(daemon, asked);
     match paths.len() {
         1 => Ok(paths.swap_remove(0)),
@@ -299,8 +303,8 @@ pub(super) fn one<H: DaemonApi>(daemon: &H, asked: &str) -> Result<String, Probl
 }
 
 /// Like [`resolve_one`], but a missing path selects everything and gives the empty string.
-pub(super) fn one_or_all<H: DaemonApi>(daemon: &H, asked: Option<String>) -> Result<String, Problem> {
-    asked.map_or(Ok(String::new()), |asked| one(daemon, &asked))
+pub(super) fn resolve_one_or_all<H: DaemonApi>(daemon: &H, asked: Option<String>) -> Result<String, Problem> {
+    asked.map_or(Ok(String::new()), |asked| resolve_one(daemon, &asked))
 }
 
 async fn about<H: DaemonApi>(
@@ -311,7 +315,7 @@ async fn about<H: DaemonApi>(
     let answer = Daemon {
         woodward: env!("CARGO_PKG_VERSION").to_owned(),
         pid: std::process::id(),
-        host: host(),
+        host: short_host_name(),
         started: server.daemon.view().started.clone(),
         trees: server.daemon.heads().iter().map(|plan| plan.name().to_owned()).collect(),
         dropped: server.dropped.load(Ordering::Relaxed),
@@ -319,7 +323,7 @@ async fn about<H: DaemonApi>(
     Ok(json(StatusCode::OK, &answer))
 }
 
-fn host() -> String {
+fn short_host_name() -> String {
     let name = nix::unistd::gethostname().unwrap_or_default();
     let name = name.to_string_lossy();
     name.split('.').next().unwrap_or_default().to_owned()
@@ -331,8 +335,8 @@ async fn status<H: DaemonApi>(
     params: Params,
 ) -> Result<Response, Problem> {
     params.finish()?;
-    let top = one_or_all(&server.daemon, path.map(|Path(path)| path))?;
-    Ok(written(StatusCode::OK, server.daemon.status_json(&top)))
+    let top = resolve_one_or_all(&server.daemon, path.map(|Path(path)| path))?;
+    Ok(raw_json(StatusCode::OK, server.daemon.status_json(&top)))
 }
 
 async fn find<H: DaemonApi>(
@@ -351,7 +355,7 @@ async fn up<H: DaemonApi>(
     let asked = params.take("path");
     params.finish()?;
     let view = server.daemon.view();
-    let top = one_or_all(&server.daemon, asked)?;
+    let top = resolve_one_or_all(&server.daemon, asked)?;
     let mut rows = view.rows().filter(|row| is_within(&row.path, &top)).peekable();
     let missing: Vec<String> = match rows.peek() {
         None => vec![top.clone()],
@@ -376,7 +380,7 @@ async fn why<H: DaemonApi>(
     let asked = params.required("path")?;
     let zone = params.parsed("zone", "a UTC offset in seconds", |text| text.parse::<i32>().ok())?;
     params.finish()?;
-    let path = one(&server.daemon, &asked)?;
+    let path = resolve_one(&server.daemon, &asked)?;
     server.daemon.read_out(&[]).await;
     Ok(json(StatusCode::OK, &server.daemon.why(&path, zone.unwrap_or(0))))
 }

@@ -35,25 +35,25 @@ use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, W
 
 /// A daemon without processes. Each request produces one event and is answered with `reply`.
 #[derive(Clone)]
-struct Fake {
+struct FakeDaemon {
     rows: Arc<Vec<Arc<Row>>>,
     facts: Sender<Arc<FactLine>>,
     lines: Sender<Arc<Line>>,
-    asked: Arc<Mutex<Vec<(String, Verb, Who)>>>,
+    requests: Arc<Mutex<Vec<(String, Verb, Who)>>>,
     reply: Reply,
     /// The server's thread.
     thread: Arc<OnceLock<ThreadId>>,
 }
 
-impl Fake {
-    fn of(paths: &[&str]) -> Fake {
+impl FakeDaemon {
+    fn with_paths(paths: &[&str]) -> FakeDaemon {
         let rows = paths.iter().map(|path| Arc::new(row(path))).collect();
         let (facts, lines) = (broadcast::channel(64).0, broadcast::channel(64).0);
-        Fake {
+        FakeDaemon {
             rows: Arc::new(rows),
             facts,
             lines,
-            asked: Arc::default(),
+            requests: Arc::default(),
             reply: Reply::Ok,
             thread: Arc::default(),
         }
@@ -72,7 +72,7 @@ impl Fake {
     }
 }
 
-impl DaemonApi for Fake {
+impl DaemonApi for FakeDaemon {
     fn view(&self) -> Arc<View> {
         let started = "2026-11-21T00:00:00.000Z".to_owned();
         Arc::new(View { version: 1, started, chunks: vec![self.rows.clone()] })
@@ -158,7 +158,7 @@ impl DaemonApi for Fake {
     }
 
     async fn request(&self, path: &str, verb: Verb, who: Who) -> Result<Reply, Closed> {
-        self.asked.lock().unwrap().push((path.to_owned(), verb, who));
+        self.requests.lock().unwrap().push((path.to_owned(), verb, who));
         let fact = FactLine::note(9, 1, path, 2, "start_failed", "start failed: exit 42".to_owned());
         if !matches!(self.reply, Reply::Error(ErrorKind::Held)) {
             // There may be no subscriber.
@@ -272,23 +272,23 @@ fn check(socket: &Path, request: &str, status: &str, body: &str) {
     assert!(found.contains(body), "{request}: {found}");
 }
 
-struct Served {
+struct TestServer {
     _dir: tempfile::TempDir,
     socket: PathBuf,
 }
 
-fn served(fake: Fake) -> Served {
+fn start_server(fake: FakeDaemon) -> TestServer {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("t.sock");
     fake.serve(&socket);
-    Served { _dir: dir, socket }
+    TestServer { _dir: dir, socket }
 }
 
 const PATHS: &[&str] = &["t", "t/a", "t/g/a", "t/g/b"];
 
 #[test]
-fn a_row_has_all_its_keys_always() {
-    let served = served(Fake::of(PATHS));
+fn a_status_row_always_has_all_its_keys() {
+    let served = start_server(FakeDaemon::with_paths(PATHS));
     let (_, body) = http(&served.socket, "GET /v1/status");
     let rows: Vec<Value> = serde_json::from_str(&body).unwrap();
     assert_eq!(rows.len(), 4);
@@ -301,8 +301,8 @@ fn a_row_has_all_its_keys_always() {
 }
 
 #[test]
-fn curl_is_answered_in_json_also_when_it_is_wrong() {
-    let served = served(Fake::of(PATHS));
+fn responses_and_errors_are_json() {
+    let served = start_server(FakeDaemon::with_paths(PATHS));
     let s = &served.socket;
     check(s, "GET /v1", "200", "\"trees\":[\"t\"]");
     check(s, "GET /v1/status/t/g/b", "200", "\"path\":\"t/g/b\"");
@@ -326,8 +326,8 @@ fn curl_is_answered_in_json_also_when_it_is_wrong() {
 }
 
 #[test]
-fn malformed_http_harms_nobody() {
-    let served = served(Fake::of(PATHS));
+fn malformed_http_does_not_break_the_server() {
+    let served = start_server(FakeDaemon::with_paths(PATHS));
     for nonsense in [&b"\x00\xff\xfe\r\n\r\n"[..], b"GET / HTTP/9.9\r\n\r\n", b"GET /%%% HTTP/1.1\r\n", b""] {
         let mut stream = UnixStream::connect(&served.socket).unwrap();
         stream.write_all(nonsense).unwrap();
@@ -337,15 +337,15 @@ fn malformed_http_harms_nobody() {
 }
 
 #[test]
-fn the_memory_of_a_service_is_read_while_others_are_answered() {
+fn memory_usage_is_read_off_the_server_thread() {
     let rows = vec![Arc::new(Row { pid: Some(7), ..row("t/a") })];
-    let served = served(Fake { rows: Arc::new(rows), ..Fake::of(&[]) });
+    let served = start_server(FakeDaemon { rows: Arc::new(rows), ..FakeDaemon::with_paths(&[]) });
     check(&served.socket, "GET /v1/show/t/a", "200", "\"memory\":{\"bytes\":4096,\"group\":true}");
 }
 
 #[test]
-fn a_mistake_in_the_daemon_is_an_answer_too() {
-    let served = served(Fake::of(PATHS));
+fn a_panic_in_a_handler_becomes_a_500_response() {
+    let served = start_server(FakeDaemon::with_paths(PATHS));
     check(
         &served.socket,
         "GET /v1/why?path=t/a",
@@ -356,10 +356,10 @@ fn a_mistake_in_the_daemon_is_an_answer_too() {
 }
 
 #[test]
-fn a_verb_reaches_the_engine_with_its_asker() {
-    let fake = Fake::of(PATHS);
-    let asked = fake.asked.clone();
-    let served = served(fake);
+fn a_command_reaches_the_engine_with_its_requester() {
+    let fake = FakeDaemon::with_paths(PATHS);
+    let asked = fake.requests.clone();
+    let served = start_server(fake);
     check(&served.socket, "POST /v1/hold?path=g/b&for=2s&text=being%20moved", "200", "\"problem\":null");
     check(&served.socket, "POST /v1/restart?path=t/a&only=true", "200", "\"what\":\"outcome\"");
     let name = Peer { uid: Some(geteuid().as_raw()), gid: None, name: None }.name();
@@ -375,8 +375,11 @@ fn a_verb_reaches_the_engine_with_its_asker() {
 }
 
 #[test]
-fn a_failed_start_ends_with_its_reason_and_its_own_lines() {
-    let served = served(Fake { reply: Reply::Error(ErrorKind::StartFailed), ..Fake::of(PATHS) });
+fn a_failed_start_returns_its_reason_and_its_own_output() {
+    let served = start_server(FakeDaemon {
+        reply: Reply::Error(ErrorKind::StartFailed),
+        ..FakeDaemon::with_paths(PATHS)
+    });
     let (_, body) = http(&served.socket, "POST /v1/start?path=t/a");
     let json = |text: &str| serde_json::from_str::<Step>(text).ok();
     let steps: Vec<Step> = body.lines().filter_map(json).collect();
@@ -389,21 +392,22 @@ fn a_failed_start_ends_with_its_reason_and_its_own_lines() {
 }
 
 #[test]
-fn whoever_does_not_wait_hears_of_a_refusal() {
-    let refused = served(Fake { reply: Reply::Error(ErrorKind::Held), ..Fake::of(PATHS) });
+fn a_no_wait_request_still_reports_a_refusal() {
+    let refused =
+        start_server(FakeDaemon { reply: Reply::Error(ErrorKind::Held), ..FakeDaemon::with_paths(PATHS) });
     check(
         &refused.socket,
         "POST /v1/start?path=t/a&no_wait=true",
         "200",
         "\"hint\":\"woodward release t/a\"",
     );
-    let served = served(Fake::of(PATHS));
+    let served = start_server(FakeDaemon::with_paths(PATHS));
     check(&served.socket, "POST /v1/start?path=t/a&no_wait=true", "200", "\"problem\":null");
 }
 
 #[test]
-fn of_several_trees_that_are_applied_each_tells_what_happens() {
-    let served = served(Fake::of(&["t", "t/a", "u", "u/a"]));
+fn applying_several_trees_reports_events_and_outcomes_for_each() {
+    let served = start_server(FakeDaemon::with_paths(&["t", "t/a", "u", "u/a"]));
     let (_, body) = http(&served.socket, "POST /v1/apply");
     for text in ["applied t", "applied u"] {
         assert_eq!(body.matches(text).count(), 1, "{body}");
@@ -412,36 +416,37 @@ fn of_several_trees_that_are_applied_each_tells_what_happens() {
 }
 
 #[test]
-fn an_instance_without_its_arguments_is_wrong_use() {
-    let served = served(Fake::of(PATHS));
+fn an_instance_with_missing_arguments_is_a_usage_error() {
+    let served = start_server(FakeDaemon::with_paths(PATHS));
     check(&served.socket, "POST /v1/start?path=t/a&arg.x=1", "200", "\"code\":64");
 }
 
 #[test]
-fn only_the_same_user_and_root_are_let_in() {
-    let may = |uid: Option<u32>| Peer { uid, gid: Some(7), name: None }.may(1000, None);
+fn only_the_same_user_and_root_have_access() {
+    let may = |uid: Option<u32>| Peer { uid, gid: Some(7), name: None }.is_allowed(1000, None);
     assert!(may(Some(1000)) && may(Some(0)));
     assert!(!may(Some(1001)) && !may(None));
 }
 
 #[test]
-fn members_of_a_group_that_was_named_are_let_in() {
-    let may =
-        |uid, gid| Peer { uid: Some(uid), gid: Some(gid), name: None }.may(1000, Some(Gid::from_raw(50)));
+fn members_of_the_socket_group_have_access() {
+    let may = |uid, gid| {
+        Peer { uid: Some(uid), gid: Some(gid), name: None }.is_allowed(1000, Some(Gid::from_raw(50)))
+    };
     assert!(may(1001, 50) && may(1000, 7));
     assert!(!may(1001, 7));
     // The user's group list counts too: the user `daemon` is in its own group, whatever the group ID of the
     // process is.
     let Ok(Some(daemon)) = User::from_name("daemon") else { panic!("every system has a user daemon") };
     let peer = Peer { uid: Some(daemon.uid.as_raw()), gid: Some(4711), name: None };
-    assert!(peer.may(1000, Some(daemon.gid)));
+    assert!(peer.is_allowed(1000, Some(daemon.gid)));
 }
 
 #[test]
-fn a_follower_gets_what_is_and_what_comes_once() {
-    let fake = Fake::of(PATHS);
+fn a_follower_gets_stored_and_new_lines_exactly_once() {
+    let fake = FakeDaemon::with_paths(PATHS);
     let sender = fake.lines.clone();
-    let served = served(fake);
+    let served = start_server(fake);
     let mut stream = UnixStream::connect(&served.socket).unwrap();
     stream.set_read_timeout(Some(crate::wait::timeout())).unwrap();
     write!(stream, "GET /v1/logs?n=3&follow=true HTTP/1.1\r\nHost: w\r\n\r\n").unwrap();
@@ -464,10 +469,10 @@ fn a_follower_gets_what_is_and_what_comes_once() {
 }
 
 #[test]
-fn a_follower_that_is_too_slow_is_told_how_much_it_missed() {
-    let fake = Fake::of(PATHS);
+fn a_slow_follower_is_told_how_many_lines_it_missed() {
+    let fake = FakeDaemon::with_paths(PATHS);
     let sender = fake.lines.clone();
-    let served = served(fake);
+    let served = start_server(fake);
     let mut stream = UnixStream::connect(&served.socket).unwrap();
     stream.set_read_timeout(Some(crate::wait::timeout())).unwrap();
     write!(stream, "GET /v1/logs?follow=true HTTP/1.1\r\nHost: w\r\n\r\n").unwrap();
@@ -501,10 +506,10 @@ fn a_follower_that_is_too_slow_is_told_how_much_it_missed() {
 }
 
 #[test]
-fn a_follower_that_goes_away_leaves_nothing_behind() {
-    let fake = Fake::of(PATHS);
+fn a_disconnected_follower_is_unsubscribed() {
+    let fake = FakeDaemon::with_paths(PATHS);
     let sender = fake.facts.clone();
-    let served = served(fake);
+    let served = start_server(fake);
     let mut stream = UnixStream::connect(&served.socket).unwrap();
     write!(stream, "GET /v1/events?follow=true HTTP/1.1\r\nHost: w\r\n\r\n").unwrap();
     wait_for(|| sender.receiver_count() == 1);
@@ -522,22 +527,22 @@ fn wait_for(condition: impl Fn() -> bool) {
 }
 
 #[test]
-fn ten_thousand_rows_come_in_one_answer() {
+fn ten_thousand_rows_fit_in_one_response() {
     let paths: Vec<String> = (0..10_000).map(|n| format!("t/w{n}")).collect();
     let all: Vec<&str> = std::iter::once("t").chain(paths.iter().map(String::as_str)).collect();
-    let served = served(Fake::of(&all));
+    let served = start_server(FakeDaemon::with_paths(&all));
     let client = Client::find(Some(&served.socket), &host(&[])).unwrap();
     let rows: Vec<Row> = client.get(&client.endpoints()[0], "/v1/status").unwrap();
     assert_eq!(rows.len(), 10_001);
 }
 
 #[test]
-fn the_path_picks_the_daemon() {
+fn the_path_selects_the_daemon() {
     let dir = tempfile::tempdir().unwrap();
-    Fake::of(&["one", "one/a", "one/x"]).serve(&dir.path().join("one.sock"));
-    Fake::of(&["two", "two/a"]).serve(&dir.path().join("two.sock"));
+    FakeDaemon::with_paths(&["one", "one/a", "one/x"]).serve(&dir.path().join("one.sock"));
+    FakeDaemon::with_paths(&["two", "two/a"]).serve(&dir.path().join("two.sock"));
     drop(bind(&dir.path().join("stale.sock"), None).unwrap());
-    crate::os::tests::closed_everywhere();
+    crate::os::tests::wait_for_pending_execs();
     let client = Client::find(None, &host(&[dir.path()])).unwrap();
     assert_eq!(client.endpoints().len(), 2);
     let located =
@@ -550,10 +555,10 @@ fn the_path_picks_the_daemon() {
 }
 
 #[test]
-fn one_id_in_two_daemons_must_be_settled() {
+fn the_same_tree_id_in_two_daemons_requires_a_socket() {
     let dir = tempfile::tempdir().unwrap();
-    Fake::of(&["t", "t/a"]).serve(&dir.path().join("one.sock"));
-    Fake::of(&["t", "t/a"]).serve(&dir.path().join("two.sock"));
+    FakeDaemon::with_paths(&["t", "t/a"]).serve(&dir.path().join("one.sock"));
+    FakeDaemon::with_paths(&["t", "t/a"]).serve(&dir.path().join("two.sock"));
     let problem = Client::find(None, &host(&[dir.path()])).err().unwrap();
     assert_eq!(problem.code, 64);
     assert!(problem.error.contains("one.sock") && problem.error.contains("two.sock"), "{}", problem.error);
@@ -561,10 +566,10 @@ fn one_id_in_two_daemons_must_be_settled() {
 }
 
 #[test]
-fn without_a_daemon_it_says_where_it_looked() {
+fn without_a_daemon_the_error_lists_the_searched_directories() {
     let dir = tempfile::tempdir().unwrap();
     drop(bind(&dir.path().join("stale.sock"), None).unwrap());
-    crate::os::tests::closed_everywhere();
+    crate::os::tests::wait_for_pending_execs();
     let problem = Client::find(None, &host(&[dir.path()])).err().unwrap();
     assert_eq!(problem.code, 69);
     assert!(problem.error.contains(dir.path().to_str().unwrap()), "{}", problem.error);
@@ -574,14 +579,14 @@ fn without_a_daemon_it_says_where_it_looked() {
 }
 
 #[test]
-fn the_socket_file_goes_with_the_server() {
+fn the_socket_file_is_removed_when_the_server_stops() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("t.sock");
     let listener = bind(&socket, None).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let server = tokio::spawn(serve(
-            Fake::of(PATHS),
+            FakeDaemon::with_paths(PATHS),
             UnixListener::from_std(listener).unwrap(),
             ServerConfig::default(),
         ));

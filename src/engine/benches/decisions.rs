@@ -21,14 +21,15 @@ fn main() {
     println!("{:<14} {:>9} {:>14} {:>9}", "order", "children", "decisions/s", "ns each");
     for order in [Order::Listed, Order::Dependencies] {
         for children in [1, 100, 1000, 10_000, 100_000] {
-            let best = (0..ROUNDS).map(|_| nanoseconds(order, children)).fold(f64::MAX, f64::min);
+            let best =
+                (0..ROUNDS).map(|_| nanoseconds_per_decision(order, children)).fold(f64::MAX, f64::min);
             println!("{:<14} {children:>9} {:>14.0} {best:>9.0}", format!("{order:?}"), 1e9 / best);
         }
     }
 }
 
 /// Returns the nanoseconds per decision for one supervisor with this many children.
-fn nanoseconds(order: Order, children: usize) -> f64 {
+fn nanoseconds_per_decision(order: Order, children: usize) -> f64 {
     let mut engine = Engine::new();
     let mut effects = Vec::new();
     let mut current = Vec::with_capacity(children);
@@ -58,7 +59,8 @@ fn nanoseconds(order: Order, children: usize) -> f64 {
         let victim = (random >> 33) as usize % children;
         let exit = Exit::Reason(Reason::Crash);
         engine.handle(Time(n), Event::Ended { generation: current[victim], exit }, &mut effects);
-        let generation = effects.iter().find_map(started).expect("a crash is answered with a start");
+        let generation =
+            effects.iter().find_map(started_generation).expect("a crash is answered with a start");
         current[victim] = generation;
         engine.handle(Time(n), Event::Started { generation }, &mut effects);
         black_box(&effects);
@@ -67,7 +69,7 @@ fn nanoseconds(order: Order, children: usize) -> f64 {
     begun.elapsed().as_nanos() as f64 / DECISIONS as f64
 }
 
-fn started(effect: &Effect) -> Option<Gen> {
+fn started_generation(effect: &Effect) -> Option<Gen> {
     match effect {
         Effect::Start { generation, .. } => Some(*generation),
         _ => None,

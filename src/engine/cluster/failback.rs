@@ -16,47 +16,47 @@
 //! waits for that group to move first.
 
 use super::group::{Earned, Failback};
-use super::groups::{Here, Then};
+use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
-use super::place::are_with;
+use super::place::are_colocated;
 use super::register::{Probe, Why};
 use super::{Effect, Epoch, Fact, Key, Name, Value};
 use crate::time::Time;
 use std::time::Duration;
 
 /// A successful probe stays valid for this long, or for `steady` if that is longer.
-const FRESH: Duration = Duration::from_secs(60);
+const PROBE_VALIDITY: Duration = Duration::from_secs(60);
 
 /// Whether a group may fail back now.
-enum Earning {
+enum FailbackCheck {
     /// All conditions are met.
-    Done,
+    Allowed,
     /// A condition is not met. Contains the reason and the time at which to check again, if any.
-    Waits(String, Option<Time>),
+    Blocked(String, Option<Time>),
 }
 
 impl Cluster {
     /// Begins the failback of a local group if it is allowed, and otherwise reports what it waits for.
-    pub(super) fn earn_failback(&mut self, i: usize, epoch: Epoch, effects: &mut Vec<Effect>) {
-        let up = matches!(self.parts[i].here, Here::Active { .. });
-        let Some(to) = self.better_node(i, epoch).filter(|_| up) else {
-            self.parts[i].waits = None;
+    pub(super) fn consider_failback(&mut self, i: usize, epoch: Epoch, effects: &mut Vec<Effect>) {
+        let up = matches!(self.local_groups[i].here, GroupState::Active { .. });
+        let Some(to) = self.failback_target(i, epoch).filter(|_| up) else {
+            self.local_groups[i].waits = None;
             return;
         };
-        match self.earning(i, epoch, &to) {
-            Earning::Done => {
-                self.parts[i].waits = None;
-                let then = Then { to: Some(to), ..Then::because(Why::Failback) };
+        match self.check_failback(i, epoch, &to) {
+            FailbackCheck::Allowed => {
+                self.local_groups[i].waits = None;
+                let then = Handover { to: Some(to), ..Handover::because(Why::Failback) };
                 if self.may_leave(i, epoch, &then, effects) {
                     self.stop_group(i, then, effects);
                 }
             }
-            Earning::Waits(why, at) => {
+            FailbackCheck::Blocked(why, at) => {
                 if let Some(at) = at {
                     self.wake_at(at);
                 }
-                if self.parts[i].waits.as_ref() != Some(&why) {
-                    self.parts[i].waits = Some(why.clone());
+                if self.local_groups[i].waits.as_ref() != Some(&why) {
+                    self.local_groups[i].waits = Some(why.clone());
                     let group = self.config.groups[i].name.clone();
                     effects.push(Effect::Fact(Fact::FailbackWaits { group, to, why }));
                 }
@@ -66,7 +66,7 @@ impl Cluster {
 
     /// Returns the first eligible node that precedes this one in the group's list, or `None` if the group is
     /// not to fail back.
-    fn better_node(&self, i: usize, epoch: Epoch) -> Option<Name> {
+    fn failback_target(&self, i: usize, epoch: Epoch) -> Option<Name> {
         let group = &self.config.groups[i];
         if group.failback == Failback::Never {
             return None;
@@ -79,93 +79,95 @@ impl Cluster {
         if own == 0 {
             return None;
         }
-        let board = self.board();
-        let better = group.nodes[..own].iter().find(|node| board.obstacles(group, node).is_empty())?;
+        let placement = self.placement();
+        let better = group.nodes[..own].iter().find(|node| placement.obstacles(group, node).is_empty())?;
         // A group follows the colocated groups that start before it, and does not move ahead of them.
-        let mut leaders = self.config.groups[..i].iter().filter(|other| are_with(group, other));
+        let mut leaders = self.config.groups[..i].iter().filter(|other| are_colocated(group, other));
         leaders
-            .all(|leader| board.node_of(&leader.name).is_none_or(|node| node == better))
+            .all(|leader| placement.node_of(&leader.name).is_none_or(|node| node == better))
             .then(|| better.clone())
     }
 
-    fn earning(&mut self, i: usize, epoch: Epoch, to: &Name) -> Earning {
+    fn check_failback(&mut self, i: usize, epoch: Epoch, to: &Name) -> FailbackCheck {
         let now = self.now;
         let Failback::Earned(earned) = self.config.groups[i].failback.clone() else {
-            return Earning::Waits("failback is manual".into(), None);
+            return FailbackCheck::Blocked("failback is manual".into(), None);
         };
-        let Here::Active { quiet, .. } = self.parts[i].here else {
-            return Earning::Waits(String::new(), None);
+        let GroupState::Active { quiet, .. } = self.local_groups[i].here else {
+            return FailbackCheck::Blocked(String::new(), None);
         };
-        let Some(steady) = self.sights.get(to).map(|seen| seen.steady + earned.steady) else {
-            return Earning::Waits(format!("no heartbeat from {to} has been seen"), None);
+        let Some(steady) = self.peers.get(to).map(|seen| seen.steady + earned.steady) else {
+            return FailbackCheck::Blocked(format!("no heartbeat from {to} has been seen"), None);
         };
         if steady > now {
-            return Earning::Waits(
+            return FailbackCheck::Blocked(
                 format!("{to} has not sent heartbeats for long enough (`steady`)"),
                 Some(steady),
             );
         }
         if quiet + earned.quiet > now {
-            return Earning::Waits(
+            return FailbackCheck::Blocked(
                 "the group has not run without restarts for long enough (`quiet`)".into(),
                 Some(quiet + earned.quiet),
             );
         }
-        if let Some(flap) = self.parts[i].flapped.map(|at| at + earned.flap).filter(|flap| *flap > now) {
-            return Earning::Waits("the last failback was too recent (`flap`)".into(), Some(flap));
+        if let Some(flap) = self.local_groups[i].flapped.map(|at| at + earned.flap).filter(|flap| *flap > now)
+        {
+            return FailbackCheck::Blocked("the last failback was too recent (`flap`)".into(), Some(flap));
         }
-        if earned.probe { self.probe(i, epoch, to, &earned) } else { Earning::Done }
+        if earned.probe { self.check_probe(i, epoch, to, &earned) } else { FailbackCheck::Allowed }
     }
 
     /// Checks the result of the probe on node `to`, and requests a probe if necessary. A failed probe is
     /// repeated after `steady`.
-    fn probe(&mut self, i: usize, epoch: Epoch, to: &Name, earned: &Earned) -> Earning {
+    fn check_probe(&mut self, i: usize, epoch: Epoch, to: &Name, earned: &Earned) -> FailbackCheck {
         let group = &self.config.groups[i].name;
         let asked = self.register.probe(group).filter(|probe| probe.node == *to && probe.epoch == epoch);
-        let again = self.parts[i].asked.map_or(self.now, |at| at + earned.steady);
-        let fresh = self.parts[i].asked.is_some_and(|at| self.now < at + earned.steady.max(FRESH));
+        let again = self.local_groups[i].asked.map_or(self.now, |at| at + earned.steady);
+        let fresh =
+            self.local_groups[i].asked.is_some_and(|at| self.now < at + earned.steady.max(PROBE_VALIDITY));
         match asked.map(|probe| probe.result.clone()) {
-            Some(Some(Ok(()))) if fresh => return Earning::Done,
+            Some(Some(Ok(()))) if fresh => return FailbackCheck::Allowed,
             Some(Some(Err(why))) if again > self.now => {
-                return Earning::Waits(format!("{to} cannot run it: {why}"), Some(again));
+                return FailbackCheck::Blocked(format!("{to} cannot run it: {why}"), Some(again));
             }
             Some(None) => {}
-            Some(Some(_)) | None => self.parts[i].ask = Some(to.clone()),
+            Some(Some(_)) | None => self.local_groups[i].ask = Some(to.clone()),
         }
-        Earning::Waits(format!("{to} is probing whether it can run it"), None)
+        FailbackCheck::Blocked(format!("{to} is probing whether it can run it"), None)
     }
 
     /// Starts the probes that other nodes have requested from this node.
     pub(super) fn run_probes(&mut self, effects: &mut Vec<Effect>) {
-        for i in 0..self.parts.len() {
+        for i in 0..self.local_groups.len() {
             let group = &self.config.groups[i].name;
             let probe = self
                 .register
                 .probe(group)
                 .filter(|probe| probe.node == self.config.me && probe.result.is_none());
             let asked = probe.map(|probe| probe.epoch);
-            let running = self.parts[i].probing.as_ref().map(|(epoch, _)| *epoch);
+            let running = self.local_groups[i].probing.as_ref().map(|(epoch, _)| *epoch);
             if asked == running {
                 continue;
             }
             if asked.is_some() {
                 effects.push(Effect::Probe { group: group.clone() });
             }
-            self.parts[i].probing = asked.map(|epoch| (epoch, None));
+            self.local_groups[i].probing = asked.map(|epoch| (epoch, None));
         }
     }
 
-    pub(super) fn probed(&mut self, group: &Name, result: Result<(), String>) {
-        let Some(i) = self.index(group) else { return };
-        if let Some((_, answer @ None)) = &mut self.parts[i].probing {
+    pub(super) fn handle_probe_result(&mut self, group: &Name, result: Result<(), String>) {
+        let Some(i) = self.group_index(group) else { return };
+        if let Some((_, answer @ None)) = &mut self.local_groups[i].probing {
             *answer = Some(result);
             self.dirty = true;
         }
     }
 
     /// Returns the probe result to write, with the revision of the request that it answers.
-    pub(super) fn probe_to_answer(&self, i: usize) -> Option<(u64, Value)> {
-        let (epoch, result) = self.parts[i].probing.clone()?;
+    pub(super) fn probe_result_to_write(&self, i: usize) -> Option<(u64, Value)> {
+        let (epoch, result) = self.local_groups[i].probing.clone()?;
         let group = &self.config.groups[i].name;
         let probe = self.register.probe(group)?;
         let open = probe.node == self.config.me && probe.epoch == epoch && probe.result.is_none();

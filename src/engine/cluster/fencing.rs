@@ -12,7 +12,7 @@
 //! Otherwise the node could lose power again after every boot.
 
 use super::machine::Cluster;
-use super::owners::STEP;
+use super::owners::STAGGER;
 use super::place::Presence;
 use super::{Effect, Fact, Fenced, Fencing, Name};
 use crate::time::Time;
@@ -23,45 +23,45 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The progress of fencing one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Fence {
+pub(super) struct FenceAttempt {
     /// The revision of the node's epoch key that this attempt applies to.
     pub revision: u64,
-    pub state: State,
+    pub state: FenceState,
     /// The time that the node was given to boot.
     pub boot: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum State {
+pub(super) enum FenceState {
     /// This node will run the fence agents at this time.
-    Waits { at: Time },
+    Scheduled { at: Time },
     /// The fence agents are running. If they failed earlier, `before` has the time of the first failure and
     /// the reason for the last one.
-    Asked { before: Option<(Time, String)> },
+    Running { before: Option<(Time, String)> },
     /// The node is powered off.
     Done { at: Time },
     /// Fencing first failed at `at`. It last failed at `last`, for the reason `why`.
     Failed { at: Time, last: Time, why: String },
 }
 
-impl State {
+impl FenceState {
     /// Returns the time of the first failure and the reason for the last one.
     fn failure(&self) -> Option<(Time, String)> {
         match self {
-            State::Failed { at, why, .. } => Some((*at, why.clone())),
-            State::Asked { before } => before.clone(),
-            State::Waits { .. } | State::Done { .. } => None,
+            FenceState::Failed { at, why, .. } => Some((*at, why.clone())),
+            FenceState::Running { before } => before.clone(),
+            FenceState::Scheduled { .. } | FenceState::Done { .. } => None,
         }
     }
 }
 
-impl Fence {
+impl FenceAttempt {
     /// Returns the status that is shown to operators.
     pub fn for_people(&self) -> Fenced {
         match &self.state {
-            State::Waits { .. } | State::Asked { before: None } => Fenced::Tried,
-            State::Done { .. } => Fenced::Off,
-            State::Failed { why, .. } | State::Asked { before: Some((_, why)) } => {
+            FenceState::Scheduled { .. } | FenceState::Running { before: None } => Fenced::Tried,
+            FenceState::Done { .. } => Fenced::Off,
+            FenceState::Failed { why, .. } | FenceState::Running { before: Some((_, why)) } => {
                 Fenced::Failed(why.clone())
             }
         }
@@ -70,11 +70,11 @@ impl Fence {
 
 impl Cluster {
     /// Fences the dead nodes whose groups are waiting for that.
-    pub(super) fn fence(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn fence_dead_nodes(&mut self, effects: &mut Vec<Effect>) {
         if !self.may_decide() {
             return;
         }
-        let current = |node: &Name, fence: &Fence| {
+        let current = |node: &Name, fence: &FenceAttempt| {
             let key = super::Key::Epoch(node.clone());
             self.register.revision_of(&key) == fence.revision
         };
@@ -86,16 +86,18 @@ impl Cluster {
             .collect();
         for node in stale {
             // The node came back while the fence agents were running, and may still lose power.
-            if let Some(Fence { state: State::Asked { .. }, boot, .. }) = self.fences.remove(&node) {
-                self.boots.insert(node, boot.saturating_mul(2).max(self.config.timing.wait));
+            if let Some(FenceAttempt { state: FenceState::Running { .. }, boot, .. }) =
+                self.fences.remove(&node)
+            {
+                self.boot_grace.insert(node, boot.saturating_mul(2).max(self.config.timing.wait));
             }
         }
-        self.believe_people();
+        self.accept_manual_confirmations();
         if self.register.maintenance().is_some() {
             return;
         }
         for node in self.nodes().cloned().collect::<Vec<_>>() {
-            let groups = self.wait_for_fencing(&node);
+            let groups = self.groups_awaiting_fencing(&node);
             if !groups.is_empty() {
                 self.fence_node(node, groups, effects);
             }
@@ -103,20 +105,21 @@ impl Cluster {
     }
 
     /// Treats nodes as fenced if an operator has confirmed, through any node, that they are powered off.
-    fn believe_people(&mut self) {
+    fn accept_manual_confirmations(&mut self) {
         let off: Vec<Name> = self.nodes().filter(|node| self.register.is_off(node)).cloned().collect();
         for node in off {
-            let done = self.fences.get(&node).is_some_and(|fence| matches!(fence.state, State::Done { .. }));
+            let done =
+                self.fences.get(&node).is_some_and(|fence| matches!(fence.state, FenceState::Done { .. }));
             if !done {
                 let revision = self.register.revision_of(&super::Key::Epoch(node.clone()));
-                let state = State::Done { at: self.now };
-                self.fences.insert(node, Fence { revision, state, boot: Duration::ZERO });
+                let state = FenceState::Done { at: self.now };
+                self.fences.insert(node, FenceAttempt { revision, state, boot: Duration::ZERO });
             }
         }
     }
 
     /// Returns the groups of a dead node that can be reassigned only after the node has been fenced.
-    fn wait_for_fencing(&self, node: &Name) -> Vec<Name> {
+    fn groups_awaiting_fencing(&self, node: &Name) -> Vec<Name> {
         let ended = self.register.member(node).and_then(|member| member.fenced.as_ref());
         if ended.is_none_or(|by| by == node) || *node == self.config.me {
             return Vec::new();
@@ -131,19 +134,19 @@ impl Cluster {
     fn fence_node(&mut self, node: Name, groups: Vec<Name>, effects: &mut Vec<Effect>) {
         let now = self.now;
         let revision = self.register.revision_of(&super::Key::Epoch(node.clone()));
-        let boot = self.time_to_boot(&node);
-        let turn = self.turn_to_fence(&node, &groups).saturating_add(boot);
-        let state = State::Waits { at: now + turn };
-        let fence = self.fences.entry(node.clone()).or_insert(Fence { revision, state, boot });
+        let boot = self.boot_grace_period(&node);
+        let turn = self.fencing_delay(&node, &groups).saturating_add(boot);
+        let state = FenceState::Scheduled { at: now + turn };
+        let fence = self.fences.entry(node.clone()).or_insert(FenceAttempt { revision, state, boot });
         let at = match fence.state {
-            State::Waits { at } => at,
-            State::Failed { last, .. } => last + RETRY_DELAY,
-            State::Asked { .. } | State::Done { .. } => return,
+            FenceState::Scheduled { at } => at,
+            FenceState::Failed { last, .. } => last + RETRY_DELAY,
+            FenceState::Running { .. } | FenceState::Done { .. } => return,
         };
         if at > now {
             return self.wake_at(at);
         }
-        fence.state = State::Asked { before: fence.state.failure() };
+        fence.state = FenceState::Running { before: fence.state.failure() };
         effects.push(Effect::Fence { node, groups });
     }
 
@@ -151,7 +154,7 @@ impl Cluster {
     ///
     /// The node that ended the term does not wait. If that node is alive and has all the trees, the others
     /// give it time; otherwise they act one after another.
-    fn turn_to_fence(&self, node: &Name, groups: &[Name]) -> Duration {
+    fn fencing_delay(&self, node: &Name, groups: &[Name]) -> Duration {
         let by = self.register.member(node).and_then(|member| member.fenced.as_ref());
         let has = |by: &Name| {
             self.register
@@ -161,49 +164,56 @@ impl Cluster {
         match by {
             Some(by) if *by == self.config.me => Duration::ZERO,
             Some(by) if self.presence(by) == Presence::Alive && has(by) => {
-                RETRY_DELAY * 6 + STEP * self.rank_against(node)
+                RETRY_DELAY * 6 + STAGGER * self.takeover_rank(node)
             }
-            _ => STEP * (1 + self.rank_against(node)),
+            _ => STAGGER * (1 + self.takeover_rank(node)),
         }
     }
 
     /// Returns the extra time to boot for a node that has not been seen since this node cut its power. It is
     /// `wait` at first, and doubles whenever the node came back too late.
-    fn time_to_boot(&self, node: &Name) -> Duration {
-        let seen = self.sights.get(node).map(|seen| seen.at);
-        let boots = self.cuts.get(node).is_some_and(|cut| seen.is_none_or(|seen| seen <= *cut));
+    fn boot_grace_period(&self, node: &Name) -> Duration {
+        let seen = self.peers.get(node).map(|seen| seen.at);
+        let boots = self.powered_off_at.get(node).is_some_and(|cut| seen.is_none_or(|seen| seen <= *cut));
         if !boots {
             return Duration::ZERO;
         }
-        self.boots.get(node).copied().unwrap_or(self.config.timing.wait)
+        self.boot_grace.get(node).copied().unwrap_or(self.config.timing.wait)
     }
 
     /// Returns whether the node is powered off and since when its groups may be reassigned, or `None` if they
     /// must still wait.
     pub(super) fn fenced_since(&self, node: &Name, fencing: Fencing) -> Option<(bool, Time)> {
         match &self.fences.get(node)?.state {
-            State::Done { at } => Some((true, *at)),
+            FenceState::Done { at } => Some((true, *at)),
             state if fencing == Fencing::BestEffort => state.failure().map(|(at, _)| (false, at)),
             _ => None,
         }
     }
 
-    pub(super) fn fenced(&mut self, node: &Name, result: Result<(), String>, effects: &mut Vec<Effect>) {
+    pub(super) fn handle_fence_result(
+        &mut self,
+        node: &Name,
+        result: Result<(), String>,
+        effects: &mut Vec<Effect>,
+    ) {
         let now = self.now;
         if result.is_ok() {
-            self.cuts.insert(node.clone(), now);
+            self.powered_off_at.insert(node.clone(), now);
         }
         let Some(fence) = self.fences.get_mut(node) else { return };
-        if let State::Done { .. } = fence.state {
+        if let FenceState::Done { .. } = fence.state {
             return;
         }
         self.dirty = true;
         let before = fence.state.failure();
         fence.state = match &result {
-            Ok(()) => State::Done { at: now },
-            Err(why) => {
-                State::Failed { at: before.as_ref().map_or(now, |(at, _)| *at), last: now, why: why.clone() }
-            }
+            Ok(()) => FenceState::Done { at: now },
+            Err(why) => FenceState::Failed {
+                at: before.as_ref().map_or(now, |(at, _)| *at),
+                last: now,
+                why: why.clone(),
+            },
         };
         // A node may stay dead for days, so the same failure is not reported on every retry.
         if before.is_none_or(|(_, why)| result != Err(why)) {

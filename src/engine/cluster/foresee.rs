@@ -1,6 +1,6 @@
 //! Previews what would happen if nodes died, using the same placement as a real takeover.
 
-use super::place::{Board, Placed, Presence, Wanted};
+use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
 use super::register::Why;
 use super::{Fencing, Group, Name, Sight, View};
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub struct Foreseen {
 }
 
 impl View {
-    fn board(&self) -> Board<'_> {
+    fn placement(&self) -> Placement<'_> {
         let mut presence: BTreeMap<Name, Presence> = self
             .seen
             .iter()
@@ -38,15 +38,15 @@ impl View {
             .collect();
         let own = if self.term.is_some() { Presence::Alive } else { Presence::Absent };
         presence.insert(self.me.clone(), own);
-        Board::new(&self.register, &self.groups, presence)
+        Placement::new(&self.register, &self.groups, presence)
     }
 
     /// Returns what would happen to the groups known to this node if the nodes in `dead` died now, in start
     /// order.
     pub fn foresee(&self, dead: &[Name]) -> Vec<Foreseen> {
-        let mut board = self.board();
+        let mut placement = self.placement();
         for node in dead {
-            board.presence.insert(node.clone(), Presence::Silent);
+            placement.presence.insert(node.clone(), Presence::Silent);
         }
         let mut started: BTreeMap<Name, usize> = BTreeMap::new();
         let mut foreseen = Vec::new();
@@ -58,27 +58,27 @@ impl View {
             if !dead.contains(&from) {
                 continue;
             }
-            let to = match board.place(group, Wanted::default()) {
+            let to = match placement.place(group, PlacementOptions::default()) {
                 _ if self.register.maintenance().is_some() => {
                     Err("takeovers are suspended in maintenance mode".into())
                 }
-                Placed::On(node) => Ok(node),
-                Placed::WaitsFor(node) => Err(format!("no heartbeat from {node} has been seen yet")),
-                Placed::Nobody(reasons) => Err(reasons),
+                PlacementResult::On(node) => Ok(node),
+                PlacementResult::WaitsFor(node) => Err(format!("no heartbeat from {node} has been seen yet")),
+                PlacementResult::NoEligibleNode(reasons) => Err(reasons),
             };
-            board.give(&group.name, to.as_ref().ok().cloned());
+            placement.give(&group.name, to.as_ref().ok().cloned());
             let order = to.as_ref().map_or(0, |node| {
                 let order = started.entry(node.clone()).or_default();
                 *order += 1;
                 *order
             });
-            let predicted = to.as_ref().ok().and_then(|_| self.predict(group, &from));
+            let predicted = to.as_ref().ok().and_then(|_| self.predict_downtime(group, &from));
             foreseen.push(Foreseen { group: group.name.clone(), from, to, order, predicted });
         }
         foreseen
     }
 
-    fn predict(&self, group: &Group, from: &Name) -> Option<u64> {
+    fn predict_downtime(&self, group: &Group, from: &Name) -> Option<u64> {
         if group.fencing != Fencing::None {
             return None;
         }
@@ -93,12 +93,12 @@ impl View {
         let Some(rules) = self.groups.iter().find(|g| g.name == *group) else {
             return vec![format!("this node does not have the tree of {group}")];
         };
-        let board = self.board();
-        if board.node_of(group) == Some(node) && board.presence(node) == Presence::Alive {
+        let placement = self.placement();
+        if placement.node_of(group) == Some(node) && placement.presence(node) == Presence::Alive {
             return Vec::new();
         }
         let mut reasons: Vec<String> =
-            board.obstacles(rules, node).iter().map(|obstacle| obstacle.to_string()).collect();
+            placement.obstacles(rules, node).iter().map(|obstacle| obstacle.to_string()).collect();
         if let Some((_, owner)) = self.register.owner(group)
             && owner.node.is_none()
             && let Why::Stopped(why) = &owner.why

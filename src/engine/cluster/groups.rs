@@ -12,15 +12,15 @@
 use super::machine::Cluster;
 use super::prepare::Preparation;
 use super::register::{State, Why};
-use super::term::Life;
+use super::term::Membership;
 use super::{Down, Effect, Epoch, Fact, Fencing, Held, Name};
 use crate::time::Time;
 
 /// The local state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Part {
+pub(super) struct LocalGroup {
     /// The group's state on this node. Only [`LocalGroup::set_state`] changes it.
-    pub here: Here,
+    pub here: GroupState,
     /// The last epoch under which the group ran here in this term.
     pub seen: Epoch,
     /// When this node first noticed that the group needs an owner.
@@ -49,26 +49,26 @@ pub(super) struct Part {
 
 /// The state of a group on this node. The module documentation shows the transitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) enum Here {
+pub(super) enum GroupState {
     /// The group is not running here.
     #[default]
-    Nothing,
+    Absent,
     /// The group is starting.
     Starting { epoch: Epoch, since: Time },
     /// The group is up, and none of its services has been restarted since `quiet`.
     Active { epoch: Epoch, quiet: Time },
     /// The group is stopping.
-    Stopping { epoch: Epoch, since: Time, then: Then },
+    Stopping { epoch: Epoch, since: Time, then: Handover },
     /// The group has stopped, but the cluster state still names this node as its owner.
-    Released { epoch: Epoch, then: Then },
+    Released { epoch: Epoch, then: Handover },
 }
 
 /// The failure reason for a group that was not ready within its `start_within`.
-pub(super) const LATE: &str = "it was not ready in time";
+pub(super) const NOT_READY_IN_TIME: &str = "it was not ready in time";
 
 /// Why a group leaves this node, and where it should go.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Then {
+pub(super) struct Handover {
     pub why: Why,
     /// The node to hand the group to, if it is still eligible by then.
     pub to: Option<Name>,
@@ -76,25 +76,25 @@ pub(super) struct Then {
     pub failed: Option<String>,
 }
 
-impl Then {
-    pub fn because(why: Why) -> Then {
-        Then { why, to: None, failed: None }
+impl Handover {
+    pub fn because(why: Why) -> Handover {
+        Handover { why, to: None, failed: None }
     }
 
     /// Rebuilds a handover that the previous daemon had begun.
-    fn resumed(why: Why) -> Then {
+    fn resumed(why: Why) -> Handover {
         let failed = match &why {
             Why::GaveUp(words) | Why::Rollback(words) => Some(words.clone()),
-            Why::Late => Some(LATE.into()),
+            Why::Late => Some(NOT_READY_IN_TIME.into()),
             _ => None,
         };
-        Then { failed, ..Then::because(why) }
+        Handover { failed, ..Handover::because(why) }
     }
 }
 
-impl Part {
+impl LocalGroup {
     /// Sets the state and records its epoch. Nothing else may write `here`.
-    fn turn(&mut self, here: Here) {
+    fn set_state(&mut self, here: GroupState) {
         self.here = here;
         if let Some(epoch) = self.epoch() {
             self.seen = self.seen.max(epoch);
@@ -104,21 +104,21 @@ impl Part {
     /// Returns the epoch under which the group runs here, or was released and is not yet reassigned.
     pub fn epoch(&self) -> Option<Epoch> {
         match self.here {
-            Here::Nothing => None,
-            Here::Starting { epoch, .. }
-            | Here::Active { epoch, .. }
-            | Here::Stopping { epoch, .. }
-            | Here::Released { epoch, .. } => Some(epoch),
+            GroupState::Absent => None,
+            GroupState::Starting { epoch, .. }
+            | GroupState::Active { epoch, .. }
+            | GroupState::Stopping { epoch, .. }
+            | GroupState::Released { epoch, .. } => Some(epoch),
         }
     }
 
     /// Returns the state to save for the next daemon.
     pub fn held(&self, group: &Name) -> Option<Held> {
         let (epoch, up, stopping) = match &self.here {
-            Here::Nothing | Here::Released { .. } => return None,
-            Here::Starting { epoch, .. } => (*epoch, false, None),
-            Here::Active { epoch, .. } => (*epoch, true, None),
-            Here::Stopping { epoch, then, .. } => (*epoch, false, Some(then.why.clone())),
+            GroupState::Absent | GroupState::Released { .. } => return None,
+            GroupState::Starting { epoch, .. } => (*epoch, false, None),
+            GroupState::Active { epoch, .. } => (*epoch, true, None),
+            GroupState::Stopping { epoch, then, .. } => (*epoch, false, Some(then.why.clone())),
         };
         Some(Held { group: group.clone(), epoch, up, stopping })
     }
@@ -126,55 +126,55 @@ impl Part {
 
 impl Cluster {
     pub(super) fn resume_groups(&mut self, held: &[Held]) {
-        let Life::Member(_) = self.life else { return };
+        let Membership::Member(_) = self.membership else { return };
         for held in held {
-            let Some(i) = self.index(&held.group) else { continue };
+            let Some(i) = self.group_index(&held.group) else { continue };
             let (epoch, since) = (held.epoch, self.now);
-            self.parts[i].turn(match &held.stopping {
-                Some(why) => Here::Stopping { epoch, since, then: Then::resumed(why.clone()) },
-                None if held.up => Here::Active { epoch, quiet: since },
-                None => Here::Starting { epoch, since },
+            self.local_groups[i].set_state(match &held.stopping {
+                Some(why) => GroupState::Stopping { epoch, since, then: Handover::resumed(why.clone()) },
+                None if held.up => GroupState::Active { epoch, quiet: since },
+                None => GroupState::Starting { epoch, since },
             });
         }
     }
 
     /// Tells a resuming daemon which of the groups that it found running to keep, and which to continue
     /// stopping.
-    pub(super) fn keep_what_was_found(&self, effects: &mut Vec<Effect>) {
-        if self.standing().is_none() {
+    pub(super) fn keep_resumed_groups(&self, effects: &mut Vec<Effect>) {
+        if self.active_term().is_none() {
             return;
         }
-        for (group, part) in self.config.groups.iter().zip(&self.parts) {
+        for (group, part) in self.config.groups.iter().zip(&self.local_groups) {
             let group = group.name.clone();
             match part.here {
-                Here::Starting { epoch, .. } | Here::Active { epoch, .. } => {
+                GroupState::Starting { epoch, .. } | GroupState::Active { epoch, .. } => {
                     effects.push(Effect::Keep { group, epoch })
                 }
-                Here::Stopping { epoch, .. } => {
+                GroupState::Stopping { epoch, .. } => {
                     effects.push(Effect::Keep { group: group.clone(), epoch });
                     effects.push(Effect::Stop { group, epoch });
                 }
-                Here::Nothing | Here::Released { .. } => {}
+                GroupState::Absent | GroupState::Released { .. } => {}
             }
         }
     }
 
     /// Starts the groups that were newly assigned to this node, in start order.
-    pub(super) fn accept(&mut self, effects: &mut Vec<Effect>) {
-        let Some(standing) = self.standing().filter(|standing| standing.armed) else { return };
-        if !self.reading.is_known() || self.leaving.is_some() {
+    pub(super) fn start_assigned_groups(&mut self, effects: &mut Vec<Effect>) {
+        let Some(standing) = self.active_term().filter(|standing| standing.armed) else { return };
+        if !self.watch.is_known() || self.leaving.is_some() {
             return;
         }
         let (term, oldest) = (standing.term, standing.seen);
-        for i in 0..self.parts.len() {
-            let Some(epoch) = self.mine(i) else { continue };
-            let part = &self.parts[i];
-            let new = part.here == Here::Nothing && epoch.0 > oldest && epoch > part.seen;
-            if !new || self.is_kept_out(i) {
+        for i in 0..self.local_groups.len() {
+            let Some(epoch) = self.owned_epoch(i) else { continue };
+            let part = &self.local_groups[i];
+            let new = part.here == GroupState::Absent && epoch.0 > oldest && epoch > part.seen;
+            if !new || self.violates_apart(i) {
                 continue;
             }
-            let part = &mut self.parts[i];
-            part.turn(Here::Starting { epoch, since: self.now });
+            let part = &mut self.local_groups[i];
+            part.set_state(GroupState::Starting { epoch, since: self.now });
             part.waits = None;
             (part.ask, part.asked) = (None, None);
             let group = self.config.groups[i].name.clone();
@@ -182,14 +182,14 @@ impl Cluster {
             effects.push(Effect::Start { group, epoch, term });
         }
         // The newest accepted epoch is saved, so that the next daemon accepts only later ones.
-        let newest = self.parts.iter().map(|part| part.seen.0).max().unwrap_or(0);
-        if let Some(standing) = self.standing_mut() {
+        let newest = self.local_groups.iter().map(|part| part.seen.0).max().unwrap_or(0);
+        if let Some(standing) = self.active_term_mut() {
             standing.accepted = standing.accepted.max(newest);
         }
     }
 
     /// Returns the group's epoch if the cluster state names this node as its owner.
-    pub(super) fn mine(&self, i: usize) -> Option<Epoch> {
+    pub(super) fn owned_epoch(&self, i: usize) -> Option<Epoch> {
         let (epoch, owner) = self.register.owner(&self.config.groups[i].name)?;
         (owner.node.as_ref() == Some(&self.config.me)).then_some(epoch)
     }
@@ -197,84 +197,102 @@ impl Cluster {
     /// Returns whether a group is assigned to this node but will not run under that assignment, and must be
     /// assigned again. This is the case, for example, if it was assigned before this term or has been
     /// released since.
-    pub(super) fn is_stale(&self, i: usize) -> bool {
-        let (Some(standing), Some(epoch)) = (self.standing(), self.mine(i)) else { return false };
-        let old = epoch.0 <= standing.seen || epoch <= self.parts[i].seen;
-        self.parts[i].here == Here::Nothing && (old || self.leaving.is_some() || self.is_kept_out(i))
+    pub(super) fn is_stale_assignment(&self, i: usize) -> bool {
+        let (Some(standing), Some(epoch)) = (self.active_term(), self.owned_epoch(i)) else { return false };
+        let old = epoch.0 <= standing.seen || epoch <= self.local_groups[i].seen;
+        self.local_groups[i].here == GroupState::Absent
+            && (old || self.leaving.is_some() || self.violates_apart(i))
     }
 
     /// Returns whether this node has a group that must be kept apart from group `i`. This can happen when two
     /// nodes make assignments at the same time.
-    fn is_kept_out(&self, i: usize) -> bool {
+    fn violates_apart(&self, i: usize) -> bool {
         let group = &self.config.groups[i];
-        let here = self.config.groups.iter().zip(&self.parts).filter(|(_, part)| part.here != Here::Nothing);
+        let here = self
+            .config
+            .groups
+            .iter()
+            .zip(&self.local_groups)
+            .filter(|(_, part)| part.here != GroupState::Absent);
         here.map(|(other, _)| other)
             .any(|other| group.apart.contains(&other.name) || other.apart.contains(&group.name))
     }
 
     /// Stops a group so that it can be handed over as `then` specifies.
-    pub(super) fn stop_group(&mut self, i: usize, then: Then, effects: &mut Vec<Effect>) {
-        let (Here::Starting { epoch, .. } | Here::Active { epoch, .. }) = self.parts[i].here else { return };
-        self.parts[i].turn(Here::Stopping { epoch, since: self.now, then });
+    pub(super) fn stop_group(&mut self, i: usize, then: Handover, effects: &mut Vec<Effect>) {
+        let (GroupState::Starting { epoch, .. } | GroupState::Active { epoch, .. }) =
+            self.local_groups[i].here
+        else {
+            return;
+        };
+        self.local_groups[i].set_state(GroupState::Stopping { epoch, since: self.now, then });
         let group = self.config.groups[i].name.clone();
         effects.push(Effect::Fact(Fact::Stopping { group: group.clone(), epoch }));
         effects.push(Effect::Stop { group, epoch });
         self.dirty = true;
     }
 
-    pub(super) fn up(&mut self, group: &Name, epoch: Epoch, effects: &mut Vec<Effect>) {
+    pub(super) fn handle_group_up(&mut self, group: &Name, epoch: Epoch, effects: &mut Vec<Effect>) {
         let now = self.now;
-        let Some(i) = self.index(group) else { return };
-        let Here::Starting { epoch: own, since } = self.parts[i].here else { return };
+        let Some(i) = self.group_index(group) else { return };
+        let GroupState::Starting { epoch: own, since } = self.local_groups[i].here else { return };
         if own != epoch {
             return;
         }
         let took = now.since(since).as_millis() as u64;
-        self.parts[i].start_took = Some(took);
-        self.parts[i].turn(Here::Active { epoch, quiet: now });
+        self.local_groups[i].start_took = Some(took);
+        self.local_groups[i].set_state(GroupState::Active { epoch, quiet: now });
         effects.push(Effect::Fact(Fact::Active { group: group.clone(), epoch, took }));
         self.dirty = true;
     }
 
-    pub(super) fn restarted(&mut self, group: &Name) {
+    pub(super) fn handle_service_restart(&mut self, group: &Name) {
         let now = self.now;
-        let Some(i) = self.index(group) else { return };
-        if let Here::Active { epoch, .. } = self.parts[i].here {
-            self.parts[i].turn(Here::Active { epoch, quiet: now });
+        let Some(i) = self.group_index(group) else { return };
+        if let GroupState::Active { epoch, .. } = self.local_groups[i].here {
+            self.local_groups[i].set_state(GroupState::Active { epoch, quiet: now });
             self.dirty = true;
         }
     }
 
-    pub(super) fn down(&mut self, group: &Name, epoch: Epoch, how: Down, effects: &mut Vec<Effect>) {
-        let Some(i) = self.index(group).filter(|&i| self.parts[i].epoch() == Some(epoch)) else { return };
-        let (took, then) = match (&self.parts[i].here, how) {
-            (Here::Nothing | Here::Released { .. }, _) => return,
-            (Here::Stopping { since, .. }, Down::Stopped) => {
-                (Some(*since), Then::because(Why::Stopped("stopped by an operator".into())))
+    pub(super) fn handle_group_down(
+        &mut self,
+        group: &Name,
+        epoch: Epoch,
+        how: Down,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(i) = self.group_index(group).filter(|&i| self.local_groups[i].epoch() == Some(epoch)) else {
+            return;
+        };
+        let (took, then) = match (&self.local_groups[i].here, how) {
+            (GroupState::Absent | GroupState::Released { .. }, _) => return,
+            (GroupState::Stopping { since, .. }, Down::Stopped) => {
+                (Some(*since), Handover::because(Why::Stopped("stopped by an operator".into())))
             }
-            (Here::Stopping { since, then, .. }, _) => (Some(*since), then.clone()),
-            (_, Down::GaveUp(why)) => (None, self.gave_up(i, why)),
-            (_, Down::Asked) => (None, self.gave_up(i, "it stopped unexpectedly".into())),
-            (_, Down::Done) => (None, Then::because(Why::Stopped("it has finished".into()))),
-            (_, Down::Stopped) => (None, Then::because(Why::Stopped("stopped by an operator".into()))),
+            (GroupState::Stopping { since, then, .. }, _) => (Some(*since), then.clone()),
+            (_, Down::GaveUp(why)) => (None, self.handover_after_failure(i, why)),
+            (_, Down::Asked) => (None, self.handover_after_failure(i, "it stopped unexpectedly".into())),
+            (_, Down::Done) => (None, Handover::because(Why::Stopped("it has finished".into()))),
+            (_, Down::Stopped) => (None, Handover::because(Why::Stopped("stopped by an operator".into()))),
         };
         let took = took.map(|since| self.now.since(since).as_millis() as u64);
-        let part = &mut self.parts[i];
+        let part = &mut self.local_groups[i];
         part.stop_took = took.or(part.stop_took);
-        part.turn(Here::Released { epoch, then });
+        part.set_state(GroupState::Released { epoch, then });
         effects.push(Effect::Fact(Fact::Down { group: group.clone(), epoch, took: took.unwrap_or(0) }));
         self.dirty = true;
     }
 
     /// Returns the handover for a group that failed on this node. After a failback, the group returns to its
     /// previous node.
-    pub(super) fn gave_up(&self, i: usize, words: String) -> Then {
+    pub(super) fn handover_after_failure(&self, i: usize, reason: String) -> Handover {
         let owner = self.register.owner(&self.config.groups[i].name).map(|(_, owner)| owner);
         match owner {
             Some(owner) if owner.why == Why::Failback => {
-                Then { why: Why::Rollback(words.clone()), to: owner.from.clone(), failed: Some(words) }
+                Handover { why: Why::Rollback(reason.clone()), to: owner.from.clone(), failed: Some(reason) }
             }
-            _ => Then { why: Why::GaveUp(words.clone()), to: None, failed: Some(words) },
+            _ => Handover { why: Why::GaveUp(reason.clone()), to: None, failed: Some(reason) },
         }
     }
 
@@ -282,15 +300,17 @@ impl Cluster {
     ///
     /// If the group uses fencing, this node ends its term and stays away long enough for the others to fence
     /// it and take over. Otherwise no node may start the group while any of its processes remains here.
-    pub(super) fn stuck(&mut self, group: &Name, epoch: Epoch, effects: &mut Vec<Effect>) {
-        let Some(i) = self.index(group).filter(|&i| self.parts[i].epoch() == Some(epoch)) else { return };
-        if matches!(self.parts[i].here, Here::Released { .. }) {
+    pub(super) fn handle_group_stuck(&mut self, group: &Name, epoch: Epoch, effects: &mut Vec<Effect>) {
+        let Some(i) = self.group_index(group).filter(|&i| self.local_groups[i].epoch() == Some(epoch)) else {
+            return;
+        };
+        if matches!(self.local_groups[i].here, GroupState::Released { .. }) {
             return;
         }
         effects.push(Effect::Fact(Fact::Stuck { group: group.clone(), epoch }));
         if self.config.groups[i].fencing != Fencing::None {
             self.end_term(format!("a process of {group} does not exit"), effects);
-            self.rest();
+            self.delay_rejoin();
         }
     }
 
@@ -298,16 +318,17 @@ impl Cluster {
     ///
     /// No other node may reassign them during this node's term. If that has happened anyway, the term is
     /// ended, because the group might otherwise run twice.
-    pub(super) fn look_at_the_owners(&mut self, effects: &mut Vec<Effect>) {
-        for i in 0..self.parts.len() {
-            let Some(epoch) = self.parts[i].epoch().filter(|epoch| epoch.0 <= self.register.revision) else {
+    pub(super) fn verify_ownership(&mut self, effects: &mut Vec<Effect>) {
+        for i in 0..self.local_groups.len() {
+            let Some(epoch) = self.local_groups[i].epoch().filter(|epoch| epoch.0 <= self.register.revision)
+            else {
                 continue;
             };
-            if self.mine(i) == Some(epoch) {
+            if self.owned_epoch(i) == Some(epoch) {
                 continue;
             }
-            if matches!(self.parts[i].here, Here::Released { .. }) {
-                self.parts[i].turn(Here::Nothing);
+            if matches!(self.local_groups[i].here, GroupState::Released { .. }) {
+                self.local_groups[i].set_state(GroupState::Absent);
                 self.dirty = true;
             } else {
                 let group = self.config.groups[i].name.clone();
@@ -318,9 +339,9 @@ impl Cluster {
     }
 
     /// Forgets all local groups after the term has ended and they were killed.
-    pub(super) fn nothing_runs_here(&mut self) {
-        for part in &mut self.parts {
-            part.turn(Here::Nothing);
+    pub(super) fn reset_groups(&mut self) {
+        for part in &mut self.local_groups {
+            part.set_state(GroupState::Absent);
             part.seen = Epoch::default();
         }
     }
@@ -328,20 +349,25 @@ impl Cluster {
     /// Returns the state to publish for a local group, or `None` if there is nothing new to publish.
     pub(super) fn state_to_write(&self, i: usize) -> Option<State> {
         use super::register::Phase;
-        let part = &self.parts[i];
+        let part = &self.local_groups[i];
         let (epoch, phase) = match &part.here {
-            Here::Nothing | Here::Released { .. } => return None,
-            Here::Starting { epoch, .. } => (*epoch, Phase::Starting),
-            Here::Active { epoch, .. } => (*epoch, Phase::Active),
-            Here::Stopping { epoch, .. } => (*epoch, Phase::Stopping),
+            GroupState::Absent | GroupState::Released { .. } => return None,
+            GroupState::Starting { epoch, .. } => (*epoch, Phase::Starting),
+            GroupState::Active { epoch, .. } => (*epoch, Phase::Active),
+            GroupState::Stopping { epoch, .. } => (*epoch, Phase::Stopping),
         };
-        self.new_state(i, epoch, phase)
+        self.state_if_changed(i, epoch, phase)
     }
 
     /// Returns the state with this epoch and phase, or `None` if the cluster state already has it.
-    pub(super) fn new_state(&self, i: usize, epoch: Epoch, phase: super::register::Phase) -> Option<State> {
+    pub(super) fn state_if_changed(
+        &self,
+        i: usize,
+        epoch: Epoch,
+        phase: super::register::Phase,
+    ) -> Option<State> {
         let before = self.register.state(&self.config.groups[i].name);
-        let part = &self.parts[i];
+        let part = &self.local_groups[i];
         let start_took = part.start_took.or(before.and_then(|state| state.start_took));
         let stop_took = part.stop_took.or(before.and_then(|state| state.stop_took));
         let state = State { epoch, phase, start_took, stop_took, since: self.wall };

@@ -11,21 +11,23 @@
 //! The group is stopped first, and reassigned once it is fully down. It is not stopped for a move if no other
 //! node can take it, unless this node is shutting down.
 
-use super::groups::{Here, LATE, Then};
+use super::groups::{GroupState, Handover, NOT_READY_IN_TIME};
 use super::machine::Cluster;
-use super::place::{Board, Placed, Wanted};
+use super::place::{Placement, PlacementOptions, PlacementResult};
 use super::register::{Owner, Why};
 use super::{Effect, Epoch, Fact, Key, Name};
 
 impl Cluster {
     /// Stops the groups that have a reason to leave this node.
-    pub(super) fn leave_groups(&mut self, effects: &mut Vec<Effect>) {
-        self.count_avoids();
+    pub(super) fn stop_departing_groups(&mut self, effects: &mut Vec<Effect>) {
+        self.schedule_avoid_expiry();
         if !self.may_decide() {
             return;
         }
-        for i in 0..self.parts.len() {
-            let (Here::Starting { epoch, .. } | Here::Active { epoch, .. }) = self.parts[i].here else {
+        for i in 0..self.local_groups.len() {
+            let (GroupState::Starting { epoch, .. } | GroupState::Active { epoch, .. }) =
+                self.local_groups[i].here
+            else {
                 continue;
             };
             if let Some(then) = self.reason_to_leave(i, epoch) {
@@ -33,119 +35,122 @@ impl Cluster {
                     self.stop_group(i, then, effects);
                 }
             } else {
-                self.forget_refusal(i);
-                self.earn_failback(i, epoch, effects);
+                self.clear_failed_preparation(i);
+                self.consider_failback(i, epoch, effects);
             }
         }
     }
 
-    fn reason_to_leave(&mut self, i: usize, epoch: Epoch) -> Option<Then> {
+    fn reason_to_leave(&mut self, i: usize, epoch: Epoch) -> Option<Handover> {
         if self.leaving.is_some() {
-            return Some(Then::because(Why::Left));
+            return Some(Handover::because(Why::Left));
         }
         if !self.config.groups[i].nodes.contains(&self.config.me) {
-            return Some(Then::because(Why::Left));
+            return Some(Handover::because(Why::Left));
         }
-        if let Some(then) = self.wished(i) {
+        if let Some(then) = self.requested_move(i) {
             return Some(then);
         }
         if self.register.maintenance().is_some() {
             return None;
         }
         if let Some(order) = self.register.drained(&self.config.me)
-            && self.elsewhere(i, &self.board()).is_some()
+            && self.alternative_node(i, &self.placement()).is_some()
         {
-            return Some(Then::because(Why::Drained(order.clone())));
+            return Some(Handover::because(Why::Drained(order.clone())));
         }
-        if let Some(then) = self.follows(i, epoch) {
+        if let Some(then) = self.follow_colocated_group(i, epoch) {
             return Some(then);
         }
-        if !self.is_late(i) {
+        if !self.start_timed_out(i) {
             return None;
         }
-        let then = self.gave_up(i, LATE.into());
+        let then = self.handover_after_failure(i, NOT_READY_IN_TIME.into());
         Some(match then.why {
             Why::Rollback(_) => then,
-            _ => Then { why: Why::Late, ..then },
+            _ => Handover { why: Why::Late, ..then },
         })
     }
 
     /// Returns another node that could take the group.
-    fn elsewhere(&self, i: usize, board: &Board) -> Option<Name> {
-        let wanted = Wanted { except: Some(&self.config.me), ..Wanted::default() };
-        match board.place(&self.config.groups[i], wanted) {
-            Placed::On(node) => Some(node),
+    fn alternative_node(&self, i: usize, placement: &Placement) -> Option<Name> {
+        let wanted = PlacementOptions { except: Some(&self.config.me), ..PlacementOptions::default() };
+        match placement.place(&self.config.groups[i], wanted) {
+            PlacementResult::On(node) => Some(node),
             _ => None,
         }
     }
 
-    fn wished(&self, i: usize) -> Option<Then> {
+    fn requested_move(&self, i: usize) -> Option<Handover> {
         let group = &self.config.groups[i];
         let wish = self.register.wish(&group.name)?;
-        let board = self.board();
+        let placement = self.placement();
         let to = match &wish.to {
-            Some(to) if *to != self.config.me && board.obstacles(group, to).is_empty() => to.clone(),
+            Some(to) if *to != self.config.me && placement.obstacles(group, to).is_empty() => to.clone(),
             Some(_) => return None,
-            None => self.elsewhere(i, &board)?,
+            None => self.alternative_node(i, &placement)?,
         };
-        Some(Then { to: Some(to), ..Then::because(Why::Moved(wish.order.clone())) })
+        Some(Handover { to: Some(to), ..Handover::because(Why::Moved(wish.order.clone())) })
     }
 
     /// Drops move requests that are already satisfied or have become impossible, so that they do not take
     /// effect at some later time.
-    pub(super) fn forget_wishes(&mut self, effects: &mut Vec<Effect>) {
-        for i in 0..self.parts.len() {
-            let (Here::Starting { .. } | Here::Active { .. }) = self.parts[i].here else {
-                self.parts[i].forget = None;
+    pub(super) fn drop_impossible_moves(&mut self, effects: &mut Vec<Effect>) {
+        for i in 0..self.local_groups.len() {
+            let (GroupState::Starting { .. } | GroupState::Active { .. }) = self.local_groups[i].here else {
+                self.local_groups[i].forget = None;
                 continue;
             };
             let group = &self.config.groups[i].name;
             let Some(wish) = self.register.wish(group).filter(|_| self.may_decide()) else {
-                self.parts[i].forget = None;
+                self.local_groups[i].forget = None;
                 continue;
             };
             let revision = self.register.revision_of(&Key::Move(group.clone()));
-            if self.parts[i].forget == Some(revision) {
+            if self.local_groups[i].forget == Some(revision) {
                 continue;
             }
-            let board = self.board();
+            let placement = self.placement();
             let rules = &self.config.groups[i];
             let why = match &wish.to {
                 Some(to) if *to == self.config.me => Some(format!("it is on {to} already")),
-                Some(to) => board.obstacle(rules, to).map(|obstacle| format!("{to}: {obstacle}")),
+                Some(to) => placement.obstacle(rules, to).map(|obstacle| format!("{to}: {obstacle}")),
                 None => {
                     let mut others = rules.nodes.iter().filter(|node| **node != self.config.me);
-                    let none = others.all(|node| board.obstacle(rules, node).is_some());
+                    let none = others.all(|node| placement.obstacle(rules, node).is_some());
                     none.then(|| "no other node can run it".into())
                 }
             };
             // The request is kept if the target node may still turn out to be alive.
             let Some(why) = why else { continue };
             effects.push(Effect::Fact(Fact::NotMoved { group: group.clone(), why }));
-            self.parts[i].forget = Some(revision);
+            self.local_groups[i].forget = Some(revision);
         }
     }
 
     /// Returns a handover if a colocated group that starts earlier was assigned to another node after this
     /// group came here.
-    fn follows(&self, i: usize, epoch: Epoch) -> Option<Then> {
+    fn follow_colocated_group(&self, i: usize, epoch: Epoch) -> Option<Handover> {
         let group = &self.config.groups[i];
         if group.with.is_empty() {
             return None;
         }
-        let board = self.board();
+        let placement = self.placement();
         self.config.groups[..i].iter().filter(|leader| group.with.contains(&leader.name)).find_map(|leader| {
             let (since, owner) = self.register.owner(&leader.name)?;
             let Owner { node: Some(node), .. } = owner else { return None };
-            let follows = since > epoch && *node != self.config.me && board.obstacles(group, node).is_empty();
-            follows
-                .then(|| Then { to: Some(node.clone()), ..Then::because(Why::Follows(leader.name.clone())) })
+            let follows =
+                since > epoch && *node != self.config.me && placement.obstacles(group, node).is_empty();
+            follows.then(|| Handover {
+                to: Some(node.clone()),
+                ..Handover::because(Why::Follows(leader.name.clone()))
+            })
         })
     }
 
-    fn is_late(&mut self, i: usize) -> bool {
-        let (Here::Starting { since, .. }, Some(within)) =
-            (&self.parts[i].here, self.config.groups[i].start_within)
+    fn start_timed_out(&mut self, i: usize) -> bool {
+        let (GroupState::Starting { since, .. }, Some(within)) =
+            (&self.local_groups[i].here, self.config.groups[i].start_within)
         else {
             return false;
         };

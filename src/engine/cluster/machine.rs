@@ -25,14 +25,14 @@
 //! | operator requests | `requests` |
 //! | previews of node failures | `foresee` |
 
-use super::fencing::Fence;
-use super::groups::Part;
-use super::place::in_starting_order;
-use super::reading::Reading;
-use super::rhythm::Paused;
-use super::sight::Seen;
-use super::term::Life;
-use super::transactions::{InFlight, Pending};
+use super::fencing::FenceAttempt;
+use super::groups::LocalGroup;
+use super::liveness::Peer;
+use super::pause::ObservedPause;
+use super::place::sort_into_start_order;
+use super::term::Membership;
+use super::transactions::{PendingTransaction, SlotState};
+use super::watch::WatchState;
 use super::{Config, Effect, Event, Key, Name, Register, Saved, Term, Timing, Transaction, View};
 use crate::event::ReqId;
 use crate::time::Time;
@@ -48,42 +48,42 @@ pub struct Cluster {
     /// The configuration, with the groups sorted into start order.
     pub(super) config: Config,
     /// The timing that was configured last. `config.timing` is the timing in effect, which follows it as soon as that is safe.
-    pub(super) wanted: Timing,
+    pub(super) wanted_timing: Timing,
     pub(super) now: Time,
     /// The wall clock of this turn, in milliseconds since 1970. It is stored for display and never compared.
     pub(super) wall: u64,
-    pub(super) life: Life,
-    pub(super) reading: Reading,
+    pub(super) membership: Membership,
+    pub(super) watch: WatchState,
     /// This node's copy of the cluster state.
     pub(super) register: Register,
     /// The highest revision seen so far, from the watch or from the result of a transaction.
     pub(super) seen: u64,
     /// Since when the watch has been lagging behind `seen`.
-    pub(super) behind: Option<Time>,
+    pub(super) behind_since: Option<Time>,
     /// The store's revision, if the store is older than `seen`.
-    pub(super) older: Option<u64>,
+    pub(super) outdated_revision: Option<u64>,
     /// Until when another node may still have a lease that was granted before the store lost data.
-    pub(super) others: Time,
+    pub(super) others_active_until: Time,
     /// The last term known to have belonged to this machine.
-    pub(super) mine: Term,
+    pub(super) last_own_term: Term,
     /// When the epoch key or heartbeat key with this node's name was first read or last seen to change.
-    pub(super) named: Time,
+    pub(super) own_keys_changed_at: Time,
     /// Another machine is using this node's name, and this has been reported.
-    pub(super) taken: bool,
-    pub(super) pause: Option<Paused>,
-    pub(super) sights: BTreeMap<Name, Seen>,
+    pub(super) name_conflict: bool,
+    pub(super) pause: Option<ObservedPause>,
+    pub(super) peers: BTreeMap<Name, Peer>,
     /// The local state of each group, in the same order as `config.groups`.
-    pub(super) parts: Vec<Part>,
-    pub(super) fences: BTreeMap<Name, Fence>,
+    pub(super) local_groups: Vec<LocalGroup>,
+    pub(super) fences: BTreeMap<Name, FenceAttempt>,
     /// When this node last cut the power of each node.
-    pub(super) cuts: BTreeMap<Name, Time>,
+    pub(super) powered_off_at: BTreeMap<Name, Time>,
     /// The time to boot for each node that came back before its power was cut.
-    pub(super) boots: BTreeMap<Name, Duration>,
-    pub(super) deciding: InFlight,
-    pub(super) reporting: InFlight,
-    pub(super) pending: Vec<Pending>,
+    pub(super) boot_grace: BTreeMap<Name, Duration>,
+    pub(super) decision_slot: SlotState,
+    pub(super) status_slot: SlotState,
+    pub(super) pending: Vec<PendingTransaction>,
     /// Committed requests with their revisions. Each is answered once the watch has reached that revision.
-    pub(super) unseen: Vec<(u64, ReqId)>,
+    pub(super) awaiting_watch: Vec<(u64, ReqId)>,
     /// Nodes whose removal takes several transactions, each with the request that waits for the last one.
     pub(super) removing: Vec<(ReqId, Name)>,
     pub(super) last_id: u64,
@@ -92,14 +92,14 @@ pub struct Cluster {
     /// Something has changed that decisions depend on.
     pub(super) dirty: bool,
     /// When decisions must be evaluated again even if nothing else changes.
-    pub(super) wake: Option<Time>,
+    pub(super) reevaluate_at: Option<Time>,
 }
 
 impl Cluster {
     /// Creates a node that joins with a new term. The embedder must have made sure that no group is running
     /// on it. The first call of `handle` produces the first effects.
     pub fn new(config: Config, now: Time) -> Cluster {
-        Cluster::with_life(config, now, Life::Outside { again: now }, 0)
+        Cluster::with_membership(config, now, Membership::Outside { again: now }, 0)
     }
 
     /// Creates a node that continues the term of the previous daemon, with the same keeper, processes and
@@ -108,46 +108,47 @@ impl Cluster {
     /// `config.timing` must not have a longer `hold` than the timing that was in effect; change it afterwards
     /// with [`Cluster::configure`].
     pub fn resume(config: Config, saved: Saved, now: Time) -> Cluster {
-        let mut cluster = Cluster::with_life(config, now, Life::Outside { again: now }, saved.seen);
+        let mut cluster =
+            Cluster::with_membership(config, now, Membership::Outside { again: now }, saved.seen);
         cluster.resume_term(&saved);
         cluster.resume_groups(&saved.groups);
         cluster
     }
 
-    fn with_life(mut config: Config, now: Time, life: Life, seen: u64) -> Cluster {
-        in_starting_order(&mut config.groups);
-        let parts = config.groups.iter().map(|_| Part::default()).collect();
-        let mine = config.after;
+    fn with_membership(mut config: Config, now: Time, membership: Membership, seen: u64) -> Cluster {
+        sort_into_start_order(&mut config.groups);
+        let local_groups = config.groups.iter().map(|_| LocalGroup::default()).collect();
+        let last_own_term = config.after;
         Cluster {
-            wanted: config.timing,
+            wanted_timing: config.timing,
             config,
             now,
             wall: 0,
-            life,
-            reading: Reading::Not,
+            membership,
+            watch: WatchState::Initial,
             register: Register::default(),
             seen,
-            behind: None,
-            older: None,
-            others: now,
-            mine,
-            named: now,
-            taken: false,
+            behind_since: None,
+            outdated_revision: None,
+            others_active_until: now,
+            last_own_term,
+            own_keys_changed_at: now,
+            name_conflict: false,
             pause: None,
-            sights: BTreeMap::new(),
-            parts,
+            peers: BTreeMap::new(),
+            local_groups,
             fences: BTreeMap::new(),
-            cuts: BTreeMap::new(),
-            boots: BTreeMap::new(),
-            deciding: InFlight::Free,
-            reporting: InFlight::Free,
+            powered_off_at: BTreeMap::new(),
+            boot_grace: BTreeMap::new(),
+            decision_slot: SlotState::Free,
+            status_slot: SlotState::Free,
             pending: Vec::new(),
-            unseen: Vec::new(),
+            awaiting_watch: Vec::new(),
             removing: Vec::new(),
             last_id: 0,
             leaving: None,
             dirty: true,
-            wake: None,
+            reevaluate_at: None,
         }
     }
 
@@ -158,50 +159,52 @@ impl Cluster {
     /// only recorded.
     pub fn handle(&mut self, now: Time, wall: u64, event: Event, effects: &mut Vec<Effect>) {
         if let Some(due) = self.next_deadline() {
-            self.slept(now.since(due));
+            self.compensate_for_late_wakeup(now.since(due));
         }
         self.now = self.now.max(now);
         self.wall = wall;
-        self.look_at_the_clock(effects);
-        self.take(event, effects);
-        self.answer_what_is_seen(effects);
-        self.read_if_need_be(effects);
-        self.look_around(effects);
-        self.join_if_need_be(effects);
-        self.beat_if_due(effects);
-        if self.dirty || self.wake.is_some_and(|wake| wake <= self.now) {
+        self.check_term_timeouts(effects);
+        self.dispatch_event(event, effects);
+        self.reply_to_visible_requests(effects);
+        self.read_if_needed(effects);
+        self.detect_silent_nodes(effects);
+        self.join_if_needed(effects);
+        self.send_heartbeat_if_due(effects);
+        if self.dirty || self.reevaluate_at.is_some_and(|wake| wake <= self.now) {
             self.dirty = false;
-            self.wake = None;
-            self.accept(effects);
-            self.leave_groups(effects);
+            self.reevaluate_at = None;
+            self.start_assigned_groups(effects);
+            self.stop_departing_groups(effects);
             self.run_probes(effects);
-            self.fence(effects);
-            self.forget_wishes(effects);
-            self.keep_rhythm(effects);
-            self.decide(effects);
-            self.write_down(effects);
-            self.leave_cluster(effects);
+            self.fence_dead_nodes(effects);
+            self.drop_impossible_moves(effects);
+            self.update_announcement(effects);
+            self.decide_owners(effects);
+            self.publish_status(effects);
+            self.leave_if_ready(effects);
         }
     }
 
-    fn take(&mut self, event: Event, effects: &mut Vec<Effect>) {
+    fn dispatch_event(&mut self, event: Event, effects: &mut Vec<Effect>) {
         match event {
-            Event::Read { revision, entries } => self.read(revision, entries, effects),
-            Event::Changed { revision, changes } => self.changed(revision, changes, effects),
-            Event::Lost => self.lost(effects),
-            Event::Answered { id, answer } => self.answered(id, answer, effects),
-            Event::Armed { number } => self.armed(number),
-            Event::Unguarded => self.end_unguarded(effects),
-            Event::ClockSet { ahead } => self.clock_set(ahead),
-            Event::Fired { term } => self.fired(term, effects),
-            Event::Up { group, epoch } => self.up(&group, epoch, effects),
-            Event::Restarted { group } => self.restarted(&group),
-            Event::Down { group, epoch, how } => self.down(&group, epoch, how, effects),
-            Event::Stuck { group, epoch } => self.stuck(&group, epoch, effects),
-            Event::Probed { group, result } => self.probed(&group, result),
-            Event::Prepared { group, epoch, result } => self.prepared(&group, epoch, result, effects),
-            Event::Fenced { node, result } => self.fenced(&node, result, effects),
-            Event::Request { id, request } => self.request(id, request, effects),
+            Event::Read { revision, entries } => self.handle_read(revision, entries, effects),
+            Event::Changed { revision, changes } => self.handle_changes(revision, changes, effects),
+            Event::Lost => self.handle_watch_lost(effects),
+            Event::Answered { id, answer } => self.handle_transaction_result(id, answer, effects),
+            Event::Armed { number } => self.handle_keeper_ack(number),
+            Event::Unguarded => self.end_term_without_keeper(effects),
+            Event::ClockSet { ahead } => self.handle_clock_set(ahead),
+            Event::Fired { term } => self.handle_term_killed(term, effects),
+            Event::Up { group, epoch } => self.handle_group_up(&group, epoch, effects),
+            Event::Restarted { group } => self.handle_service_restart(&group),
+            Event::Down { group, epoch, how } => self.handle_group_down(&group, epoch, how, effects),
+            Event::Stuck { group, epoch } => self.handle_group_stuck(&group, epoch, effects),
+            Event::Probed { group, result } => self.handle_probe_result(&group, result),
+            Event::Prepared { group, epoch, result } => {
+                self.handle_prepare_result(&group, epoch, result, effects)
+            }
+            Event::Fenced { node, result } => self.handle_fence_result(&node, result, effects),
+            Event::Request { id, request } => self.handle_request(id, request, effects),
             Event::Tick => {}
         }
     }
@@ -209,7 +212,8 @@ impl Cluster {
     /// Returns the latest time at which `handle` must be called again, with [`Event::Tick`] if nothing else
     /// happens. An earlier call is harmless.
     pub fn next_deadline(&self) -> Option<Time> {
-        let moments = [self.term_deadline(), self.reading_deadline(), self.sight_deadline(), self.wake];
+        let moments =
+            [self.term_deadline(), self.watch_deadline(), self.liveness_deadline(), self.reevaluate_at];
         let next = moments.into_iter().flatten().min();
         if self.dirty { Some(self.now) } else { next }
     }
@@ -221,19 +225,19 @@ impl Cluster {
             me: self.config.me.clone(),
             now: self.now,
             groups: self.config.groups.clone(),
-            term: self.standing().map(|standing| (standing.term, standing.deadline)),
+            term: self.active_term().map(|standing| (standing.term, standing.deadline)),
             absence: self.absence(),
             fences: self.fences.iter().map(|(node, fence)| (node.clone(), fence.for_people())).collect(),
-            pause: self.paused().map(|(_, until)| until),
-            seen: self.nodes().map(|node| (node.clone(), self.sight_of(node))).collect(),
+            pause: self.current_pause().map(|(_, until)| until),
+            seen: self.nodes().map(|node| (node.clone(), self.heartbeat_status(node))).collect(),
         }
     }
 
     /// Returns the state that the next daemon needs to resume. `None` means that there is no term, so the
     /// next daemon joins again.
     pub fn saved(&self) -> Option<Saved> {
-        let standing = self.standing()?;
-        let held = self.config.groups.iter().zip(&self.parts);
+        let standing = self.active_term()?;
+        let held = self.config.groups.iter().zip(&self.local_groups);
         Some(Saved {
             term: standing.term,
             revision: standing.revision,
@@ -255,18 +259,23 @@ impl Cluster {
         self.now = self.now.max(now);
         let mut groups = config.groups;
         for old in &self.config.groups {
-            let part = self.part(&old.name);
+            let part = self.local_group(&old.name);
             if !groups.iter().any(|g| g.name == old.name) && part.is_some_and(|p| p.epoch().is_some()) {
                 groups.push(super::Group { nodes: Vec::new(), ..old.clone() });
             }
         }
-        in_starting_order(&mut groups);
-        let mut old: BTreeMap<Name, Part> =
-            self.config.groups.iter().map(|g| g.name.clone()).zip(std::mem::take(&mut self.parts)).collect();
-        self.parts = groups.iter().map(|g| old.remove(&g.name).unwrap_or_default()).collect();
+        sort_into_start_order(&mut groups);
+        let mut old: BTreeMap<Name, LocalGroup> = self
+            .config
+            .groups
+            .iter()
+            .map(|g| g.name.clone())
+            .zip(std::mem::take(&mut self.local_groups))
+            .collect();
+        self.local_groups = groups.iter().map(|g| old.remove(&g.name).unwrap_or_default()).collect();
         self.config.groups = groups;
         self.config.versions = config.versions;
-        self.want_timing(config.timing);
+        self.set_wanted_timing(config.timing);
         self.dirty = true;
     }
 
@@ -277,15 +286,15 @@ impl Cluster {
     }
 
     pub(super) fn wake_at(&mut self, at: Time) {
-        self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
+        self.reevaluate_at = Some(self.reevaluate_at.map_or(at, |wake| wake.min(at)));
     }
 
-    pub(super) fn index(&self, group: &Name) -> Option<usize> {
+    pub(super) fn group_index(&self, group: &Name) -> Option<usize> {
         self.config.groups.iter().position(|g| g.name == *group)
     }
 
-    pub(super) fn part(&self, group: &Name) -> Option<&Part> {
-        self.index(group).map(|i| &self.parts[i])
+    pub(super) fn local_group(&self, group: &Name) -> Option<&LocalGroup> {
+        self.group_index(group).map(|i| &self.local_groups[i])
     }
 
     /// Returns all nodes that have ever joined.

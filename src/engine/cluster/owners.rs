@@ -13,27 +13,27 @@
 //! owner's term has ended. Any node that has the group's tree may assign it. The receiving node does so at
 //! once; the others follow at staggered times in case it does not.
 
-use super::groups::{Here, Then};
+use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
-use super::place::{Board, Placed, Presence, Wanted};
+use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
 use super::register::{Avoid, Member, Owner, Phase, Why};
-use super::transactions::What;
+use super::transactions::Purpose;
 use super::{Condition, Effect, Epoch, Fencing, Key, Name, Term, Transaction, Value, Write};
 use crate::time::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The delay between nodes that would otherwise attempt the same decision at the same time.
-pub(super) const STEP: Duration = Duration::from_millis(50);
+pub(super) const STAGGER: Duration = Duration::from_millis(50);
 
 /// A transaction under construction.
 #[derive(Default)]
-pub(super) struct Draft {
+pub(super) struct TransactionDraft {
     pub conditions: Vec<Condition>,
     pub writes: Vec<Write>,
 }
 
-impl Draft {
+impl TransactionDraft {
     /// Adds the condition that `key` was last written at `revision`.
     pub fn require(&mut self, key: Key, revision: u64) {
         let condition = Condition::At(key, revision);
@@ -54,64 +54,71 @@ impl Draft {
 }
 
 /// Why this node may assign a group.
-enum Free {
+enum Unowned {
     /// The group never had an owner, or no node was able to run it.
-    Nobody,
+    NoOwner,
     /// The term of the group's owner has ended.
-    From { node: Name, why: Why },
+    OwnerGone { node: Name, why: Why },
 }
 
 impl Cluster {
-    pub(super) fn board(&self) -> Board<'_> {
+    pub(super) fn placement(&self) -> Placement<'_> {
         let mut presence: BTreeMap<Name, Presence> =
             self.nodes().map(|node| (node.clone(), self.presence(node))).collect();
         presence.insert(self.config.me.clone(), self.presence(&self.config.me));
-        Board::new(&self.register, &self.config.groups, presence)
+        Placement::new(&self.register, &self.config.groups, presence)
     }
 
     /// Returns whether this node may make decisions. It needs a lease that the keeper has acknowledged, and a
     /// copy of the cluster state that is no older than its term.
     pub(super) fn may_decide(&self) -> bool {
-        self.reading.is_known()
+        self.watch.is_known()
             && self
-                .standing()
+                .active_term()
                 .is_some_and(|standing| standing.armed && standing.revision <= self.register.revision)
     }
 
     /// Sends one transaction with all ownership changes that are due, if there are any.
-    pub(super) fn decide(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn decide_owners(&mut self, effects: &mut Vec<Effect>) {
         if !self.may_decide() {
             return;
         }
-        self.note_who_is_free();
-        if !self.is_free(|cluster| &mut cluster.deciding) {
+        self.track_unowned_groups();
+        if !self.slot_is_free(|cluster| &mut cluster.decision_slot) {
             return;
         }
-        let mut draft = Draft::default();
+        let mut draft = TransactionDraft::default();
         let mut wake = Vec::new();
-        let mut board = self.board();
-        self.give_on(&mut board, &mut draft);
+        let mut placement = self.placement();
+        self.reassign_own_groups(&mut placement, &mut draft);
         if self.register.maintenance().is_none() {
-            self.take_from_the_dead(&mut board, &mut draft, &mut wake);
-            self.give_out(&mut board, &mut draft, &mut wake);
+            self.take_over_from_dead_node(&mut placement, &mut draft, &mut wake);
+            self.assign_unowned_groups(&mut placement, &mut draft, &mut wake);
         }
-        self.forgive(&mut draft, &mut wake);
-        self.forget(&mut draft);
-        self.end_pause(&mut draft, &mut wake);
-        drop(board);
+        self.delete_expired_avoids(&mut draft, &mut wake);
+        self.delete_dropped_moves(&mut draft);
+        self.delete_expired_pause(&mut draft, &mut wake);
+        drop(placement);
         for at in wake {
             self.wake_at(at);
         }
         if !draft.writes.is_empty() {
-            let revision = self.standing().map_or(0, |standing| standing.revision);
+            let revision = self.active_term().map_or(0, |standing| standing.revision);
             draft.require(Key::Epoch(self.config.me.clone()), revision);
             let transaction = Transaction { conditions: draft.conditions, writes: draft.writes };
-            self.send(transaction, What::Decision, |cluster| &mut cluster.deciding, effects);
+            self.send_in_slot(transaction, Purpose::Decision, |cluster| &mut cluster.decision_slot, effects);
         }
     }
 
     /// Adds a change of the group's owner to the transaction, on condition that the owner key is unchanged.
-    fn give(&self, i: usize, to: Option<&Name>, why: Why, board: &mut Board, draft: &mut Draft) {
+    fn assign(
+        &self,
+        i: usize,
+        to: Option<&Name>,
+        why: Why,
+        placement: &mut Placement,
+        draft: &mut TransactionDraft,
+    ) {
         let group = &self.config.groups[i].name;
         let before = self.register.owner(group);
         let key = Key::Owner(group.clone());
@@ -137,81 +144,105 @@ impl Cluster {
                 draft.writes.push(Write::Delete(key));
             }
         }
-        board.give(group, to.cloned());
+        placement.give(group, to.cloned());
     }
 
     // ------------------------------------------------------------------ handovers from this node
 
     /// Reassigns the groups that this node has released, and those whose assignment to this node is stale.
-    fn give_on(&self, board: &mut Board, draft: &mut Draft) {
+    fn reassign_own_groups(&self, placement: &mut Placement, draft: &mut TransactionDraft) {
         let maintenance = self.register.maintenance().is_some();
-        for i in 0..self.parts.len() {
+        for i in 0..self.local_groups.len() {
             if draft.is_full() {
                 return;
             }
-            match &self.parts[i].here {
-                Here::Released { epoch, then } if self.mine(i) == Some(*epoch) => {
+            match &self.local_groups[i].here {
+                GroupState::Released { epoch, then } if self.owned_epoch(i) == Some(*epoch) => {
                     let by_person = matches!(then.why, Why::Moved(_) | Why::Stopped(_) | Why::Left);
                     if by_person || !maintenance {
-                        self.give_released(i, *epoch, then, board, draft);
+                        self.reassign_released(i, *epoch, then, placement, draft);
                     }
                 }
-                Here::Nothing if self.is_stale(i) && !maintenance => {
+                GroupState::Absent if self.is_stale_assignment(i) && !maintenance => {
                     let why = if self.leaving.is_some() { Why::Left } else { Why::Rejoined };
-                    let stays = Wanted { prefer: Some(&self.config.me), ..Wanted::default() };
-                    self.give_if_able(i, why, stays, board, draft);
+                    let stays =
+                        PlacementOptions { prefer: Some(&self.config.me), ..PlacementOptions::default() };
+                    self.assign_to_best_node(i, why, stays, placement, draft);
                 }
                 _ => {}
             }
         }
     }
 
-    fn give_released(&self, i: usize, epoch: Epoch, then: &Then, board: &mut Board, draft: &mut Draft) {
+    fn reassign_released(
+        &self,
+        i: usize,
+        epoch: Epoch,
+        then: &Handover,
+        placement: &mut Placement,
+        draft: &mut TransactionDraft,
+    ) {
         let (group, me) = (&self.config.groups[i], &self.config.me);
         if let Some(words) = &then.failed {
             if self.register.avoid(&group.name, me).is_none() {
                 let avoid = Avoid { why: words.clone(), since: self.wall };
                 draft.put(Key::Avoid(group.name.clone(), me.clone()), Value::Avoid(avoid));
             }
-            board.shunned.push((group.name.clone(), me.clone(), words.clone()));
+            placement.shunned.push((group.name.clone(), me.clone(), words.clone()));
         }
         if let Why::Stopped(_) = then.why {
-            if let Some(state) = self.new_state(i, epoch, Phase::Stopped) {
+            if let Some(state) = self.state_if_changed(i, epoch, Phase::Stopped) {
                 draft.put(Key::State(group.name.clone()), Value::State(state));
             }
-            return self.give(i, None, then.why.clone(), board, draft);
+            return self.assign(i, None, then.why.clone(), placement, draft);
         }
-        if let Some(state) = self.new_state(i, epoch, Phase::Stopping) {
+        if let Some(state) = self.state_if_changed(i, epoch, Phase::Stopping) {
             draft.put(Key::State(group.name.clone()), Value::State(state));
         }
         let wish = self.register.wish(&group.name).and_then(|wish| wish.to.as_ref());
-        let elsewhere = Wanted { prefer: then.to.as_ref().or(wish), except: Some(me), patient: false };
-        match board.place(group, elsewhere) {
-            Placed::On(node) => self.give(i, Some(&node), then.why.clone(), board, draft),
+        let elsewhere =
+            PlacementOptions { prefer: then.to.as_ref().or(wish), except: Some(me), patient: false };
+        match placement.place(group, elsewhere) {
+            PlacementResult::On(node) => self.assign(i, Some(&node), then.why.clone(), placement, draft),
             // Run the group here again rather than nowhere, unless it failed here or this node is leaving.
-            _ => self.give_if_able(i, then.why.clone(), Wanted::default(), board, draft),
+            _ => self.assign_to_best_node(i, then.why.clone(), PlacementOptions::default(), placement, draft),
         }
     }
 
     /// Assigns a group to the best eligible node, or marks it as broken if there is none.
-    fn give_if_able(&self, i: usize, why: Why, wanted: Wanted, board: &mut Board, draft: &mut Draft) {
-        match board.place(&self.config.groups[i], wanted) {
-            Placed::On(node) => self.give(i, Some(&node), why, board, draft),
-            Placed::Nobody(reasons) => self.give(i, None, Why::Broken(reasons), board, draft),
-            Placed::WaitsFor(_) => {}
+    fn assign_to_best_node(
+        &self,
+        i: usize,
+        why: Why,
+        wanted: PlacementOptions,
+        placement: &mut Placement,
+        draft: &mut TransactionDraft,
+    ) {
+        match placement.place(&self.config.groups[i], wanted) {
+            PlacementResult::On(node) => self.assign(i, Some(&node), why, placement, draft),
+            PlacementResult::NoEligibleNode(reasons) => {
+                self.assign(i, None, Why::Broken(reasons), placement, draft)
+            }
+            PlacementResult::WaitsFor(_) => {}
         }
     }
 
     /// Returns whether this node still owns groups that it must reassign before it can leave.
-    pub(super) fn owns_what_it_could_give(&self) -> bool {
-        self.register.maintenance().is_none() && (0..self.parts.len()).any(|i| self.mine(i).is_some())
+    pub(super) fn has_groups_to_reassign(&self) -> bool {
+        self.register.maintenance().is_none()
+            && (0..self.local_groups.len()).any(|i| self.owned_epoch(i).is_some())
     }
 
     // ------------------------------------------------------------------ takeovers from dead nodes
 
     /// Ends the term of one silent node that owns groups, and reassigns those groups that need no fencing.
-    fn take_from_the_dead(&self, board: &mut Board, draft: &mut Draft, wake: &mut Vec<Time>) {
-        for (node, seen) in self.sights.iter().filter(|(_, seen)| seen.silent) {
+    fn take_over_from_dead_node(
+        &self,
+        placement: &mut Placement,
+        draft: &mut TransactionDraft,
+        wake: &mut Vec<Time>,
+    ) {
+        for (node, seen) in self.peers.iter().filter(|(_, seen)| seen.silent) {
             let Some(member) = self.register.member(node).filter(|member| member.fenced.is_none()) else {
                 continue;
             };
@@ -219,7 +250,7 @@ impl Cluster {
                 continue;
             }
             let wait = self.register.wait_for(node).unwrap_or(member.timing.wait);
-            let moment = seen.at + wait + STEP * self.rank_against(node);
+            let moment = seen.at + wait + STAGGER * self.takeover_rank(node);
             if moment > self.now {
                 wake.push(moment);
                 continue;
@@ -235,11 +266,17 @@ impl Cluster {
             };
             draft.put(Key::Epoch(node.clone()), Value::Epoch(ended));
             let silent = self.now.since(seen.at).as_millis() as u64;
-            for i in 0..self.parts.len() {
+            for i in 0..self.local_groups.len() {
                 let group = &self.config.groups[i];
                 let owner = self.register.owner(&group.name).and_then(|(_, owner)| owner.node.as_ref());
                 if owner == Some(node) && group.fencing == Fencing::None && !draft.is_full() {
-                    self.give_if_able(i, Why::Dead { silent, fenced: None }, Wanted::default(), board, draft);
+                    self.assign_to_best_node(
+                        i,
+                        Why::Dead { silent, fenced: None },
+                        PlacementOptions::default(),
+                        placement,
+                        draft,
+                    );
                 }
             }
             return;
@@ -255,7 +292,7 @@ impl Cluster {
 
     /// Returns how many live nodes get to act on a dead node before this one does. Nodes are ranked by their
     /// position in the list of the dead node's first group, then by name.
-    pub(super) fn rank_against(&self, dead: &Name) -> u32 {
+    pub(super) fn takeover_rank(&self, dead: &Name) -> u32 {
         let first = self.config.groups.iter().find(|group| {
             self.register.owner(&group.name).is_some_and(|(_, owner)| owner.node.as_ref() == Some(dead))
         });
@@ -271,21 +308,21 @@ impl Cluster {
     // ------------------------------------------------------------------ groups without an owner
 
     /// Records since when each group has been unowned, on this node's clock.
-    fn note_who_is_free(&mut self) {
-        for i in 0..self.parts.len() {
-            let free = self.free(i).is_some();
-            let since = self.parts[i].free.filter(|_| free).or(free.then_some(self.now));
-            self.parts[i].free = since;
+    fn track_unowned_groups(&mut self) {
+        for i in 0..self.local_groups.len() {
+            let free = self.unowned(i).is_some();
+            let since = self.local_groups[i].free.filter(|_| free).or(free.then_some(self.now));
+            self.local_groups[i].free = since;
         }
     }
 
     /// Returns why a group is unowned, or `None` if it has an owner or is meant to stay stopped.
-    fn free(&self, i: usize) -> Option<Free> {
+    fn unowned(&self, i: usize) -> Option<Unowned> {
         let Some((_, owner)) = self.register.owner(&self.config.groups[i].name) else {
-            return Some(Free::Nobody);
+            return Some(Unowned::NoOwner);
         };
         let Some(node) = &owner.node else {
-            return (!matches!(owner.why, Why::Stopped(_))).then_some(Free::Nobody);
+            return (!matches!(owner.why, Why::Stopped(_))).then_some(Unowned::NoOwner);
         };
         if *node == self.config.me {
             return None;
@@ -293,29 +330,34 @@ impl Cluster {
         let why = match self.register.member(node) {
             Some(member) if member.fenced.is_none() => return None,
             Some(member) if member.fenced.as_ref() == Some(node) => Why::Left,
-            _ => Why::Dead { silent: self.silent(node), fenced: None },
+            _ => Why::Dead { silent: self.silence_millis(node), fenced: None },
         };
-        Some(Free::From { node: node.clone(), why })
+        Some(Unowned::OwnerGone { node: node.clone(), why })
     }
 
     /// Milliseconds since a node was last seen.
-    pub(super) fn silent(&self, node: &Name) -> u64 {
-        self.sights.get(node).map_or(0, |seen| self.now.since(seen.at).as_millis() as u64)
+    pub(super) fn silence_millis(&self, node: &Name) -> u64 {
+        self.peers.get(node).map_or(0, |seen| self.now.since(seen.at).as_millis() as u64)
     }
 
     /// Assigns each unowned group to the best node.
-    fn give_out(&self, board: &mut Board, draft: &mut Draft, wake: &mut Vec<Time>) {
-        let Some(standing) = self.standing() else { return };
+    fn assign_unowned_groups(
+        &self,
+        placement: &mut Placement,
+        draft: &mut TransactionDraft,
+        wake: &mut Vec<Time>,
+    ) {
+        let Some(standing) = self.active_term() else { return };
         let watched = standing.since + self.config.timing.wait;
-        for i in 0..self.parts.len() {
+        for i in 0..self.local_groups.len() {
             let group = &self.config.groups[i];
             if draft.is_full() {
                 return;
             }
-            let (Some(free), Some(since)) = (self.free(i), self.parts[i].free) else { continue };
+            let (Some(free), Some(since)) = (self.unowned(i), self.local_groups[i].free) else { continue };
             let (why, since) = match free {
-                Free::Nobody => (Why::First, since),
-                Free::From { node, why } => match (why, group.fencing) {
+                Unowned::NoOwner => (Why::First, since),
+                Unowned::OwnerGone { node, why } => match (why, group.fencing) {
                     (Why::Dead { silent, .. }, Fencing::BestEffort | Fencing::Required) => {
                         match self.fenced_since(&node, group.fencing) {
                             Some((fenced, at)) => (Why::Dead { silent, fenced: Some(fenced) }, at),
@@ -331,27 +373,28 @@ impl Cluster {
             };
             let never = self.register.owner(&group.name).is_none();
             let patient = self.now < watched && never;
-            match board.place(group, Wanted { patient, ..Wanted::default() }) {
-                Placed::On(node) => {
-                    let moment = since + STEP * self.rank_for(group, &node, board);
+            match placement.place(group, PlacementOptions { patient, ..PlacementOptions::default() }) {
+                PlacementResult::On(node) => {
+                    let moment = since + STAGGER * self.assignment_rank(group, &node, placement);
                     if moment > self.now {
                         wake.push(moment);
                     } else {
-                        self.give(i, Some(&node), why, board, draft);
+                        self.assign(i, Some(&node), why, placement, draft);
                     }
                 }
                 // Either the awaited node sends a heartbeat, which triggers a new decision, or the wait for
                 // it times out.
-                Placed::WaitsFor(_) => wake.extend((watched > self.now).then_some(watched)),
-                Placed::Nobody(reasons) => {
+                PlacementResult::WaitsFor(_) => wake.extend((watched > self.now).then_some(watched)),
+                PlacementResult::NoEligibleNode(reasons) => {
                     let owner = self.register.owner(&group.name).map(|(_, owner)| owner);
                     let told = owner
                         .is_some_and(|owner| matches!(owner.why, Why::Broken(_)) && owner.node.is_none());
-                    let moment = watched.max(since + STEP * self.rank_for(group, &self.config.me, board));
+                    let moment = watched
+                        .max(since + STAGGER * self.assignment_rank(group, &self.config.me, placement));
                     if moment > self.now {
                         wake.push(moment);
                     } else if !told {
-                        self.give(i, None, Why::Broken(reasons), board, draft);
+                        self.assign(i, None, Why::Broken(reasons), placement, draft);
                     }
                 }
             }
@@ -360,18 +403,18 @@ impl Cluster {
 
     /// Returns how many nodes get to assign a group to `to` before this one does. The receiving node comes
     /// first, then the others by name.
-    fn rank_for(&self, group: &super::Group, to: &Name, board: &Board) -> u32 {
+    fn assignment_rank(&self, group: &super::Group, to: &Name, placement: &Placement) -> u32 {
         let me = &self.config.me;
         if to == me {
             return 0;
         }
-        let others = group.nodes.iter().filter(|node| board.presence(node) == Presence::Alive);
+        let others = group.nodes.iter().filter(|node| placement.presence(node) == Presence::Alive);
         1 + others.filter(|node| **node != *to && **node < *me).count() as u32
     }
 
     /// Deletes the expired records of groups that gave up on this node.
-    fn forgive(&self, draft: &mut Draft, wake: &mut Vec<Time>) {
-        for (group, part) in self.config.groups.iter().zip(&self.parts) {
+    fn delete_expired_avoids(&self, draft: &mut TransactionDraft, wake: &mut Vec<Time>) {
+        for (group, part) in self.config.groups.iter().zip(&self.local_groups) {
             let Some(at) = part.forgive else { continue };
             let key = Key::Avoid(group.name.clone(), self.config.me.clone());
             if at > self.now {
@@ -384,8 +427,8 @@ impl Cluster {
     }
 
     /// Deletes move requests that cannot be carried out.
-    fn forget(&self, draft: &mut Draft) {
-        for (group, part) in self.config.groups.iter().zip(&self.parts) {
+    fn delete_dropped_moves(&self, draft: &mut TransactionDraft) {
+        for (group, part) in self.config.groups.iter().zip(&self.local_groups) {
             let key = Key::Move(group.name.clone());
             if let Some(revision) = part.forget
                 && self.register.revision_of(&key) == revision
@@ -398,12 +441,12 @@ impl Cluster {
     }
 
     /// Sets the expiry time of each record that a group gave up on this node.
-    pub(super) fn count_avoids(&mut self) {
-        for i in 0..self.parts.len() {
+    pub(super) fn schedule_avoid_expiry(&mut self) {
+        for i in 0..self.local_groups.len() {
             let group = &self.config.groups[i];
             let noted = self.register.avoid(&group.name, &self.config.me).is_some();
             let at = self.now + group.failure_timeout;
-            let part = &mut self.parts[i];
+            let part = &mut self.local_groups[i];
             part.forgive = noted.then(|| part.forgive.unwrap_or(at));
         }
     }

@@ -74,7 +74,7 @@ impl fmt::Display for Obstacle {
 }
 
 /// The input of placement: the cluster state, plus the assignments that are decided but not committed yet.
-pub(super) struct Board<'a> {
+pub(super) struct Placement<'a> {
     pub register: &'a Register,
     pub groups: &'a [Group],
     pub presence: BTreeMap<Name, Presence>,
@@ -88,7 +88,7 @@ pub(super) struct Board<'a> {
 
 /// Additional constraints for one placement.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Wanted<'a> {
+pub(super) struct PlacementOptions<'a> {
     /// Choose this node if it is eligible, regardless of its rank.
     pub prefer: Option<&'a Name>,
     /// Do not choose this node.
@@ -99,24 +99,28 @@ pub(super) struct Wanted<'a> {
 
 /// The result of placing a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Placed {
+pub(super) enum PlacementResult {
     /// The group should run on this node.
     On(Name),
     /// The decision has to wait, because this node may turn out to be eligible.
     WaitsFor(Name),
     /// No node is eligible. Contains the reason for each node.
-    Nobody(String),
+    NoEligibleNode(String),
 }
 
-impl<'a> Board<'a> {
+impl<'a> Placement<'a> {
     /// Creates a placement without any uncommitted assignments.
-    pub fn new(register: &'a Register, groups: &'a [Group], presence: BTreeMap<Name, Presence>) -> Board<'a> {
+    pub fn new(
+        register: &'a Register,
+        groups: &'a [Group],
+        presence: BTreeMap<Name, Presence>,
+    ) -> Placement<'a> {
         let announced = register.entries.values().filter_map(|(_, value)| match value {
             Value::Epoch(member) => Some(member.apart.iter().cloned()),
             _ => None,
         });
         let apart = announced.flatten().chain(pairs_apart(groups)).collect();
-        Board { register, groups, presence, apart, given: BTreeMap::new(), shunned: Vec::new() }
+        Placement { register, groups, presence, apart, given: BTreeMap::new(), shunned: Vec::new() }
     }
 
     pub fn presence(&self, node: &Name) -> Presence {
@@ -172,8 +176,8 @@ impl<'a> Board<'a> {
     }
 
     /// Returns how many of the group's colocated groups would be on other nodes if the group ran on `node`.
-    fn without(&self, group: &Group, node: &Name) -> usize {
-        let mates = self.groups.iter().filter(|other| are_with(group, other));
+    fn separated_group_count(&self, group: &Group, node: &Name) -> usize {
+        let mates = self.groups.iter().filter(|other| are_colocated(group, other));
         mates
             .filter(|mate| match self.node_of(&mate.name) {
                 Some(other) if self.presence(other) == Presence::Alive => other != node,
@@ -183,7 +187,7 @@ impl<'a> Board<'a> {
     }
 
     /// Chooses the node on which a group should run.
-    pub fn place(&self, group: &Group, wanted: Wanted) -> Placed {
+    pub fn place(&self, group: &Group, wanted: PlacementOptions) -> PlacementResult {
         let mut best: Option<((bool, usize, usize), &Name)> = None;
         let mut hoped: Option<((bool, usize, usize), &Name)> = None;
         let mut reasons = Vec::new();
@@ -192,7 +196,7 @@ impl<'a> Board<'a> {
             if wanted.except == Some(node) {
                 obstacles.push(Obstacle::Leaves);
             }
-            let rank = (wanted.prefer != Some(node), self.without(group, node), index);
+            let rank = (wanted.prefer != Some(node), self.separated_group_count(group, node), index);
             let better = |best: &Option<(_, _)>| best.as_ref().is_none_or(|(found, _)| rank < *found);
             let may_come = match obstacles.as_slice() {
                 [Obstacle::Away(presence)] => wanted.patient || *presence == Presence::Doubtful,
@@ -209,12 +213,14 @@ impl<'a> Board<'a> {
         }
         match (best, hoped) {
             (Some((rank, _)), Some((hope, node))) if wanted.patient && hope < rank => {
-                Placed::WaitsFor(node.clone())
+                PlacementResult::WaitsFor(node.clone())
             }
-            (Some((_, node)), _) => Placed::On(node.clone()),
-            (None, Some((_, node))) => Placed::WaitsFor(node.clone()),
-            (None, None) if reasons.is_empty() => Placed::Nobody("no node is eligible".into()),
-            (None, None) => Placed::Nobody(reasons.join("; ")),
+            (Some((_, node)), _) => PlacementResult::On(node.clone()),
+            (None, Some((_, node))) => PlacementResult::WaitsFor(node.clone()),
+            (None, None) if reasons.is_empty() => {
+                PlacementResult::NoEligibleNode("no node is eligible".into())
+            }
+            (None, None) => PlacementResult::NoEligibleNode(reasons.join("; ")),
         }
     }
 
@@ -236,13 +242,13 @@ pub(super) fn pairs_apart(groups: &[Group]) -> Vec<(Name, Name)> {
 }
 
 /// Returns whether either group names the other in its `with` list.
-pub(super) fn are_with(a: &Group, b: &Group) -> bool {
+pub(super) fn are_colocated(a: &Group, b: &Group) -> bool {
     a.name != b.name && (a.with.contains(&b.name) || b.with.contains(&a.name))
 }
 
 /// Sorts groups into start order: by descending priority and then by name, with each group after those in its
 /// `with` list. Priority also breaks cycles of `with`.
-pub(super) fn in_starting_order(groups: &mut Vec<Group>) {
+pub(super) fn sort_into_start_order(groups: &mut Vec<Group>) {
     groups.sort_by(|a, b| b.priority.cmp(&a.priority).then_with(|| a.name.cmp(&b.name)));
     let mut left = std::mem::take(groups);
     while !left.is_empty() {

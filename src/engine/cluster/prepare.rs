@@ -4,7 +4,7 @@
 //! Only moves that can wait are delayed by it: an operator's move, a drain, a failback, and following a
 //! colocated group. It does not run when a node dies, shuts down or cannot run the group.
 
-use super::groups::{Here, Then};
+use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
 use super::register::Why;
 use super::{Effect, Epoch, Fact, Key, Name};
@@ -12,7 +12,7 @@ use crate::time::Time;
 use std::time::Duration;
 
 /// The delay before a failed command is retried for an automatic move.
-const AGAIN: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// One run of the `before_move` command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -22,12 +22,12 @@ pub(super) struct Preparation {
     /// The revision of the move or drain request, which distinguishes a repeated request from the earlier
     /// one.
     revision: u64,
-    state: State,
+    state: PreparationState,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum State {
-    Runs,
+enum PreparationState {
+    Running,
     /// The command succeeded at this time. The result is valid only for decisions made at that same time.
     Done(Time),
     /// The command failed and is not retried before this time. `None` means that an operator has to repeat
@@ -42,12 +42,12 @@ impl Cluster {
         &mut self,
         i: usize,
         epoch: Epoch,
-        then: &Then,
+        then: &Handover,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let can_wait = matches!(then.why, Why::Moved(_) | Why::Drained(_) | Why::Failback | Why::Follows(_));
         // A group that is not up has no data to preserve, and may never come up.
-        let is_up = matches!(self.parts[i].here, Here::Active { .. });
+        let is_up = matches!(self.local_groups[i].here, GroupState::Active { .. });
         if !self.config.groups[i].prepares || !can_wait || !is_up {
             return true;
         }
@@ -56,45 +56,48 @@ impl Cluster {
             Why::Drained(_) => self.register.revision_of(&Key::Drained(self.config.me.clone())),
             _ => 0,
         };
-        let last = self.parts[i].preparation.as_ref().filter(|last| last.epoch == epoch);
+        let last = self.local_groups[i].preparation.as_ref().filter(|last| last.epoch == epoch);
         match last.map(|last| (&last.state, last.why == then.why, last.revision == revision)) {
-            Some((State::Runs, ..)) | Some((State::Failed(None), true, true)) => return false,
-            Some((State::Done(at), true, _)) if *at == self.now => return true,
-            Some((State::Failed(Some(again)), true, true)) if *again > self.now => {
+            Some((PreparationState::Running, ..)) | Some((PreparationState::Failed(None), true, true)) => {
+                return false;
+            }
+            Some((PreparationState::Done(at), true, _)) if *at == self.now => return true,
+            Some((PreparationState::Failed(Some(again)), true, true)) if *again > self.now => {
                 let again = *again;
                 self.wake_at(again);
                 return false;
             }
             _ => {}
         }
-        let (why, state) = (then.why.clone(), State::Runs);
-        self.parts[i].preparation = Some(Preparation { epoch, why, revision, state });
+        let (why, state) = (then.why.clone(), PreparationState::Running);
+        self.local_groups[i].preparation = Some(Preparation { epoch, why, revision, state });
         effects.push(Effect::Prepare { group: self.config.groups[i].name.clone(), epoch });
         false
     }
 
     /// Forgets a failed command once the group has no reason to move, for example because a drain has no
     /// target node. The command runs again when there is a new reason.
-    pub(super) fn forget_refusal(&mut self, i: usize) {
-        self.parts[i].preparation.take_if(|last| last.state == State::Failed(None));
+    pub(super) fn clear_failed_preparation(&mut self, i: usize) {
+        self.local_groups[i].preparation.take_if(|last| last.state == PreparationState::Failed(None));
     }
 
     /// Handles the result of the `before_move` command.
-    pub(super) fn prepared(
+    pub(super) fn handle_prepare_result(
         &mut self,
         group: &Name,
         epoch: Epoch,
         result: Result<(), String>,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(i) = self.index(group) else { return };
+        let Some(i) = self.group_index(group) else { return };
         let now = self.now;
-        let running = |last: &&mut Preparation| last.epoch == epoch && last.state == State::Runs;
-        let Some(last) = self.parts[i].preparation.as_mut().filter(running) else { return };
+        let running =
+            |last: &&mut Preparation| last.epoch == epoch && last.state == PreparationState::Running;
+        let Some(last) = self.local_groups[i].preparation.as_mut().filter(running) else { return };
         let by_person = matches!(last.why, Why::Moved(_) | Why::Drained(_));
         last.state = match &result {
-            Ok(()) => State::Done(now),
-            Err(_) => State::Failed((!by_person).then(|| now + AGAIN)),
+            Ok(()) => PreparationState::Done(now),
+            Err(_) => PreparationState::Failed((!by_person).then(|| now + RETRY_DELAY)),
         };
         let wish = matches!(last.why, Why::Moved(_)).then_some(last.revision);
         self.dirty = true;
@@ -102,7 +105,7 @@ impl Cluster {
             effects.push(Effect::Fact(Fact::NotMoved { group: group.clone(), why: words }));
             // A move request that was made in the meantime is a new request, and is kept.
             if wish == Some(self.register.revision_of(&Key::Move(group.clone()))) {
-                self.parts[i].forget = wish;
+                self.local_groups[i].forget = wish;
             }
         }
     }

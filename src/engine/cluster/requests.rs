@@ -7,37 +7,37 @@
 use super::machine::Cluster;
 use super::place::{Obstacle, Presence};
 use super::register::{Off, Order, Owner, Pause, Why, Wish};
-use super::transactions::{Pending, What};
+use super::transactions::{PendingTransaction, Purpose};
 use super::{Condition, Effect, Key, Name, Request, Transaction, Value, Write};
 use crate::event::ReqId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The longest pause, which is the longest lease that the keeper accepts.
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 /// The number of keys that one transaction deletes when a node is removed. etcd allows at most 128 conditions
 /// and 128 writes.
-const KEYS_AT_ONCE: usize = 120;
+const MAX_KEYS_PER_TRANSACTION: usize = 120;
 
 impl Cluster {
-    pub(super) fn request(&mut self, id: ReqId, request: Request, effects: &mut Vec<Effect>) {
+    pub(super) fn handle_request(&mut self, id: ReqId, request: Request, effects: &mut Vec<Effect>) {
         if request == Request::Leave {
             self.leaving.get_or_insert_default().push(id);
             self.dirty = true;
-            if matches!(self.life, super::term::Life::Left) {
-                self.left(effects);
+            if matches!(self.membership, super::term::Membership::Left) {
+                self.finish_leaving(effects);
             }
             return;
         }
         if request == Request::Restored {
-            return self.raise(id, effects);
+            return self.accept_restored_store(id, effects);
         }
         let removed = match &request {
             Request::Remove { node } => Some(node.clone()),
             _ => None,
         };
-        let rest = removed.filter(|node| self.goes_with(node).len() > KEYS_AT_ONCE);
-        let transaction = if self.reading.is_known() {
+        let rest = removed.filter(|node| self.keys_to_remove(node).len() > MAX_KEYS_PER_TRANSACTION);
+        let transaction = if self.watch.is_known() {
             self.transaction_for(request)
         } else {
             Err("the cluster state is unknown: etcd does not respond".into())
@@ -49,12 +49,12 @@ impl Cluster {
             Ok(transaction) => {
                 self.removing.extend(rest.map(|node| (id, node)));
                 let number = self.commit(transaction, false, effects);
-                self.pending.push(Pending {
+                self.pending.push(PendingTransaction {
                     id: number,
                     sent: self.now,
                     seen: self.seen,
                     under: 0,
-                    what: What::Request(id),
+                    what: Purpose::Request(id),
                 });
             }
             Err(why) => effects.push(Effect::Reply { id, result: Err(why) }),
@@ -64,31 +64,33 @@ impl Cluster {
     /// Validates a request and returns its transaction, which has no writes if there is nothing to change.
     fn transaction_for(&mut self, request: Request) -> Result<Transaction, String> {
         match request {
-            Request::Move { group, to, order } => self.wish_for(group, to, order),
+            Request::Move { group, to, order } => self.move_transaction(group, to, order),
             Request::Drain { node, order } => {
-                self.must_be_a_node(&node)?;
-                Ok(put(Key::Drained(node), Value::Order(order)))
+                self.require_node(&node)?;
+                Ok(put_transaction(Key::Drained(node), Value::Order(order)))
             }
             Request::Undrain { node } => {
-                self.must_be_a_node(&node)?;
-                Ok(self.delete(vec![Key::Drained(node)]))
+                self.require_node(&node)?;
+                Ok(self.delete_transaction(vec![Key::Drained(node)]))
             }
-            Request::Pause { lasts, order } => self.pause_for(lasts, order),
-            Request::Maintain { on: true, order } => Ok(put(Key::Maintenance, Value::Order(order))),
-            Request::Maintain { on: false, .. } => Ok(self.delete(vec![Key::Maintenance])),
+            Request::Pause { lasts, order } => self.pause_transaction(lasts, order),
+            Request::Maintain { on: true, order } => {
+                Ok(put_transaction(Key::Maintenance, Value::Order(order)))
+            }
+            Request::Maintain { on: false, .. } => Ok(self.delete_transaction(vec![Key::Maintenance])),
             Request::Forgive { group, node } => {
-                self.must_be_a_group(&group)?;
-                Ok(self.delete(self.avoids_of(&group, node.as_ref())))
+                self.require_group(&group)?;
+                Ok(self.delete_transaction(self.avoid_keys(&group, node.as_ref())))
             }
-            Request::Start { group } => self.start(group),
-            Request::Confirm { node, order } => self.confirm(node, order),
-            Request::Remove { node } => self.remove(node),
+            Request::Start { group } => self.group_start_transaction(group),
+            Request::Confirm { node, order } => self.confirm_transaction(node, order),
+            Request::Remove { node } => self.remove_transaction(node),
             Request::Restored | Request::Leave => Ok(Transaction::default()),
         }
     }
 
-    fn wish_for(&self, group: Name, to: Option<Name>, order: Order) -> Result<Transaction, String> {
-        let i = self.must_be_a_group(&group)?;
+    fn move_transaction(&self, group: Name, to: Option<Name>, order: Order) -> Result<Transaction, String> {
+        let i = self.require_group(&group)?;
         let Some((epoch, Owner { node: Some(owner), .. })) = self.register.owner(&group) else {
             return Err(format!("{group} is on no node; run `woodward cluster why {group}`, then start it"));
         };
@@ -96,34 +98,34 @@ impl Cluster {
             return Err(format!("{group} is on {owner} already"));
         }
         let rules = &self.config.groups[i];
-        let board = self.board();
-        let able = |node: &Name| *node != *owner && board.obstacle(rules, node).is_none();
+        let placement = self.placement();
+        let able = |node: &Name| *node != *owner && placement.obstacle(rules, node).is_none();
         match &to {
             Some(to) => {
-                if let Some(obstacle) = board.obstacle(rules, to) {
+                if let Some(obstacle) = placement.obstacle(rules, to) {
                     return Err(format!("{to} cannot run {group}: {obstacle}"));
                 }
             }
             None if rules.nodes.iter().any(able) => {}
             None => return Err(format!("no other node can run {group}")),
         }
-        let presence = board.presence(owner);
+        let presence = placement.presence(owner);
         if !matches!(presence, Presence::Alive | Presence::Doubtful) {
             return Err(format!("{owner}, which has {group}: {}", Obstacle::Away(presence)));
         }
-        let mut transaction = put(Key::Move(group.clone()), Value::Move(Wish { to, order }));
+        let mut transaction = put_transaction(Key::Move(group.clone()), Value::Move(Wish { to, order }));
         transaction.conditions.push(Condition::At(Key::Owner(group), epoch.0));
         Ok(transaction)
     }
 
-    fn start(&self, group: Name) -> Result<Transaction, String> {
-        self.must_be_a_group(&group)?;
+    fn group_start_transaction(&self, group: Name) -> Result<Transaction, String> {
+        self.require_group(&group)?;
         let key = Key::Owner(group.clone());
         let Some((epoch, owner)) = self.register.owner(&group) else { return Ok(Transaction::default()) };
         if let Some(node) = &owner.node {
             return Err(format!("{node} has {group} already"));
         }
-        let mut transaction = self.delete(self.avoids_of(&group, None));
+        let mut transaction = self.delete_transaction(self.avoid_keys(&group, None));
         transaction.conditions.push(Condition::At(key.clone(), epoch.0));
         let free = Owner {
             node: None,
@@ -138,11 +140,11 @@ impl Cluster {
 
     /// Builds the confirmation that a node is powered off. It goes into the store because the node that waits
     /// for it may not be the one that received the request.
-    fn confirm(&self, node: Name, order: Order) -> Result<Transaction, String> {
-        self.must_be_a_node(&node)?;
+    fn confirm_transaction(&self, node: Name, order: Order) -> Result<Transaction, String> {
+        self.require_node(&node)?;
         let presence = self.presence(&node);
         let heard = matches!(presence, Presence::Alive | Presence::Doubtful);
-        if heard && (node == self.config.me || !self.is_quiet(&node)) {
+        if heard && (node == self.config.me || !self.is_unresponsive(&node)) {
             return Err(format!("{node} {}", Obstacle::Away(presence)));
         }
         let Some(member) = self.register.member(&node) else { return Ok(Transaction::default()) };
@@ -156,11 +158,11 @@ impl Cluster {
 
     /// Builds the transaction that begins a pause. It is refused if any owner is not known to be alive,
     /// because that node's groups could be neither stopped nor taken over during the pause.
-    fn pause_for(&self, lasts: Duration, order: Order) -> Result<Transaction, String> {
-        if lasts.is_zero() || lasts > DAY {
+    fn pause_transaction(&self, lasts: Duration, order: Order) -> Result<Transaction, String> {
+        if lasts.is_zero() || lasts > MAX_PAUSE {
             return Err("a pause must be longer than zero and at most one day".into());
         }
-        for (group, owner) in self.owned() {
+        for (group, owner) in self.owned_groups() {
             let presence = self.presence(owner);
             if !matches!(presence, Presence::Alive | Presence::Doubtful) {
                 let away = Obstacle::Away(presence);
@@ -168,18 +170,18 @@ impl Cluster {
                     "{owner}, which has {group}, {away}: the group would stay down during the pause"
                 ));
             }
-            if *owner != self.config.me && self.is_quiet(owner) {
+            if *owner != self.config.me && self.is_unresponsive(owner) {
                 return Err(format!(
                     "{owner}, which has {group}, is silent: the group may or may not be running there"
                 ));
             }
         }
-        Ok(put(Key::Maintenance, Value::Pause(Pause { order, lasts })))
+        Ok(put_transaction(Key::Maintenance, Value::Pause(Pause { order, lasts })))
     }
 
     /// Builds the transaction that deletes a retired node, together with the groups whose trees no other node
     /// has.
-    fn remove(&self, node: Name) -> Result<Transaction, String> {
+    fn remove_transaction(&self, node: Name) -> Result<Transaction, String> {
         let known = |key: &Key| match key {
             Key::Epoch(of) | Key::Beat(of) | Key::Drained(of) | Key::Off(of) | Key::Avoid(_, of) => {
                 *of == node
@@ -187,30 +189,30 @@ impl Cluster {
             _ => false,
         };
         if !self.register.entries.keys().any(known) {
-            self.must_be_a_node(&node)?;
+            self.require_node(&node)?;
             return Err(format!("{node} has never joined: remove it from `nodes` in the tree files"));
         }
         let presence = self.presence(&node);
         if node == self.config.me || matches!(presence, Presence::Alive | Presence::Doubtful) {
             return Err(format!("{node} is alive: stop woodward there first"));
         }
-        let others = self.trees_without(&node);
+        let others = self.groups_of_other_nodes(&node);
         let untaken = |(group, owner): &(&Name, &Name)| **owner == node && others.contains(group);
-        if let Some((group, _)) = self.owned().find(untaken) {
+        if let Some((group, _)) = self.owned_groups().find(untaken) {
             return Err(format!("{group} is still assigned to it and has not been taken over yet"));
         }
-        let mut keys = self.goes_with(&node);
-        keys.truncate(KEYS_AT_ONCE);
+        let mut keys = self.keys_to_remove(&node);
+        keys.truncate(MAX_KEYS_PER_TRANSACTION);
         let owners = keys.iter().filter(|key| matches!(key, Key::Owner(_))).cloned();
         let conditions = [Key::Epoch(node.clone()), Key::Beat(node.clone())].into_iter().chain(owners);
         let conditions = conditions.map(|key| Condition::At(key.clone(), self.register.revision_of(&key)));
-        Ok(Transaction { conditions: conditions.collect(), ..self.delete(keys) })
+        Ok(Transaction { conditions: conditions.collect(), ..self.delete_transaction(keys) })
     }
 
     /// Returns the keys of a node and of the groups whose trees no other node has. The node's own keys come
     /// last, so that an interrupted removal can be repeated.
-    fn goes_with(&self, node: &Name) -> Vec<Key> {
-        let others = self.trees_without(node);
+    fn keys_to_remove(&self, node: &Name) -> Vec<Key> {
+        let others = self.groups_of_other_nodes(node);
         let is_gone = |group: &Name| {
             let owner = self.register.owner(group).and_then(|(_, owner)| owner.node.as_ref());
             !others.contains(group) && owner.is_none_or(|owner| owner == node)
@@ -227,13 +229,13 @@ impl Cluster {
     }
 
     /// Returns the groups whose trees nodes other than `node` have.
-    fn trees_without(&self, node: &Name) -> BTreeSet<&Name> {
+    fn groups_of_other_nodes(&self, node: &Name) -> BTreeSet<&Name> {
         let others = self.nodes().filter(|other| *other != node);
         others.filter_map(|other| self.register.member(other)).flat_map(|member| &member.groups).collect()
     }
 
     /// Returns each group that has an owner, with that owner.
-    fn owned(&self) -> impl Iterator<Item = (&Name, &Name)> {
+    fn owned_groups(&self) -> impl Iterator<Item = (&Name, &Name)> {
         self.register.entries.iter().filter_map(|(key, (_, value))| match (key, value) {
             (Key::Owner(group), Value::Owner(Owner { node: Some(node), .. })) => Some((group, node)),
             _ => None,
@@ -242,11 +244,11 @@ impl Cluster {
 
     /// Handles an operator's confirmation of an outdated store. It is refused while another node may still
     /// have a lease from before the store lost data.
-    fn raise(&mut self, id: ReqId, effects: &mut Vec<Effect>) {
-        let refused = match self.older {
+    fn accept_restored_store(&mut self, id: ReqId, effects: &mut Vec<Effect>) {
+        let refused = match self.outdated_revision {
             None => Some("etcd has not lost data: there is nothing to confirm".into()),
-            Some(_) if self.others > self.now => {
-                let left = self.others.since(self.now).as_secs() + 1;
+            Some(_) if self.others_active_until > self.now => {
+                let left = self.others_active_until.since(self.now).as_secs() + 1;
                 Some(format!(
                     "another node's lease may last {left} s more, according to the earlier contents of etcd"
                 ))
@@ -258,38 +260,41 @@ impl Cluster {
         }
         let number = self.next_id();
         effects.push(Effect::Raise { id: number, beyond: self.seen });
-        let what = What::Request(id);
-        self.pending.push(Pending { id: number, sent: self.now, seen: self.seen, under: 0, what });
+        let what = Purpose::Request(id);
+        self.pending.push(PendingTransaction { id: number, sent: self.now, seen: self.seen, under: 0, what });
     }
 
     /// Replies to the requests whose writes the watch has delivered, or continues them if they need another
     /// transaction.
-    pub(super) fn answer_what_is_seen(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn reply_to_visible_requests(&mut self, effects: &mut Vec<Effect>) {
         let known = self.register.revision;
-        let seen: Vec<ReqId> =
-            self.unseen.extract_if(.., |(revision, _)| *revision <= known).map(|(_, id)| id).collect();
+        let seen: Vec<ReqId> = self
+            .awaiting_watch
+            .extract_if(.., |(revision, _)| *revision <= known)
+            .map(|(_, id)| id)
+            .collect();
         for id in seen {
             match self.removing.iter().position(|(of, _)| *of == id) {
                 Some(at) => {
                     let (_, node) = self.removing.swap_remove(at);
-                    self.request(id, Request::Remove { node }, effects);
+                    self.handle_request(id, Request::Remove { node }, effects);
                 }
                 None => effects.push(Effect::Reply { id, result: Ok(()) }),
             }
         }
     }
 
-    fn must_be_a_group(&self, group: &Name) -> Result<usize, String> {
-        self.index(group).ok_or_else(|| format!("this node does not have the tree of {group}"))
+    fn require_group(&self, group: &Name) -> Result<usize, String> {
+        self.group_index(group).ok_or_else(|| format!("this node does not have the tree of {group}"))
     }
 
-    fn must_be_a_node(&self, node: &Name) -> Result<(), String> {
+    fn require_node(&self, node: &Name) -> Result<(), String> {
         let known = self.register.member(node).is_some()
             || self.config.groups.iter().any(|group| group.nodes.contains(node));
         known.then_some(()).ok_or_else(|| format!("there is no node named {node}"))
     }
 
-    fn avoids_of(&self, group: &Name, node: Option<&Name>) -> Vec<Key> {
+    fn avoid_keys(&self, group: &Name, node: Option<&Name>) -> Vec<Key> {
         let keys = self.register.entries.keys().filter(|key| match key {
             Key::Avoid(g, n) => g == group && node.is_none_or(|node| node == n),
             _ => false,
@@ -298,12 +303,12 @@ impl Cluster {
     }
 
     /// Returns a transaction that deletes those of the keys that exist.
-    fn delete(&self, keys: Vec<Key>) -> Transaction {
+    fn delete_transaction(&self, keys: Vec<Key>) -> Transaction {
         let there = keys.into_iter().filter(|key| self.register.entries.contains_key(key));
         Transaction { conditions: Vec::new(), writes: there.map(Write::Delete).collect() }
     }
 }
 
-fn put(key: Key, value: Value) -> Transaction {
+fn put_transaction(key: Key, value: Value) -> Transaction {
     Transaction { conditions: Vec::new(), writes: vec![Write::Put(key, value)] }
 }

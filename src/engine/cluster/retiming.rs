@@ -10,7 +10,7 @@
 //! During a pause the change waits until the pause is over.
 
 use super::machine::Cluster;
-use super::rhythm::Rhythm;
+use super::pause::LeaseMode;
 use super::{Effect, Timing};
 use crate::time::Time;
 
@@ -20,9 +20,9 @@ impl Cluster {
         self.config.timing
     }
 
-    pub(super) fn want_timing(&mut self, timing: Timing) {
-        if std::mem::replace(&mut self.wanted, timing) != timing
-            && let Some(standing) = self.standing_mut()
+    pub(super) fn set_wanted_timing(&mut self, timing: Timing) {
+        if std::mem::replace(&mut self.wanted_timing, timing) != timing
+            && let Some(standing) = self.active_term_mut()
         {
             standing.may_lengthen = false;
         }
@@ -30,23 +30,23 @@ impl Cluster {
 
     /// Returns whether a longer `hold` is waiting to take effect. A keeper that cannot lengthen gets it with the next term.
     pub(super) fn wants_longer_hold(&self) -> bool {
-        self.config.lasting && self.wanted.hold > self.config.timing.hold
+        self.config.lasting && self.wanted_timing.hold > self.config.timing.hold
     }
 
     /// Returns the timing that the epoch key should have outside a pause.
     pub(super) fn timing_to_publish(&self) -> Timing {
-        if self.wants_longer_hold() { self.wanted } else { self.config.timing }
+        if self.wants_longer_hold() { self.wanted_timing } else { self.config.timing }
     }
 
     /// Switches to the wanted timing if that is safe now that a heartbeat, sent at `sent` under revision
     /// `under`, is confirmed.
     pub(super) fn adopt_timing(&mut self, sent: Time, under: u64, effects: &mut Vec<Effect>) {
-        let (now, old, new) = (self.now, self.config.timing, self.wanted);
+        let (now, old, new) = (self.now, self.config.timing, self.wanted_timing);
         if old == new {
             return;
         }
-        let Some(standing) = self.standing_mut() else { return };
-        if standing.rhythm != Rhythm::Usual || standing.revision != under {
+        let Some(standing) = self.active_term_mut() else { return };
+        if standing.rhythm != LeaseMode::Normal || standing.revision != under {
             return;
         }
         if new.hold > old.hold {
@@ -64,7 +64,7 @@ impl Cluster {
             standing.confirmed = standing.confirmed.max(sent);
             standing.next_beat = standing.next_beat.min(sent + new.beat);
             self.config.timing = new;
-            self.shorten(effects);
+            self.shorten_lease(effects);
         }
         self.dirty = true;
     }

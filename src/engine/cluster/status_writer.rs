@@ -1,38 +1,38 @@
 //! Publishes the status of local groups, probe requests and probe results. These writes decide nothing by
 //! themselves, and use their own transactions so that no decision waits for them.
 
-use super::groups::Here;
+use super::groups::GroupState;
 use super::machine::Cluster;
-use super::owners::Draft;
+use super::owners::TransactionDraft;
 use super::register::Probe;
-use super::transactions::What;
+use super::transactions::Purpose;
 use super::{Effect, Epoch, Key, Transaction, Value};
 
 impl Cluster {
     /// Publishes whatever has changed.
-    pub(super) fn write_down(&mut self, effects: &mut Vec<Effect>) {
-        if !self.may_decide() || !self.is_free(|cluster| &mut cluster.reporting) {
+    pub(super) fn publish_status(&mut self, effects: &mut Vec<Effect>) {
+        if !self.may_decide() || !self.slot_is_free(|cluster| &mut cluster.status_slot) {
             return;
         }
-        let mut draft = Draft::default();
-        for i in 0..self.parts.len() {
+        let mut draft = TransactionDraft::default();
+        for i in 0..self.local_groups.len() {
             if draft.is_full() {
                 break;
             }
-            self.note_group(i, &mut draft);
+            self.add_group_status(i, &mut draft);
         }
         if draft.writes.is_empty() {
             return;
         }
-        let revision = self.standing().map_or(0, |standing| standing.revision);
+        let revision = self.active_term().map_or(0, |standing| standing.revision);
         draft.require(Key::Epoch(self.config.me.clone()), revision);
         let transaction = Transaction { conditions: draft.conditions, writes: draft.writes };
-        self.send(transaction, What::Note, |cluster| &mut cluster.reporting, effects);
+        self.send_in_slot(transaction, Purpose::Status, |cluster| &mut cluster.status_slot, effects);
     }
 
-    fn note_group(&mut self, i: usize, draft: &mut Draft) {
+    fn add_group_status(&mut self, i: usize, draft: &mut TransactionDraft) {
         let group = self.config.groups[i].name.clone();
-        let answer = self.probe_to_answer(i);
+        let answer = self.probe_result_to_write(i);
         let answers = answer.is_some();
         if let Some((revision, answer)) = answer {
             draft.require(Key::Probe(group.clone()), revision);
@@ -43,10 +43,10 @@ impl Cluster {
             draft.put(Key::State(group.clone()), Value::State(state));
         }
         // A transaction may write each key only once.
-        let Some(node) = self.parts[i].ask.take_if(|_| !answers) else { return };
-        if let Here::Active { epoch, .. } = self.parts[i].here {
+        let Some(node) = self.local_groups[i].ask.take_if(|_| !answers) else { return };
+        if let GroupState::Active { epoch, .. } = self.local_groups[i].here {
             let Epoch(revision) = epoch;
-            self.parts[i].asked = Some(self.now);
+            self.local_groups[i].asked = Some(self.now);
             draft.require(Key::Owner(group.clone()), revision);
             draft.put(Key::Probe(group), Value::Probe(Probe { node, epoch, result: None }));
         }

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn presets_are_safe_and_what_is_not_is_refused() {
+    fn presets_are_safe_and_unsafe_timings_are_refused() {
         for timing in [Timing::FAST, Timing::NORMAL, Timing::CALM] {
             assert_eq!(timing.check(), Ok(()), "{timing:?}");
             for lasts in [1, 60, 86_400].map(Duration::from_secs) {

@@ -12,28 +12,28 @@ use crate::time::Time;
 
 /// The state of a slot that allows one transaction in flight at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum InFlight {
+pub(super) enum SlotState {
     /// The next transaction may be sent.
     Free,
     /// A transaction has been sent and has no result yet.
-    Waiting { id: u64, since: Time },
+    Sent { id: u64, since: Time },
     /// The transaction was committed. The slot is free once the watch has reached `revision`.
-    Settling { revision: u64, since: Time },
+    Committed { revision: u64, since: Time },
     /// The transaction was refused, or its result is unknown. The slot is free once the watch has passed
     /// `revision`, or at `until`.
-    Resting { revision: u64, until: Time },
+    Failed { revision: u64, until: Time },
 }
 
-impl InFlight {
+impl SlotState {
     /// Returns whether an update from the watch may free the slot.
     pub fn waits_for_news(&self) -> bool {
-        matches!(self, InFlight::Settling { .. } | InFlight::Resting { .. })
+        matches!(self, SlotState::Committed { .. } | SlotState::Failed { .. })
     }
 }
 
 /// A transaction that has no result yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Pending {
+pub(super) struct PendingTransaction {
     pub id: u64,
     pub sent: Time,
     /// The highest known revision when the transaction was sent. A commit at a lower revision means that the
@@ -41,37 +41,37 @@ pub(super) struct Pending {
     pub seen: u64,
     /// For a heartbeat, the revision of the epoch key that it requires.
     pub under: u64,
-    pub what: What,
+    pub what: Purpose,
 }
 
 /// The purpose of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum What {
+pub(super) enum Purpose {
     Beat,
     Join,
     Leave,
     /// Rewrites this node's epoch key within its term.
-    Say,
+    Announce,
     Decision,
-    Note,
+    Status,
     Request(ReqId),
 }
 
 impl Cluster {
     /// Returns whether `slot` allows a new transaction, and otherwise schedules another check. Decisions use
     /// one slot and status updates another.
-    pub(super) fn is_free(&mut self, slot: fn(&mut Cluster) -> &mut InFlight) -> bool {
-        let (now, patience, known) = (self.now, self.config.timing.hold, self.register.revision);
+    pub(super) fn slot_is_free(&mut self, slot: fn(&mut Cluster) -> &mut SlotState) -> bool {
+        let (now, timeout, known) = (self.now, self.config.timing.hold, self.register.revision);
         let again = match *slot(self) {
-            InFlight::Free => return true,
-            InFlight::Waiting { since, .. } => since + patience,
-            InFlight::Settling { revision, .. } if revision <= known => now,
-            InFlight::Settling { since, .. } => since + patience,
-            InFlight::Resting { revision, .. } if revision < known => now,
-            InFlight::Resting { until, .. } => until,
+            SlotState::Free => return true,
+            SlotState::Sent { since, .. } => since + timeout,
+            SlotState::Committed { revision, .. } if revision <= known => now,
+            SlotState::Committed { since, .. } => since + timeout,
+            SlotState::Failed { revision, .. } if revision < known => now,
+            SlotState::Failed { until, .. } => until,
         };
         if again <= now {
-            *slot(self) = InFlight::Free;
+            *slot(self) = SlotState::Free;
             return true;
         }
         self.wake_at(again);
@@ -79,62 +79,70 @@ impl Cluster {
     }
 
     /// Sends the next transaction of a slot.
-    pub(super) fn send(
+    pub(super) fn send_in_slot(
         &mut self,
         transaction: Transaction,
-        what: What,
-        slot: fn(&mut Cluster) -> &mut InFlight,
+        what: Purpose,
+        slot: fn(&mut Cluster) -> &mut SlotState,
         effects: &mut Vec<Effect>,
     ) {
         let id = self.commit(transaction, false, effects);
         self.pending.retain(|p| p.what != what);
-        self.pending.push(Pending { id, sent: self.now, seen: self.seen, under: 0, what });
-        *slot(self) = InFlight::Waiting { id, since: self.now };
+        self.pending.push(PendingTransaction { id, sent: self.now, seen: self.seen, under: 0, what });
+        *slot(self) = SlotState::Sent { id, since: self.now };
         self.wake_at(self.now + self.config.timing.hold);
     }
 
-    pub(super) fn answered(&mut self, id: u64, answer: Answer, effects: &mut Vec<Effect>) {
+    pub(super) fn handle_transaction_result(&mut self, id: u64, answer: Answer, effects: &mut Vec<Effect>) {
         let Some(at) = self.pending.iter().position(|p| p.id == id) else { return };
         let pending = self.pending.remove(at);
         if let Answer::Done(revision) = answer {
             if revision < pending.seen {
-                if let What::Request(id) = pending.what {
-                    self.unseen.push((revision, id));
+                if let Purpose::Request(id) = pending.what {
+                    self.awaiting_watch.push((revision, id));
                 }
-                return self.doubt(revision, effects);
+                return self.handle_outdated_store(revision, effects);
             }
-            self.know(revision);
+            self.observe_revision(revision);
         }
         match (pending.what, answer) {
-            (What::Beat, Answer::Done(_)) => self.confirmed(pending.sent, pending.under, effects),
-            (What::Beat, Answer::Refused) if self.has_spoken(pending.under) => {}
-            (What::Beat, Answer::Refused) => self.end_term("declared dead by another node".into(), effects),
-            (What::Beat, Answer::Unknown) => {}
-            (What::Join, Answer::Done(revision)) => self.joined(id, revision, effects),
-            (What::Join, _) => self.not_joined(id, effects),
+            (Purpose::Beat, Answer::Done(_)) => {
+                self.handle_heartbeat_confirmed(pending.sent, pending.under, effects)
+            }
+            (Purpose::Beat, Answer::Refused) if self.may_have_rewritten_epoch_key(pending.under) => {}
+            (Purpose::Beat, Answer::Refused) => {
+                self.end_term("declared dead by another node".into(), effects)
+            }
+            (Purpose::Beat, Answer::Unknown) => {}
+            (Purpose::Join, Answer::Done(revision)) => self.handle_joined(id, revision, effects),
+            (Purpose::Join, _) => self.handle_join_failed(id, effects),
             // Only this node writes its epoch key during its term, so the next heartbeat reveals what
             // happened.
-            (What::Say, Answer::Refused) => {
-                if let Some(standing) = self.standing_mut() {
+            (Purpose::Announce, Answer::Refused) => {
+                if let Some(standing) = self.active_term_mut() {
                     standing.saying = None;
                 }
             }
             // The watch delivers the new value.
-            (What::Say, _) => {}
+            (Purpose::Announce, _) => {}
             // Either the watch delivers the new value, or the transaction is retried.
-            (What::Leave, _) => {
+            (Purpose::Leave, _) => {
                 self.wake_at(self.now + self.config.timing.beat);
                 if !matches!(answer, Answer::Done(_)) {
-                    self.ask(effects);
+                    self.request_read(effects);
                 }
             }
-            (What::Decision, answer) => self.settle(&pending, answer, |cluster| &mut cluster.deciding),
-            (What::Note, answer) => self.settle(&pending, answer, |cluster| &mut cluster.reporting),
-            (What::Request(id), answer) => {
+            (Purpose::Decision, answer) => {
+                self.update_slot(&pending, answer, |cluster| &mut cluster.decision_slot)
+            }
+            (Purpose::Status, answer) => {
+                self.update_slot(&pending, answer, |cluster| &mut cluster.status_slot)
+            }
+            (Purpose::Request(id), answer) => {
                 let result = match answer {
                     Answer::Done(revision) => {
-                        self.look_again();
-                        return self.unseen.push((revision, id));
+                        self.recheck_outdated_store();
+                        return self.awaiting_watch.push((revision, id));
                     }
                     Answer::Refused => Err("the cluster state changed in the meantime".into()),
                     Answer::Unknown => {
@@ -147,15 +155,20 @@ impl Cluster {
         }
     }
 
-    fn settle(&mut self, pending: &Pending, answer: Answer, slot: fn(&mut Cluster) -> &mut InFlight) {
+    fn update_slot(
+        &mut self,
+        pending: &PendingTransaction,
+        answer: Answer,
+        slot: fn(&mut Cluster) -> &mut SlotState,
+    ) {
         let (now, until) = (self.now, self.now + self.config.timing.beat);
-        if !matches!(*slot(self), InFlight::Waiting { id, .. } if id == pending.id) {
+        if !matches!(*slot(self), SlotState::Sent { id, .. } if id == pending.id) {
             return;
         }
         *slot(self) = match answer {
-            Answer::Done(revision) => InFlight::Settling { revision, since: now },
-            Answer::Refused => InFlight::Resting { revision: pending.seen, until },
-            Answer::Unknown => InFlight::Resting { revision: u64::MAX, until },
+            Answer::Done(revision) => SlotState::Committed { revision, since: now },
+            Answer::Refused => SlotState::Failed { revision: pending.seen, until },
+            Answer::Unknown => SlotState::Failed { revision: u64::MAX, until },
         };
         self.dirty = true;
     }

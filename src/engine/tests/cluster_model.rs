@@ -41,157 +41,160 @@ mod search;
 #[path = "cluster_model/state.rs"]
 mod state;
 
-use broken::Broken;
+use broken::Mutation;
 use cluster_world::{group, name};
-use search::{Found, search};
+use search::{SearchResult, search};
 use state::{Budget, TICK, World};
 use std::time::Duration;
 use woodward_engine::cluster::Request;
 use woodward_engine::cluster::register::Order;
 
-fn number(name: &str, otherwise: u64) -> u64 {
+fn env_number(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(otherwise)
 }
 
-fn world(nodes: usize, groups: usize, broken: Broken) -> World {
+fn world(nodes: usize, groups: usize, mutation: Mutation) -> World {
     let names: Vec<_> = ["a", "b", "c"][..nodes].iter().map(|n| name(n)).collect();
     let groups = ["g", "h"][..groups].iter().map(|g| group(&name(g), &names)).collect();
-    World { names, groups, broken }
+    World { names, groups, mutation }
 }
 
-fn quiet(nodes: usize, ticks: u64) -> Budget {
+fn no_faults(nodes: usize, ticks: u64) -> Budget {
     Budget { ticks, ..Budget::none(nodes) }
 }
 
-fn run(what: &str, world: &World, mut budget: Budget) -> Found {
-    budget.ticks += number("WOODWARD_DEPTH", 0);
-    let found = search(world, &budget, number("WOODWARD_STATES", 60_000) as usize);
+fn run(what: &str, world: &World, mut budget: Budget) -> SearchResult {
+    budget.ticks += env_number("WOODWARD_DEPTH", 0);
+    let found = search(world, &budget, env_number("WOODWARD_STATES", 60_000) as usize);
     println!(
         "{what}: {} states, {} steps deep{}; {}",
         found.states,
         found.depth,
         if found.cut_short { " (cut short)" } else { "" },
-        found.seen
+        found.coverage
     );
     found
 }
 
-fn check(what: &str, world: &World, budget: Budget) -> Found {
+fn check(what: &str, world: &World, budget: Budget) -> SearchResult {
     let found = run(what, world, budget);
-    if let Some(wrong) = &found.wrong {
+    if let Some(wrong) = &found.violation {
         panic!("{what}: {wrong}");
     }
     found
 }
 
 #[test]
-fn one_node_at_work_whatever_comes_late_or_not_at_all() {
-    let budget = Budget { late: vec![2, 0], messages: 5, ..quiet(2, 9) };
-    let found = check("lost and late messages", &world(2, 1, Broken::Nothing), budget);
-    assert!(found.seen.takeover && found.seen.fired, "{}", found.seen);
+fn safety_holds_with_late_and_lost_messages() {
+    let budget = Budget { late: vec![2, 0], messages: 5, ..no_faults(2, 9) };
+    let found = check("lost and late messages", &world(2, 1, Mutation::Nothing), budget);
+    assert!(found.coverage.takeover && found.coverage.fired, "{}", found.coverage);
 }
 
 #[test]
-fn one_node_at_work_however_old_what_the_others_see_is() {
-    let budget = Budget { lags: vec![false, true], messages: 3, crashes: 1, ..quiet(2, 7) };
-    let found = check("lagging watches", &world(2, 1, Broken::Nothing), budget);
-    assert!(found.seen.takeover, "{}", found.seen);
+fn safety_holds_with_lagging_watches() {
+    let budget = Budget { lags: vec![false, true], messages: 3, crashes: 1, ..no_faults(2, 7) };
+    let found = check("lagging watches", &world(2, 1, Mutation::Nothing), budget);
+    assert!(found.coverage.takeover, "{}", found.coverage);
 }
 
 #[test]
-fn one_node_at_work_whoever_freezes_and_wakes() {
-    let budget = Budget { freezes: 1, ..quiet(2, 12) };
-    let found = check("freezing", &world(2, 1, Broken::Nothing), budget);
-    assert!(found.seen.takeover && found.seen.rejoin, "{}", found.seen);
+fn safety_holds_when_hosts_freeze_and_wake() {
+    let budget = Budget { freezes: 1, ..no_faults(2, 12) };
+    let found = check("freezing", &world(2, 1, Mutation::Nothing), budget);
+    assert!(found.coverage.takeover && found.coverage.rejoin, "{}", found.coverage);
 }
 
 #[test]
-fn one_node_at_work_whose_daemon_dies_or_stands_still() {
-    let budget = Budget { deaths: 1, naps: 1, ..quiet(2, 10) };
-    let found = check("daemons", &world(2, 1, Broken::Nothing), budget);
-    assert!(found.seen.takeover && found.seen.kept, "{}", found.seen);
+fn safety_holds_when_daemons_die_or_stall() {
+    let budget = Budget { deaths: 1, naps: 1, ..no_faults(2, 10) };
+    let found = check("daemons", &world(2, 1, Mutation::Nothing), budget);
+    assert!(found.coverage.takeover && found.coverage.kept, "{}", found.coverage);
 }
 
 #[test]
-fn one_node_at_work_whoever_loses_power() {
-    let budget = Budget { crashes: 2, ..quiet(2, 12) };
-    let found = check("power", &world(2, 1, Broken::Nothing), budget);
-    assert!(found.seen.takeover, "{}", found.seen);
+fn safety_holds_when_hosts_lose_power() {
+    let budget = Budget { crashes: 2, ..no_faults(2, 12) };
+    let found = check("power", &world(2, 1, Mutation::Nothing), budget);
+    assert!(found.coverage.takeover, "{}", found.coverage);
 }
 
 #[test]
-fn a_group_is_handed_over_when_nothing_of_it_runs() {
+fn a_group_is_handed_over_only_after_it_has_stopped() {
     let moved = Request::Move { group: name("g"), to: Some(name("b")), order: Order::default() };
-    let budget = Budget { failures: 1, tears: 1, requests: vec![(0, moved)], ..quiet(2, 7) };
-    let found = check("handover", &world(2, 1, Broken::Nothing), budget);
-    assert!(found.seen.handover && found.seen.gave_up, "{}", found.seen);
+    let budget = Budget { failures: 1, tears: 1, requests: vec![(0, moved)], ..no_faults(2, 7) };
+    let found = check("handover", &world(2, 1, Mutation::Nothing), budget);
+    assert!(found.coverage.handover && found.coverage.gave_up, "{}", found.coverage);
 }
 
 #[test]
-fn one_node_at_work_with_three_nodes_or_two_groups() {
-    let budget = Budget { crashes: 2, ..quiet(3, 7) };
-    let found = check("three nodes", &world(3, 1, Broken::Nothing), budget);
-    assert!(found.seen.takeover, "{}", found.seen);
+fn safety_holds_with_three_nodes_or_two_groups() {
+    let budget = Budget { crashes: 2, ..no_faults(3, 7) };
+    let found = check("three nodes", &world(3, 1, Mutation::Nothing), budget);
+    assert!(found.coverage.takeover, "{}", found.coverage);
     let drained = Request::Drain { node: name("a"), order: Order::default() };
-    let budget = Budget { crashes: 1, requests: vec![(1, drained)], ..quiet(2, 6) };
-    let found = check("two groups", &world(2, 2, Broken::Nothing), budget);
-    assert!(found.seen.takeover && found.seen.handover, "{}", found.seen);
+    let budget = Budget { crashes: 1, requests: vec![(1, drained)], ..no_faults(2, 6) };
+    let found = check("two groups", &world(2, 2, Mutation::Nothing), budget);
+    assert!(found.coverage.takeover && found.coverage.handover, "{}", found.coverage);
 }
 
 #[test]
-fn one_node_at_work_in_a_pause_and_when_it_ends() {
+fn safety_holds_during_and_after_a_pause() {
     let pause = Request::Pause { lasts: Duration::from_millis(5 * TICK), order: Order::default() };
     let lifted = Request::Maintain { on: false, order: Order::default() };
     let asked = || vec![(1, pause.clone()), (1, lifted.clone())];
-    let budget = Budget { late: vec![2, 0], messages: 4, requests: asked(), ..quiet(2, 10) };
-    let found = check("a pause, and messages that are lost", &world(2, 1, Broken::Nothing), budget);
-    assert!(found.seen.paused, "{}", found.seen);
+    let budget = Budget { late: vec![2, 0], messages: 4, requests: asked(), ..no_faults(2, 10) };
+    let found = check("a pause, and messages that are lost", &world(2, 1, Mutation::Nothing), budget);
+    assert!(found.coverage.paused, "{}", found.coverage);
     let budget =
-        Budget { deaths: 1, lags: vec![false, true], messages: 2, requests: asked(), ..quiet(2, 10) };
-    let found = check("a pause, and daemons that die", &world(2, 1, Broken::Nothing), budget);
-    assert!(found.seen.paused, "{}", found.seen);
+        Budget { deaths: 1, lags: vec![false, true], messages: 2, requests: asked(), ..no_faults(2, 10) };
+    let found = check("a pause, and daemons that die", &world(2, 1, Mutation::Nothing), budget);
+    assert!(found.coverage.paused, "{}", found.coverage);
     let longer = Request::Pause { lasts: Duration::from_millis(8 * TICK), order: Order::default() };
     let requests = vec![(1, pause.clone()), (1, longer), (1, lifted.clone())];
-    let budget = Budget { late: vec![2, 0], messages: 3, requests, ..quiet(2, 12) };
-    let found = check("a pause after another one", &world(2, 1, Broken::Nothing), budget);
-    assert!(found.seen.paused, "{}", found.seen);
+    let budget = Budget { late: vec![2, 0], messages: 3, requests, ..no_faults(2, 12) };
+    let found = check("a pause after another one", &world(2, 1, Mutation::Nothing), budget);
+    assert!(found.coverage.paused, "{}", found.coverage);
 }
 
 #[test]
-fn one_node_at_work_from_the_very_beginning() {
-    let budget = Budget { cold: true, late: vec![1, 0], messages: 2, deaths: 1, ..quiet(2, 6) };
-    check("from the beginning", &world(2, 1, Broken::Nothing), budget);
+fn safety_holds_from_a_cold_start() {
+    let budget = Budget { cold: true, late: vec![1, 0], messages: 2, deaths: 1, ..no_faults(2, 6) };
+    check("from the beginning", &world(2, 1, Mutation::Nothing), budget);
 }
 
 /// Returns the faults that expose each mutation.
-fn trouble(broken: Broken) -> Budget {
+fn exposing_faults(broken: Mutation) -> Budget {
     let moved =
         || vec![(0, Request::Move { group: name("g"), to: Some(name("b")), order: Order::default() })];
     match broken {
-        Broken::OldOwner => Budget { tears: 1, requests: moved(), ..quiet(2, 3) },
-        Broken::HastyHandover => Budget { requests: moved(), ..quiet(2, 3) },
-        Broken::StartBeforeBinding | Broken::ArmedTooFar | Broken::HoldBeyondWait => {
-            Budget { naps: 1, ..quiet(2, 9) }
+        Mutation::OldOwner => Budget { tears: 1, requests: moved(), ..no_faults(2, 3) },
+        Mutation::HastyHandover => Budget { requests: moved(), ..no_faults(2, 3) },
+        Mutation::StartBeforeBinding | Mutation::ArmedTooFar | Mutation::HoldBeyondWait => {
+            Budget { naps: 1, ..no_faults(2, 9) }
         }
-        Broken::FromTheAnswer => {
-            Budget { late: vec![3, 0], lags: vec![true, false], messages: 7, ..quiet(2, 6) }
+        Mutation::FromTheAnswer => {
+            Budget { late: vec![3, 0], lags: vec![true, false], messages: 7, ..no_faults(2, 6) }
         }
-        Broken::AnswerRevives => Budget { freezes: 1, late: vec![2, 0], messages: 1, ..quiet(2, 6) },
-        Broken::BlindTakeover => {
-            Budget { late: vec![2, 2], lags: vec![false, true], messages: 5, ..quiet(2, 5) }
+        Mutation::AnswerRevives => Budget { freezes: 1, late: vec![2, 0], messages: 1, ..no_faults(2, 6) },
+        Mutation::BlindTakeover => {
+            Budget { late: vec![2, 2], lags: vec![false, true], messages: 5, ..no_faults(2, 5) }
         }
-        Broken::Impatient | Broken::Nothing => Budget { late: vec![3, 0], messages: 4, ..quiet(2, 4) },
+        Mutation::Impatient | Mutation::Nothing => {
+            Budget { late: vec![3, 0], messages: 4, ..no_faults(2, 4) }
+        }
     }
 }
 
 #[test]
-fn every_broken_rule_is_found_out() {
-    for broken in Broken::ALL {
-        let found = run(&format!("{broken:?}"), &world(2, 1, broken), trouble(broken));
-        let wrong = found.wrong.unwrap_or_else(|| panic!("{broken:?}: nothing was found"));
+fn every_protocol_mutation_is_detected() {
+    for broken in Mutation::ALL {
+        let found = run(&format!("{broken:?}"), &world(2, 1, broken), exposing_faults(broken));
+        let wrong = found.violation.unwrap_or_else(|| panic!("{broken:?}: nothing was found"));
         println!("{broken:?}: {wrong}");
         // The same faults must not break the unmodified protocol.
-        let whole = search(&world(2, 1, Broken::Nothing), &trouble(broken), 20_000.min(4 * found.states));
-        assert_eq!(whole.wrong, None, "{broken:?}");
+        let whole =
+            search(&world(2, 1, Mutation::Nothing), &exposing_faults(broken), 20_000.min(4 * found.states));
+        assert_eq!(whole.violation, None, "{broken:?}");
     }
 }

@@ -37,35 +37,35 @@ mod random;
 #[path = "cluster_sim/world.rs"]
 mod world;
 
-use plan::{Mix, Plan};
+use plan::{FaultMix, Plan};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::World;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|n| n.parse().ok())
 }
 
 /// Runs a plan to its end. Returns the violation if any, the trace if `tell` is set, and the number of moves.
-fn live(plan: &Plan, tell: bool) -> (Option<String>, Vec<(u64, String)>, usize) {
+fn simulate(plan: &Plan, tell: bool) -> (Option<String>, Vec<(u64, String)>, usize) {
     let mut world = World::new(plan.clone());
-    world.judge.trace = tell.then(Vec::new);
+    world.checker.trace = tell.then(Vec::new);
     let lived = catch_unwind(AssertUnwindSafe(|| {
-        world.live(plan.heal);
-        after::all_is_well_in_the_end(&mut world);
+        world.run(plan.heal);
+        after::check_recovery(&mut world);
     }));
     let wrong = match lived {
-        Ok(()) => world.judge.wrong.clone(),
+        Ok(()) => world.checker.violation.clone(),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
             Some(format!("a panic: {}", text.unwrap_or_default()))
         }
     };
-    (wrong, world.judge.trace.take().unwrap_or_default(), world.judge.moves.len())
+    (wrong, world.checker.trace.take().unwrap_or_default(), world.checker.moves.len())
 }
 
 /// Returns the first word of a violation, which identifies its kind without names and numbers.
-fn kind(wrong: &str) -> String {
+fn violation_kind(wrong: &str) -> String {
     wrong.split(|c: char| c.is_whitespace()).next().unwrap_or_default().to_owned()
 }
 
@@ -78,8 +78,8 @@ fn shrink(mut plan: Plan, wrong: &str) -> Plan {
         while at < plan.faults.len() {
             let mut less = plan.clone();
             less.faults.drain(at..(at + size).min(less.faults.len()));
-            match live(&less, false).0 {
-                Some(other) if kind(&other) == kind(wrong) => plan = less,
+            match simulate(&less, false).0 {
+                Some(other) if violation_kind(&other) == violation_kind(wrong) => plan = less,
                 _ => at += size,
             }
         }
@@ -91,10 +91,10 @@ fn shrink(mut plan: Plan, wrong: &str) -> Plan {
 }
 
 fn report(name: &str, seed: u64, plan: &Plan) -> String {
-    let (wrong, trace, _) = live(plan, true);
+    let (wrong, trace, _) = simulate(plan, true);
     let lines: Vec<String> =
         trace.iter().map(|(at, text)| format!("{:>9.3} {text}", *at as f64 / 1e6)).collect();
-    let from = if number("WOODWARD_TRACE").is_some() { 0 } else { lines.len().saturating_sub(250) };
+    let from = if env_number("WOODWARD_TRACE").is_some() { 0 } else { lines.len().saturating_sub(250) };
     format!(
         "seed {seed} of {name}: {}\n{plan}{}\n(WOODWARD_TRACE={seed} tells all of it)",
         wrong.unwrap_or_else(|| "nothing wrong".into()),
@@ -102,26 +102,27 @@ fn report(name: &str, seed: u64, plan: &Plan) -> String {
     )
 }
 
-fn check(name: &str, mix: Mix) {
-    if let Some(seed) = number("WOODWARD_TRACE") {
+fn check(name: &str, mix: FaultMix) {
+    if let Some(seed) = env_number("WOODWARD_TRACE") {
         let plan = Plan::new(seed, mix);
-        let plan = match live(&plan, false).0 {
-            Some(wrong) if number("WOODWARD_WHOLE").is_none() => shrink(plan, &wrong),
+        let plan = match simulate(&plan, false).0 {
+            Some(wrong) if env_number("WOODWARD_WHOLE").is_none() => shrink(plan, &wrong),
             _ => plan,
         };
         println!("{}", report(name, seed, &plan));
         return;
     }
-    let (first, worlds) = (number("WOODWARD_SEED").unwrap_or(1), number("WOODWARD_WORLDS").unwrap_or(250));
+    let (first, worlds) =
+        (env_number("WOODWARD_SEED").unwrap_or(1), env_number("WOODWARD_WORLDS").unwrap_or(250));
     let (mut moves, mut failed) = (0, Vec::new());
     for seed in first..first + worlds {
         let plan = Plan::new(seed, mix);
-        let (wrong, _, moved) = live(&plan, false);
+        let (wrong, _, moved) = simulate(&plan, false);
         moves += moved;
         if let Some(wrong) = wrong {
             println!("{name} {seed}: {wrong}");
             failed.push((seed, wrong));
-            if failed.len() as u64 > number("WOODWARD_FAILURES").unwrap_or(0) {
+            if failed.len() as u64 > env_number("WOODWARD_FAILURES").unwrap_or(0) {
                 break;
             }
         }
@@ -134,21 +135,21 @@ fn check(name: &str, mix: Mix) {
 }
 
 #[test]
-fn one_node_at_work_and_all_well_in_the_end_whatever_goes_wrong() {
-    check("all", Mix::All);
+fn the_cluster_is_safe_and_recovers_under_all_faults() {
+    check("all", FaultMix::All);
 }
 
 #[test]
-fn one_node_at_work_at_every_instant_if_nothing_freezes() {
-    check("awake", Mix::Awake);
+fn a_group_never_runs_twice_if_nothing_freezes() {
+    check("awake", FaultMix::Awake);
 }
 
 #[test]
-fn trees_that_give_up_and_people_who_ask_move_groups_and_not_more_than_that() {
-    check("calm", Mix::Calm);
+fn failing_trees_and_requests_cause_only_bounded_moves() {
+    check("calm", FaultMix::Calm);
 }
 
 #[test]
-fn links_that_flap_move_groups_a_bounded_number_of_times() {
-    check("flapping", Mix::Flapping);
+fn flapping_links_cause_only_bounded_moves() {
+    check("flapping", FaultMix::Flapping);
 }

@@ -12,7 +12,7 @@ mod mutate;
 #[path = "common/forest.rs"]
 mod forest;
 
-use forest::{Flavour, random_tree};
+use forest::{TreeOptions, random_tree};
 use mutate::mutate;
 use random::Random;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use woodward_engine::spec::*;
 use woodward_engine::view::State;
 use woodward_engine::{Apply, Effect, Engine, Event, Exit, Gen, Outlook, Prospect, ReqId, Time, Verb};
 
-const FLAVOUR: Flavour = Flavour { dependencies: 40, plain: false };
+const TREE_OPTIONS: TreeOptions = TreeOptions { dependencies: 40, otp_only: false };
 
 struct QuietWorld {
     random: Random,
@@ -29,9 +29,9 @@ struct QuietWorld {
     now: Time,
     tree: Tree,
     /// Outcomes that will be delivered in random order.
-    coming: Vec<Event>,
+    pending_events: Vec<Event>,
     /// The generation and key of each running path. A supervisor has key 0.
-    runs: BTreeMap<String, (Gen, Key)>,
+    running: BTreeMap<String, (Gen, Key)>,
     requests: u64,
     answered: BTreeSet<u64>,
     /// The IDs of the apply requests. They must be answered even if a sibling is stopped.
@@ -41,32 +41,32 @@ struct QuietWorld {
 impl QuietWorld {
     fn new(seed: u64) -> QuietWorld {
         let mut random = Random::new(seed);
-        let mut tree = random_tree(&mut random, FLAVOUR);
-        settle(&mut tree.root);
+        let mut tree = random_tree(&mut random, TREE_OPTIONS);
+        remove_failure_modes(&mut tree.root);
         let (engine, now) = (Engine::new(), Time(1000));
         let mut world = QuietWorld {
             random,
             engine,
             now,
             tree,
-            coming: Vec::new(),
-            runs: BTreeMap::new(),
+            pending_events: Vec::new(),
+            running: BTreeMap::new(),
             requests: 0,
             answered: BTreeSet::new(),
             applies: Vec::new(),
         };
         let tree = Box::new(world.tree.clone());
-        world.ask("t", Verb::AddTree(tree));
+        world.send_request("t", Verb::AddTree(tree));
         world
     }
 
-    fn ask(&mut self, path: &str, verb: Verb) {
+    fn send_request(&mut self, path: &str, verb: Verb) {
         self.requests += 1;
         let id = ReqId(self.requests);
-        self.tell(Event::Request { id, path: path.into(), verb });
+        self.feed_engine(Event::Request { id, path: path.into(), verb });
     }
 
-    fn tell(&mut self, event: Event) {
+    fn feed_engine(&mut self, event: Event) {
         let mut effects = Vec::new();
         self.engine.handle(self.now, event, &mut effects);
         for effect in effects {
@@ -74,20 +74,20 @@ impl QuietWorld {
                 Effect::Start { generation, path, key, .. } => {
                     let path = self.engine.path(path);
                     let oneshot = is_oneshot(&self.tree, &path);
-                    self.runs.insert(path, (generation, key));
-                    self.coming.push(if oneshot {
+                    self.running.insert(path, (generation, key));
+                    self.pending_events.push(if oneshot {
                         Event::Ended { generation, exit: Exit::Code(0) }
                     } else {
                         Event::Ready { generation }
                     });
                 }
                 Effect::Open { generation, path } => {
-                    self.runs.insert(self.engine.path(path), (generation, Key(0)));
-                    self.coming.push(Event::Started { generation });
+                    self.running.insert(self.engine.path(path), (generation, Key(0)));
+                    self.pending_events.push(Event::Started { generation });
                 }
-                Effect::Close { path, .. } => drop(self.runs.remove(&self.engine.path(path))),
+                Effect::Close { path, .. } => drop(self.running.remove(&self.engine.path(path))),
                 Effect::Ask { generation, .. } | Effect::Kill { generation } => {
-                    self.coming.push(Event::Ended { generation, exit: Exit::Code(0) });
+                    self.pending_events.push(Event::Ended { generation, exit: Exit::Code(0) });
                 }
                 Effect::Reply { id, .. } => assert!(self.answered.insert(id.0), "{id:?} is answered twice"),
                 Effect::Fact(_) => {}
@@ -97,26 +97,26 @@ impl QuietWorld {
     }
 
     /// Delivers one random pending outcome, or fires the next timer. Returns false if there is neither.
-    fn go_on(&mut self) -> bool {
-        if self.coming.is_empty() {
+    fn step(&mut self) -> bool {
+        if self.pending_events.is_empty() {
             let Some(at) = self.engine.next_deadline() else { return false };
             self.now = self.now.max(at);
-            self.tell(Event::Tick);
+            self.feed_engine(Event::Tick);
             return true;
         }
-        let i = self.random.below(self.coming.len());
-        let event = self.coming.remove(i);
+        let i = self.random.below(self.pending_events.len());
+        let event = self.pending_events.remove(i);
         if let Event::Ended { generation, .. } = event {
-            self.runs.retain(|_, (g, _)| *g != generation);
-            self.coming.retain(|e| !matches!(e, Event::Ready { generation: g } | Event::Ended { generation: g, .. } if *g == generation));
+            self.running.retain(|_, (g, _)| *g != generation);
+            self.pending_events.retain(|e| !matches!(e, Event::Ready { generation: g } | Event::Ended { generation: g, .. } if *g == generation));
         }
-        self.tell(event);
+        self.feed_engine(event);
         true
     }
 
-    fn come_to_rest(&mut self) {
+    fn run_until_idle(&mut self) {
         for _ in 0..10_000 {
-            if !self.go_on() {
+            if !self.step() {
                 return assert!(self.applies.iter().all(|id| self.answered.contains(id)), "not answered");
             }
         }
@@ -128,22 +128,22 @@ impl QuietWorld {
         rows.filter(|row| row.state == State::Waiting).map(|row| self.engine.path(row.path)).collect()
     }
 
-    fn another_plan(&mut self) -> Apply {
+    fn mutated_plan(&mut self) -> Apply {
         let mut tree = self.tree.clone();
-        mutate(&mut self.random, FLAVOUR, &mut tree);
-        settle(&mut tree.root);
+        mutate(&mut self.random, TREE_OPTIONS, &mut tree);
+        remove_failure_modes(&mut tree.root);
         Apply { tree, instances: Vec::new() }
     }
 
     fn apply(&mut self, apply: Apply) {
         self.tree = apply.tree.clone();
         self.applies.push(self.requests + 1);
-        self.ask("t", Verb::Apply(Box::new(apply)));
+        self.send_request("t", Verb::Apply(Box::new(apply)));
     }
 }
 
 /// Removes the timeouts and the settings that could end the tree.
-fn settle(sup: &mut Supervisor) {
+fn remove_failure_modes(sup: &mut Supervisor) {
     let children = match &mut sup.children {
         Children::List(list) => list.iter_mut().collect(),
         Children::Template(child) => vec![&mut **child],
@@ -151,7 +151,7 @@ fn settle(sup: &mut Supervisor) {
     for child in children {
         child.significant = false;
         match &mut child.kind {
-            Kind::Supervisor(sup) => settle(sup),
+            Kind::Supervisor(sup) => remove_failure_modes(sup),
             Kind::Worker(worker) => {
                 (worker.ready.within, worker.runtime_max, worker.essential) = (None, None, false);
             }
@@ -180,24 +180,24 @@ fn is_oneshot(tree: &Tree, path: &str) -> bool {
 }
 
 /// Collects the workers that must be running, with their keys.
-fn planned(above: &str, sup: &Supervisor, into: &mut BTreeMap<String, Key>) {
+fn collect_planned(above: &str, sup: &Supervisor, into: &mut BTreeMap<String, Key>) {
     let Children::List(list) = &sup.children else { return };
     for child in list.iter().filter(|child| child.restart != Restart::Temporary) {
         let path = format!("{above}/{}", child.id);
         match &child.kind {
-            Kind::Supervisor(sup) => planned(&path, sup, into),
+            Kind::Supervisor(sup) => collect_planned(&path, sup, into),
             Kind::Worker(worker) if worker.oneshot => {}
             Kind::Worker(worker) => drop(into.insert(path, worker.key)),
         }
     }
 }
 
-fn temporaries(above: &str, sup: &Supervisor, into: &mut BTreeSet<String>) {
+fn collect_temporary(above: &str, sup: &Supervisor, into: &mut BTreeSet<String>) {
     let Children::List(list) = &sup.children else { return };
     for child in list {
         let path = format!("{above}/{}", child.id);
         if let Kind::Supervisor(sup) = &child.kind {
-            temporaries(&path, sup, into);
+            collect_temporary(&path, sup, into);
         }
         if child.restart == Restart::Temporary {
             into.insert(path);
@@ -205,7 +205,7 @@ fn temporaries(above: &str, sup: &Supervisor, into: &mut BTreeSet<String>) {
     }
 }
 
-fn worlds(check: impl Fn(u64) + std::panic::RefUnwindSafe) {
+fn for_each_seed(check: impl Fn(u64) + std::panic::RefUnwindSafe) {
     let number = |name: &str| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
     let (first, worlds) = (number("WOODWARD_SEED").unwrap_or(1), number("WOODWARD_WORLDS").unwrap_or(2000));
     for seed in first..first + worlds {
@@ -215,40 +215,40 @@ fn worlds(check: impl Fn(u64) + std::panic::RefUnwindSafe) {
 }
 
 #[test]
-fn in_the_end_what_runs_is_what_is_planned() {
-    worlds(|seed| {
+fn the_running_services_eventually_match_the_last_plan() {
+    for_each_seed(|seed| {
         let mut world = QuietWorld::new(seed);
         let mut passing = BTreeSet::new();
-        temporaries("t", &world.tree.root, &mut passing);
+        collect_temporary("t", &world.tree.root, &mut passing);
         for _ in 0..1 + world.random.below(4) {
             for _ in 0..world.random.below(25) {
-                world.go_on();
+                world.step();
             }
-            let apply = world.another_plan();
+            let apply = world.mutated_plan();
             world.apply(apply);
-            temporaries("t", &world.tree.root, &mut passing);
+            collect_temporary("t", &world.tree.root, &mut passing);
         }
-        world.come_to_rest();
+        world.run_until_idle();
         let mut wanted = BTreeMap::new();
-        planned("t", &world.tree.root, &mut wanted);
+        collect_planned("t", &world.tree.root, &mut wanted);
         // A temporary child may have exited for good before its restart type changed.
         wanted.retain(|path, _| !passing.iter().any(|p| path == p || path.starts_with(&format!("{p}/"))));
         for (path, key) in &wanted {
-            assert_eq!(world.runs.get(path).map(|(_, key)| key), Some(key), "{path}");
+            assert_eq!(world.running.get(path).map(|(_, key)| key), Some(key), "{path}");
         }
-        for path in world.runs.keys().filter(|path| *path != "t") {
+        for path in world.running.keys().filter(|path| *path != "t") {
             assert!(child_at(&world.tree, path).is_some(), "{path} runs and is not planned");
         }
     });
 }
 
 #[test]
-fn what_is_foreseen_happens_and_nothing_else() {
-    worlds(|seed| {
+fn an_apply_does_exactly_what_its_preview_predicts() {
+    for_each_seed(|seed| {
         let mut world = QuietWorld::new(seed);
-        world.come_to_rest();
+        world.run_until_idle();
         for _ in 0..3 {
-            let paths: Vec<String> = world.runs.keys().cloned().collect();
+            let paths: Vec<String> = world.running.keys().cloned().collect();
             for _ in 0..world.random.below(3) {
                 let path = world.random.pick(&paths);
                 let verb = match world.random.below(4) {
@@ -257,22 +257,22 @@ fn what_is_foreseen_happens_and_nothing_else() {
                     2 => Verb::Start,
                     _ => Verb::StartInstance { key: None },
                 };
-                world.ask(&path, verb);
+                world.send_request(&path, verb);
             }
-            world.come_to_rest();
-            let apply = world.another_plan();
-            let (before, old) = (world.runs.clone(), world.tree.clone());
+            world.run_until_idle();
+            let apply = world.mutated_plan();
+            let (before, old) = (world.running.clone(), world.tree.clone());
             // A child that waits for a stopped dependency starts if the new plan removes that dependency. A
             // new child may have to wait.
             let waited = world.waiting();
             let foreseen = world.engine.foresee("t", &apply).expect("a sound plan");
             world.apply(apply);
-            world.come_to_rest();
+            world.run_until_idle();
             let waits = world.waiting();
             let mut seen = BTreeSet::new();
             for Prospect { path, what, .. } in &foreseen {
                 assert!(seen.insert(path), "{path} is told twice");
-                let (was, is) = (before.get(path).map(|r| r.0), world.runs.get(path).map(|r| r.0));
+                let (was, is) = (before.get(path).map(|r| r.0), world.running.get(path).map(|r| r.0));
                 let oneshot = is_oneshot(&world.tree, path) || is_oneshot(&old, path);
                 let waits = waits.iter().any(|w| path == w || path.starts_with(&format!("{w}/")));
                 let right = match what {
@@ -283,7 +283,7 @@ fn what_is_foreseen_happens_and_nothing_else() {
                 };
                 assert!(right, "{path}: {what:?}, before {was:?}, after {is:?}; {foreseen:?}");
             }
-            for path in before.keys().chain(world.runs.keys()) {
+            for path in before.keys().chain(world.running.keys()) {
                 assert!(seen.contains(path), "{path} was not told of");
             }
         }

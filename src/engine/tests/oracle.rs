@@ -41,23 +41,23 @@ fn late_outcomes_in_random_order_change_nothing() {
 /// Checks dependency order against OTP: a chain in which each child is `after` its predecessor must behave
 /// like a list.
 #[test]
-fn a_chain_of_dependencies_is_otp_rest_for_one() {
+fn a_dependency_chain_behaves_like_otp_rest_for_one() {
     let mut random = Random::new(1);
     for i in 0..400 {
         let listed = random_chain(&mut random, i);
         let mut chained = listed.clone();
-        chain(&mut chained["root"]);
-        let expected = normal(&oracle::run(&listed, None), &listed);
+        convert_to_dependency_chain(&mut chained["root"]);
+        let expected = normalize(&oracle::run(&listed, None), &listed);
         for seed in [None, Some(i)] {
-            let actual = normal(&oracle::run(&chained, seed), &listed);
+            let actual = normalize(&oracle::run(&chained, seed), &listed);
             assert_same(&expected, &actual, &chained);
         }
     }
 }
 
 fn check(name: &str, count: usize, seed: Option<u64>) {
-    let scenarios = read(&format!("{name}.jsonl.gz"));
-    let expected: HashMap<String, Value> = read(&format!("{name}-otp-traces.jsonl.gz"))
+    let scenarios = read_recorded(&format!("{name}.jsonl.gz"));
+    let expected: HashMap<String, Value> = read_recorded(&format!("{name}-otp-traces.jsonl.gz"))
         .into_iter()
         .map(|trace| (trace["id"].as_str().unwrap_or_default().to_owned(), trace))
         .collect();
@@ -65,7 +65,7 @@ fn check(name: &str, count: usize, seed: Option<u64>) {
     for (i, scenario) in scenarios.iter().enumerate() {
         let id = scenario["id"].as_str().unwrap_or_default();
         let actual = oracle::run(scenario, seed.map(|s| s * 10_000 + i as u64));
-        let (expected, actual) = (normal(&expected[id], scenario), normal(&actual, scenario));
+        let (expected, actual) = (normalize(&expected[id], scenario), normalize(&actual, scenario));
         assert_same(&expected, &actual, scenario);
     }
 }
@@ -91,7 +91,7 @@ fn assert_same(expected: &Value, actual: &Value, scenario: &Value) {
     }
 }
 
-fn read(file: &str) -> Vec<Value> {
+fn read_recorded(file: &str) -> Vec<Value> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/oracle").join(file);
     let open = File::open(&path).unwrap_or_else(|error| panic!("cannot open {}: {error}", path.display()));
     let lines = BufReader::new(GzDecoder::new(open)).lines();
@@ -100,20 +100,20 @@ fn read(file: &str) -> Vec<Value> {
 
 // ---------------------------------------------------------------------- normalization: sorts parallel events
 
-fn normal(trace: &Value, scenario: &Value) -> Value {
+fn normalize(trace: &Value, scenario: &Value) -> Value {
     let none = Vec::new();
     let actions = scenario["steps"].as_array().unwrap_or(&none);
     let steps = trace["steps"].as_array().unwrap_or(&none).iter().zip(actions);
     json!({
-        "init": normal_step(&trace["init"], &Value::Null),
-        "steps": steps.map(|(step, action)| normal_step(step, action)).collect::<Vec<Value>>(),
+        "init": normalize_step(&trace["init"], &Value::Null),
+        "steps": steps.map(|(step, action)| normalize_step(step, action)).collect::<Vec<Value>>(),
         "final": trace["final"],
-        "stop": normal_step(&trace["stop"], &Value::Null),
+        "stop": normalize_step(&trace["stop"], &Value::Null),
         "leaked": trace["leaked"],
     })
 }
 
-fn normal_step(step: &Value, action: &Value) -> Value {
+fn normalize_step(step: &Value, action: &Value) -> Value {
     let list = |key: &str| step[key].as_array().cloned().unwrap_or_default();
     let (mut events, mut reports) = (list("events"), list("reports"));
     if action["a"] == "kill_sup" {
@@ -140,28 +140,29 @@ fn orphans_first(killed: &str, events: Vec<Value>) -> Vec<Value> {
             && e[1].as_str().is_some_and(|path| path.starts_with(&below))
             && !new.contains(&(e[1].to_string(), e[2].to_string()))
     });
-    orphans.sort_by_key(|e| instance(e).1);
+    orphans.sort_by_key(|e| instance_sort_key(e).1);
     let tail = rest.split_off(rest.len().min(1));
     rest.into_iter().chain(orphans).chain(tail).collect()
 }
 
 /// Sorts the stops of pool instances, which happen in parallel.
 fn sort_instances(events: &mut [Value]) {
-    let pool =
-        |e: &Value| (e[0] == "stop" && e[1].as_str().is_some_and(|p| p.contains('#'))).then(|| instance(e).0);
+    let pool = |e: &Value| {
+        (e[0] == "stop" && e[1].as_str().is_some_and(|p| p.contains('#'))).then(|| instance_sort_key(e).0)
+    };
     let mut from = 0;
     while from < events.len() {
         let group = pool(&events[from]);
         let to =
             from + 1 + events[from + 1..].iter().take_while(|e| group.is_some() && pool(e) == group).count();
         if group.is_some() {
-            events[from..to].sort_by_key(|e| instance(e).1);
+            events[from..to].sort_by_key(|e| instance_sort_key(e).1);
         }
         from = to;
     }
 }
 
-fn instance(event: &Value) -> (String, (String, u64)) {
+fn instance_sort_key(event: &Value) -> (String, (String, u64)) {
     let path = event[1].as_str().unwrap_or_default();
     let (pool, number) = path.split_once('#').unwrap_or((path, "0"));
     (pool.to_owned(), (pool.to_owned(), number.parse().unwrap_or(0)))
@@ -213,14 +214,14 @@ fn random_level(random: &mut Random, path: &str, level: usize, workers: &mut Vec
     json!({"strategy": "rest_for_one", "intensity": random.below(6), "period": 86400, "children": children})
 }
 
-fn chain(sup: &mut Value) {
+fn convert_to_dependency_chain(sup: &mut Value) {
     sup["order"] = json!("dependencies");
     let mut before: Option<Value> = None;
     for child in sup["children"].as_array_mut().into_iter().flatten() {
         let id = child["id"].clone();
         child["after"] = Value::Array(before.replace(id).into_iter().collect());
         if child["type"] == "supervisor" {
-            chain(child);
+            convert_to_dependency_chain(child);
         }
     }
 }

@@ -25,15 +25,15 @@ mod mutate;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use world::{Mix, World};
+use world::{World, WorldOptions};
 
-fn check(name: &str, mix: Mix) {
+fn check(name: &str, mix: WorldOptions) {
     let number = |name: &str| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
     let (first, worlds) = (number("WOODWARD_SEED").unwrap_or(1), number("WOODWARD_WORLDS").unwrap_or(2000));
     for seed in first..first + worlds {
         let mut world = World::new(seed, mix);
         let steps = 10 + world.random.below(150);
-        let lived = catch_unwind(AssertUnwindSafe(|| world.live(steps)));
+        let lived = catch_unwind(AssertUnwindSafe(|| world.run(steps)));
         if lived.is_err() {
             let file = std::env::temp_dir().join(format!("woodward-{name}-{seed}.replay"));
             let written = std::fs::write(&file, world.replay.to_string());
@@ -42,39 +42,43 @@ fn check(name: &str, mix: Mix) {
     }
 }
 
-const PLAIN: Mix = Mix { dependencies: 0, plain: true, nonsense: 0, deaths: 0, applies: 0 };
+const OTP_ONLY: WorldOptions =
+    WorldOptions { dependencies: 0, otp_only: true, invalid_events: 0, daemon_crashes: 0, applies: 0 };
 
 #[test]
-fn invariants_hold_for_what_otp_has() {
-    check("otp", PLAIN);
+fn invariants_hold_with_otp_features_only() {
+    check("otp", OTP_ONLY);
 }
 
 #[test]
-fn invariants_hold_for_what_goes_beyond_otp() {
-    check("listed", Mix { plain: false, ..PLAIN });
+fn invariants_hold_with_features_beyond_otp() {
+    check("listed", WorldOptions { otp_only: false, ..OTP_ONLY });
 }
 
 #[test]
-fn invariants_hold_by_dependencies() {
-    check("dependencies", Mix { plain: false, dependencies: 100, ..PLAIN });
+fn invariants_hold_in_dependency_order() {
+    check("dependencies", WorldOptions { otp_only: false, dependencies: 100, ..OTP_ONLY });
 }
 
 #[test]
-fn invariants_hold_for_mixed_trees_and_nonsense() {
-    check("nonsense", Mix { plain: false, dependencies: 50, nonsense: 20, ..PLAIN });
+fn invariants_hold_for_mixed_trees_with_invalid_events() {
+    check("nonsense", WorldOptions { otp_only: false, dependencies: 50, invalid_events: 20, ..OTP_ONLY });
 }
 
 #[test]
 fn invariants_hold_when_the_daemon_dies_and_a_new_one_adopts() {
-    check("adoption", Mix { plain: false, dependencies: 30, deaths: 3, ..PLAIN });
+    check("adoption", WorldOptions { otp_only: false, dependencies: 30, daemon_crashes: 3, ..OTP_ONLY });
 }
 
 #[test]
-fn invariants_hold_when_other_plans_are_applied() {
-    check("apply", Mix { plain: false, dependencies: 30, applies: 8, ..PLAIN });
+fn invariants_hold_when_new_plans_are_applied() {
+    check("apply", WorldOptions { otp_only: false, dependencies: 30, applies: 8, ..OTP_ONLY });
 }
 
 #[test]
-fn invariants_hold_when_other_plans_are_applied_and_the_daemon_dies() {
-    check("apply_and_adoption", Mix { plain: false, dependencies: 30, applies: 5, deaths: 2, ..PLAIN });
+fn invariants_hold_when_plans_are_applied_and_the_daemon_dies() {
+    check(
+        "apply_and_adoption",
+        WorldOptions { otp_only: false, dependencies: 30, applies: 5, daemon_crashes: 2, ..OTP_ONLY },
+    );
 }

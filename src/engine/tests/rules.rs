@@ -13,12 +13,12 @@ mod reload;
 #[path = "rules/steps.rs"]
 mod steps;
 
-use play::{Stage, check};
+use play::{ScriptRunner, check};
 
 // ---------------------------------------------------------------------- started and ready
 
 #[test]
-fn the_next_by_list_waits_for_readiness() {
+fn in_listed_order_the_next_child_waits_for_readiness() {
     check(
         "supervisor t
          worker t/a probe
@@ -29,7 +29,7 @@ fn the_next_by_list_waits_for_readiness() {
 }
 
 #[test]
-fn a_lonely_restart_does_not_wait_for_readiness() {
+fn a_single_restart_does_not_block_on_readiness() {
     // Two siblings that are slow to become ready restart in parallel.
     check(
         "supervisor t intensity=5
@@ -44,7 +44,7 @@ fn a_lonely_restart_does_not_wait_for_readiness() {
 }
 
 #[test]
-fn a_crash_during_readiness_wait_is_merged() {
+fn a_crash_is_handled_while_a_start_awaits_readiness() {
     check(
         "supervisor t intensity=5
          worker t/a
@@ -57,7 +57,7 @@ fn a_crash_during_readiness_wait_is_merged() {
 }
 
 #[test]
-fn a_group_restart_during_readiness_wait_stops_the_waiting_one_too() {
+fn a_group_restart_also_stops_a_child_that_awaits_readiness() {
     check(
         "supervisor t strategy=rest_for_one intensity=5
          worker t/a
@@ -86,7 +86,7 @@ fn requests_wait_while_readiness_is_awaited_but_stops_do_not() {
 }
 
 #[test]
-fn too_late_is_stopped_and_then_a_failed_start() {
+fn a_readiness_timeout_stops_the_child_and_fails_its_start() {
     check(
         "supervisor t intensity=5 initial_start=retry
          worker t/a probe within=1000
@@ -100,7 +100,7 @@ fn too_late_is_stopped_and_then_a_failed_start() {
 }
 
 #[test]
-fn too_late_with_nobody_waiting_is_a_crash() {
+fn a_readiness_timeout_after_a_restart_counts_as_a_crash() {
     check(
         "supervisor t intensity=5
          worker t/a probe within=1000",
@@ -113,7 +113,7 @@ fn too_late_with_nobody_waiting_is_a_crash() {
 }
 
 #[test]
-fn an_end_before_readiness_is_a_failed_start() {
+fn an_exit_before_readiness_is_a_failed_start() {
     check(
         "supervisor t
          worker t/a
@@ -140,7 +140,7 @@ fn settle_delays_readiness() {
 }
 
 #[test]
-fn readiness_is_a_latch() {
+fn a_supervisor_stays_ready_when_a_child_restarts() {
     check(
         "supervisor t intensity=5
          supervisor t/s intensity=5
@@ -153,7 +153,7 @@ fn readiness_is_a_latch() {
 }
 
 #[test]
-fn the_parent_is_open_while_a_child_supervisor_waits_for_readiness() {
+fn a_parent_handles_crashes_while_a_nested_supervisor_awaits_readiness() {
     check(
         "supervisor t intensity=5
          worker t/a
@@ -170,7 +170,7 @@ fn the_parent_is_open_while_a_child_supervisor_waits_for_readiness() {
 // ---------------------------------------------------------------------- a stop interrupts a start
 
 #[test]
-fn a_stop_from_above_overtakes_a_start() {
+fn stopping_the_tree_interrupts_a_start() {
     check(
         "supervisor t
          worker t/a
@@ -184,7 +184,7 @@ fn a_stop_from_above_overtakes_a_start() {
 }
 
 #[test]
-fn a_start_in_flight_is_asked_when_its_turn_comes() {
+fn a_starting_child_keeps_its_place_in_the_stop_order() {
     // By its turn the child may be up, or may have failed. A failure is then neither retried nor reported.
     check(
         "supervisor t intensity=5
@@ -202,7 +202,7 @@ fn a_start_in_flight_is_asked_when_its_turn_comes() {
 }
 
 #[test]
-fn stopping_what_is_in_flight_is_as_if_it_had_declined() {
+fn a_cancelled_start_is_treated_as_declined() {
     check(
         "supervisor t
          worker t/a key=1
@@ -222,12 +222,12 @@ fn stopping_what_is_in_flight_is_as_if_it_had_declined() {
 }
 
 #[test]
-fn a_supervisor_stopped_before_it_is_open_opens_and_ends() {
-    let mut stage = Stage::new("supervisor t\nworker t/a");
+fn a_supervisor_stopped_right_after_boot_starts_no_more_children() {
+    let mut stage = ScriptRunner::new("supervisor t\nworker t/a");
     let mut effects = Vec::new();
     use woodward_engine::{Effect, Event, ReqId, Verb};
-    stage.happens("boot");
-    stage.tell(Event::Request { id: ReqId(9), path: "t".into(), verb: Verb::StopTree });
+    stage.input("boot");
+    stage.feed_engine(Event::Request { id: ReqId(9), path: "t".into(), verb: Verb::StopTree });
     stage.engine.handle(stage.now, Event::Tick, &mut effects);
     assert!(!effects.iter().any(|e| matches!(e, Effect::Start { .. })));
 }
@@ -235,7 +235,7 @@ fn a_supervisor_stopped_before_it_is_open_opens_and_ends() {
 // ---------------------------------------------------------------------- exit statuses and health checks
 
 #[test]
-fn restart_prevent_parks_at_once_and_uncounted() {
+fn a_restart_prevent_status_parks_the_child_without_counting() {
     check(
         "supervisor t intensity=0 strategy=one_for_all
          worker t/a prevent=code:78
@@ -259,7 +259,7 @@ fn a_transient_child_stays_down_after_exit_0() {
 }
 
 #[test]
-fn restart_force_restarts_whatever_its_type() {
+fn a_restart_force_status_overrides_the_restart_type() {
     check(
         "supervisor t intensity=1
          worker t/a restart=transient force=code:0",
@@ -269,7 +269,7 @@ fn restart_force_restarts_whatever_its_type() {
 }
 
 #[test]
-fn success_statuses_are_calm() {
+fn success_statuses_count_as_normal_exits() {
     check(
         "supervisor t intensity=1
          worker t/a restart=transient success=code:3,signal:1
@@ -283,7 +283,7 @@ fn success_statuses_are_calm() {
 }
 
 #[test]
-fn a_sick_child_is_stopped_and_restarted_with_its_group() {
+fn an_unhealthy_child_is_stopped_and_restarted_with_its_group() {
     check(
         "supervisor t intensity=2 strategy=rest_for_one
          worker t/a
@@ -297,7 +297,7 @@ fn a_sick_child_is_stopped_and_restarted_with_its_group() {
 }
 
 #[test]
-fn a_sick_child_is_stopped_in_the_time_for_the_sick() {
+fn an_unhealthy_child_is_stopped_with_its_own_shutdown_timeout() {
     check(
         "supervisor t intensity=2
          worker t/a shutdown=60000 shutdown_if_sick=2000
@@ -316,7 +316,7 @@ fn a_sick_child_is_stopped_in_the_time_for_the_sick() {
 }
 
 #[test]
-fn one_that_hangs_is_decided_once_however_often_it_is_reported() {
+fn repeated_health_failures_of_one_generation_cause_one_restart() {
     check(
         "supervisor t intensity=1 strategy=rest_for_one order=dependencies
          worker t/a
@@ -330,7 +330,7 @@ fn one_that_hangs_is_decided_once_however_often_it_is_reported() {
 }
 
 #[test]
-fn a_sick_temporary_child_is_just_stopped() {
+fn an_unhealthy_temporary_child_is_stopped_but_not_restarted() {
     check(
         "supervisor t intensity=0
          worker t/a restart=temporary",
@@ -341,7 +341,7 @@ fn a_sick_temporary_child_is_just_stopped() {
 }
 
 #[test]
-fn what_does_not_die_is_stuck_and_can_be_abandoned() {
+fn an_unkillable_child_is_reported_stuck_and_can_be_abandoned() {
     check(
         "supervisor t intensity=0
          worker t/a shutdown=500",
@@ -357,7 +357,7 @@ fn what_does_not_die_is_stuck_and_can_be_abandoned() {
 // ---------------------------------------------------------------------- backoff
 
 #[test]
-fn a_restart_counts_at_once_and_starts_later() {
+fn a_restart_is_counted_before_its_backoff() {
     check(
         "supervisor t intensity=3 period=60
          worker t/a backoff=1,100,2,300,0,10000
@@ -376,19 +376,19 @@ fn a_restart_counts_at_once_and_starts_later() {
 
 #[test]
 fn a_delayed_restart_of_a_group_counts_once() {
-    let mut stage = Stage::new(
+    let mut stage = ScriptRunner::new(
         "supervisor t intensity=3 strategy=rest_for_one\nworker t/a backoff=0,100,2,300,0,10000\nworker t/b",
     );
     for event in ["boot", "a exit 1", "b exit 0", "at 200"] {
-        stage.happens(event);
+        stage.input(event);
     }
-    assert!(stage.follows().ends_with("start a, start b"));
+    assert!(stage.take_output().ends_with("start a, start b"));
     let restarts: Vec<u32> = stage.engine.save().paths.iter().map(|saved| saved.restarts).collect();
     assert_eq!(restarts, [0, 1, 1]);
 }
 
 #[test]
-fn backoff_is_reset_after_a_quiet_time() {
+fn the_backoff_is_reset_after_a_stable_run() {
     check(
         "supervisor t intensity=30 period=60
          worker t/a backoff=0,100,2,300,0,1000",
@@ -418,7 +418,7 @@ fn siblings_stop_at_once_and_start_when_the_delay_is_over() {
 }
 
 #[test]
-fn the_delay_runs_beside_the_stops() {
+fn the_backoff_elapses_while_siblings_are_stopping() {
     check(
         "supervisor t intensity=3 period=60 strategy=one_for_all
          worker t/a backoff=0,1000,2,3000,0,10000
@@ -431,7 +431,7 @@ fn the_delay_runs_beside_the_stops() {
 }
 
 #[test]
-fn a_failed_restart_is_counted_when_its_message_comes_and_then_delayed() {
+fn a_failed_restart_is_counted_and_then_delayed() {
     check(
         "supervisor t intensity=3 period=60
          worker t/a key=1 backoff=1,100,2,300,0,10000",
@@ -447,7 +447,7 @@ fn a_failed_restart_is_counted_when_its_message_comes_and_then_delayed() {
 }
 
 #[test]
-fn start_hurries_and_stop_cancels_a_pending_restart() {
+fn start_skips_the_backoff_and_terminate_cancels_the_restart() {
     let tree = "supervisor t intensity=3 period=60
                 worker t/a backoff=0,1000,2,3000,0,10000";
     check(
@@ -469,7 +469,7 @@ fn start_hurries_and_stop_cancels_a_pending_restart() {
 }
 
 #[test]
-fn a_group_restart_voids_the_delay_of_a_member() {
+fn a_group_restart_cancels_the_backoff_of_a_member() {
     check(
         "supervisor t intensity=5 period=60 strategy=rest_for_one
          worker t/a
@@ -482,19 +482,19 @@ fn a_group_restart_voids_the_delay_of_a_member() {
 }
 
 #[test]
-fn jitter_is_a_function_and_stays_within_its_share() {
+fn jitter_is_deterministic_and_stays_within_its_percentage() {
     let tree = "supervisor t intensity=9 period=60
                 worker t/a backoff=0,1000,1,1000,10,100000";
     let mut delays = Vec::new();
     for _ in 0..2 {
-        let mut stage = Stage::new(tree);
-        stage.happens("boot");
+        let mut stage = ScriptRunner::new(tree);
+        stage.input("boot");
         let mut seen = Vec::new();
         for _ in 0..5 {
-            stage.happens("a exit 1");
+            stage.input("a exit 1");
             let at = stage.engine.next_deadline().expect("a delay");
             seen.push(at.0 - stage.now.0);
-            stage.happens(&format!("at {}", at.0));
+            stage.input(&format!("at {}", at.0));
         }
         delays.push(seen);
     }
@@ -506,7 +506,7 @@ fn jitter_is_a_function_and_stays_within_its_share() {
 // ---------------------------------------------------------------------- initial_start
 
 #[test]
-fn a_failed_initial_start_is_retried_and_one_for_one_goes_on() {
+fn under_one_for_one_a_failed_initial_start_does_not_block_siblings() {
     check(
         "supervisor t intensity=3 period=60 initial_start=retry
          worker t/a key=1 backoff=0,500,2,3000,0,10000
@@ -519,7 +519,7 @@ fn a_failed_initial_start_is_retried_and_one_for_one_goes_on() {
 }
 
 #[test]
-fn behind_a_failed_initial_start_the_rest_waits() {
+fn under_rest_for_one_later_children_wait_for_a_failed_initial_start() {
     check(
         "supervisor t intensity=3 period=60 initial_start=retry strategy=rest_for_one
          worker t/a
@@ -533,7 +533,7 @@ fn behind_a_failed_initial_start_the_rest_waits() {
 }
 
 #[test]
-fn a_child_supervisor_that_gives_up_while_starting_is_a_failed_start_of_its_parent() {
+fn a_nested_supervisor_that_gives_up_while_starting_is_retried() {
     check(
         "supervisor t intensity=1 period=60 initial_start=retry
          supervisor t/s intensity=0 period=60 initial_start=retry
@@ -548,7 +548,7 @@ fn a_child_supervisor_that_gives_up_while_starting_is_a_failed_start_of_its_pare
 // ---------------------------------------------------------------------- per-child limits and parking
 
 #[test]
-fn an_account_of_its_own_parks_only_the_child() {
+fn exceeding_a_per_child_limit_parks_only_that_child() {
     check(
         "supervisor t intensity=0 strategy=one_for_all
          worker t/a limit=1,60,park,3000
@@ -564,7 +564,7 @@ fn an_account_of_its_own_parks_only_the_child() {
 }
 
 #[test]
-fn an_account_of_its_own_may_escalate() {
+fn a_per_child_limit_can_escalate() {
     check(
         "supervisor t intensity=9
          worker t/a limit=0,60,escalate
@@ -594,7 +594,7 @@ fn a_parked_supervisor_does_not_escalate() {
 }
 
 #[test]
-fn parked_sticks_to_the_path_whatever_happens_above() {
+fn a_child_stays_parked_when_its_supervisor_restarts() {
     check(
         "supervisor t intensity=1 strategy=one_for_all
          supervisor t/s intensity=9 strategy=one_for_all
@@ -624,7 +624,7 @@ fn a_parked_root_stays_down_until_start() {
 }
 
 #[test]
-fn the_root_says_what_giving_up_means() {
+fn the_exhausted_policy_of_the_root_decides_how_the_tree_ends() {
     for (exhausted, how) in [("failover", "Failover"), ("reboot", "Reboot"), ("exit", "GaveUp")] {
         check(
             &format!("supervisor t intensity=0 exhausted={exhausted}\nworker t/a"),
@@ -636,7 +636,7 @@ fn the_root_says_what_giving_up_means() {
 // ---------------------------------------------------------------------- hold, stop, start, restart
 
 #[test]
-fn an_end_while_held_is_only_recorded() {
+fn the_exit_of_a_held_child_is_only_recorded() {
     check(
         "supervisor t intensity=0 strategy=one_for_all
          worker t/a
@@ -649,7 +649,7 @@ fn an_end_while_held_is_only_recorded() {
 }
 
 #[test]
-fn a_hold_may_end_by_itself() {
+fn a_timed_hold_expires() {
     check(
         "supervisor t intensity=0
          worker t/a
@@ -663,7 +663,7 @@ fn a_hold_may_end_by_itself() {
 }
 
 #[test]
-fn a_new_hold_replaces_the_end_of_the_old_one() {
+fn a_new_hold_replaces_the_expiry_of_the_old_one() {
     check(
         "supervisor t intensity=0
          worker t/a",
@@ -677,7 +677,7 @@ fn a_new_hold_replaces_the_end_of_the_old_one() {
 }
 
 #[test]
-fn group_restarts_neither_stop_nor_start_what_is_held() {
+fn group_restarts_skip_held_and_stopped_children() {
     check(
         "supervisor t intensity=3 strategy=one_for_all
          worker t/a
@@ -692,7 +692,7 @@ fn group_restarts_neither_stop_nor_start_what_is_held() {
 }
 
 #[test]
-fn a_stop_from_above_stops_what_is_held_and_a_new_incarnation_does_not_start_it() {
+fn a_supervisor_restart_stops_a_held_child_and_leaves_it_down() {
     check(
         "supervisor t intensity=3 strategy=one_for_all
          supervisor t/s
@@ -709,7 +709,7 @@ fn a_stop_from_above_stops_what_is_held_and_a_new_incarnation_does_not_start_it(
 }
 
 #[test]
-fn stop_lasts_until_start() {
+fn a_stopped_child_stays_down_until_it_is_started() {
     check(
         "supervisor t intensity=3 strategy=one_for_all
          worker t/a
@@ -726,7 +726,7 @@ fn stop_lasts_until_start() {
 }
 
 #[test]
-fn a_persons_start_is_uncounted_but_its_failure_is_counted() {
+fn a_manual_start_is_not_counted_but_its_failure_is() {
     check(
         "supervisor t intensity=1
          worker t/a key=1 restart=transient",
@@ -740,7 +740,7 @@ fn a_persons_start_is_uncounted_but_its_failure_is_counted() {
 }
 
 #[test]
-fn a_persons_failed_start_of_what_is_held_is_not_retried() {
+fn a_failed_manual_start_of_a_held_child_is_not_retried() {
     check(
         "supervisor t intensity=1
          worker t/a key=1",
@@ -754,7 +754,7 @@ fn a_persons_failed_start_of_what_is_held_is_not_retried() {
 }
 
 #[test]
-fn restart_is_the_group_of_a_crash_uncounted() {
+fn a_manual_restart_includes_the_restart_group_and_is_not_counted() {
     check(
         "supervisor t intensity=0 strategy=rest_for_one
          worker t/a
@@ -777,7 +777,7 @@ fn restart_is_the_group_of_a_crash_uncounted() {
 }
 
 #[test]
-fn an_ended_temporary_child_can_be_started_again_by_a_person() {
+fn an_exited_temporary_child_can_be_started_manually() {
     check(
         "supervisor t
          worker t/a restart=temporary",
@@ -789,7 +789,7 @@ fn an_ended_temporary_child_can_be_started_again_by_a_person() {
 }
 
 #[test]
-fn a_temporary_child_started_again_by_a_person_stands_where_it_is_planned() {
+fn a_manually_started_temporary_child_returns_to_its_planned_position() {
     check(
         "supervisor t
          worker t/a restart=temporary
@@ -804,7 +804,7 @@ fn a_temporary_child_started_again_by_a_person_stands_where_it_is_planned() {
 }
 
 #[test]
-fn a_whole_tree_can_be_stopped_and_started_by_a_person() {
+fn an_operator_can_stop_start_and_restart_a_whole_tree() {
     check(
         "supervisor t
          worker t/a",
@@ -818,7 +818,7 @@ fn a_whole_tree_can_be_stopped_and_started_by_a_person() {
 }
 
 #[test]
-fn below_a_supervisor_that_is_down_there_is_nobody() {
+fn requests_below_a_stopped_supervisor_fail_with_noproc() {
     check(
         "supervisor t
          supervisor t/s
@@ -837,7 +837,7 @@ fn below_a_supervisor_that_is_down_there_is_nobody() {
 // ---------------------------------------------------------------------- deadlines of subtrees
 
 #[test]
-fn a_subtree_shares_its_deadline_out() {
+fn a_subtree_divides_its_stop_deadline_among_its_children() {
     // Three timeouts of 5 s must fit into 3 s, so the first hanging child has to leave time for the last one.
     check(
         "supervisor t
@@ -856,7 +856,7 @@ fn a_subtree_shares_its_deadline_out() {
 }
 
 #[test]
-fn at_the_deadline_everything_left_is_killed_in_one_sweep() {
+fn everything_left_is_killed_at_the_subtree_deadline() {
     check(
         "supervisor t
          supervisor t/s shutdown=infinity
@@ -875,7 +875,7 @@ fn at_the_deadline_everything_left_is_killed_in_one_sweep() {
 }
 
 #[test]
-fn a_group_restart_has_no_deadline() {
+fn the_subtree_deadline_does_not_apply_to_a_group_restart() {
     check(
         "supervisor t strategy=one_for_all intensity=2
          worker t/a
@@ -889,7 +889,7 @@ fn a_group_restart_has_no_deadline() {
 // ---------------------------------------------------------------------- one-shots, essential
 
 #[test]
-fn a_oneshot_that_ends_well_is_done_and_the_next_starts() {
+fn a_successful_oneshot_is_done_and_the_next_child_starts() {
     check(
         "supervisor t intensity=1
          worker t/a oneshot restart=transient
@@ -937,7 +937,7 @@ fn a_oneshot_that_runs_too_long_has_failed() {
 }
 
 #[test]
-fn the_final_end_of_an_essential_child_stops_the_tree() {
+fn the_final_exit_of_an_essential_child_stops_the_tree() {
     check(
         "supervisor t
          supervisor t/s
@@ -966,7 +966,7 @@ const DIAMOND: &str = "supervisor t order=dependencies strategy=rest_for_one int
      worker t/alone";
 
 #[test]
-fn by_dependencies_independent_ones_start_side_by_side() {
+fn independent_children_start_in_parallel() {
     check(
         DIAMOND,
         "boot => open t, start db, start alone
@@ -975,7 +975,7 @@ fn by_dependencies_independent_ones_start_side_by_side() {
 }
 
 #[test]
-fn by_dependencies_a_crash_takes_its_dependents_along() {
+fn a_crash_also_restarts_the_dependents() {
     check(
         DIAMOND,
         "boot => open t, start db, start alone
@@ -991,7 +991,7 @@ fn by_dependencies_a_crash_takes_its_dependents_along() {
 }
 
 #[test]
-fn by_dependencies_nothing_starts_over_a_running_dependent() {
+fn a_crashed_child_restarts_only_after_its_dependents_have_stopped() {
     check(
         DIAMOND,
         "boot => open t, start db, start alone
@@ -1005,7 +1005,7 @@ fn by_dependencies_nothing_starts_over_a_running_dependent() {
 }
 
 #[test]
-fn by_dependencies_a_marked_child_that_ends_by_itself_is_consumed() {
+fn a_crash_of_a_child_marked_to_stop_is_not_counted() {
     check(
         DIAMOND,
         "boot => open t, start db, start alone
@@ -1018,7 +1018,7 @@ fn by_dependencies_a_marked_child_that_ends_by_itself_is_consumed() {
 }
 
 #[test]
-fn by_dependencies_only_dependents_wait_for_a_failed_initial_start() {
+fn only_dependents_wait_for_a_failed_initial_start() {
     check(
         "supervisor t order=dependencies strategy=rest_for_one intensity=3 initial_start=retry
          worker t/db key=1 backoff=0,500,2,3000,0,10000
@@ -1032,7 +1032,7 @@ fn by_dependencies_only_dependents_wait_for_a_failed_initial_start() {
 }
 
 #[test]
-fn by_dependencies_a_person_stops_one_child_alone() {
+fn a_manual_stop_leaves_dependents_running() {
     check(
         DIAMOND,
         "boot => open t, start db, start alone
@@ -1047,7 +1047,7 @@ fn by_dependencies_a_person_stops_one_child_alone() {
 }
 
 #[test]
-fn by_dependencies_a_person_may_stop_with_dependents() {
+fn a_manual_stop_can_include_dependents() {
     check(
         DIAMOND,
         "boot => open t, start db, start alone
@@ -1060,7 +1060,7 @@ fn by_dependencies_a_person_may_stop_with_dependents() {
 }
 
 #[test]
-fn by_dependencies_the_stop_of_all_is_the_reverse() {
+fn a_tree_stops_in_reverse_dependency_order() {
     check(
         DIAMOND,
         "boot => open t, start db, start alone
@@ -1075,7 +1075,7 @@ fn by_dependencies_the_stop_of_all_is_the_reverse() {
 }
 
 #[test]
-fn by_dependencies_one_for_all_starts_when_everybody_is_down() {
+fn one_for_all_in_dependency_order_waits_until_all_are_down() {
     check(
         "supervisor t order=dependencies strategy=one_for_all intensity=3
          worker t/a
@@ -1089,7 +1089,7 @@ fn by_dependencies_one_for_all_starts_when_everybody_is_down() {
 }
 
 #[test]
-fn by_dependencies_a_slow_stop_does_not_keep_others_from_being_restarted() {
+fn a_slow_stop_does_not_delay_unrelated_restarts_in_dependency_order() {
     check(
         DIAMOND,
         "boot => open t, start db, start alone
@@ -1103,7 +1103,7 @@ fn by_dependencies_a_slow_stop_does_not_keep_others_from_being_restarted() {
 // ---------------------------------------------------------------------- adoption
 
 #[test]
-fn what_is_found_running_is_not_started_again() {
+fn adopted_children_are_not_started_again() {
     check(
         "supervisor t intensity=3
          worker t/a
@@ -1117,7 +1117,7 @@ fn what_is_found_running_is_not_started_again() {
 }
 
 #[test]
-fn what_ended_in_the_gap_is_an_end_by_itself() {
+fn an_exit_while_no_engine_ran_is_handled_as_a_crash() {
     check(
         "supervisor t intensity=3 strategy=rest_for_one
          worker t/a
@@ -1129,7 +1129,7 @@ fn what_ended_in_the_gap_is_an_end_by_itself() {
 }
 
 #[test]
-fn what_is_found_not_ready_has_to_become_ready() {
+fn an_adopted_child_that_is_not_ready_must_become_ready() {
     check(
         "supervisor t intensity=3
          worker t/a probe within=1000
@@ -1140,7 +1140,7 @@ fn what_is_found_not_ready_has_to_become_ready() {
 }
 
 #[test]
-fn what_is_found_and_not_in_the_plan_is_handed_back() {
+fn unplanned_processes_are_returned_to_the_embedder() {
     check(
         "supervisor t
          worker t/a
@@ -1152,7 +1152,7 @@ fn what_is_found_and_not_in_the_plan_is_handed_back() {
 }
 
 #[test]
-fn what_was_taken_over_is_stopped_when_the_tree_does_not_come_up() {
+fn adopted_children_are_stopped_if_the_tree_fails_to_start() {
     check(
         "supervisor t
          worker t/a key=1
@@ -1165,60 +1165,60 @@ fn what_was_taken_over_is_stopped_when_the_tree_does_not_come_up() {
 }
 
 #[test]
-fn generations_continue_above_what_was_found() {
-    let mut stage = Stage::new("supervisor t\nworker t/a\nworker t/b");
-    stage.happens("found a=ready");
+fn new_generations_are_higher_than_adopted_ones() {
+    let mut stage = ScriptRunner::new("supervisor t\nworker t/a\nworker t/b");
+    stage.input("found a=ready");
     assert!(stage.engine.last_generation().0 > 100);
 }
 
 #[test]
-fn a_restart_that_the_next_engine_finishes_belongs_to_the_crash() {
+fn a_restart_finished_by_the_next_engine_keeps_its_incident() {
     let tree = "supervisor t intensity=3 strategy=rest_for_one\nworker t/a\nworker t/b";
-    let mut old = Stage::new(tree);
-    old.happens("boot");
-    old.happens("a exit 1");
-    let incident = |stage: &Stage| {
+    let mut old = ScriptRunner::new(tree);
+    old.input("boot");
+    old.input("a exit 1");
+    let incident = |stage: &ScriptRunner| {
         let saved = stage.engine.save();
         let of_a =
             saved.paths.iter().find(|saved| saved.path == "t/a").and_then(|saved| saved.child.as_ref());
         of_a.map(|child| child.incident)
     };
-    let mut new = Stage::new(tree);
+    let mut new = ScriptRunner::new(tree);
     new.saved = old.engine.save();
-    new.happens("found b=ready");
-    new.follows();
-    new.happens("b exit 0");
-    assert_eq!(new.follows(), "start a, start b");
+    new.input("found b=ready");
+    new.take_output();
+    new.input("b exit 0");
+    assert_eq!(new.take_output(), "start a, start b");
     assert_eq!(incident(&new), incident(&old));
 }
 
 #[test]
-fn what_sticks_is_saved_and_kept_by_the_next_engine() {
+fn holds_stops_parking_and_restart_counts_survive_adoption() {
     let tree = "supervisor t intensity=5 period=60\nworker t/a\nworker t/b\nworker t/c prevent=code:78";
-    let mut old = Stage::new(tree);
+    let mut old = ScriptRunner::new(tree);
     for event in ["boot", "a exit 1", "b: stop", "b exit 0", "a: hold", "c exit 78"] {
-        old.happens(event);
+        old.input(event);
     }
     let saved = old.engine.save();
     assert_eq!(saved.paths[0].window.runs.iter().map(|(_, n)| n).sum::<u32>(), 1);
-    let mut new = Stage::new(tree);
+    let mut new = ScriptRunner::new(tree);
     new.saved = saved;
-    new.happens("found a=ready");
-    assert_eq!(new.follows(), "open t, adopted a");
-    new.happens("a exit 1");
-    assert_eq!(new.follows(), "");
-    new.happens("b: start");
-    assert_eq!(new.follows(), "start b, reply ok");
-    new.happens("c: start");
-    assert_eq!(new.follows(), "start c, reply ok");
-    new.happens("a: release");
-    assert_eq!(new.follows(), "reply ok, start a");
-    new.happens("a exit 1");
-    assert_eq!(new.follows(), "restart a 2, start a");
+    new.input("found a=ready");
+    assert_eq!(new.take_output(), "open t, adopted a");
+    new.input("a exit 1");
+    assert_eq!(new.take_output(), "");
+    new.input("b: start");
+    assert_eq!(new.take_output(), "start b, reply ok");
+    new.input("c: start");
+    assert_eq!(new.take_output(), "start c, reply ok");
+    new.input("a: release");
+    assert_eq!(new.take_output(), "reply ok, start a");
+    new.input("a exit 1");
+    assert_eq!(new.take_output(), "restart a 2, start a");
 }
 
 #[test]
-fn parking_sleeps_while_held_and_is_made_up_for() {
+fn a_hold_postpones_the_retry_of_a_parked_child() {
     check(
         "supervisor t intensity=9
          worker t/a limit=0,60,park,1000",

@@ -191,7 +191,7 @@ fn write_supervisor(
     let _ = write!(keys, " intensity={} period={}", sup.intensity, sup.period);
     let default = Supervisor::default();
     if sup.auto_shutdown != default.auto_shutdown {
-        let _ = write!(keys, " auto_shutdown={}", name_of(AUTO, sup.auto_shutdown));
+        let _ = write!(keys, " auto_shutdown={}", name_of(AUTO_SHUTDOWNS, sup.auto_shutdown));
     }
     if sup.order != default.order {
         keys += " order=dependencies";
@@ -224,7 +224,7 @@ fn write_child(f: &mut fmt::Formatter<'_>, above: &str, child: &Child) -> fmt::R
     if child.significant {
         keys += " significant";
     }
-    keys += &shutdown("shutdown", child.shutdown);
+    keys += &shutdown_key("shutdown", child.shutdown);
     if !child.after.is_empty() {
         let _ = write!(keys, " after={}", child.after.join(","));
     }
@@ -241,7 +241,7 @@ fn write_child(f: &mut fmt::Formatter<'_>, above: &str, child: &Child) -> fmt::R
     }
 }
 
-fn shutdown(name: &str, shutdown: Shutdown) -> String {
+fn shutdown_key(name: &str, shutdown: Shutdown) -> String {
     match shutdown {
         Shutdown::BrutalKill => format!(" {name}=brutal_kill"),
         Shutdown::Infinity => format!(" {name}=infinity"),
@@ -272,7 +272,7 @@ fn worker_keys(worker: &Worker) -> String {
         let _ = write!(keys, " settle={}", worker.ready.settle.as_millis());
     }
     if let Some(written) = worker.shutdown_if_sick {
-        keys += &shutdown("shutdown_if_sick", written);
+        keys += &shutdown_key("shutdown_if_sick", written);
     }
     if let Some(limit) = &worker.limit {
         let _ = write!(
@@ -311,7 +311,7 @@ const STRATEGIES: &[(&str, Strategy)] = &{
     let [a, b, c, d] = Strategy::ALL;
     [(a.name(), a), (b.name(), b), (c.name(), c), (d.name(), d)]
 };
-const AUTO: &[(&str, AutoShutdown)] = &[
+const AUTO_SHUTDOWNS: &[(&str, AutoShutdown)] = &[
     ("never", AutoShutdown::Never),
     ("any_significant", AutoShutdown::AnySignificant),
     ("all_significant", AutoShutdown::AllSignificant),

@@ -1,6 +1,6 @@
 //! Parses replay files.
 
-use super::{AUTO, EXHAUSTED, REASONS, RESTARTS, Replay, ReplayError, STRATEGIES, value_of};
+use super::{AUTO_SHUTDOWNS, EXHAUSTED, REASONS, RESTARTS, Replay, ReplayError, STRATEGIES, value_of};
 use crate::Time;
 use crate::event::{Apply, Event, Exit, FailedStart, Gen, Key, ReqId, Verb};
 use crate::spec::{
@@ -27,7 +27,7 @@ impl FromStr for Replay {
                 [word, ..] if word.starts_with('#') => Ok(()),
                 ["supervisor", path, keys @ ..] => define(&mut definitions, path, keys, true),
                 ["worker", path, keys @ ..] => define(&mut definitions, path, keys, false),
-                ["at", at, event @ ..] => number(at).and_then(|at| {
+                ["at", at, event @ ..] => parse_number(at).and_then(|at| {
                     replay.events.push((Time(at), read_event(event, &mut definitions)?));
                     Ok(())
                 }),
@@ -52,7 +52,7 @@ impl<'a> Keys<'a> {
     }
 
     fn parsed<T: FromStr>(&self, name: &str) -> Result<Option<T>, String> {
-        self.0.get(name).map(|value| number(value)).transpose()
+        self.0.get(name).map(|value| parse_number(value)).transpose()
     }
 
     fn time(&self, name: &str) -> Result<Option<Duration>, String> {
@@ -68,7 +68,7 @@ impl<'a> Keys<'a> {
     }
 }
 
-fn number<T: FromStr>(text: &str) -> Result<T, String> {
+fn parse_number<T: FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("`{text}` is not a number in the allowed range"))
 }
 
@@ -83,7 +83,7 @@ fn define<'a>(
 }
 
 fn read_event(words: &[&str], definitions: &mut Definitions<'_>) -> Result<Event, String> {
-    let generation = |text: &str| Ok::<Gen, String>(Gen(number(text)?));
+    let generation = |text: &str| Ok::<Gen, String>(Gen(parse_number(text)?));
     Ok(match words {
         ["tick"] => Event::Tick,
         ["started", g] => Event::Started { generation: generation(g)? },
@@ -91,7 +91,7 @@ fn read_event(words: &[&str], definitions: &mut Definitions<'_>) -> Result<Event
         ["declined", g] => Event::Declined { generation: generation(g)? },
         ["sick", g] => Event::Sick { generation: generation(g)? },
         ["extended", g, ms] => {
-            Event::Extended { generation: generation(g)?, by: Duration::from_millis(number(ms)?) }
+            Event::Extended { generation: generation(g)?, by: Duration::from_millis(parse_number(ms)?) }
         }
         ["ended", g, exit] => Event::Ended { generation: generation(g)?, exit: read_exit(exit)? },
         ["failed", g, why @ ..] => {
@@ -100,12 +100,16 @@ fn read_event(words: &[&str], definitions: &mut Definitions<'_>) -> Result<Event
                 ["too_late"] => FailedStart::TooLate,
                 ["child"] => FailedStart::Child,
                 ["ended", exit] => FailedStart::Ended(read_exit(exit)?),
-                _ => return Err("the reason for a failed start must be error, too_late, child or ended EXIT".into()),
+                _ => {
+                    return Err(
+                        "the reason for a failed start must be error, too_late, child or ended EXIT".into()
+                    );
+                }
             };
             Event::Failed { generation: generation(g)?, why }
         }
         ["request", id, path, verb @ ..] => {
-            let id = ReqId(number(id)?);
+            let id = ReqId(parse_number(id)?);
             let path = if *path == "\"\"" { "" } else { path };
             Event::Request { id, path: path.into(), verb: read_verb(id, path, verb, definitions)? }
         }
@@ -125,7 +129,7 @@ fn read_verb(
             let (instances, keys): (Vec<&str>, Vec<&str>) = keys.iter().partition(|key| key.contains('>'));
             let pair = |pair: &str| {
                 let (from, to) = pair.split_once('>').unwrap_or((pair, pair));
-                Ok::<(Key, Key), String>((Key(number(from)?), Key(number(to)?)))
+                Ok::<(Key, Key), String>((Key(parse_number(from)?), Key(parse_number(to)?)))
             };
             let instances = instances.into_iter().map(pair).collect::<Result<Vec<(Key, Key)>, String>>()?;
             Verb::Apply(Box::new(Apply { tree: take_tree(path, &keys, definitions)?, instances }))
@@ -134,7 +138,7 @@ fn read_verb(
             Verb::StartChild(Box::new(take_child(&format!("@{}/{name}", id.0), definitions)?))
         }
         ["start_instance"] => Verb::StartInstance { key: None },
-        ["start_instance", key] => Verb::StartInstance { key: Some(Key(number(key)?)) },
+        ["start_instance", key] => Verb::StartInstance { key: Some(Key(parse_number(key)?)) },
         ["terminate_child", child] => Verb::TerminateChild((*child).into()),
         ["restart_child", child] => Verb::RestartChild((*child).into()),
         ["delete_child", child] => Verb::DeleteChild((*child).into()),
@@ -150,7 +154,7 @@ fn read_verb(
         ["restart"] => Verb::Restart { only: false },
         ["restart", "only"] => Verb::Restart { only: true },
         ["hold"] => Verb::Hold { until: None },
-        ["hold", until] => Verb::Hold { until: Some(Time(number(until)?)) },
+        ["hold", until] => Verb::Hold { until: Some(Time(parse_number(until)?)) },
         ["release"] => Verb::Release,
         ["abandon"] => Verb::Abandon,
         ["stop_tree"] => Verb::StopTree,
@@ -161,8 +165,8 @@ fn read_verb(
 fn read_exit(text: &str) -> Result<Exit, String> {
     Ok(match text.split_once(':') {
         None if text == "unknown" => Exit::Unknown,
-        Some(("code", n)) => Exit::Code(number(n)?),
-        Some(("signal", n)) => Exit::Signal(number(n)?),
+        Some(("code", n)) => Exit::Code(parse_number(n)?),
+        Some(("signal", n)) => Exit::Signal(parse_number(n)?),
         Some(("reason", reason)) => Exit::Reason(value_of(REASONS, reason)?),
         _ => return Err(format!("`{text}` is not one of code:N, signal:N, reason:R, unknown")),
     })
@@ -176,7 +180,10 @@ fn read_status(text: &str) -> Result<Status, String> {
     }
 }
 
-fn take<'a>(path: &str, definitions: &mut Definitions<'a>) -> Result<(&'a str, Keys<'a>, bool), String> {
+fn take_definition<'a>(
+    path: &str,
+    definitions: &mut Definitions<'a>,
+) -> Result<(&'a str, Keys<'a>, bool), String> {
     let i = definitions
         .iter()
         .position(|(p, ..)| *p == path)
@@ -195,14 +202,18 @@ fn take_tree(path: &str, keys: &[&str], definitions: &mut Definitions<'_>) -> Re
 }
 
 fn take_supervisor(path: &str, definitions: &mut Definitions<'_>) -> Result<Supervisor, String> {
-    let (_, keys, is_supervisor) = take(path, definitions)?;
+    let (_, keys, is_supervisor) = take_definition(path, definitions)?;
     if !is_supervisor {
         return Err(format!("{path} is not a supervisor"));
     }
-    supervisor(path, &keys, definitions)
+    read_supervisor(path, &keys, definitions)
 }
 
-fn supervisor(path: &str, keys: &Keys<'_>, definitions: &mut Definitions<'_>) -> Result<Supervisor, String> {
+fn read_supervisor(
+    path: &str,
+    keys: &Keys<'_>,
+    definitions: &mut Definitions<'_>,
+) -> Result<Supervisor, String> {
     let prefix = format!("{path}/");
     let direct = |p: &str| p.strip_prefix(&prefix).is_some_and(|rest| !rest.contains('/'));
     let names: Vec<String> =
@@ -215,7 +226,7 @@ fn supervisor(path: &str, keys: &Keys<'_>, definitions: &mut Definitions<'_>) ->
         strategy,
         intensity: keys.parsed("intensity")?.unwrap_or(default.intensity),
         period: keys.parsed("period")?.unwrap_or(default.period),
-        auto_shutdown: keys.named("auto_shutdown", AUTO)?.unwrap_or(default.auto_shutdown),
+        auto_shutdown: keys.named("auto_shutdown", AUTO_SHUTDOWNS)?.unwrap_or(default.auto_shutdown),
         order: keys
             .named("order", &[("listed", Order::Listed), ("dependencies", Order::Dependencies)])?
             .unwrap_or(default.order),
@@ -236,51 +247,51 @@ fn supervisor(path: &str, keys: &Keys<'_>, definitions: &mut Definitions<'_>) ->
 }
 
 fn take_child(path: &str, definitions: &mut Definitions<'_>) -> Result<Child, String> {
-    let (_, keys, is_supervisor) = take(path, definitions)?;
+    let (_, keys, is_supervisor) = take_definition(path, definitions)?;
     let kind = if is_supervisor {
-        Kind::Supervisor(supervisor(path, &keys, definitions)?)
+        Kind::Supervisor(read_supervisor(path, &keys, definitions)?)
     } else {
-        Kind::Worker(worker(&keys)?)
+        Kind::Worker(read_worker(&keys)?)
     };
     Ok(Child {
         id: path.rsplit('/').next().unwrap_or(path).into(),
         restart: keys.named("restart", RESTARTS)?.unwrap_or(Restart::Permanent),
         significant: keys.flag("significant"),
-        shutdown: match shutdown(&keys, "shutdown")? {
+        shutdown: match read_shutdown(&keys, "shutdown")? {
             None if is_supervisor => Shutdown::Infinity,
             None => Shutdown::Time(Duration::from_secs(5)),
             Some(written) => written,
         },
         after: keys.list("after").into_iter().map(Into::into).collect(),
-        backoff: backoff(&keys)?,
+        backoff: read_backoff(&keys)?,
         kind,
     })
 }
 
-fn backoff(keys: &Keys<'_>) -> Result<Option<Backoff>, String> {
-    let time = |text: &str| Ok::<Duration, String>(Duration::from_millis(number(text)?));
+fn read_backoff(keys: &Keys<'_>) -> Result<Option<Backoff>, String> {
+    let time = |text: &str| Ok::<Duration, String>(Duration::from_millis(parse_number(text)?));
     match keys.list("backoff").as_slice() {
         [] => Ok(None),
         [immediate, first, factor, max, jitter, reset_after] => Ok(Some(Backoff {
-            immediate: number(immediate)?,
+            immediate: parse_number(immediate)?,
             first: time(first)?,
-            factor: number(factor)?,
+            factor: parse_number(factor)?,
             max: time(max)?,
-            jitter_percent: number(jitter)?,
+            jitter_percent: parse_number(jitter)?,
             reset_after: time(reset_after)?,
         })),
         _ => Err("backoff must have the form immediate,first,factor,max,jitter,reset_after".into()),
     }
 }
 
-fn worker(keys: &Keys<'_>) -> Result<Worker, String> {
+fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
     let limit = match keys.list("limit").as_slice() {
         [] => None,
         [intensity, period, exhausted, after @ ..] => Some(Limit {
-            intensity: number(intensity)?,
-            period: number(period)?,
+            intensity: parse_number(intensity)?,
+            period: parse_number(period)?,
             exhausted: value_of(EXHAUSTED, exhausted)?,
-            retry_after: after.first().map(|ms| number(ms)).transpose()?.map(Duration::from_millis),
+            retry_after: after.first().map(|ms| parse_number(ms)).transpose()?.map(Duration::from_millis),
         }),
         _ => return Err("limit must have the form intensity,period,exhausted[,retry_after]".into()),
     };
@@ -303,17 +314,17 @@ fn worker(keys: &Keys<'_>) -> Result<Worker, String> {
         },
         essential: keys.flag("essential"),
         runtime_max: keys.time("runtime_max")?,
-        shutdown_if_sick: shutdown(keys, "shutdown_if_sick")?,
+        shutdown_if_sick: read_shutdown(keys, "shutdown_if_sick")?,
         manual: keys.flag("manual"),
         pool: keys.parsed("pool")?.unwrap_or(0),
     })
 }
 
-fn shutdown(keys: &Keys<'_>, name: &str) -> Result<Option<Shutdown>, String> {
+fn read_shutdown(keys: &Keys<'_>, name: &str) -> Result<Option<Shutdown>, String> {
     Ok(match keys.0.get(name) {
         None => None,
         Some(&"brutal_kill") => Some(Shutdown::BrutalKill),
         Some(&"infinity") => Some(Shutdown::Infinity),
-        Some(ms) => Some(Shutdown::Time(Duration::from_millis(number(ms)?))),
+        Some(ms) => Some(Shutdown::Time(Duration::from_millis(parse_number(ms)?))),
     })
 }

@@ -9,7 +9,7 @@ use super::yaml::{Node as Yaml, Value};
 use crate::tree::write::{Node, list, string, table};
 
 /// The keys that have a single value, each with its `docker run` flag.
-const ONE: &[(&str, &str)] = &[
+const SCALAR_FLAGS: &[(&str, &str)] = &[
     ("cgroup_parent", "--cgroup-parent"),
     ("cpu_shares", "--cpu-shares"),
     ("cpus", "--cpus"),
@@ -35,7 +35,7 @@ const ONE: &[(&str, &str)] = &[
 ];
 
 /// The keys that have a list of values, each with its `docker run` flag.
-const MANY: &[(&str, &str)] = &[
+const LIST_FLAGS: &[(&str, &str)] = &[
     ("cap_add", "--cap-add"),
     ("cap_drop", "--cap-drop"),
     ("devices", "--device"),
@@ -48,14 +48,14 @@ const MANY: &[(&str, &str)] = &[
 ];
 
 /// The boolean keys, each with its `docker run` flag.
-const SWITCHES: &[(&str, &str)] =
+const BOOLEAN_FLAGS: &[(&str, &str)] =
     &[("init", "--init"), ("privileged", "--privileged"), ("read_only", "--read-only"), ("tty", "--tty")];
 
 /// The hint for devices that are requested by capability, such as GPUs.
-const GPUS: &str = "device requests are not converted; add `--gpus all` or `--device` to the container's `options` in the tree";
+const GPU_HINT: &str = "device requests are not converted; add `--gpus all` or `--device` to the container's `options` in the tree";
 
 /// The keys that other code converts, or that have no meaning in a tree.
-const ELSEWHERE: &[&str] = &[
+const HANDLED_ELSEWHERE: &[&str] = &[
     "command",
     "container_name",
     "depends_on",
@@ -93,7 +93,7 @@ pub fn is_container(service: &Yaml) -> bool {
 
 /// Returns the names of the networks that the service joins.
 pub fn networks(service: &Yaml) -> Vec<&str> {
-    if said_of(service, "network_mode").is_some() {
+    if non_empty_text(service, "network_mode").is_some() {
         return Vec::new();
     }
     let names: Vec<&str> = service
@@ -109,45 +109,47 @@ pub fn networks(service: &Yaml) -> Vec<&str> {
 impl Project<'_> {
     /// Returns the name that Compose gives to replica `number` of a service.
     pub(super) fn container_name(&self, name: &str, service: &Yaml, number: u32) -> String {
-        said_of(service, "container_name")
+        non_empty_text(service, "container_name")
             .map(str::to_owned)
             .unwrap_or_else(|| format!("{}-{name}-{number}", self.name))
     }
 
-    pub(super) fn container(&mut self, name: &str, service: &Yaml, container: &str, node: &mut Node) {
+    pub(super) fn convert_container(&mut self, name: &str, service: &Yaml, container: &str, node: &mut Node) {
         let mut run: Vec<String> = Vec::new();
-        self.on_networks(name, service, &mut run, node);
-        self.flags(service, &mut run, node);
-        self.mounts(service, &mut run, node);
+        self.add_network_flags(name, service, &mut run, node);
+        self.add_run_flags(service, &mut run, node);
+        self.add_mount_flags(service, &mut run, node);
         let image = service.get("image").and_then(Yaml::text).map(str::to_owned);
         let image = image.unwrap_or_else(|| format!("{}-{name}", self.name));
         if let Some(build) = service.get("build") {
-            self.built(build, &image, node);
+            self.report_build(build, &image, node);
         }
-        let entry = self.words(service, "entrypoint");
+        let entry = self.arguments(service, "entrypoint");
         if let Some((first, _)) = entry.split_first() {
             run.extend(["--entrypoint".to_owned(), first.clone()]);
         }
-        let words: Vec<String> = entry.into_iter().skip(1).chain(self.words(service, "command")).collect();
+        let words: Vec<String> =
+            entry.into_iter().skip(1).chain(self.arguments(service, "command")).collect();
         if !words.is_empty() {
             node.set("command", list(words));
         }
-        node.set("container", said(self.engine, container, &image, run));
+        node.set("container", container_table(self.runtime, container, &image, run));
         let environment = self.variables(service);
         let here: Vec<&str> =
             environment.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| *name).collect();
         if !here.is_empty() {
             node.set("pass_environment", list(here));
         }
-        self.environment(service, node);
+        self.convert_environment(service, node);
     }
 
-    fn on_networks(&mut self, name: &str, service: &Yaml, run: &mut Vec<String>, node: &mut Node) {
-        if let Some(text) = said_of(service, "network_mode") {
+    fn add_network_flags(&mut self, name: &str, service: &Yaml, run: &mut Vec<String>, node: &mut Node) {
+        if let Some(text) = non_empty_text(service, "network_mode") {
             let text = match text.strip_prefix("service:") {
                 Some(other) => {
-                    let found = self.top.get("services").and_then(|services| services.get(other)).cloned();
-                    node.after.extend(self.children.get(other).cloned());
+                    let found =
+                        self.document.get("services").and_then(|services| services.get(other)).cloned();
+                    node.after.extend(self.child_ids.get(other).cloned());
                     format!("container:{}", self.container_name(other, &found.unwrap_or_default(), 1))
                 }
                 None => text.to_owned(),
@@ -155,7 +157,7 @@ impl Project<'_> {
             return run.extend(["--network".to_owned(), text]);
         }
         for network in networks(service) {
-            let (real, _) = self.named("networks", network);
+            let (real, _) = self.runtime_name("networks", network);
             run.extend(["--network".to_owned(), real]);
             let given = service
                 .get("networks")
@@ -165,11 +167,11 @@ impl Project<'_> {
             for (key, value) in given.pairs() {
                 match &**key {
                     "aliases" => {
-                        value.texts().iter().for_each(|alias| add(run, "--network-alias", alias));
+                        value.texts().iter().for_each(|alias| add_flag(run, "--network-alias", alias));
                     }
-                    "ipv4_address" => add(run, "--ip", value.text().unwrap_or_default()),
-                    "ipv6_address" => add(run, "--ip6", value.text().unwrap_or_default()),
-                    _ => self.leave(
+                    "ipv4_address" => add_flag(run, "--ip", value.text().unwrap_or_default()),
+                    "ipv6_address" => add_flag(run, "--ip6", value.text().unwrap_or_default()),
+                    _ => self.skip(
                         node,
                         value.line,
                         &format!("networks.{network}.{key}"),
@@ -179,45 +181,45 @@ impl Project<'_> {
             }
         }
         run.extend(["--network-alias".to_owned(), name.to_owned()]);
-        let services = self.top.get("services").map(Yaml::pairs).unwrap_or_default();
+        let services = self.document.get("services").map(Yaml::pairs).unwrap_or_default();
         let links = services.iter().flat_map(|(_, other)| links(other));
         let others: BTreeSet<&str> = links
             .filter(|(linked, alias)| *linked == name && alias != linked)
             .map(|(_, alias)| alias)
             .collect();
-        others.into_iter().for_each(|alias| add(run, "--network-alias", alias));
+        others.into_iter().for_each(|alias| add_flag(run, "--network-alias", alias));
     }
 
     /// Converts the keys that correspond to flags of `docker run`.
-    fn flags(&mut self, service: &Yaml, run: &mut Vec<String>, node: &mut Node) {
+    fn add_run_flags(&mut self, service: &Yaml, run: &mut Vec<String>, node: &mut Node) {
         for (key, value) in service.pairs() {
             let flag = |all: &[(&str, &'static str)]| {
                 all.iter().find(|(name, _)| name == key).map(|(_, flag)| *flag)
             };
-            if let (Some(flag), Some(text)) = (flag(ONE), value.text()) {
-                add(run, flag, text);
-            } else if let Some(flag) = flag(MANY) {
-                value.texts().iter().for_each(|text| add(run, flag, text));
-            } else if let Some(flag) = flag(SWITCHES) {
+            if let (Some(flag), Some(text)) = (flag(SCALAR_FLAGS), value.text()) {
+                add_flag(run, flag, text);
+            } else if let Some(flag) = flag(LIST_FLAGS) {
+                value.texts().iter().for_each(|text| add_flag(run, flag, text));
+            } else if let Some(flag) = flag(BOOLEAN_FLAGS) {
                 let said = value.text().filter(|text| !text.is_empty());
                 run.extend(said.map(|on| format!("{flag}={on}")));
             } else {
                 match &**key {
-                    "ports" => ports(value).iter().for_each(|port| add(run, "--publish", port)),
+                    "ports" => port_mappings(value).iter().for_each(|port| add_flag(run, "--publish", port)),
                     "labels" | "sysctls" => {
                         let flag = if key == "labels" { "--label" } else { "--sysctl" };
                         for (name, value) in value.assignments() {
-                            add(run, flag, &format!("{name}={}", value.unwrap_or_default()));
+                            add_flag(run, flag, &format!("{name}={}", value.unwrap_or_default()));
                         }
                     }
                     "extra_hosts" => match &value.value {
                         Value::Map(pairs) => pairs.iter().for_each(|(host, ip)| {
-                            add(run, "--add-host", &format!("{host}:{}", ip.text().unwrap_or_default()));
+                            add_flag(run, "--add-host", &format!("{host}:{}", ip.text().unwrap_or_default()));
                         }),
                         _ => value
                             .texts()
                             .iter()
-                            .for_each(|host| add(run, "--add-host", &host.replacen('=', ":", 1))),
+                            .for_each(|host| add_flag(run, "--add-host", &host.replacen('=', ":", 1))),
                     },
                     "ulimits" => {
                         for (name, limit) in value.pairs() {
@@ -225,12 +227,12 @@ impl Project<'_> {
                             let text = limit
                                 .text()
                                 .map_or_else(|| format!("{}:{}", one("soft"), one("hard")), str::to_owned);
-                            add(run, "--ulimit", &format!("{name}={text}"));
+                            add_flag(run, "--ulimit", &format!("{name}={text}"));
                         }
                     }
                     "pull_policy" => {
                         let policy = value.text().unwrap_or_default();
-                        add(run, "--pull", if policy == "if_not_present" { "missing" } else { policy });
+                        add_flag(run, "--pull", if policy == "if_not_present" { "missing" } else { policy });
                     }
                     "stdin_open" if value.text() == Some("true") => {
                         run.push("--interactive".to_owned());
@@ -248,15 +250,17 @@ impl Project<'_> {
             ("reservations", "memory", "--memory-reservation"),
         ] {
             if let Some(value) = resources.and_then(|all| all.get(part)?.get(key)?.text()) {
-                add(run, flag, value);
+                add_flag(run, flag, value);
             }
         }
-        self.unknown(service, node);
+        self.report_unsupported_keys(service, node);
     }
 
-    fn unknown(&mut self, service: &Yaml, node: &mut Node) {
+    fn report_unsupported_keys(&mut self, service: &Yaml, node: &mut Node) {
         for (key, value) in service.pairs() {
-            let known = [ONE, MANY, SWITCHES].iter().any(|all| all.iter().any(|(name, _)| name == key));
+            let known = [SCALAR_FLAGS, LIST_FLAGS, BOOLEAN_FLAGS]
+                .iter()
+                .any(|all| all.iter().any(|(name, _)| name == key));
             match &**key {
                 "build" => {}
                 "logging" => self.note(
@@ -264,7 +268,7 @@ impl Project<'_> {
                     "logging",
                     "this key is ignored because woodward collects the output; configure logging with `output` in the tree",
                 ),
-                "gpus" => self.leave(node, value.line, key, GPUS),
+                "gpus" => self.skip(node, value.line, key, GPU_HINT),
                 "develop" => self.note(value.line, key, "this key is ignored because only `docker compose watch` uses it"),
                 "deploy" => {
                     for (key, value) in value.pairs() {
@@ -272,9 +276,9 @@ impl Project<'_> {
                         match &**key {
                             "replicas" | "restart_policy" | "mode" => {}
                             "resources" => devices.into_iter().for_each(|devices| {
-                                self.leave(node, devices.line, "deploy.resources.reservations.devices", GPUS);
+                                self.skip(node, devices.line, "deploy.resources.reservations.devices", GPU_HINT);
                             }),
-                            _ => self.leave(
+                            _ => self.skip(
                                 node,
                                 value.line,
                                 &format!("deploy.{key}"),
@@ -283,19 +287,19 @@ impl Project<'_> {
                         }
                     }
                 }
-                key if known || ELSEWHERE.contains(&key) || key.starts_with("x-") => {}
-                _ => self.leave(node, value.line, key, "`docker run` has no equivalent option"),
+                key if known || HANDLED_ELSEWHERE.contains(&key) || key.starts_with("x-") => {}
+                _ => self.skip(node, value.line, key, "`docker run` has no equivalent option"),
             }
         }
     }
 
-    fn mounts(&mut self, service: &Yaml, run: &mut Vec<String>, node: &mut Node) {
+    fn add_mount_flags(&mut self, service: &Yaml, run: &mut Vec<String>, node: &mut Node) {
         let volumes = service.get("volumes").map(|volumes| volumes.value.clone());
         let Some(Value::List(volumes)) = volumes.or(Some(Value::List(Vec::new()))) else { return };
         for volume in &volumes {
             let one = |key: &str| volume.get(key).and_then(Yaml::text);
             match volume.text() {
-                Some(text) => run.extend(["--volume".to_owned(), self.volume(text)]),
+                Some(text) => run.extend(["--volume".to_owned(), self.resolve_volume(text)]),
                 None if one("type") == Some("tmpfs") => {
                     run.extend(["--tmpfs".to_owned(), one("target").unwrap_or_default().to_owned()]);
                 }
@@ -304,14 +308,14 @@ impl Project<'_> {
                     let target = one("target").unwrap_or_default();
                     let text =
                         one("source").map_or(target.to_owned(), |source| format!("{source}:{target}{only}"));
-                    run.extend(["--volume".to_owned(), self.volume(&text)]);
+                    run.extend(["--volume".to_owned(), self.resolve_volume(&text)]);
                 }
             }
         }
         for from in volumes_from(service) {
             let container = from.strip_prefix("container:").map(str::to_owned).unwrap_or_else(|| {
                 let (name, mode) = from.split_at(from.find(':').unwrap_or(from.len()));
-                let other = self.top.get("services").and_then(|services| services.get(name));
+                let other = self.document.get("services").and_then(|services| services.get(name));
                 self.container_name(name, other.unwrap_or(&Yaml::default()), 1) + mode
             });
             run.extend(["--volumes-from".to_owned(), container]);
@@ -329,13 +333,16 @@ impl Project<'_> {
                 let target = entry.get("target").and_then(Yaml::text).unwrap_or(&name);
                 let target =
                     if target.starts_with('/') { target.to_owned() } else { format!("{place}{target}") };
-                let file =
-                    self.top.get(kind).and_then(|all| all.get(&name)?.get("file")?.text()).map(str::to_owned);
+                let file = self
+                    .document
+                    .get(kind)
+                    .and_then(|all| all.get(&name)?.get("file")?.text())
+                    .map(str::to_owned);
                 match file {
                     Some(file) => {
                         run.extend(["--volume".to_owned(), format!("{}:{target}:ro", self.host_path(&file))])
                     }
-                    None => self.leave(
+                    None => self.skip(
                         node,
                         entry.line,
                         &format!("{kind}: {name}"),
@@ -348,19 +355,19 @@ impl Project<'_> {
 
     /// Resolves the source of `SOURCE:TARGET[:MODE]` to a host path or to the volume's name in the container
     /// runtime.
-    fn volume(&self, text: &str) -> String {
+    fn resolve_volume(&self, text: &str) -> String {
         let Some((source, rest)) = text.split_once(':') else { return text.to_owned() };
         if source.starts_with(['.', '/', '~']) {
             return format!("{}:{rest}", self.host_path(source));
         }
-        format!("{}:{rest}", self.named("volumes", source).0)
+        format!("{}:{rest}", self.runtime_name("volumes", source).0)
     }
 
     /// Reports that `build` is not imported, and gives the command that builds the image.
-    fn built(&mut self, build: &Yaml, image: &str, node: &mut Node) {
+    fn report_build(&mut self, build: &Yaml, image: &str, node: &mut Node) {
         let context = build.text().or_else(|| build.get("context").and_then(Yaml::text)).unwrap_or(".");
-        let directory = super::super::clean(&self.directory.join(context));
-        let mut command = format!("{} build -t {image}", self.engine);
+        let directory = super::super::normalize(&self.directory.join(context));
+        let mut command = format!("{} build -t {image}", self.runtime);
         let mut add = |text: String| command.push_str(&text);
         if let Some(file) = build.get("dockerfile").and_then(Yaml::text) {
             add(format!(" -f {}", directory.join(file).display()));
@@ -375,21 +382,21 @@ impl Project<'_> {
             ));
         }
         add(format!(" {}", directory.display()));
-        let place = self.place(build.line);
+        let place = self.location(build.line);
         let why = format!("woodward does not build images; before the first start, run: {command}");
-        node.comments.push(super::super::comment(&place, "build", &why));
+        node.comments.push(super::super::skipped_comment(&place, "build", &why));
         self.out.left.push(super::Remark { place, what: "build".to_owned(), why });
     }
 }
 
 /// Returns the value of a key. Like Compose, it treats an empty value, such as that of an unset variable, as
 /// missing.
-pub fn said_of<'a>(service: &'a Yaml, key: &str) -> Option<&'a str> {
+pub fn non_empty_text<'a>(service: &'a Yaml, key: &str) -> Option<&'a str> {
     service.get(key).and_then(Yaml::text).filter(|text| !text.is_empty())
 }
 
 /// Appends a flag and its value, unless the value is empty.
-fn add(run: &mut Vec<String>, flag: &str, value: &str) {
+fn add_flag(run: &mut Vec<String>, flag: &str, value: &str) {
     if !value.is_empty() {
         run.extend([flag.to_owned(), value.to_owned()]);
     }
@@ -397,7 +404,7 @@ fn add(run: &mut Vec<String>, flag: &str, value: &str) {
 
 /// Builds the `container` table from `docker run` arguments. Arguments that have no key of their own go into
 /// `options`.
-fn said(engine: &str, name: &str, image: &str, run: Vec<String>) -> String {
+fn container_table(engine: &str, name: &str, image: &str, run: Vec<String>) -> String {
     let (mut mounts, mut ports, mut network, mut options) = (Vec::new(), Vec::new(), None, Vec::new());
     let mut words = run.into_iter();
     while let Some(word) = words.next() {
@@ -428,7 +435,7 @@ fn said(engine: &str, name: &str, image: &str, run: Vec<String>) -> String {
 }
 
 /// Returns each entry of `ports` in the form `[HOST:][PUBLISHED:]TARGET[/PROTOCOL]`.
-fn ports(value: &Yaml) -> Vec<String> {
+fn port_mappings(value: &Yaml) -> Vec<String> {
     let Value::List(entries) = &value.value else { return Vec::new() };
     let port = |entry: &Yaml| {
         if let Some(text) = entry.text() {

@@ -14,8 +14,8 @@ const ASSIGNMENTS: &[&str] = &["environment", "labels", "args", "sysctls", "depe
 const LISTS: &[&str] = &["env_file", "dns", "dns_opt", "dns_search", "tmpfs"];
 
 /// Merges `overlay` into `base`. The values of `overlay` take precedence.
-pub fn over(base: &mut Node, more: Node) {
-    match (&mut base.value, more.value) {
+pub fn overlay_onto(base: &mut Node, overlay: Node) {
+    match (&mut base.value, overlay.value) {
         (Value::Map(base), Value::Map(more)) => {
             for (key, mut value) in more {
                 let Some((_, under)) = base.iter_mut().find(|(name, _)| *name == key) else {
@@ -23,31 +23,32 @@ pub fn over(base: &mut Node, more: Node) {
                     continue;
                 };
                 if ASSIGNMENTS.contains(&&*key) {
-                    [&mut *under, &mut value].into_iter().for_each(mapped);
+                    [&mut *under, &mut value].into_iter().for_each(convert_to_map);
                 }
                 if LISTS.contains(&&*key) {
-                    [&mut *under, &mut value].into_iter().for_each(listed);
+                    [&mut *under, &mut value].into_iter().for_each(convert_to_list);
                 }
                 match (&mut under.value, &mut value.value) {
                     (Value::List(list), Value::List(more)) if !REPLACED.contains(&&*key) => {
                         // Only one volume can be mounted at each path in a container.
-                        let is_replaced = |node: &Node| more.iter().any(|more| target(more) == target(node));
+                        let is_replaced =
+                            |node: &Node| more.iter().any(|more| mount_target(more) == mount_target(node));
                         list.retain(|node| key != "volumes" || !is_replaced(node));
                         more.retain(|node| !list.iter().any(|known| known.value == node.value));
                         list.append(more);
                     }
-                    _ => over(under, value),
+                    _ => overlay_onto(under, value),
                 }
             }
         }
         // A null value leaves the base unchanged.
         (_, Value::Null) => {}
-        (_, value) => *base = Node { line: more.line, value },
+        (_, value) => *base = Node { line: overlay.line, value },
     }
 }
 
 /// Converts a list of `NAME=value` into a mapping.
-fn mapped(node: &mut Node) {
+fn convert_to_map(node: &mut Node) {
     if !matches!(node.value, Value::List(_)) {
         return;
     }
@@ -61,7 +62,7 @@ fn mapped(node: &mut Node) {
 }
 
 /// Returns the path at which a volume is mounted in the container.
-fn target(volume: &Node) -> Option<&str> {
+fn mount_target(volume: &Node) -> Option<&str> {
     match volume.text() {
         Some(text) => text.split(':').nth(1).or(Some(text)),
         None => volume.get("target").and_then(Node::text),
@@ -69,7 +70,7 @@ fn target(volume: &Node) -> Option<&str> {
 }
 
 /// Converts a single string into a list of one item.
-fn listed(node: &mut Node) {
+fn convert_to_list(node: &mut Node) {
     if matches!(node.value, Value::Text(_)) {
         node.value = Value::List(vec![node.clone()]);
     }
@@ -77,7 +78,7 @@ fn listed(node: &mut Node) {
 
 /// Resolves the relative paths of a service against `directory`, which contains the file that defines the
 /// service.
-pub fn begin_in(directory: &Path, service: &mut Node) {
+pub fn rebase_paths(directory: &Path, service: &mut Node) {
     let join = |text: &mut String| {
         if !text.starts_with(['/', '~', '$']) {
             *text = directory.join(&*text).display().to_string();
@@ -88,7 +89,7 @@ pub fn begin_in(directory: &Path, service: &mut Node) {
         match (&**key, &mut node.value) {
             ("env_file" | "build", Value::Text(text)) => join(text),
             ("build", Value::Map(build)) => match build.iter_mut().find(|(name, _)| name == "context") {
-                Some((_, context)) => context.each_text(&mut |_, text| join(text)),
+                Some((_, context)) => context.for_each_text(&mut |_, text| join(text)),
                 None => {
                     let value = Value::Text(directory.display().to_string());
                     build.push(("context".to_owned(), Node { line: node.line, value }));

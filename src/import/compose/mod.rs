@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::size::Totals;
-use super::{Asked, Ids, Imported, Remark, dotenv, interpolation, short};
+use super::{Asked, Imported, Remark, UniqueIds, abbreviate, dotenv, interpolation};
 use crate::input::limits::{ERRORS, NESTING};
 use crate::tree::write::{Node, id, list, string};
 use yaml::{Node as Yaml, Value};
@@ -33,187 +33,194 @@ const OVERRIDES: &[(&str, &str)] = &[
 
 /// The state of the import of one Compose project.
 struct Project<'a> {
-    asked: &'a Asked,
+    request: &'a Asked,
     /// The container runtime: `docker` or `podman`.
-    engine: &'a str,
+    runtime: &'a str,
     /// The file name to show in messages.
-    shown: String,
+    file_name: String,
     name: String,
     directory: PathBuf,
     /// The variables from `.env`.
     dotenv: BTreeMap<String, String>,
-    top: Yaml,
+    document: Yaml,
     /// The child ID of each service.
-    children: BTreeMap<String, String>,
+    child_ids: BTreeMap<String, String>,
     /// The services that others wait for with `service_healthy`.
-    healthy: BTreeSet<String>,
+    awaited_healthy: BTreeSet<String>,
     /// The services that others wait for with `service_completed_successfully`.
-    completed: BTreeSet<String>,
+    awaited_completed: BTreeSet<String>,
     out: Imported,
-    wrong: Vec<String>,
+    errors: Vec<String>,
     totals: Totals,
 }
 
 /// Converts a Compose file into a tree, or returns all errors. `engine` is the container runtime to use.
-pub fn import(asked: &Asked, engine: &str) -> Result<Imported, Vec<String>> {
-    let directory = asked.directory();
+pub fn import(request: &Asked, runtime: &str) -> Result<Imported, Vec<String>> {
+    let directory = request.directory();
     let mut project = Project {
-        asked,
-        engine,
-        shown: asked.file.display().to_string(),
+        request,
+        runtime,
+        file_name: request.file.display().to_string(),
         name: String::new(),
         directory,
         dotenv: BTreeMap::new(),
-        top: Yaml::default(),
-        children: BTreeMap::new(),
-        healthy: BTreeSet::new(),
-        completed: BTreeSet::new(),
+        document: Yaml::default(),
+        child_ids: BTreeMap::new(),
+        awaited_healthy: BTreeSet::new(),
+        awaited_completed: BTreeSet::new(),
         out: Imported::default(),
-        wrong: Vec::new(),
+        errors: Vec::new(),
         totals: Totals::default(),
     };
-    project.read();
-    if !project.wrong.is_empty() {
-        return Err(project.wrong);
+    project.load();
+    if !project.errors.is_empty() {
+        return Err(project.errors);
     }
-    let root = project.root();
-    match project.wrong.is_empty() {
-        true => Ok(Imported { text: super::tree(&root), ..project.out }),
-        false => Err(project.wrong),
+    let root = project.build_root();
+    match project.errors.is_empty() {
+        true => Ok(Imported { text: super::render_tree(&root), ..project.out }),
+        false => Err(project.errors),
     }
 }
 
 impl Project<'_> {
-    fn place(&self, line: u64) -> String {
-        if line == 0 { self.shown.clone() } else { format!("{}:{line}", self.shown) }
+    fn location(&self, line: u64) -> String {
+        if line == 0 { self.file_name.clone() } else { format!("{}:{line}", self.file_name) }
     }
 
     fn note(&mut self, line: u64, what: &str, why: &str) {
-        let given = Remark { place: self.place(line), what: short(what), why: why.to_owned() };
+        let given = Remark { place: self.location(line), what: abbreviate(what), why: why.to_owned() };
         if !self.out.notes.contains(&given) {
             self.out.notes.push(given);
         }
     }
 
     /// Records an item that is not imported, both in the result and as a comment on `node`.
-    fn leave(&mut self, node: &mut Node, line: u64, what: &str, why: &str) {
-        let (what, place) = (short(what), self.place(line));
-        node.comments.push(super::comment(&place, &what, why));
+    fn skip(&mut self, node: &mut Node, line: u64, what: &str, why: &str) {
+        let (what, place) = (abbreviate(what), self.location(line));
+        node.comments.push(super::skipped_comment(&place, &what, why));
         self.out.left.push(Remark { place, what, why: why.to_owned() });
     }
 
-    fn refuse(&mut self, line: u64, why: impl std::fmt::Display) {
-        self.wrong.push(format!("{}: {why}", self.place(line)));
+    fn error(&mut self, line: u64, why: impl std::fmt::Display) {
+        self.errors.push(format!("{}: {why}", self.location(line)));
     }
 
-
-    fn read(&mut self) {
-        let file = self.asked.file.clone();
-        let Some(mut top) = self.file(&file) else { return };
+    fn load(&mut self) {
+        let file = self.request.file.clone();
+        let Some(mut top) = self.read_yaml(&file) else { return };
         let beside = |name: &str| {
             OVERRIDES.iter().find(|(own, _)| *own == name).map(|(_, other)| self.directory.join(other))
         };
         let over =
             file.file_name().and_then(|name| beside(&name.to_string_lossy())).filter(|over| over.is_file());
         if let Some(over) = over
-            && let Some(more) = self.file(&over)
+            && let Some(more) = self.read_yaml(&over)
         {
-            merge::over(&mut top, more);
-            self.note(0, &over.display().to_string(), "this override file was merged into the main file, as Compose does");
+            merge::overlay_onto(&mut top, more);
+            self.note(
+                0,
+                &over.display().to_string(),
+                "this override file was merged into the main file, as Compose does",
+            );
         }
-        self.extend(&mut top);
-        let known = self.known();
+        self.resolve_all_extends(&mut top);
+        let known = self.interpolation_variables();
         let (mut missing, mut wrong) = (Vec::new(), Vec::new());
-        top.each_text(&mut |line, text| {
+        top.for_each_text(&mut |line, text| {
             if self.totals.add_text(0).is_err() || ERRORS.check(wrong.len()).is_err() {
                 return;
             }
             let mut names = Vec::new();
-            match interpolation::fill(text, &known, &mut names) {
+            match interpolation::interpolate(text, &known, &mut names) {
                 Ok(filled) => *text = filled,
                 Err(why) => wrong.push((line, why)),
             }
             wrong.extend(self.totals.add_text(text.len()).err().map(|exceeded| (line, exceeded.into())));
             missing.extend(names.into_iter().map(|name| (line, name)));
         });
-        wrong.into_iter().for_each(|(line, why)| self.refuse(line, why));
-        missing
-            .into_iter()
-            .for_each(|(line, name)| self.note(line, &format!("${name}"), "this variable is not set, so it was replaced by an empty string"));
+        wrong.into_iter().for_each(|(line, why)| self.error(line, why));
+        missing.into_iter().for_each(|(line, name)| {
+            self.note(
+                line,
+                &format!("${name}"),
+                "this variable is not set, so it was replaced by an empty string",
+            )
+        });
         let folder =
             self.directory.file_name().map(|name| name.to_string_lossy().to_lowercase()).unwrap_or_default();
         let name =
             top.get("name").and_then(Yaml::text).or(known.get("COMPOSE_PROJECT_NAME").map(String::as_str));
         self.name = name.map_or(folder, str::to_owned);
         self.name.retain(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-        self.top = top;
+        self.document = top;
     }
 
-    fn file(&mut self, path: &Path) -> Option<Yaml> {
+    fn read_yaml(&mut self, path: &Path) -> Option<Yaml> {
         let text = self.totals.read(path).and_then(|text| {
             yaml::read(&text).map_err(|why| format!("cannot read {}: {why}", path.display()))
         });
-        text.map_err(|why| self.wrong.push(why)).ok()
+        text.map_err(|why| self.errors.push(why)).ok()
     }
 
     /// Returns the variables that `${NAME}` can refer to. The environment takes precedence over `.env`.
-    fn known(&mut self) -> BTreeMap<String, String> {
+    fn interpolation_variables(&mut self) -> BTreeMap<String, String> {
         let file = self.directory.join(".env");
         if file.is_file() {
             let read = super::text::read(&file).and_then(|text| {
-                dotenv::read(&text, &self.asked.environment)
+                dotenv::read(&text, &self.request.environment)
                     .map_err(|why| format!("cannot read {}: {why}", file.display()))
             });
             match read {
                 Ok(all) => self.dotenv.extend(all.into_iter().map(|one| (one.name, one.value))),
-                Err(why) => self.wrong.push(why),
+                Err(why) => self.errors.push(why),
             }
         }
         let mut known = self.dotenv.clone();
-        known.extend(self.asked.environment.clone());
+        known.extend(self.request.environment.clone());
         known
     }
 
     /// Resolves the `extends` key of every service.
-    fn extend(&mut self, top: &mut Yaml) {
+    fn resolve_all_extends(&mut self, top: &mut Yaml) {
         let before = top.clone();
         let Value::Map(pairs) = &mut top.value else { return };
         let Some((_, services)) = pairs.iter_mut().find(|(name, _)| name == "services") else { return };
         let Value::Map(services) = &mut services.value else { return };
         let directory = self.directory.clone();
-        services.iter_mut().for_each(|(_, service)| self.extend_one(service, &before, &directory, 1));
+        services.iter_mut().for_each(|(_, service)| self.resolve_extends(service, &before, &directory, 1));
     }
 
     /// Merges `service` over the service that it extends, recursively. The service is defined in `file`,
     /// which is in `directory`.
-    fn extend_one(&mut self, service: &mut Yaml, file: &Yaml, directory: &Path, depth: usize) {
-        let Some(extends) = merge::take(service, "extends").filter(|_| self.wrong.is_empty()) else { return };
+    fn resolve_extends(&mut self, service: &mut Yaml, file: &Yaml, directory: &Path, depth: usize) {
+        let Some(extends) = merge::take(service, "extends").filter(|_| self.errors.is_empty()) else {
+            return;
+        };
         if let Err(exceeded) = NESTING.check(depth) {
-            return self
-                .refuse(extends.line, format!("extends: {exceeded}; does the service extend itself?"));
+            return self.error(extends.line, format!("extends: {exceeded}; does the service extend itself?"));
         }
         let name = extends.text().or_else(|| extends.get("service").and_then(Yaml::text)).unwrap_or_default();
         let path = extends.get("file").and_then(Yaml::text).map(|path| directory.join(path));
-        let other = path.as_ref().map(|path| self.file(path).unwrap_or_default());
+        let other = path.as_ref().map(|path| self.read_yaml(path).unwrap_or_default());
         let file = other.as_ref().unwrap_or(file);
         let directory = path.as_ref().and_then(|path| path.parent()).unwrap_or(directory);
         let Some(mut base) = file.get("services").and_then(|services| services.get(name)).cloned() else {
-            return self.refuse(extends.line, format!("extends {name}: no such service"));
+            return self.error(extends.line, format!("extends {name}: no such service"));
         };
         if let Err(exceeded) = self.totals.add_text(base.size()) {
-            return self.refuse(extends.line, exceeded);
+            return self.error(extends.line, exceeded);
         }
-        self.extend_one(&mut base, file, directory, depth + 1);
+        self.resolve_extends(&mut base, file, directory, depth + 1);
         if directory != self.directory {
-            merge::begin_in(directory, &mut base);
+            merge::rebase_paths(directory, &mut base);
         }
-        merge::over(&mut base, std::mem::take(service));
+        merge::overlay_onto(&mut base, std::mem::take(service));
         *service = base;
     }
 
-
-    fn root(&mut self) -> Node {
-        let name = self.asked.id.clone().unwrap_or_else(|| self.name.clone());
+    fn build_root(&mut self) -> Node {
+        let name = self.request.id.clone().unwrap_or_else(|| self.name.clone());
         let mut root = Node { id: id(&name), ..Node::default() };
         root.comments = vec![
             "Generated from a compose file by `woodward import compose`. Lines that begin with \"left:\" were not imported.".to_owned(),
@@ -221,28 +228,28 @@ impl Project<'_> {
         root.set("order", string("dependencies"));
         root.set("defaults.shutdown", string("10s"));
         root.set("defaults.limit", "{ intensity = 10, period = \"10m\", retry_after = \"1m\" }");
-        self.above(&mut root);
-        let services = self.top.get("services").cloned().unwrap_or_default();
+        self.report_top_level_keys(&mut root);
+        let services = self.document.get("services").cloned().unwrap_or_default();
         if services.pairs().is_empty() {
-            self.refuse(services.line, "the file has no services");
+            self.error(services.line, "the file has no services");
             return root;
         }
         let containers = services.pairs().iter().map(|(_, service)| service::replicas(service) as usize);
         if let Err(exceeded) = self.totals.add_children(containers.sum()) {
-            self.refuse(services.line, exceeded);
+            self.error(services.line, exceeded);
             return root;
         }
-        let networks = self.networks(&services);
-        let mut ids = Ids::default();
+        let networks = self.networks_oneshot(&services);
+        let mut ids = UniqueIds::default();
         if let Some(node) = &networks {
-            ids.take(&node.id);
+            ids.allocate(&node.id);
         }
         for (name, service) in services.pairs() {
-            self.children.insert(name.clone(), ids.take(name));
+            self.child_ids.insert(name.clone(), ids.allocate(name));
             for (other, condition) in service::dependencies(service) {
                 match condition {
-                    "service_healthy" => drop(self.healthy.insert(other.to_owned())),
-                    "service_completed_successfully" => drop(self.completed.insert(other.to_owned())),
+                    "service_healthy" => drop(self.awaited_healthy.insert(other.to_owned())),
+                    "service_completed_successfully" => drop(self.awaited_completed.insert(other.to_owned())),
                     _ => {}
                 }
             }
@@ -250,7 +257,7 @@ impl Project<'_> {
         let makes_networks = networks.is_some();
         root.children.extend(networks);
         for (name, service) in services.pairs() {
-            let children = self.service(name, service, makes_networks);
+            let children = self.convert_service(name, service, makes_networks);
             root.children.extend(children);
             if self.totals.add_text(0).is_err() {
                 break;
@@ -260,20 +267,25 @@ impl Project<'_> {
     }
 
     /// Reports the top-level keys that are not imported.
-    fn above(&mut self, root: &mut Node) {
-        for (key, value) in self.top.pairs().to_vec() {
+    fn report_top_level_keys(&mut self, root: &mut Node) {
+        for (key, value) in self.document.pairs().to_vec() {
             match &*key {
                 "version" | "name" | "services" | "networks" | "volumes" | "secrets" | "configs" => {}
                 key if key.starts_with("x-") => {}
-                "include" => self.leave(root, value.line, "include", "included files are not followed; import each one as a separate tree"),
-                _ => self.leave(root, value.line, &key, "this is not a known top-level key of a Compose file"),
+                "include" => self.skip(
+                    root,
+                    value.line,
+                    "include",
+                    "included files are not followed; import each one as a separate tree",
+                ),
+                _ => self.skip(root, value.line, &key, "this is not a known top-level key of a Compose file"),
             }
         }
     }
 
     /// Returns the name that the container runtime uses for a network or volume, and whether it is external.
-    fn named(&self, kind: &str, name: &str) -> (String, bool) {
-        let given = self.top.get(kind).and_then(|all| all.get(name));
+    fn runtime_name(&self, kind: &str, name: &str) -> (String, bool) {
+        let given = self.document.get(kind).and_then(|all| all.get(name));
         let external = given.and_then(|given| given.get("external"));
         let is_external = external.is_some_and(|external| external.text() != Some("false"));
         let own = given
@@ -289,12 +301,12 @@ impl Project<'_> {
     }
 
     /// Returns a one-shot that creates the containers' networks, or `None` if there are none to create.
-    fn networks(&mut self, services: &Yaml) -> Option<Node> {
+    fn networks_oneshot(&mut self, services: &Yaml) -> Option<Node> {
         let mut made: Vec<(String, String)> = Vec::new();
         let mut node = Node { id: "networks".to_owned(), ..Node::default() };
         for (_, service) in services.pairs().iter().filter(|(_, service)| container::is_container(service)) {
             for name in container::networks(service) {
-                let (real, is_external) = self.named("networks", name);
+                let (real, is_external) = self.runtime_name("networks", name);
                 if !is_external && !made.iter().any(|(known, _)| *known == real) {
                     let flags = self.network_flags(name, &mut node);
                     made.push((real, flags));
@@ -304,7 +316,7 @@ impl Project<'_> {
         if made.is_empty() {
             return None;
         }
-        let engine = self.engine;
+        let engine = self.runtime;
         let lines = made.iter().map(|(name, flags)| {
             format!(
                 "{engine} network inspect {name} >/dev/null 2>&1 || {engine} network create{flags} {name}"
@@ -318,8 +330,12 @@ impl Project<'_> {
 
     /// Converts the definition of a network into flags for `network create`.
     fn network_flags(&mut self, name: &str, node: &mut Node) -> String {
-        let given =
-            self.top.get("networks").and_then(|networks| networks.get(name)).cloned().unwrap_or_default();
+        let given = self
+            .document
+            .get("networks")
+            .and_then(|networks| networks.get(name))
+            .cloned()
+            .unwrap_or_default();
         let mut flags = String::new();
         for (key, value) in given.pairs() {
             match (&**key, value.text()) {
@@ -341,8 +357,9 @@ impl Project<'_> {
                     }
                 }
                 _ => {
-                    let why = "this option is not supported; create the network manually and set `external: true`";
-                    self.leave(node, value.line, &format!("networks.{name}.{key}"), why);
+                    let why =
+                        "this option is not supported; create the network manually and set `external: true`";
+                    self.skip(node, value.line, &format!("networks.{name}.{key}"), why);
                 }
             }
         }
@@ -376,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_is_not_set_says_nothing_and_takes_nothing_from_what_follows() {
+    fn an_unset_variable_drops_its_option_without_affecting_the_next() {
         let web = "  web: {image: nginx, mem_limit: \"${MEM}\", user: \"${WHO}\", network_mode: \"${MODE}\", \
                    privileged: \"${ALL}\", init: true, hostname: www}\n";
         let tree = imported(web).expect("no error");
@@ -392,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extended_service_keeps_its_files_and_they_lie_where_it_is_written() {
+    fn paths_of_an_extended_service_are_relative_to_its_own_file() {
         let common = "services:\n  base:\n    image: nginx\n    env_file: base.env\n    \
                       volumes: [./www:/www, data:/data]\n    depends_on: [db]\n  web: {extends: base, hostname: www}\n";
         let files = [("common/all.yaml", common), ("common/base.env", "A=1\n"), ("web.env", "A=2\n")];
@@ -414,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn an_override_adds_its_variables_to_those_of_the_file() {
+    fn an_override_file_appends_to_env_file_and_tmpfs() {
         let more = "services: {web: {env_file: more.env, tmpfs: /run}}\n";
         let files = [("compose.override.yaml", more), ("web.env", ""), ("more.env", "")];
         let tree = imported_with(&files, "  web: {image: nginx, env_file: web.env, tmpfs: [/tmp]}\n");
@@ -424,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn several_containers_have_names_of_their_own() {
+    fn replicas_cannot_share_a_container_name() {
         let wrong = imported("  web: {image: nginx, container_name: www, scale: 2}\n").expect_err("refused");
         assert!(wrong[0].contains("web: 2 containers cannot share one container_name"), "{wrong:?}");
     }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use super::super::dotenv;
 use super::Project;
-use super::container::{is_container, said_of};
+use super::container::{is_container, non_empty_text};
 use super::yaml::{Node as Yaml, Value};
 use crate::tree::write::{Node, list, string, table};
 use crate::values::durations;
 use crate::values::quantities;
 
 /// The keys that are converted for a service without a container.
-const KNOWN: &[&str] = &[
+const HOST_SERVICE_KEYS: &[&str] = &[
     "command",
     "depends_on",
     "entrypoint",
@@ -30,7 +30,7 @@ const KNOWN: &[&str] = &[
 ];
 
 /// The health check of a service.
-struct Check {
+struct HealthCheck {
     probe: Vec<String>,
     every: Duration,
     timeout: Duration,
@@ -81,22 +81,22 @@ pub fn replicas(service: &Yaml) -> u32 {
 
 impl Project<'_> {
     /// Converts a service into one child per replica.
-    pub(super) fn service(&mut self, name: &str, service: &Yaml, networks: bool) -> Vec<Node> {
+    pub(super) fn convert_service(&mut self, name: &str, service: &Yaml, networks: bool) -> Vec<Node> {
         let count = replicas(service);
         if count == 0 {
             self.note(service.line, name, "the service has 0 replicas, so it is not in the tree");
         }
-        if count > 1 && said_of(service, "container_name").is_some() {
+        if count > 1 && non_empty_text(service, "container_name").is_some() {
             // Each replica would remove the container of the previous one.
-            self.refuse(service.line, format!("{name}: {count} containers cannot share one container_name"));
+            self.error(service.line, format!("{name}: {count} containers cannot share one container_name"));
         }
-        let child = self.children[name].clone();
+        let child = self.child_ids[name].clone();
         let mut nodes = Vec::new();
         for number in 1..=count {
             let id = if count == 1 { child.clone() } else { format!("{child}-{number}") };
             let before = (self.out.left.len(), self.out.notes.len());
             let mut node = Node { id, ..Node::default() };
-            self.one(name, service, number, &mut node);
+            self.convert_replica(name, service, number, &mut node);
             if networks && is_container(service) {
                 node.after.insert(0, "networks".to_owned());
             }
@@ -106,7 +106,7 @@ impl Project<'_> {
                 node.comments.clear();
             }
             if let Err(exceeded) = self.totals.add_service(&node) {
-                self.refuse(service.line, exceeded);
+                self.error(service.line, exceeded);
                 break;
             }
             nodes.push(node);
@@ -114,28 +114,28 @@ impl Project<'_> {
         nodes
     }
 
-    fn one(&mut self, name: &str, service: &Yaml, number: u32, node: &mut Node) {
+    fn convert_replica(&mut self, name: &str, service: &Yaml, number: u32, node: &mut Node) {
         for (other, _) in dependencies(service) {
-            match self.children.get(other).cloned() {
-                Some(child) => node.after.extend(self.copies(other, &child)),
-                None => self.refuse(service.line, format!("{name} depends on {other}: no such service")),
+            match self.child_ids.get(other).cloned() {
+                Some(child) => node.after.extend(self.replica_ids(other, &child)),
+                None => self.error(service.line, format!("{name} depends on {other}: no such service")),
             }
         }
         let container = is_container(service).then(|| self.container_name(name, service, number));
         match &container {
-            Some(container) => self.container(name, service, container, node),
-            None => self.plain(name, service, node),
+            Some(container) => self.convert_container(name, service, container, node),
+            None => self.convert_host_command(name, service, node),
         }
         if let Some(profiles) = service.get("profiles").filter(|profiles| !profiles.texts().is_empty()) {
-            super::super::not_at_boot(node);
+            super::super::disable_autostart(node);
             let what = format!("{name}: profiles {}", profiles.texts().join(", "));
-            self.note(profiles.line, &what, super::super::NOT_AT_BOOT);
+            self.note(profiles.line, &what, super::super::NO_AUTOSTART_NOTE);
         }
-        self.restart(name, service, node);
-        self.stop(service, node);
-        if let Some(check) = self.check(service) {
+        self.convert_restart(name, service, node);
+        self.convert_stop(service, node);
+        if let Some(check) = self.health_check(service) {
             let probe = list(&check.probe);
-            if self.healthy.contains(name) {
+            if self.awaited_healthy.contains(name) {
                 let within =
                     (check.start_after + check.every * check.misses as u32).max(Duration::from_secs(60));
                 node.set(
@@ -154,7 +154,7 @@ impl Project<'_> {
                 health.push(("start_after", time(check.start_after)));
             }
             node.set("health", table(health));
-        } else if self.healthy.contains(name) {
+        } else if self.awaited_healthy.contains(name) {
             self.note(
                 service.line,
                 name,
@@ -164,8 +164,8 @@ impl Project<'_> {
     }
 
     /// Returns the child IDs of all replicas of a service.
-    fn copies(&self, name: &str, child: &str) -> Vec<String> {
-        let service = self.top.get("services").and_then(|services| services.get(name));
+    fn replica_ids(&self, name: &str, child: &str) -> Vec<String> {
+        let service = self.document.get("services").and_then(|services| services.get(name));
         match service.map_or(1, replicas) {
             1 => vec![child.to_owned()],
             count => (1..=count).map(|number| format!("{child}-{number}")).collect(),
@@ -173,43 +173,48 @@ impl Project<'_> {
     }
 
     /// Converts a service without an image into a command that runs on the host.
-    fn plain(&mut self, name: &str, service: &Yaml, node: &mut Node) {
-        let mut words = self.words(service, "entrypoint");
-        words.extend(self.words(service, "command"));
+    fn convert_host_command(&mut self, name: &str, service: &Yaml, node: &mut Node) {
+        let mut words = self.arguments(service, "entrypoint");
+        words.extend(self.arguments(service, "command"));
         if words.is_empty() {
-            self.refuse(service.line, format!("{name} has neither an image nor a command"));
+            self.error(service.line, format!("{name} has neither an image nor a command"));
         }
         node.set("command", list(words));
         let directory = service.get("working_dir").and_then(Yaml::text).unwrap_or(".");
-        node.set("working_directory", string(&self.asked.path(&self.directory.join(directory))));
-        self.environment(service, node);
-        if let Some(user) = said_of(service, "user") {
+        node.set("working_directory", string(&self.request.path_in_tree(&self.directory.join(directory))));
+        self.convert_environment(service, node);
+        if let Some(user) = non_empty_text(service, "user") {
             let (user, group) =
                 user.split_once(':').map_or((user, None), |(user, group)| (user, Some(group)));
             node.set("user", string(user));
             group.into_iter().for_each(|group| node.set("group", string(group)));
         }
         for (key, value) in service.pairs() {
-            if !KNOWN.contains(&&**key) && !key.starts_with("x-") {
-                self.leave(node, value.line, key, "this key applies only to containers, and the service has no image");
+            if !HOST_SERVICE_KEYS.contains(&&**key) && !key.starts_with("x-") {
+                self.skip(
+                    node,
+                    value.line,
+                    key,
+                    "this key applies only to containers, and the service has no image",
+                );
             }
         }
     }
 
     /// Returns the arguments in `command` or `entrypoint`. A single string is split as a shell would split
     /// it.
-    pub(super) fn words(&mut self, service: &Yaml, key: &str) -> Vec<String> {
+    pub(super) fn arguments(&mut self, service: &Yaml, key: &str) -> Vec<String> {
         let Some(given) = service.get(key) else { return Vec::new() };
         let Some(text) = given.text() else { return given.texts().into_iter().map(str::to_owned).collect() };
         shlex::split(text).unwrap_or_else(|| {
-            self.refuse(given.line, format!("{key}: a quote is never closed"));
+            self.error(given.line, format!("{key}: a quote is never closed"));
             Vec::new()
         })
     }
 
     /// Sets `environment` and `environment_file`. Variables that are passed through from woodward's
     /// environment are not included.
-    pub(super) fn environment(&mut self, service: &Yaml, node: &mut Node) {
+    pub(super) fn convert_environment(&mut self, service: &Yaml, node: &mut Node) {
         let (files, differing) = self.env_files(service);
         if !files.is_empty() {
             node.set("environment_file", list(files));
@@ -228,7 +233,7 @@ impl Project<'_> {
     pub(super) fn variables<'a>(&'a self, service: &'a Yaml) -> Vec<(&'a str, Option<&'a str>)> {
         let known = |name: &str| {
             let value = self.dotenv.get(name)?;
-            let own = self.asked.environment.get(name);
+            let own = self.request.environment.get(name);
             own.is_none_or(|own| own == value).then_some(value.as_str())
         };
         let pairs = service.get("environment").map(Yaml::assignments).unwrap_or_default();
@@ -259,9 +264,9 @@ impl Project<'_> {
                 );
             }
             if file.is_file() {
-                self.compare(service, &entry, name, &mut differing);
+                self.collect_differing_variables(service, &entry, name, &mut differing);
             }
-            let path = self.asked.path(&file);
+            let path = self.request.path_in_tree(&file);
             self.out.reads.push(file.clone());
             files.push(if optional || !file.is_file() { format!("-{path}") } else { path });
         }
@@ -270,7 +275,7 @@ impl Project<'_> {
 
     /// Adds to `differing` the variables of a file that woodward would parse differently. Removes the entries
     /// of earlier files that this file overrides.
-    fn compare(
+    fn collect_differing_variables(
         &mut self,
         service: &Yaml,
         entry: &Yaml,
@@ -281,7 +286,7 @@ impl Project<'_> {
         let mut known: BTreeMap<String, String> =
             said.filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned()))).collect();
         known.extend(self.dotenv.clone());
-        known.extend(self.asked.environment.clone());
+        known.extend(self.request.environment.clone());
         let is_raw = entry.get("format").and_then(Yaml::text) == Some("raw");
         let read = super::super::text::read(&self.host_file(name)).and_then(|text| match is_raw {
             true => Ok(dotenv::read_raw(&text)),
@@ -289,12 +294,18 @@ impl Project<'_> {
         });
         let all = match read {
             Ok(all) => all,
-            Err(why) => return self.note(entry.line, name, &format!("Compose could not read this file either: {why}")),
+            Err(why) => {
+                return self.note(
+                    entry.line,
+                    name,
+                    &format!("Compose could not read this file either: {why}"),
+                );
+            }
         };
         let mut names = Vec::new();
         for one in all {
             differing.remove(&one.name);
-            if !one.is_same_here {
+            if !one.same_in_woodward {
                 names.push(one.name.clone());
                 differing.insert(one.name, one.value);
             }
@@ -308,8 +319,8 @@ impl Project<'_> {
         }
     }
 
-    fn restart(&mut self, name: &str, service: &Yaml, node: &mut Node) {
-        if self.completed.contains(name) {
+    fn convert_restart(&mut self, name: &str, service: &Yaml, node: &mut Node) {
+        if self.awaited_completed.contains(name) {
             return node.set("kind", string("oneshot"));
         }
         let policy = service.get("deploy").and_then(|deploy| deploy.get("restart_policy"));
@@ -325,19 +336,19 @@ impl Project<'_> {
                 }
             }
             "no" | "false" | "none" | "" => node.set("restart", string("temporary")),
-            _ => self.refuse(
+            _ => self.error(
                 service.line,
                 format!("{name}: restart: {given}: expected no, always, on-failure or unless-stopped"),
             ),
         }
     }
 
-    fn stop(&mut self, service: &Yaml, node: &mut Node) {
+    fn convert_stop(&mut self, service: &Yaml, node: &mut Node) {
         let given = service.get("stop_grace_period");
         let grace =
             given.map_or(Some(Duration::from_secs(10)), |given| duration(given.text().unwrap_or_default()));
         let Some(grace) = grace else {
-            return self.refuse(
+            return self.error(
                 given.map_or(0, |given| given.line),
                 "stop_grace_period: expected a duration such as 1m30s",
             );
@@ -345,7 +356,7 @@ impl Project<'_> {
         if given.is_some() {
             node.set("shutdown", string(&durations::show(grace)));
         }
-        if let Some(signal) = said_of(service, "stop_signal") {
+        if let Some(signal) = non_empty_text(service, "stop_signal") {
             let name = signal
                 .parse()
                 .map_or_else(|_| format!("SIG{}", signal.trim_start_matches("SIG")), quantities::signal_name);
@@ -353,7 +364,7 @@ impl Project<'_> {
         }
     }
 
-    fn check(&mut self, service: &Yaml) -> Option<Check> {
+    fn health_check(&mut self, service: &Yaml) -> Option<HealthCheck> {
         let given = service.get("healthcheck")?;
         if given.get("disable").and_then(Yaml::text) == Some("true") {
             return None;
@@ -374,7 +385,7 @@ impl Project<'_> {
             (_, ["CMD-SHELL", rest @ ..]) => shell(&rest.join(" ")),
             (_, ["CMD", rest @ ..]) => rest.iter().map(|word| (*word).to_owned()).collect(),
             _ => {
-                self.refuse(test.line, "healthcheck: test must begin with CMD, CMD-SHELL or NONE");
+                self.error(test.line, "healthcheck: test must begin with CMD, CMD-SHELL or NONE");
                 return None;
             }
         };
@@ -383,7 +394,7 @@ impl Project<'_> {
             let text = given.and_then(Yaml::text);
             let time = text.map_or(Some(Duration::from_secs(default)), duration);
             time.unwrap_or_else(|| {
-                self.refuse(
+                self.error(
                     given.map_or(0, |given| given.line),
                     format!("healthcheck: {key}: expected a duration such as 1m30s"),
                 );
@@ -394,16 +405,16 @@ impl Project<'_> {
             (time("interval", 30), time("timeout", 30), time("start_period", 0));
         let misses =
             given.get("retries").and_then(Yaml::text).and_then(|text| text.parse().ok()).unwrap_or(3);
-        Some(Check { probe, every, timeout, misses: u64::clamp(misses, 1, 1000), start_after })
+        Some(HealthCheck { probe, every, timeout, misses: u64::clamp(misses, 1, 1000), start_after })
     }
 
     /// Resolves a host path as Compose does, and formats it for the tree file.
     pub(super) fn host_path(&self, path: &str) -> String {
-        self.asked.path(&self.host_file(path))
+        self.request.path_in_tree(&self.host_file(path))
     }
 
     fn host_file(&self, path: &str) -> PathBuf {
-        let home = self.asked.environment.get("HOME").map(String::as_str).unwrap_or("/root");
+        let home = self.request.environment.get("HOME").map(String::as_str).unwrap_or("/root");
         match path.strip_prefix('~') {
             Some(rest) => PathBuf::from(format!("{home}{rest}")),
             None => self.directory.join(path),
@@ -440,7 +451,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_go_does() {
+    fn durations_are_parsed_like_in_go() {
         let check = |text: &str, expected: Option<u64>| {
             assert_eq!(duration(text), expected.map(Duration::from_millis), "{text}");
         };

@@ -115,12 +115,12 @@ impl Node {
     }
 
     /// Calls `change` with the line number and text of every scalar, recursively.
-    pub fn each_text(&mut self, change: &mut dyn FnMut(u64, &mut String)) {
+    pub fn for_each_text(&mut self, change: &mut dyn FnMut(u64, &mut String)) {
         match &mut self.value {
             Value::Null => {}
             Value::Text(text) => change(self.line, text),
-            Value::List(list) => list.iter_mut().for_each(|node| node.each_text(change)),
-            Value::Map(pairs) => pairs.iter_mut().for_each(|(_, node)| node.each_text(change)),
+            Value::List(list) => list.iter_mut().for_each(|node| node.for_each_text(change)),
+            Value::Map(pairs) => pairs.iter_mut().for_each(|(_, node)| node.for_each_text(change)),
         }
     }
 }
@@ -134,13 +134,13 @@ impl<'de> Deserialize<'de> for Node {
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(Reader)
+        deserializer.deserialize_any(ValueVisitor)
     }
 }
 
-struct Reader;
+struct ValueVisitor;
 
-impl<'de> Visitor<'de> for Reader {
+impl<'de> Visitor<'de> for ValueVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -156,7 +156,7 @@ impl<'de> Visitor<'de> for Reader {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(Reader)
+        deserializer.deserialize_any(ValueVisitor)
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<Value, E> {

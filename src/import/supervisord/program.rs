@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::super::ini::{Entry, Section};
-use super::{Names, Reader, limit, truth};
+use super::super::ini::{IniValue, Section};
+use super::{Importer, ProcessContext, parse_bool, restart_limit};
 use crate::tree::write::{Node, list, string, table};
 use crate::values::quantities;
 
 /// The keys that a program section may have.
-const KNOWN: &[&str] = &[
+const PROGRAM_KEYS: &[&str] = &[
     "autorestart",
     "autostart",
     "command",
@@ -45,43 +45,43 @@ const KNOWN: &[&str] = &[
 
 /// Where supervisord writes one output stream of a program.
 #[derive(Clone, Debug, PartialEq)]
-enum Stream {
+enum LogTarget {
     /// A log file that supervisord chooses.
     Auto,
     Nowhere,
     Syslog,
     /// The standard output or standard error of supervisord itself.
-    Own,
+    Inherit,
     File(String),
 }
 
-impl Reader<'_> {
+impl Importer<'_> {
     /// Converts a program section, and returns each of its processes with its priority.
-    pub(super) fn program(&mut self, section: &Section, group: &str) -> Vec<(i64, Node)> {
+    pub(super) fn convert_program(&mut self, section: &Section, group: &str) -> Vec<(i64, Node)> {
         let name = section.name.split_once(':').map_or("", |(_, name)| name.trim());
         let count = self.number(section, "numprocs", 1).max(0);
         if let Err(exceeded) = self.totals.add_children(usize::try_from(count).unwrap_or(usize::MAX)) {
-            self.refuse(&section.place, exceeded);
+            self.error(&section.location, exceeded);
             return Vec::new();
         }
         let first = self.number(section, "numprocs_start", 0);
         let priority = self.number(section, "priority", 999);
         let Some(command) = section.keys.get("command").cloned() else {
-            self.refuse(&section.place, format!("[{}] has no command", section.name));
+            self.error(&section.location, format!("[{}] has no command", section.name));
             return Vec::new();
         };
         let named = section.keys.get("process_name").cloned();
-        let named = named.unwrap_or(Entry { value: "%(program_name)s".to_owned(), ..Entry::default() });
+        let named = named.unwrap_or(IniValue { value: "%(program_name)s".to_owned(), ..IniValue::default() });
         if count > 1 && !named.value.contains("%(process_num)") {
-            let place = if named.place.is_empty() { &section.place } else { &named.place };
-            self.refuse(place, "process_name needs %(process_num)s, because numprocs is more than 1");
+            let place = if named.location.is_empty() { &section.location } else { &named.location };
+            self.error(place, "process_name needs %(process_num)s, because numprocs is more than 1");
             return Vec::new();
         }
         let mut common = Node::default();
-        self.common(section, &mut common);
+        self.convert_common_keys(section, &mut common);
         let mut processes = Vec::new();
         for number in first..first.saturating_add(count) {
-            let mut names = Names {
+            let mut names = ProcessContext {
                 program: Some(name.to_owned()),
                 group: Some(group.to_owned()),
                 number: Some(number),
@@ -89,29 +89,29 @@ impl Reader<'_> {
                 environment: BTreeMap::new(),
             };
             if let Some(entry) = section.keys.get("environment") {
-                names.environment = self.pairs(entry, &names);
+                names.environment = self.parse_environment(entry, &names);
             }
-            let mut node = Node { id: self.text(&named, &names), ..Node::default() };
+            let mut node = Node { id: self.expand(&named, &names), ..Node::default() };
             if number == first {
                 node.comments.clone_from(&common.comments);
             }
-            let words = self.filled(&command, &names, true);
+            let words = self.expand_with(&command, &names, true);
             match shlex::split(&words) {
                 Some(words) if !words.is_empty() => node.set("command", list(words)),
-                Some(_) if !self.wrong.is_empty() => {}
-                Some(_) => self.refuse(&command.place, "command is empty"),
-                None => self.refuse(&command.place, "command: a quote is never closed"),
+                Some(_) if !self.errors.is_empty() => {}
+                Some(_) => self.error(&command.location, "command is empty"),
+                None => self.error(&command.location, "command: a quote is never closed"),
             }
             if !names.environment.is_empty() {
                 let pairs = names.environment.iter().map(|(name, value)| (name, string(value)));
                 node.set("environment", table(pairs));
             }
             if let Some(entry) = section.keys.get("directory") {
-                let directory = self.text(entry, &names);
-                node.set("working_directory", string(&self.beside(entry, &directory)));
+                let directory = self.expand(entry, &names);
+                node.set("working_directory", string(&self.resolve_path(entry, &directory)));
             }
             let before = self.out.left.len();
-            self.output(section, &names, &mut node);
+            self.convert_output(section, &names, &mut node);
             if number != first {
                 // These items were already reported for the first process.
                 self.out.left.truncate(before);
@@ -119,10 +119,10 @@ impl Reader<'_> {
             }
             node.lines.extend(common.lines.iter().cloned());
             if let Err(exceeded) = self.totals.add_service(&node) {
-                self.refuse(&section.place, exceeded);
+                self.error(&section.location, exceeded);
             }
             processes.push((priority, node));
-            if !self.wrong.is_empty() {
+            if !self.errors.is_empty() {
                 break;
             }
         }
@@ -130,22 +130,23 @@ impl Reader<'_> {
     }
 
     /// Converts the keys that are the same for all processes of a program.
-    fn common(&mut self, section: &Section, node: &mut Node) {
-        self.strange(section, KNOWN, node);
+    fn convert_common_keys(&mut self, section: &Section, node: &mut Node) {
+        self.report_unknown_keys(section, PROGRAM_KEYS, node);
         if !self.flag(section, "autostart", true) {
-            super::super::not_at_boot(node);
-            let place = section.keys["autostart"].place.clone();
-            self.note(&place, &section.name, super::super::NOT_AT_BOOT);
+            super::super::disable_autostart(node);
+            let place = section.keys["autostart"].location.clone();
+            self.note(&place, &section.name, super::super::NO_AUTOSTART_NOTE);
         }
-        let codes = self.value(section, "exitcodes", vec![0], |text| {
+        let codes = self.parse_value(section, "exitcodes", vec![0], |text| {
             text.split(',')
                 .map(|code| code.trim().parse().ok().filter(|code| (0..=255).contains(code)))
                 .collect()
         });
-        let again = self.value(section, "autorestart", None, |text| match text.to_lowercase().as_str() {
-            "unexpected" => Some(None),
-            text => truth(text).map(Some),
-        });
+        let again =
+            self.parse_value(section, "autorestart", None, |text| match text.to_lowercase().as_str() {
+                "unexpected" => Some(None),
+                text => parse_bool(text).map(Some),
+            });
         match again {
             Some(true) => {}
             Some(false) => node.set("restart", string("temporary")),
@@ -163,13 +164,13 @@ impl Reader<'_> {
         let (retries, seconds) =
             (self.number(section, "startretries", 3), self.number(section, "startsecs", 1));
         if (retries, seconds) != (3, 1) {
-            node.set("limit", limit(retries, seconds));
+            node.set("limit", restart_limit(retries, seconds));
         }
         let wait = self.number(section, "stopwaitsecs", 10);
         if wait != 10 {
             node.set("shutdown", string(&format!("{wait}s")));
         }
-        let signal = self.value(section, "stopsignal", "SIGTERM".to_owned(), |text| {
+        let signal = self.parse_value(section, "stopsignal", "SIGTERM".to_owned(), |text| {
             let number = text.parse::<i32>().ok();
             let name = number.map(quantities::signal_name).unwrap_or_else(|| {
                 let name = text.to_uppercase();
@@ -191,7 +192,7 @@ impl Reader<'_> {
         }
         for key in ["user", "umask"] {
             if let Some(entry) = section.keys.get(key) {
-                let value = self.text(entry, &Names::default());
+                let value = self.expand(entry, &ProcessContext::default());
                 node.set(key, string(&value));
             }
         }
@@ -199,61 +200,67 @@ impl Reader<'_> {
         if self.sections.iter().any(|section| section.name.starts_with("eventlistener:")) {
             for key in ["stdout_events_enabled", "stderr_events_enabled"] {
                 if self.flag(section, key, false) {
-                    let place = section.keys[key].place.clone();
+                    let place = section.keys[key].location.clone();
                     let why = "woodward does not turn output lines into events; use `woodward logs --follow --json`";
-                    self.leave(node, &place, key, why);
+                    self.skip(node, &place, key, why);
                 }
             }
             for key in ["stdout_capture_maxbytes", "stderr_capture_maxbytes"] {
                 if let Some(entry) = section.keys.get(key).filter(|entry| entry.value.trim() != "0").cloned()
                 {
-                    self.leave(node, &entry.place, key, "woodward does not support supervisord's capture mode");
+                    self.skip(
+                        node,
+                        &entry.location,
+                        key,
+                        "woodward does not support supervisord's capture mode",
+                    );
                 }
             }
         }
     }
 
-    fn stream(&mut self, section: &Section, stream: &str, names: &Names) -> Stream {
+    fn log_target(&mut self, section: &Section, stream: &str, names: &ProcessContext) -> LogTarget {
         if self.flag(section, &format!("{stream}_syslog"), false) {
-            return Stream::Syslog;
+            return LogTarget::Syslog;
         }
-        let Some(entry) = section.keys.get(&format!("{stream}_logfile")) else { return Stream::Auto };
-        let file = self.text(entry, names);
+        let Some(entry) = section.keys.get(&format!("{stream}_logfile")) else { return LogTarget::Auto };
+        let file = self.expand(entry, names);
         match &*file.to_lowercase() {
-            "auto" => Stream::Auto,
-            "none" | "off" => Stream::Nowhere,
-            "syslog" => Stream::Syslog,
+            "auto" => LogTarget::Auto,
+            "none" | "off" => LogTarget::Nowhere,
+            "syslog" => LogTarget::Syslog,
             "/dev/stdout" | "/dev/stderr" | "/dev/fd/1" | "/dev/fd/2" | "/proc/1/fd/1" | "/proc/1/fd/2"
-            | "/proc/self/fd/1" | "/proc/self/fd/2" | "/dev/tty" => Stream::Own,
-            _ => Stream::File(self.beside(entry, &file)),
+            | "/proc/self/fd/1" | "/proc/self/fd/2" | "/dev/tty" => LogTarget::Inherit,
+            _ => LogTarget::File(self.resolve_path(entry, &file)),
         }
     }
 
     /// Sets `output`. A service has one destination for both streams. It is that of standard output, unless
     /// only standard error has a log file.
-    fn output(&mut self, section: &Section, names: &Names, node: &mut Node) {
-        let out = self.stream(section, "stdout", names);
+    fn convert_output(&mut self, section: &Section, names: &ProcessContext, node: &mut Node) {
+        let out = self.log_target(section, "stdout", names);
         let redirected = self.flag(section, "redirect_stderr", false);
-        let err = if redirected { Stream::Nowhere } else { self.stream(section, "stderr", names) };
+        let err = if redirected { LogTarget::Nowhere } else { self.log_target(section, "stderr", names) };
         let (stream, kept) = match (&out, &err) {
-            (Stream::Nowhere | Stream::Auto, Stream::File(_)) => ("stderr", err.clone()),
+            (LogTarget::Nowhere | LogTarget::Auto, LogTarget::File(_)) => ("stderr", err.clone()),
             _ => ("stdout", out.clone()),
         };
-        if let (Stream::File(_), Stream::File(file)) = (&out, &err)
+        if let (LogTarget::File(_), LogTarget::File(file)) = (&out, &err)
             && out != err
         {
-            let place = section.keys["stderr_logfile"].place.clone();
+            let place = section.keys["stderr_logfile"].location.clone();
             let why = "woodward writes standard error to the same file as standard output";
-            self.leave(node, &place, &format!("stderr_logfile={file}"), why);
+            self.skip(node, &place, &format!("stderr_logfile={file}"), why);
         }
         match kept {
-            Stream::Auto => {}
-            Stream::Nowhere if matches!(err, Stream::Nowhere) => node.set("output", string("null")),
-            Stream::Nowhere => {}
-            Stream::Syslog => node.set("output", string("journal")),
-            Stream::Own => node.set("output", string("inherit")),
-            Stream::File(file) => {
-                let size = self.value(section, &format!("{stream}_logfile_maxbytes"), 50 << 20, bytes);
+            LogTarget::Auto => {}
+            LogTarget::Nowhere if matches!(err, LogTarget::Nowhere) => node.set("output", string("null")),
+            LogTarget::Nowhere => {}
+            LogTarget::Syslog => node.set("output", string("journal")),
+            LogTarget::Inherit => node.set("output", string("inherit")),
+            LogTarget::File(file) => {
+                let size =
+                    self.parse_value(section, &format!("{stream}_logfile_maxbytes"), 50 << 20, parse_size);
                 let keep = self.number(section, &format!("{stream}_logfile_backups"), 10);
                 let mut output = vec![("file", string(&file))];
                 if size > 0 {
@@ -267,7 +274,7 @@ impl Reader<'_> {
 }
 
 /// Parses a size such as `50MB`, `512KB`, `1GB` or a number of bytes.
-fn bytes(text: &str) -> Option<u64> {
+fn parse_size(text: &str) -> Option<u64> {
     let upper = text.to_uppercase();
     let (digits, shift) = [("KB", 10), ("MB", 20), ("GB", 30)]
         .into_iter()

@@ -14,7 +14,7 @@ use woodward_keeper::image::Image;
 use woodward_keeper::wire::{Message, Order, Records, Report, State, Targets};
 
 const STARTS: u64 = 1000;
-const MANY: usize = 16_000;
+const EXTRA_DESCRIPTORS: usize = 16_000;
 
 fn main() -> io::Result<()> {
     // SAFETY: raises a limit of this process.
@@ -34,7 +34,7 @@ fn main() -> io::Result<()> {
     let mut memory =
         File::from(unsafe { OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC)) });
     memory.write_all(&image)?;
-    order(
+    send_request(
         &channel,
         &Order::Define { slot: 0, name: b"true", image: image.len() as u32, output: false },
         Some(&memory),
@@ -46,19 +46,19 @@ fn main() -> io::Result<()> {
         if round % 2 == 0 {
             held.clear();
         } else {
-            held = (0..MANY).map(|_| File::open("/dev/null")).collect::<io::Result<Vec<_>>>()?;
+            held = (0..EXTRA_DESCRIPTORS).map(|_| File::open("/dev/null")).collect::<io::Result<Vec<_>>>()?;
         }
         let begin = Instant::now();
         for _ in 0..STARTS {
             generation += 1;
             let targets = Targets::default();
-            order(
+            send_request(
                 &channel,
                 &Order::Spawn { slot: 0, generation, cgroup: false, targets, additions: b"" },
                 None,
             );
-            wait(&channel, generation);
-            order(&channel, &Order::Ack { slot: 0, generation }, None);
+            wait_for_exit(&channel, generation);
+            send_request(&channel, &Order::Ack { slot: 0, generation }, None);
         }
         println!(
             "{:6} descriptors: {:4} µs per start and end",
@@ -69,7 +69,7 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-fn order(channel: &OwnedFd, order: &Order, descriptor: Option<&File>) {
+fn send_request(channel: &OwnedFd, order: &Order, descriptor: Option<&File>) {
     let mut message = Message::default();
     message.order(order);
     let mut control = [0u64; 4];
@@ -91,7 +91,7 @@ fn order(channel: &OwnedFd, order: &Order, descriptor: Option<&File>) {
     }
 }
 
-fn wait(channel: &OwnedFd, wanted: u64) {
+fn wait_for_exit(channel: &OwnedFd, wanted: u64) {
     let mut buffer = vec![0u8; 1 << 16];
     loop {
         // SAFETY: writes into the buffer.

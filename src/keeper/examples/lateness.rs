@@ -19,7 +19,7 @@ use woodward_keeper::wire::lease::{self, Standing};
 use woodward_keeper::wire::{Message, Order, Records, Report, State, Targets};
 
 /// How far in the future each deadline is set, in milliseconds.
-const AHEAD: u64 = 40;
+const DEADLINE_MS: u64 = 40;
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();
@@ -80,7 +80,7 @@ fn daemon(dir: &Path, rounds: u64) {
     let mut memory =
         File::from(unsafe { OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC)) });
     memory.write_all(&image).expect("memory");
-    order(
+    send_request(
         &channel,
         &Order::Define { slot: 0, name: b"g/s", image: image.len() as u32, output: false },
         &[&memory],
@@ -93,34 +93,38 @@ fn daemon(dir: &Path, rounds: u64) {
             File::options().read(!write).write(write).open(group.join(name)).expect("a file of the group")
         };
         let files = [open("cgroup.kill", true), open("cgroup.events", false)];
-        order(&channel, &Order::Begin { term: round, hold: 10_000 }, &[]);
-        order(
+        send_request(&channel, &Order::Begin { term: round, hold: 10_000 }, &[]);
+        send_request(
             &channel,
             &Order::Bind { group: b"g", term: round, cgroup: true, messages: b"" },
             &[&files[0], &files[1]],
         );
-        order(&channel, &Order::Arm { term: round, number: 1, deadline: now() + 9_000 }, &[]);
+        send_request(&channel, &Order::Arm { term: round, number: 1, deadline: now() + 9_000 }, &[]);
         let directory = File::open(&place).expect("the group");
         let (targets, additions) = (Targets::default(), &b""[..]);
         let spawn = Order::Spawn { slot: 0, generation: round, cgroup: true, targets, additions };
-        order(&channel, &spawn, &[&directory]);
+        send_request(&channel, &spawn, &[&directory]);
         let mut armed = false;
         let mut ended = false;
         while !(ended && last.term == round && last.fired > 0) {
-            for (standing, state) in hear(&channel) {
+            for (standing, state) in receive_reports(&channel) {
                 last = standing.unwrap_or(last);
                 ended |= matches!(state, Some(State::Ended(_) | State::Failed { .. }));
                 if matches!(state, Some(State::Running)) && !armed {
                     armed = true;
-                    order(&channel, &Order::Arm { term: round, number: 2, deadline: now() + AHEAD }, &[]);
+                    send_request(
+                        &channel,
+                        &Order::Arm { term: round, number: 2, deadline: now() + DEADLINE_MS },
+                        &[],
+                    );
                 }
             }
         }
         late.push(last.late);
-        order(&channel, &Order::Ack { slot: 0, generation: round }, &[]);
+        send_request(&channel, &Order::Ack { slot: 0, generation: round }, &[]);
         fs::remove_dir(&place).expect("empty");
         fs::remove_dir(&group).expect("empty");
-        order(&channel, &Order::Unbind { group: b"g" }, &[]);
+        send_request(&channel, &Order::Unbind { group: b"g" }, &[]);
     }
     late.sort_unstable();
     let at = |part: usize| late[(late.len() * part / 1000).min(late.len() - 1)] as f64 / 1000.0;
@@ -133,7 +137,7 @@ fn daemon(dir: &Path, rounds: u64) {
         at(990),
         at(1000),
     );
-    order(&channel, &Order::Exit { code: 0 }, &[]);
+    send_request(&channel, &Order::Exit { code: 0 }, &[]);
 }
 
 /// Returns `CLOCK_BOOTTIME` in milliseconds.
@@ -144,7 +148,7 @@ fn now() -> u64 {
     t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000
 }
 
-fn hear(channel: &OwnedFd) -> Vec<(Option<Standing>, Option<State>)> {
+fn receive_reports(channel: &OwnedFd) -> Vec<(Option<Standing>, Option<State>)> {
     let mut buffer = vec![0u8; 1 << 16];
     // SAFETY: writes into the buffer.
     let n = unsafe { libc::recv(channel.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0) };
@@ -161,7 +165,7 @@ fn hear(channel: &OwnedFd) -> Vec<(Option<Standing>, Option<State>)> {
     heard
 }
 
-fn order(channel: &OwnedFd, order: &Order, files: &[&File]) {
+fn send_request(channel: &OwnedFd, order: &Order, files: &[&File]) {
     let mut message = Message::default();
     message.order(order);
     let bytes = message.bytes();

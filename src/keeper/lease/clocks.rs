@@ -11,7 +11,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use crate::sys;
 
 /// The longest that reading both clocks takes without being interrupted, in nanoseconds.
-const QUICK: u64 = 100_000;
+const MAX_READ_TIME: u64 = 100_000;
 
 pub(crate) struct Clocks {
     /// A timerfd that fires at the deadline.
@@ -29,9 +29,9 @@ impl Clocks {
         // SAFETY: the call takes no pointers.
         let wall = sys::owned(unsafe { libc::timerfd_create(libc::CLOCK_REALTIME, flags) })?;
         // This time is never reached. The timer exists only to be cancelled when the clock is set.
-        set(&wall, libc::TFD_TIMER_ABSTIME | libc::TFD_TIMER_CANCEL_ON_SET, u64::MAX / 4)?;
+        set_timer(&wall, libc::TFD_TIMER_ABSTIME | libc::TFD_TIMER_CANCEL_ON_SET, u64::MAX / 4)?;
         let mut jumps = Jumps::default();
-        jumps.look(both());
+        jumps.detect(read_clocks());
         Ok(Clocks { deadline, wall, jumps })
     }
 
@@ -40,15 +40,15 @@ impl Clocks {
     }
 
     /// Wakes the keeper at `deadline`, in nanoseconds on the boot clock.
-    pub fn set(&self, deadline: u64) {
-        let _ = set(&self.deadline, libc::TFD_TIMER_ABSTIME, deadline);
+    pub fn set_deadline(&self, deadline: u64) {
+        let _ = set_timer(&self.deadline, libc::TFD_TIMER_ABSTIME, deadline);
     }
 
     /// Returns the boot clock time, and how far the wall clock has jumped forward since the last reading.
     /// Both are in nanoseconds.
-    pub fn look(&mut self) -> (u64, u64) {
-        let seen = both();
-        (seen.boot[1], self.jumps.look(seen))
+    pub fn read(&mut self) -> (u64, u64) {
+        let seen = read_clocks();
+        (seen.boot[1], self.jumps.detect(seen))
     }
 
     /// Returns `deadline`, moved earlier by the recent jumps if its heartbeat was sent before the last one.
@@ -59,12 +59,12 @@ impl Clocks {
 
     /// Sets how long after a jump an `Arm` request can still be based on a heartbeat from before it, in
     /// nanoseconds.
-    pub fn remember(&mut self, hold: u64) {
-        self.jumps.span = hold;
+    pub fn set_jump_window(&mut self, hold: u64) {
+        self.jumps.window = hold;
     }
 
     /// Reads both timerfds, so that they are no longer readable.
-    pub fn quiet(&self) {
+    pub fn clear_timers(&self) {
         for fd in self.fds() {
             let mut count = 0u64;
             // Reading also clears the cancellation of a timer. SAFETY: the call writes only to `count`.
@@ -73,7 +73,7 @@ impl Clocks {
     }
 }
 
-fn set(timer: &OwnedFd, flags: i32, at: u64) -> io::Result<()> {
+fn set_timer(timer: &OwnedFd, flags: i32, at: u64) -> io::Result<()> {
     let zero = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // A time of zero would disarm the timer.
     let at = at.max(1);
@@ -94,30 +94,30 @@ pub(crate) fn boot() -> u64 {
 
 /// A wall clock reading, with the boot clock readings from just before and after it. All are in nanoseconds.
 #[derive(Clone, Copy)]
-struct Seen {
+struct ClockReading {
     boot: [u64; 2],
     wall: i64,
 }
 
-fn both() -> Seen {
-    let look = || {
+fn read_clocks() -> ClockReading {
+    let read_once = || {
         let before = boot();
-        let wall = sys::wall() + tests_own_jump();
-        Seen { boot: [before, boot()], wall }
+        let wall = sys::wall() + test_wall_offset();
+        ClockReading { boot: [before, boot()], wall }
     };
-    let mut seen = look();
+    let mut seen = read_once();
     for _ in 0..3 {
-        if seen.boot[1] - seen.boot[0] < QUICK {
+        if seen.boot[1] - seen.boot[0] < MAX_READ_TIME {
             break;
         }
-        seen = look();
+        seen = read_once();
     }
     seen
 }
 
 /// Returns the simulated wall clock offset in nanoseconds. In a debug build, tests set it in milliseconds
 /// through a file.
-fn tests_own_jump() -> i64 {
+fn test_wall_offset() -> i64 {
     #[cfg(debug_assertions)]
     if let Some(file) = std::env::var_os("WOODWARD_TEST_WALL_CLOCK") {
         let text = std::fs::read_to_string(file).unwrap_or_default();
@@ -130,22 +130,22 @@ fn tests_own_jump() -> i64 {
 #[derive(Default)]
 struct Jumps {
     /// An upper bound on the wall clock's offset from the boot clock at the last reading.
-    ahead: Option<i64>,
+    offset: Option<i64>,
     /// The boot clock time of the last jump, and the total size of that jump and those shortly before it.
     last: Option<(u64, u64)>,
     /// Jumps that are at most this far apart are added up.
-    span: u64,
+    window: u64,
 }
 
 impl Jumps {
     /// Returns the size of the forward jump since the last reading, in nanoseconds.
-    fn look(&mut self, seen: Seen) -> u64 {
-        let least = seen.wall - seen.boot[1] as i64;
-        let most = seen.wall - seen.boot[0] as i64;
-        let jump = self.ahead.replace(most).map_or(0, |before| (least - before).max(0) as u64);
+    fn detect(&mut self, reading: ClockReading) -> u64 {
+        let least = reading.wall - reading.boot[1] as i64;
+        let most = reading.wall - reading.boot[0] as i64;
+        let jump = self.offset.replace(most).map_or(0, |before| (least - before).max(0) as u64);
         if jump > 0 {
-            let recent = self.last.filter(|(at, _)| seen.boot[1].saturating_sub(*at) <= self.span);
-            self.last = Some((seen.boot[1], jump + recent.map_or(0, |(_, by)| by)));
+            let recent = self.last.filter(|(at, _)| reading.boot[1].saturating_sub(*at) <= self.window);
+            self.last = Some((reading.boot[1], jump + recent.map_or(0, |(_, by)| by)));
         }
         jump
     }
@@ -162,41 +162,41 @@ mod tests {
 
     const S: u64 = 1_000_000_000;
 
-    fn seen(boot: u64, wall: i64) -> Seen {
-        Seen { boot: [boot, boot], wall }
+    fn reading(boot: u64, wall: i64) -> ClockReading {
+        ClockReading { boot: [boot, boot], wall }
     }
 
     #[test]
-    fn a_jump_forward_is_what_the_wall_clock_gains_and_back_is_none() {
-        let mut jumps = Jumps { span: 10 * S, ..Jumps::default() };
+    fn forward_jumps_are_detected_and_backward_jumps_are_ignored() {
+        let mut jumps = Jumps { window: 10 * S, ..Jumps::default() };
         let ns = S as i64;
         let looks =
             [(100, 1000, 0), (101, 1001, 0), (102, 1005, 3), (103, 1006, 0), (104, 900, 0), (105, 902, 1)];
         for (boot, wall, jump) in looks {
-            assert_eq!(jumps.look(seen(boot * S, wall * ns)), jump * S, "at {boot}");
+            assert_eq!(jumps.detect(reading(boot * S, wall * ns)), jump * S, "at {boot}");
         }
     }
 
     #[test]
-    fn being_interrupted_between_two_clocks_is_no_jump() {
+    fn a_delay_between_clock_reads_is_not_a_jump() {
         let mut jumps = Jumps::default();
-        jumps.look(seen(100 * S, 1000 * S as i64));
+        jumps.detect(reading(100 * S, 1000 * S as i64));
         // Delay by half a second, first before the wall clock is read and then after it.
-        let late = Seen { boot: [101 * S, 101 * S + S / 2], wall: 1001 * S as i64 + S as i64 / 2 };
-        assert_eq!(jumps.look(late), 0);
-        let early = Seen { boot: [102 * S, 102 * S + S / 2], wall: 1002 * S as i64 };
-        assert_eq!(jumps.look(early), 0);
-        assert_eq!(jumps.look(seen(103 * S, 1003 * S as i64)), 0);
+        let late = ClockReading { boot: [101 * S, 101 * S + S / 2], wall: 1001 * S as i64 + S as i64 / 2 };
+        assert_eq!(jumps.detect(late), 0);
+        let early = ClockReading { boot: [102 * S, 102 * S + S / 2], wall: 1002 * S as i64 };
+        assert_eq!(jumps.detect(early), 0);
+        assert_eq!(jumps.detect(reading(103 * S, 1003 * S as i64)), 0);
     }
 
     #[test]
-    fn a_beat_sent_before_a_jump_gives_no_more_than_one_after_it() {
-        let mut jumps = Jumps { span: 2 * S, ..Jumps::default() };
-        jumps.look(seen(100 * S, 1000 * S as i64));
-        jumps.look(seen(101 * S, 1004 * S as i64));
+    fn a_jump_shortens_the_lease_of_heartbeats_sent_before_it() {
+        let mut jumps = Jumps { window: 2 * S, ..Jumps::default() };
+        jumps.detect(reading(100 * S, 1000 * S as i64));
+        jumps.detect(reading(101 * S, 1004 * S as i64));
         assert_eq!(jumps.corrected(103 * S, 2 * S), 100 * S, "sent at 101, with the jump");
         assert_eq!(jumps.corrected(104 * S, 2 * S), 104 * S, "sent at 102");
-        jumps.look(seen(102 * S, 1006 * S as i64));
+        jumps.detect(reading(102 * S, 1006 * S as i64));
         assert_eq!(jumps.corrected(103 * S, 2 * S), 99 * S, "two jumps");
     }
 }

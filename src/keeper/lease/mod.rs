@@ -31,8 +31,8 @@
 //! The death of the daemon does not affect the lease, as long as a new daemon extends it in time.
 
 mod clocks;
-mod means;
 mod netlink;
+mod real_time;
 mod watchdog;
 
 use std::fs::File;
@@ -41,13 +41,13 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
 use self::clocks::Clocks;
-use self::means::Means;
 use self::netlink::Sockets;
+use self::real_time::RealTime;
 use self::watchdog::Watchdog;
-use crate::daemon::Life;
+use crate::daemon::DaemonState;
 use crate::keeper::{Keeper, LEASE_EVENT};
 use crate::process_tree::process_tree;
-use crate::setup::say;
+use crate::setup::log_line;
 use crate::wire::lease::{self as renewals, Standing, When};
 use crate::wire::{HELPER, MARK};
 
@@ -56,26 +56,26 @@ const MAX_HOLD: u64 = 24 * 60 * 60 * 1000;
 /// One millisecond, in nanoseconds.
 const MILLISECOND: u64 = 1_000_000;
 /// With a lease time below this, lifetimes that are counted in seconds are rounded up to at least one second.
-const COARSE: u64 = 2_000 * MILLISECOND;
+const SHORT_HOLD: u64 = 2_000 * MILLISECOND;
 /// The maximum number of `/proc` scans for processes with a group's environment marker.
-const LOOKS: usize = 16;
+const MAX_SCANS: usize = 16;
 
 /// The keeper's lease state.
 #[derive(Default)]
 pub(crate) struct Lease {
     term: Option<Term>,
-    groups: Vec<Group>,
+    groups: Vec<BoundGroup>,
     clocks: Option<Clocks>,
     sockets: Sockets,
-    means: Means,
+    real_time: RealTime,
     watchdog: Option<Watchdog>,
     /// The number of netlink messages in the last batch that the kernel rejected, and the first errno.
     refused: (u32, i32),
     /// The time from the last missed deadline until everything was killed, in nanoseconds.
-    late: u64,
+    kill_latency: u64,
     /// The size of the wall clock jump that caused the expiry, in nanoseconds, or 0 if a jump was not the
     /// cause.
-    ahead: u64,
+    clock_jump: u64,
     /// Whether the lease status must be reported to the daemon.
     pub changed: bool,
 }
@@ -92,13 +92,13 @@ struct Term {
     /// The sequence number of the last `Arm` request that was accepted.
     armed: u64,
     /// How much earlier wall clock jumps have made the deadline, in nanoseconds.
-    nearer: u64,
+    shortened_by: u64,
     /// When the term expired, or `None` while it is active.
-    fired: Option<u64>,
+    expired_at: Option<u64>,
 }
 
 /// A failover group whose processes are killed when its term expires.
-struct Group {
+struct BoundGroup {
     name: Vec<u8>,
     term: u64,
     /// The group's `cgroup.kill` and `cgroup.events` files, or `None` without cgroups.
@@ -110,59 +110,61 @@ struct Group {
 
 /// Whether the lease allows a process to start.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Right {
+pub(crate) enum LeaseState {
     /// The process is not in a bound group.
     Unbound,
     /// The group's term is active and armed.
-    Stands,
+    Valid,
     /// The group's term has expired or has not been armed yet.
-    Over,
+    Invalid,
 }
 
 impl Lease {
     /// Returns when the lease expires, in nanoseconds on the boot clock. `None` unless a term is active and
     /// armed.
     fn deadline(&self) -> Option<u64> {
-        self.term.filter(|term| term.fired.is_none())?.deadline
+        self.term.filter(|term| term.expired_at.is_none())?.deadline
     }
 
     /// Returns the lease state for the table entry with this name.
-    pub fn right(&self, name: &[u8]) -> Right {
-        let Some(group) = self.groups.iter().find(|group| group.has(name)) else { return Right::Unbound };
-        let stands = self
-            .term
-            .is_some_and(|term| term.number == group.term && term.fired.is_none() && term.deadline.is_some());
-        if stands { Right::Stands } else { Right::Over }
+    pub fn state_for(&self, name: &[u8]) -> LeaseState {
+        let Some(group) = self.groups.iter().find(|group| group.contains(name)) else {
+            return LeaseState::Unbound;
+        };
+        let stands = self.term.is_some_and(|term| {
+            term.number == group.term && term.expired_at.is_none() && term.deadline.is_some()
+        });
+        if stands { LeaseState::Valid } else { LeaseState::Invalid }
     }
 
     /// Returns the lease status to report to the daemon, or `None` if no term has ever begun.
-    pub fn standing(&self) -> Option<Standing> {
+    pub fn status(&self) -> Option<Standing> {
         let term = self.term?;
         let watchdog = if self.watchdog.is_some() { renewals::WATCHDOG } else { 0 };
         Some(Standing {
             term: term.number,
-            fired: term.fired.map_or(0, |at| (at / MILLISECOND).max(1)),
+            fired: term.expired_at.map_or(0, |at| (at / MILLISECOND).max(1)),
             deadline: term.deadline.map_or(0, |at| at / MILLISECOND),
             armed: term.armed,
             refused: self.refused.0,
             errno: self.refused.1,
-            late: self.late / 1000,
-            means: self.means.bits() | watchdog | renewals::LENGTHENS,
-            ahead: (self.ahead / MILLISECOND).min(renewals::AHEAD.into()) as u32,
+            late: self.kill_latency / 1000,
+            means: self.real_time.bits() | watchdog | renewals::LENGTHENS,
+            ahead: (self.clock_jump / MILLISECOND).min(renewals::AHEAD.into()) as u32,
         })
     }
 
     /// Returns the name and term of the bound group at index `n`.
-    pub fn bound(&self, n: usize) -> Option<(&[u8], u64)> {
+    pub fn bound_group(&self, n: usize) -> Option<(&[u8], u64)> {
         self.groups.get(n).map(|group| (group.name.as_slice(), group.term))
     }
 
     /// Sends the groups' netlink messages of one kind. `left` is the time until the deadline, in nanoseconds.
-    fn send(&mut self, when: When, left: u64) {
+    fn send_netlink(&mut self, when: When, left: u64) {
         self.refused = (0, 0);
         // Whole seconds are too coarse for a short lease time. If a renewal were skipped because less than a
         // second is left, a node whose heartbeats are merely slow would lose its address.
-        let coarse = self.term.as_ref().is_some_and(|term| term.hold < COARSE);
+        let coarse = self.term.as_ref().is_some_and(|term| term.hold < SHORT_HOLD);
         let least = u64::from(coarse && left > 0);
         // A group from an earlier term may still be bound while its processes die. Its addresses must not be
         // renewed.
@@ -178,7 +180,7 @@ impl Lease {
     }
 
     /// Kills the cgroup of every bound group. Returns false if a group has no cgroup or the write failed.
-    fn kill(&mut self) -> bool {
+    fn kill_cgroups(&mut self) -> bool {
         let mut all = true;
         for group in &mut self.groups {
             all &= group.files.as_mut().is_some_and(|(kill, _)| kill.write_all(b"1").is_ok());
@@ -187,33 +189,33 @@ impl Lease {
     }
 
     /// Runs the expiry code once on a dummy group, so that its pages are in memory when it has to be fast.
-    fn rehearse(&mut self) {
+    fn warm_up(&mut self) {
         let Ok(null) = File::options().read(true).write(true).open("/dev/null") else { return };
         let Ok(events) = null.try_clone() else { return };
         let files = Some((null, events));
         let groups =
-            vec![Group { name: Vec::new(), term: 0, files, encoded: Vec::new(), messages: Vec::new() }];
+            vec![BoundGroup { name: Vec::new(), term: 0, files, encoded: Vec::new(), messages: Vec::new() }];
         let groups = std::mem::replace(&mut self.groups, groups);
-        self.kill();
-        self.send(When::End, 0);
+        self.kill_cgroups();
+        self.send_netlink(When::End, 0);
         self.groups = groups;
     }
 
     /// Releases the locked memory, the real-time priority and the watchdog, which are needed only while a
     /// group is bound.
-    fn relax(&mut self) {
-        self.means.give_back();
+    fn release_resources(&mut self) {
+        self.real_time.release();
         // A watchdog that cannot be disabled is kept and fed while the keeper runs. That is safe, because no
         // group is running.
-        if let Some(watchdog) = self.watchdog.take_if(|watchdog| !watchdog.is_endless()) {
+        if let Some(watchdog) = self.watchdog.take_if(|watchdog| !watchdog.is_nowayout()) {
             watchdog.close();
         }
     }
 }
 
-impl Group {
+impl BoundGroup {
     /// Returns whether the table entry with this name belongs to the group.
-    fn has(&self, name: &[u8]) -> bool {
+    fn contains(&self, name: &[u8]) -> bool {
         let rest = name.strip_prefix(self.name.as_slice());
         rest.is_some_and(|rest| matches!(rest.first(), None | Some(&(b'/' | HELPER))))
     }
@@ -224,42 +226,46 @@ impl Group {
 impl Keeper {
     /// Handles [`crate::wire::Order::Begin`]. Fails if the request is invalid.
     pub fn begin_term(&mut self, number: u64, hold: u64) -> Result<(), ()> {
-        if !(1..=MAX_HOLD).contains(&hold) || number == 0 || matches!(self.daemon.life, Life::Program) {
+        if !(1..=MAX_HOLD).contains(&hold)
+            || number == 0
+            || matches!(self.daemon.state, DaemonState::HostProgram)
+        {
             return Err(());
         }
         self.lease.changed = true;
         if let Some(term) =
-            self.lease.term.as_mut().filter(|term| number == term.number && term.fired.is_none())
+            self.lease.term.as_mut().filter(|term| number == term.number && term.expired_at.is_none())
         {
             term.hold = hold * MILLISECOND;
-            self.remember_jumps(hold * MILLISECOND);
+            self.set_jump_window(hold * MILLISECOND);
             return Ok(());
         }
         if self.lease.term.is_some_and(|term| number <= term.number) {
             return Ok(());
         }
-        if self.lease.term.is_some_and(|term| term.fired.is_none()) {
-            self.fire();
+        if self.lease.term.is_some_and(|term| term.expired_at.is_none()) {
+            self.expire_lease();
         }
         self.watch_clocks()?;
-        self.lease.means.take();
-        self.lease.rehearse();
+        self.lease.real_time.acquire();
+        self.lease.warm_up();
         let hold = hold * MILLISECOND;
-        self.remember_jumps(hold);
-        self.lease.ahead = 0;
-        self.lease.term = Some(Term { number, hold, deadline: None, armed: 0, nearer: 0, fired: None });
+        self.set_jump_window(hold);
+        self.lease.clock_jump = 0;
+        self.lease.term =
+            Some(Term { number, hold, deadline: None, armed: 0, shortened_by: 0, expired_at: None });
         Ok(())
     }
 
-    fn remember_jumps(&mut self, hold: u64) {
+    fn set_jump_window(&mut self, hold: u64) {
         if let Some(clocks) = &mut self.lease.clocks {
-            clocks.remember(hold);
+            clocks.set_jump_window(hold);
         }
     }
 
     fn watch_clocks(&mut self) -> Result<(), ()> {
         if self.lease.clocks.is_none() {
-            let clocks = Clocks::new().map_err(|e| say(&format!("cannot enforce the lease: {e}")))?;
+            let clocks = Clocks::new().map_err(|e| log_line(&format!("cannot enforce the lease: {e}")))?;
             for fd in clocks.fds() {
                 self.epoll.add(fd, libc::EPOLLIN, LEASE_EVENT).map_err(drop)?;
             }
@@ -277,38 +283,40 @@ impl Keeper {
         messages: &[u8],
     ) -> Result<(), ()> {
         self.lease.changed = true;
-        let stands = self.lease.term.filter(|standing| standing.fired.is_none() && standing.number == term);
+        let stands =
+            self.lease.term.filter(|standing| standing.expired_at.is_none() && standing.number == term);
         let Some(standing) = stands else { return Ok(()) };
         let known = self.lease.groups.iter().position(|group| group.name == name);
         if known.is_none() && self.lease.groups.len() >= renewals::GROUPS {
             return Err(());
         }
         let files = files.map(|(kill, events)| (File::from(kill), File::from(events)));
-        let group = Group {
+        let group = BoundGroup {
             name: name.to_vec(),
             term,
             files,
             encoded: messages.to_vec(),
             messages: renewals::read(messages)
                 .flatten()
-                .map(|ready| self.lease.sockets.keep(&ready))
+                .map(|ready| self.lease.sockets.prepare(&ready))
                 .collect(),
         };
         match known {
             Some(at) => self.lease.groups[at] = group,
             None => self.lease.groups.push(group),
         }
-        self.lease.means.take();
+        self.lease.real_time.acquire();
         if let Some(deadline) = standing.deadline {
-            self.lease.send(When::Arm, deadline.saturating_sub(clocks::boot()));
+            self.lease.send_netlink(When::Arm, deadline.saturating_sub(clocks::boot()));
         }
         Ok(())
     }
 
     /// Handles [`crate::wire::Order::Arm`], which sets the lease deadline.
-    pub fn arm(&mut self, number: u64, arming: u64, deadline: u64) {
+    pub fn arm_lease(&mut self, number: u64, arming: u64, deadline: u64) {
         self.lease.changed = true;
-        let Some(term) = self.lease.term.filter(|term| term.number == number && term.fired.is_none()) else {
+        let Some(term) = self.lease.term.filter(|term| term.number == number && term.expired_at.is_none())
+        else {
             return;
         };
         let now = clocks::boot();
@@ -318,10 +326,10 @@ impl Keeper {
         if deadline <= now || deadline > now + term.hold {
             return;
         }
-        clocks.set(deadline);
-        let nearer = wanted - deadline;
-        self.lease.term = Some(Term { deadline: Some(deadline), armed: arming, nearer, ..term });
-        self.lease.send(When::Arm, deadline.saturating_sub(clocks::boot()));
+        clocks.set_deadline(deadline);
+        let shortened_by = wanted - deadline;
+        self.lease.term = Some(Term { deadline: Some(deadline), armed: arming, shortened_by, ..term });
+        self.lease.send_netlink(When::Arm, deadline.saturating_sub(clocks::boot()));
     }
 
     /// Handles [`crate::wire::Order::Unbind`].
@@ -329,20 +337,20 @@ impl Keeper {
         self.lease.changed = true;
         self.lease.groups.retain(|group| group.name != name);
         if self.lease.groups.is_empty() {
-            self.lease.relax();
+            self.lease.release_resources();
         }
     }
 
     /// Handles [`crate::wire::Order::EndTerm`].
     pub fn end_term(&mut self, number: u64) {
         self.lease.changed = true;
-        if self.lease.term.is_some_and(|term| term.number == number && term.fired.is_none()) {
-            self.fire();
+        if self.lease.term.is_some_and(|term| term.number == number && term.expired_at.is_none()) {
+            self.expire_lease();
         }
     }
 
     /// Handles [`crate::wire::Order::Watchdog`]. Fails if the timeout is invalid.
-    pub fn feed_watchdog(&mut self, device: OwnedFd, timeout: u32) -> Result<(), ()> {
+    pub fn attach_watchdog(&mut self, device: OwnedFd, timeout: u32) -> Result<(), ()> {
         self.lease.changed = true;
         let watchdog = Watchdog::new(device, timeout, Path::new(watchdog::SYSFS)).ok_or(())?;
         if let Some(former) = self.lease.watchdog.replace(watchdog) {
@@ -357,28 +365,29 @@ impl Keeper {
 impl Keeper {
     /// Expires the lease if its deadline has passed, taking wall clock jumps into account. Runs first at
     /// every wake-up, and before every message and every start.
-    pub fn look_at_deadline(&mut self) {
+    pub fn enforce_lease(&mut self) {
         let Some(deadline) = self.lease.deadline() else { return };
         let Some(clocks) = &mut self.lease.clocks else { return };
-        let (now, jump) = clocks.look();
+        let (now, jump) = clocks.read();
         let nearer = deadline.saturating_sub(jump);
-        let by = jump + self.lease.term.map_or(0, |term| term.nearer);
+        let by = jump + self.lease.term.map_or(0, |term| term.shortened_by);
         if now >= nearer {
             // Blame the clock jumps only if the deadline would not have passed without them.
-            self.lease.ahead = if now < nearer + by { by } else { 0 };
-            self.fire();
+            self.lease.clock_jump = if now < nearer + by { by } else { 0 };
+            self.expire_lease();
         } else if jump > 0 {
-            clocks.set(nearer);
-            self.lease.term = self.lease.term.map(|term| Term { deadline: Some(nearer), nearer: by, ..term });
-            self.lease.send(When::Arm, nearer - now);
+            clocks.set_deadline(nearer);
+            self.lease.term =
+                self.lease.term.map(|term| Term { deadline: Some(nearer), shortened_by: by, ..term });
+            self.lease.send_netlink(When::Arm, nearer - now);
             self.lease.changed = true;
         }
     }
 
     /// Clears the timerfds after one has fired. [`Keeper::enforce_lease`] has already acted on the time.
-    pub fn timers(&mut self) {
+    pub fn clear_lease_timers(&mut self) {
         if let Some(clocks) = &self.lease.clocks {
-            clocks.quiet();
+            clocks.clear_timers();
         }
     }
 
@@ -388,53 +397,55 @@ impl Keeper {
     }
 
     /// Feeds the watchdog, unless a process may be running without a valid lease.
-    pub fn feed(&mut self, now: u64) {
-        let safe = self.lease.deadline().is_some() || self.is_everything_gone();
+    pub fn feed_watchdog_if_safe(&mut self, now: u64) {
+        let safe = self.lease.deadline().is_some() || self.all_groups_empty();
         if let Some(watchdog) = &mut self.lease.watchdog {
-            watchdog.tend(safe, now);
+            watchdog.feed_if_due(safe, now);
         }
     }
 
     /// Returns whether no process of any bound group is left.
-    fn is_everything_gone(&self) -> bool {
+    fn all_groups_empty(&self) -> bool {
         self.lease.groups.iter().all(|group| match &group.files {
             Some((_, events)) => is_empty(events),
-            None => !self.table.iter().any(|(_, entry)| entry.lives() && group.has(entry.name())),
+            None => !self.table.iter().any(|(_, entry)| entry.is_alive() && group.contains(entry.name())),
         })
     }
 
     /// Ends the term: kills all bound groups and sends their expiry messages.
-    fn fire(&mut self) {
+    fn expire_lease(&mut self) {
         // Signal the main processes directly first. Writing to a cgroup file takes a lock that other programs
         // can hold for tens of milliseconds while they move processes.
         self.kill_entries();
-        let all = self.lease.kill();
+        let all = self.lease.kill_cgroups();
         let killed = clocks::boot();
-        self.lease.late = self.lease.deadline().map_or(0, |deadline| killed.saturating_sub(deadline));
-        self.lease.send(When::End, 0);
+        self.lease.kill_latency = self.lease.deadline().map_or(0, |deadline| killed.saturating_sub(deadline));
+        self.lease.send_netlink(When::End, 0);
         let at = clocks::boot();
         if let Some(term) = &mut self.lease.term {
-            term.fired = Some(at);
+            term.expired_at = Some(at);
         }
         // The remaining steps are not urgent.
         if !all {
             self.kill_marked();
         }
         let lease = &self.lease;
-        let over = |slot: u32| self.table.get(slot).is_some_and(|e| lease.right(e.name()) == Right::Over);
-        let waiting: Vec<u32> = self.waiting.iter().map(|w| w.slot).filter(|&slot| over(slot)).collect();
-        waiting.into_iter().for_each(|slot| self.cancel(slot));
+        let over = |slot: u32| {
+            self.table.get(slot).is_some_and(|e| lease.state_for(e.name()) == LeaseState::Invalid)
+        };
+        let waiting: Vec<u32> = self.start_queue.iter().map(|w| w.slot).filter(|&slot| over(slot)).collect();
+        waiting.into_iter().for_each(|slot| self.cancel_start(slot));
         self.lease.changed = true;
         if !self.lease.groups.is_empty() {
-            say("the lease has expired: killing the failover groups");
+            log_line("the lease has expired: killing the failover groups");
         }
     }
 
     /// Kills every table entry of every bound group, along with its process group. Does not depend on
     /// cgroups.
     fn kill_entries(&self) {
-        for (_, entry) in self.table.iter().filter(|(_, entry)| entry.lives()) {
-            if self.lease.groups.iter().any(|group| group.has(entry.name())) {
+        for (_, entry) in self.table.iter().filter(|(_, entry)| entry.is_alive()) {
+            if self.lease.groups.iter().any(|group| group.contains(entry.name())) {
                 entry.signal(libc::SIGKILL, true);
                 entry.signal(libc::SIGKILL, false);
             }
@@ -450,11 +461,11 @@ impl Keeper {
         if marks.is_empty() {
             return;
         }
-        let bound = |name: &[u8]| self.lease.groups.iter().any(|g| g.files.is_none() && g.has(name));
+        let bound = |name: &[u8]| self.lease.groups.iter().any(|g| g.files.is_none() && g.contains(name));
         // These processes were just killed but are not reaped yet, so their PIDs cannot have been reused.
-        let mains = self.table.iter().filter(|(_, entry)| entry.lives() && bound(entry.name()));
+        let mains = self.table.iter().filter(|(_, entry)| entry.is_alive() && bound(entry.name()));
         let leaders: Vec<i32> = mains.map(|(_, entry)| entry.pid).filter(|pid| *pid > 1).collect();
-        for _ in 0..LOOKS {
+        for _ in 0..MAX_SCANS {
             let marked = process_tree(&leaders, &marks);
             if marked.is_empty() {
                 return;
@@ -464,12 +475,12 @@ impl Keeper {
     }
 
     /// Disables the watchdog when the keeper exits, provided that all bound groups are empty.
-    pub fn leave_lease(&mut self) {
-        if self.is_everything_gone() {
-            self.lease.relax();
+    pub fn close_lease(&mut self) {
+        if self.all_groups_empty() {
+            self.lease.release_resources();
             if let Some(watchdog) = self.lease.watchdog.take() {
                 let left = watchdog.timeout();
-                say(&format!(
+                log_line(&format!(
                     "the watchdog cannot be stopped (nowayout): it resets this host in {left} s unless another program feeds it"
                 ));
                 watchdog.close();
@@ -491,7 +502,7 @@ fn is_empty(events: &File) -> bool {
 
 /// One part of the lease state that is handed to the new binary. The term comes first, then the groups, then
 /// the watchdog.
-pub(crate) enum Piece<'a> {
+pub(crate) enum HandoverItem<'a> {
     /// The term's number, lease time, deadline, last `Arm` number and expiry time.
     Term([u64; 5]),
     /// A group's name, term and cgroup files.
@@ -505,49 +516,49 @@ pub(crate) enum Piece<'a> {
 impl Lease {
     /// Passes the lease state to `put`, item by item. First releases the locked memory and the real-time
     /// priority, which the new binary acquires for itself.
-    pub fn hand_on(&mut self, mut put: impl FnMut(Piece)) {
-        self.means.give_back();
+    pub fn hand_over(&mut self, mut put: impl FnMut(HandoverItem)) {
+        self.real_time.release();
         let Some(term) = self.term else { return };
         let of = |at: Option<u64>| at.unwrap_or(0);
-        put(Piece::Term([term.number, term.hold, of(term.deadline), term.armed, of(term.fired)]));
+        put(HandoverItem::Term([term.number, term.hold, of(term.deadline), term.armed, of(term.expired_at)]));
         for group in &self.groups {
             let files = group.files.as_ref().map(|(kill, events)| [kill.as_raw_fd(), events.as_raw_fd()]);
-            put(Piece::Group(&group.name, group.term, files));
-            put(Piece::Messages(&group.encoded));
+            put(HandoverItem::Group(&group.name, group.term, files));
+            put(HandoverItem::Messages(&group.encoded));
         }
         if let Some(watchdog) = &self.watchdog {
-            put(Piece::Watchdog(watchdog.fd(), watchdog.timeout()));
+            put(HandoverItem::Watchdog(watchdog.fd(), watchdog.timeout()));
         }
     }
 
     /// Undoes [`Lease::hand_over`] after the exec has failed.
-    pub fn take_back(&mut self) {
+    pub fn cancel_handover(&mut self) {
         if !self.groups.is_empty() {
-            self.means.take();
+            self.real_time.acquire();
         }
     }
 }
 
 /// The lease state received from the previous binary.
 #[derive(Default)]
-pub(crate) struct Handed {
+pub(crate) struct LeaseHandover {
     /// The values of [`HandoverItem::Term`].
     pub term: Option<[u64; 5]>,
     /// The bound groups.
-    pub groups: Vec<HandedGroup>,
+    pub groups: Vec<GroupHandover>,
     /// The watchdog device and its timeout.
     pub watchdog: Option<(OwnedFd, u32)>,
 }
 
 /// A bound group received from the previous binary.
-pub(crate) struct HandedGroup {
+pub(crate) struct GroupHandover {
     pub name: Vec<u8>,
     pub term: u64,
     pub files: Vec<OwnedFd>,
     pub messages: Vec<u8>,
 }
 
-impl Handed {
+impl LeaseHandover {
     /// Returns all descriptors that were handed over.
     pub fn descriptors(&mut self) -> impl Iterator<Item = &mut OwnedFd> {
         let groups = self.groups.iter_mut().flat_map(|group| &mut group.files);
@@ -557,33 +568,34 @@ impl Handed {
 
 impl Keeper {
     /// Restores the lease after an upgrade, and checks the deadline immediately.
-    pub fn take_lease(&mut self, handed: Handed) {
+    pub fn restore_lease(&mut self, handed: LeaseHandover) {
         let Some([number, hold, deadline, armed, fired]) = handed.term else { return };
         let some = |at: u64| Some(at).filter(|&at| at > 0);
-        let term = Term { number, hold, deadline: some(deadline), armed, nearer: 0, fired: some(fired) };
+        let term =
+            Term { number, hold, deadline: some(deadline), armed, shortened_by: 0, expired_at: some(fired) };
         self.lease.term = Some(term);
-        for HandedGroup { name, term, files, messages } in handed.groups {
+        for GroupHandover { name, term, files, messages } in handed.groups {
             let mut files = files.into_iter().map(File::from);
             let files = files.next().zip(files.next());
             let kept =
-                renewals::read(&messages).flatten().map(|ready| self.lease.sockets.keep(&ready)).collect();
-            self.lease.groups.push(Group { name, term, files, encoded: messages, messages: kept });
+                renewals::read(&messages).flatten().map(|ready| self.lease.sockets.prepare(&ready)).collect();
+            self.lease.groups.push(BoundGroup { name, term, files, encoded: messages, messages: kept });
         }
         if let Some((device, timeout)) = handed.watchdog {
             self.lease.watchdog = Watchdog::new(device, timeout, Path::new(watchdog::SYSFS));
         }
         if self.watch_clocks().is_err() {
             // Without timers the deadline cannot be enforced, so expire the lease now.
-            return self.fire();
+            return self.expire_lease();
         }
-        self.remember_jumps(hold);
+        self.set_jump_window(hold);
         if let (Some(deadline), Some(clocks)) = (self.lease.deadline(), &mut self.lease.clocks) {
-            clocks.set(deadline);
+            clocks.set_deadline(deadline);
         }
         if !self.lease.groups.is_empty() {
-            self.lease.means.take();
-            self.lease.rehearse();
+            self.lease.real_time.acquire();
+            self.lease.warm_up();
         }
-        self.look_at_deadline();
+        self.enforce_lease();
     }
 }

@@ -10,7 +10,7 @@ use crate::sys;
 use crate::wire::lease::{Patch, Ready, Unit, When};
 
 /// The size of `nlmsghdr` in bytes.
-const HEAD: usize = 16;
+const HEADER_SIZE: usize = 16;
 const NLMSG_NOOP: u16 = 1;
 const NLMSG_ERROR: u16 = 2;
 
@@ -29,7 +29,7 @@ pub(crate) struct Message {
 impl Sockets {
     /// Copies a message and opens the socket for its protocol. An error in opening the socket is reported
     /// when the message is sent.
-    pub fn keep(&mut self, ready: &Ready) -> Message {
+    pub fn prepare(&mut self, ready: &Ready) -> Message {
         if !self.0.iter().any(|(protocol, socket)| *protocol == ready.protocol && socket.is_ok()) {
             self.0.retain(|(protocol, _)| *protocol != ready.protocol);
             self.0.push((ready.protocol, open(ready.protocol)));
@@ -42,10 +42,10 @@ impl Sockets {
     ///
     /// `left` is in nanoseconds and is rounded down. Lifetimes in seconds are at least `min_seconds`. The
     /// message is not sent if a lifetime would be zero.
-    pub fn send(&self, message: &mut Message, left: u64, least: u64) -> Result<(), i32> {
+    pub fn send(&self, message: &mut Message, left: u64, min_seconds: u64) -> Result<(), i32> {
         for patch in &message.patches {
             let number = match patch.unit {
-                Unit::Seconds => (left / 1_000_000_000).max(least),
+                Unit::Seconds => (left / 1_000_000_000).max(min_seconds),
                 Unit::Milliseconds => left / 1_000_000,
             };
             if number == 0 {
@@ -70,8 +70,8 @@ fn open(protocol: u8) -> io::Result<OwnedFd> {
     // SAFETY: the call takes no pointers.
     let socket = sys::owned(unsafe { libc::socket(libc::AF_NETLINK, kind, i32::from(protocol)) })?;
     // Send a no-op, so that the code and buffers are in memory when a message is urgent.
-    let mut noop = [0u8; HEAD];
-    noop[..4].copy_from_slice(&(HEAD as u32).to_ne_bytes());
+    let mut noop = [0u8; HEADER_SIZE];
+    noop[..4].copy_from_slice(&(HEADER_SIZE as u32).to_ne_bytes());
     noop[4..6].copy_from_slice(&NLMSG_NOOP.to_ne_bytes());
     let _ = exchange(&socket, &noop);
     Ok(socket)
@@ -97,7 +97,7 @@ fn exchange(socket: &OwnedFd, bytes: &[u8]) -> Result<(), i32> {
         // SAFETY: writes into `answer`.
         let n = unsafe { libc::recv(fd, answer.as_mut_ptr().cast(), answer.len(), libc::MSG_DONTWAIT) };
         match usize::try_from(n) {
-            Ok(n) if n > 0 => refused = refused.and(judge(&answer[..n])),
+            Ok(n) if n > 0 => refused = refused.and(check_reply(&answer[..n])),
             Ok(_) => return refused,
             // The socket buffer overflowed. Continue with the replies that are left.
             Err(_) if io::Error::last_os_error().raw_os_error() == Some(libc::ENOBUFS) => {}
@@ -107,8 +107,8 @@ fn exchange(socket: &OwnedFd, bytes: &[u8]) -> Result<(), i32> {
 }
 
 /// Returns the errno of the first error in a reply.
-fn judge(mut answer: &[u8]) -> Result<(), i32> {
-    while let (Some(head), Some(error)) = (answer.first_chunk::<6>(), answer.get(HEAD..)) {
+fn check_reply(mut answer: &[u8]) -> Result<(), i32> {
+    while let (Some(head), Some(error)) = (answer.first_chunk::<6>(), answer.get(HEADER_SIZE..)) {
         let length = u32::from_ne_bytes([head[0], head[1], head[2], head[3]]) as usize;
         let kind = u16::from_ne_bytes([head[4], head[5]]);
         if kind == NLMSG_ERROR
@@ -117,7 +117,7 @@ fn judge(mut answer: &[u8]) -> Result<(), i32> {
         {
             return Err(-i32::from_ne_bytes(*code));
         }
-        answer = answer.get(length.max(HEAD).next_multiple_of(4)..).unwrap_or_default();
+        answer = answer.get(length.max(HEADER_SIZE).next_multiple_of(4)..).unwrap_or_default();
     }
     Ok(())
 }
@@ -128,14 +128,14 @@ mod tests {
     use crate::wire::lease::{self, Form};
 
     #[test]
-    fn the_time_that_is_left_is_written_rounded_down_and_none_is_not_sent() {
+    fn remaining_time_is_rounded_down_and_zero_is_not_sent() {
         let mut list = Vec::new();
         let patch = |offset, form, unit| Patch { offset, form, unit };
         let patches = [patch(0, Form::Native32, Unit::Seconds), patch(4, Form::Big64, Unit::Milliseconds)];
         lease::write(&mut list, When::Arm, 255, &[0xee; 12], &patches);
         let mut sockets = Sockets::default();
         let ready = lease::read(&list).next().unwrap().unwrap();
-        let mut message = sockets.keep(&ready);
+        let mut message = sockets.prepare(&ready);
         // The protocol does not exist, which is reported only when the message is sent.
         assert_eq!(sockets.send(&mut message, 2_999_999_999, 0), Err(libc::EPROTONOSUPPORT));
         assert_eq!(message.bytes[..4], 2u32.to_ne_bytes());
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_error_of_an_answer_counts() {
+    fn the_first_error_in_a_reply_is_returned() {
         let mut answer = Vec::new();
         for (kind, code) in
             [(NLMSG_ERROR, 0i32), (3, 0), (NLMSG_ERROR, -libc::EPERM), (NLMSG_ERROR, -libc::ENOENT)]
@@ -157,13 +157,13 @@ mod tests {
             answer.extend_from_slice(&[0; 10]);
             answer.extend_from_slice(&code.to_ne_bytes());
         }
-        assert_eq!(judge(&answer), Err(libc::EPERM));
-        assert_eq!(judge(&answer[..30]), Ok(()));
-        assert_eq!(judge(&[]), Ok(()));
+        assert_eq!(check_reply(&answer), Err(libc::EPERM));
+        assert_eq!(check_reply(&answer[..30]), Ok(()));
+        assert_eq!(check_reply(&[]), Ok(()));
     }
 
     #[test]
-    fn the_kernel_answers_within_the_call() {
+    fn the_kernel_replies_before_the_send_call_returns() {
         let socket = open(libc::NETLINK_ROUTE as u8).unwrap();
         // Request RTM_DELLINK (17), with an acknowledgement, for a link that does not exist.
         let mut bytes = [0u8; 32];

@@ -18,21 +18,21 @@ use crate::sys;
 /// `WDIOC_SETTIMEOUT`: `_IOWR('W', 6, int)`.
 const SET_TIMEOUT: u32 = 3 << 30 | 4 << 16 | (b'W' as u32) << 8 | 6;
 /// How often the device is fed within one timeout.
-const OFTEN: u64 = 4;
+const FEEDS_PER_TIMEOUT: u64 = 4;
 /// Writing this byte before closing the device disables the watchdog.
-const MAGIC: &[u8] = b"V";
+const MAGIC_CLOSE: &[u8] = b"V";
 
 /// The mount point of sysfs.
 pub(crate) const SYSFS: &str = "/sys";
 /// The device number of `/dev/watchdog`, the legacy alias of `watchdog0`.
-const FIRST: u64 = 10 << 8 | 130;
+const LEGACY_DEVICE: u64 = 10 << 8 | 130;
 
 pub(crate) struct Watchdog {
     device: File,
     timeout: u32,
-    next: u64,
+    next_feed: u64,
     /// Whether the device is configured so that it cannot be disabled.
-    endless: bool,
+    nowayout: bool,
 }
 
 impl Watchdog {
@@ -44,13 +44,13 @@ impl Watchdog {
         let set = unsafe { libc::ioctl(device.as_raw_fd(), SET_TIMEOUT as _, &raw mut seconds) };
         let timeout = if set == 0 { u32::try_from(seconds).unwrap_or(timeout).max(1) } else { timeout };
         let device = File::from(device);
-        let endless = device.metadata().is_ok_and(|about| has_no_way_out(about.rdev(), sysfs));
-        Some(Watchdog { device, timeout, next: sys::now(), endless })
+        let nowayout = device.metadata().is_ok_and(|about| read_nowayout(about.rdev(), sysfs));
+        Some(Watchdog { device, timeout, next_feed: sys::now(), nowayout })
     }
 
     /// Returns whether the watchdog keeps running after it is closed.
-    pub fn is_endless(&self) -> bool {
-        self.endless
+    pub fn is_nowayout(&self) -> bool {
+        self.nowayout
     }
 
     pub fn fd(&self) -> RawFd {
@@ -64,15 +64,15 @@ impl Watchdog {
 
     /// Returns when the next feed is due, in nanoseconds on the keeper's clock.
     pub fn due(&self) -> u64 {
-        self.next
+        self.next_feed
     }
 
     /// Feeds the watchdog if a feed is due and `safe` is set.
-    pub fn tend(&mut self, safe: bool, now: u64) {
-        if now < self.next {
+    pub fn feed_if_due(&mut self, safe: bool, now: u64) {
+        if now < self.next_feed {
             return;
         }
-        self.next = now + u64::from(self.timeout) * 1_000_000_000 / OFTEN;
+        self.next_feed = now + u64::from(self.timeout) * 1_000_000_000 / FEEDS_PER_TIMEOUT;
         if safe {
             // Any byte other than the magic one feeds the watchdog.
             let _ = self.device.write(b"\0");
@@ -81,18 +81,18 @@ impl Watchdog {
 
     /// Disables the watchdog with a magic close, so that it does not reset the machine.
     pub fn close(mut self) {
-        let _ = self.device.write(MAGIC);
+        let _ = self.device.write(MAGIC_CLOSE);
     }
 }
 
 /// Returns whether sysfs shows `nowayout` for the device with this number.
-fn has_no_way_out(device: u64, sysfs: &Path) -> bool {
+fn read_nowayout(device: u64, sysfs: &Path) -> bool {
     let (major, minor) = (libc::major(device), libc::minor(device));
-    let of = match device {
-        FIRST => "class/watchdog/watchdog0".to_owned(),
+    let device_dir = match device {
+        LEGACY_DEVICE => "class/watchdog/watchdog0".to_owned(),
         _ => format!("dev/char/{major}:{minor}"),
     };
-    let value = std::fs::read_to_string(sysfs.join(of).join("nowayout"));
+    let value = std::fs::read_to_string(sysfs.join(device_dir).join("nowayout"));
     value.is_ok_and(|value| value.trim() == "1")
 }
 
@@ -101,19 +101,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watchdog_without_a_way_out_is_known_by_what_the_kernel_says() {
+    fn nowayout_is_detected_from_sysfs() {
         let sysfs = std::env::temp_dir().join(format!("woodward-watchdog-{}", std::process::id()));
-        let say = |of: &str, value: &str| {
+        let set_nowayout = |of: &str, value: &str| {
             let directory = sysfs.join(of);
             std::fs::create_dir_all(&directory).expect("a directory can be made");
             std::fs::write(directory.join("nowayout"), value).expect("a file can be written");
         };
-        say("class/watchdog/watchdog0", "1\n");
-        say("dev/char/248:1", "0\n");
+        set_nowayout("class/watchdog/watchdog0", "1\n");
+        set_nowayout("dev/char/248:1", "0\n");
         let device = |major, minor| libc::makedev(major, minor);
-        assert!(has_no_way_out(device(10, 130), &sysfs));
-        assert!(!has_no_way_out(device(248, 1), &sysfs));
-        assert!(!has_no_way_out(device(248, 2), &sysfs), "nothing is known of it");
+        assert!(read_nowayout(device(10, 130), &sysfs));
+        assert!(!read_nowayout(device(248, 1), &sysfs));
+        assert!(!read_nowayout(device(248, 2), &sysfs), "nothing is known of it");
         std::fs::remove_dir_all(&sysfs).expect("it can be taken away");
     }
 }

@@ -16,7 +16,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use common::{Bed, Daemon, Heard, children, hold_exec, is_there, keeper, kill};
+use common::{Bed, Daemon, OwnedReport, block_exec, children, is_alive, keeper, kill};
 use woodward_keeper::image::{Ids, Image};
 use woodward_keeper::wire::lease::{self as renewals, Standing};
 use woodward_keeper::wire::{Order, Targets};
@@ -37,20 +37,20 @@ macro_rules! tests {
 
 fn tests(filter: Option<&str>) {
     let tests = tests![
-        past_the_deadline_everything_bound_is_killed_and_no_late_arming_counts
-        nothing_is_started_without_a_right
-        a_term_ends_by_word_and_by_the_next_one_and_never_comes_back
-        a_new_daemon_finds_what_is_held_and_goes_on_with_it
-        a_daemon_that_is_stopped_ends_the_right_to_run
-        what_forks_away_again_and_again_is_killed_at_the_deadline
-        an_exec_that_hangs_does_not_hold_the_deadline_up
-        without_control_groups_entries_and_marked_processes_are_killed
-        nonsense_about_terms_replaces_the_daemon
-        another_file_of_the_keeper_holds_the_deadline_on
-        a_wall_clock_set_forward_brings_the_deadline_nearer_and_back_does_nothing
-        a_watchdog_is_fed_as_long_as_nothing_runs_without_a_right
-        the_keeper_goes_before_others_while_something_is_bound_and_no_child_does
-        what_is_bound_dies_with_the_keeper_and_nothing_else
+        an_expired_lease_kills_bound_groups_and_rejects_late_renewals
+        bound_services_do_not_start_without_a_valid_lease
+        a_term_ends_on_request_or_succession_and_cannot_be_resumed
+        a_new_daemon_resumes_the_existing_lease
+        the_lease_expires_while_the_daemon_is_stopped
+        processes_that_keep_forking_are_killed_at_the_deadline
+        a_hanging_exec_does_not_delay_the_expiry
+        without_cgroups_table_entries_and_marked_processes_are_killed
+        an_invalid_lease_request_restarts_the_daemon
+        the_lease_survives_an_upgrade_of_the_keeper
+        only_forward_wall_clock_jumps_shorten_the_lease
+        the_watchdog_is_fed_unless_processes_run_without_a_lease
+        only_the_keeper_has_real_time_priority_while_a_group_is_bound
+        only_bound_services_die_with_the_keeper
     ];
     for (name, test) in tests.iter().filter(|(name, _)| filter.is_none_or(|f| name.contains(f))) {
         println!("test {name} ...");
@@ -77,9 +77,9 @@ impl LeaseBed {
     }
 
     /// Passes commands to the daemon, and waits until it has run them.
-    fn tell(&self, orders: &str) {
+    fn run_commands(&self, commands: &str) {
         let (new, place) = (self.bed.dir.join("orders.new"), self.bed.dir.join("orders"));
-        fs::write(&new, orders).expect("a file");
+        fs::write(&new, commands).expect("a file");
         fs::rename(&new, &place).expect("a file");
         let taken = self.bed.dir.join(TAKEN);
         // Check in this order, because the file moves from the first path to the second.
@@ -92,7 +92,7 @@ impl LeaseBed {
         let is_answer = |line: &&String| line.starts_with("lease ");
         for left in [200, 2000, 20_000] {
             let before = self.bed.lines().iter().filter(is_answer).count();
-            self.tell(&format!("arm {term} {number} {left}"));
+            self.run_commands(&format!("arm {term} {number} {left}"));
             self.bed
                 .wait("an answer", |lines| (lines.iter().filter(is_answer).count() > before).then_some(()));
             let armed = format!("armed={number} ");
@@ -120,7 +120,7 @@ impl LeaseBed {
         let groups = fs::read_dir(self.group.join("db")).into_iter().flatten().flatten();
         let texts = groups.filter_map(|group| fs::read_to_string(group.path().join("cgroup.procs")).ok());
         let pids = texts.flat_map(|text| text.lines().filter_map(|pid| pid.parse().ok()).collect::<Vec<_>>());
-        pids.filter(|&pid| is_there(pid)).collect()
+        pids.filter(|&pid| is_alive(pid)).collect()
     }
 
     fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
@@ -160,11 +160,13 @@ fn hierarchy() -> PathBuf {
 /// The file that holds the commands while the daemon runs them.
 const TAKEN: &str = "orders.taken";
 
-const STAYS: &str = "trap '' TERM HUP; (setsid sleep 1000 &); while :; do sleep 1000; done";
+const STUBBORN_SCRIPT: &str = "trap '' TERM HUP; (setsid sleep 1000 &); while :; do sleep 1000; done";
 
-fn past_the_deadline_everything_bound_is_killed_and_no_late_arming_counts() {
+fn an_expired_lease_kills_bound_groups_and_rejects_late_renewals() {
     let it = LeaseBed::new("late");
-    it.tell(&format!("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s {STAYS}\nspawn 0 1"));
+    it.run_commands(&format!(
+        "begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s {STUBBORN_SCRIPT}\nspawn 0 1"
+    ));
     it.line("lease ", "armed=1 ");
     it.pid(0);
     it.wait_until("a process that went away", || it.processes().len() >= 3);
@@ -176,81 +178,85 @@ fn past_the_deadline_everything_bound_is_killed_and_no_late_arming_counts() {
     let at = |what: &str| lines.iter().position(|l| l.contains(what));
     it.bed.line("entry 0 1 Ended(Signal(9))");
     assert!(at(&fired) < at("Ended(Signal(9))").or(Some(usize::MAX)), "{lines:#?}");
-    it.tell("arm 1 3 50000\nack 0 1\nspawn 0 2");
+    it.run_commands("arm 1 3 50000\nack 0 1\nspawn 0 2");
     it.line("entry 0 2 ", "Failed { step: 13");
     assert!(!it.bed.lines().iter().any(|l| l.contains("armed=3")), "a late arming was accepted");
     assert!(it.processes().is_empty());
 }
 
-fn nothing_is_started_without_a_right() {
+fn bound_services_do_not_start_without_a_valid_lease() {
     let it = LeaseBed::new("right");
-    it.tell("sh 0 db/s exec sleep 1000\nspawn 0 1");
+    it.run_commands("sh 0 db/s exec sleep 1000\nspawn 0 1");
     it.line("entry 0 1 ", "Failed { step: 13");
-    it.tell("begin 1 60000\nbind db 1\nack 0 1\nspawn 0 2");
+    it.run_commands("begin 1 60000\nbind db 1\nack 0 1\nspawn 0 2");
     it.line("entry 0 2 ", "Failed { step: 13");
     // This service is in another group, whose name only starts with `db`.
-    it.tell("arm 1 1 50000\nsh 1 dbx/s exec sleep 1000\nspawn 1 1");
+    it.run_commands("arm 1 1 50000\nsh 1 dbx/s exec sleep 1000\nspawn 1 1");
     it.line("entry 1 1 ", "Failed { step: 13");
-    it.tell("arm 1 2 60001\narm 1 3 0\narm 2 4 5000\nack 0 2\nspawn 0 3");
+    it.run_commands("arm 1 2 60001\narm 1 3 0\narm 2 4 5000\nack 0 2\nspawn 0 3");
     it.pid(0);
     let lines = it.bed.lines();
     let last = lines.iter().rev().find(|l| l.starts_with("lease ")).expect("a state");
     assert!(last.contains("armed=1 "), "too far ahead, not later than now, of another term: {last}");
     // A service that is not in a failover group needs no lease.
-    it.tell("free 2 other/s exec sleep 1000\nspawn 2 1");
+    it.run_commands("free 2 other/s exec sleep 1000\nspawn 2 1");
     it.pid(2);
 }
 
-fn a_term_ends_by_word_and_by_the_next_one_and_never_comes_back() {
+fn a_term_ends_on_request_or_succession_and_cannot_be_resumed() {
     let it = LeaseBed::new("terms");
-    it.tell(&format!("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s {STAYS}\nspawn 0 1"));
+    it.run_commands(&format!(
+        "begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s {STUBBORN_SCRIPT}\nspawn 0 1"
+    ));
     it.pid(0);
-    it.tell("end 7\nend 1");
+    it.run_commands("end 7\nend 1");
     it.line("lease 1 ", "over");
     it.line("entry 0 1 ", "Ended");
     it.wait_until("an empty group", || it.processes().is_empty());
-    it.tell("unbind db\nbegin 1 60000\nbegin 3 60000\nbind db 1\nack 0 1\narm 3 1 50000\nspawn 0 2");
+    it.run_commands("unbind db\nbegin 1 60000\nbegin 3 60000\nbind db 1\nack 0 1\narm 3 1 50000\nspawn 0 2");
     it.line("lease 3 ", "stands");
     it.line("entry 0 2 ", "Failed { step: 13");
-    it.tell("bind db 3\nack 0 2\nspawn 0 3");
+    it.run_commands("bind db 3\nack 0 2\nspawn 0 3");
     it.line("entry 0 3 ", "Running");
     // Beginning the next term ends the current one.
-    it.tell("begin 4 60000");
+    it.run_commands("begin 4 60000");
     it.line("lease 4 ", "stands");
     it.line("entry 0 3 ", "Ended(Signal(9))");
     it.wait_until("an empty group", || it.processes().is_empty());
-    it.tell("begin 2 60000\nask");
+    it.run_commands("begin 2 60000\nask");
     let lines = it.bed.lines();
     assert!(lines.iter().rev().find(|l| l.starts_with("lease ")).is_some_and(|l| l.starts_with("lease 4 ")));
 }
 
-fn a_new_daemon_finds_what_is_held_and_goes_on_with_it() {
+fn a_new_daemon_resumes_the_existing_lease() {
     let it = LeaseBed::new("found");
-    it.tell("begin 5 60000\nbind db 5\narm 5 9 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
+    it.run_commands("begin 5 60000\nbind db 5\narm 5 9 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
     let service = it.pid(0);
     kill(it.last_daemon(), libc::SIGKILL);
     it.line("found lease 5 ", "stands armed=9 ");
     it.line("found bound db 5", "");
     it.line(&format!("found db/s 1 Running {service}"), "");
-    it.tell("arm 5 10 50000");
+    it.run_commands("arm 5 10 50000");
     it.line("lease 5 ", "armed=10 ");
-    assert!(is_there(service));
+    assert!(is_alive(service));
     // This time the daemon hangs, so the lease is not renewed in time.
     it.arm_briefly(5, 11);
-    it.tell("hang");
-    it.wait_until("its end", || !is_there(service));
+    it.run_commands("hang");
+    it.wait_until("its end", || !is_alive(service));
     kill(it.last_daemon(), libc::SIGKILL);
     it.line("found lease 5 ", "over armed=11 ");
 }
 
-fn a_daemon_that_is_stopped_ends_the_right_to_run() {
+fn the_lease_expires_while_the_daemon_is_stopped() {
     let it = LeaseBed::new("stopped");
-    it.tell(&format!("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s {STAYS}\nspawn 0 1"));
+    it.run_commands(&format!(
+        "begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s {STUBBORN_SCRIPT}\nspawn 0 1"
+    ));
     let service = it.pid(0);
     it.arm_briefly(1, 2);
     let daemon = it.last_daemon();
     kill(daemon, libc::SIGSTOP);
-    it.wait_until("its end", || !is_there(service) && it.processes().is_empty());
+    it.wait_until("its end", || !is_alive(service) && it.processes().is_empty());
     kill(daemon, libc::SIGCONT);
     // Either this daemon logs the expiry, or its successor does. A daemon that stays stopped for long is
     // replaced.
@@ -258,14 +264,14 @@ fn a_daemon_that_is_stopped_ends_the_right_to_run() {
     it.bed.wait("the end of the lease", |lines| lines.iter().any(is_over).then_some(()));
 }
 
-fn what_forks_away_again_and_again_is_killed_at_the_deadline() {
+fn processes_that_keep_forking_are_killed_at_the_deadline() {
     let it = LeaseBed::new("forks");
     // Ten processes keep replacing themselves with a child in a new session.
     let runner = "r() { setsid sh -c \"$1\" r \"$1\" & exit; }; trap '' TERM; sleep 0.01; r \"$1\"";
     let script =
         format!("for i in 1 2 3 4 5 6 7 8 9 10; do sh -c '{runner}' r '{runner}' & done; sleep 1000")
             .replace("trap '' TERM; ", "");
-    it.tell(&format!("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s {script}\nspawn 0 1"));
+    it.run_commands(&format!("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s {script}\nspawn 0 1"));
     it.pid(0);
     let first = it.processes();
     it.wait_until("others", || it.processes().iter().filter(|pid| !first.contains(pid)).count() > 5);
@@ -274,12 +280,12 @@ fn what_forks_away_again_and_again_is_killed_at_the_deadline() {
     it.wait_until("an empty group", || it.processes().is_empty());
 }
 
-fn an_exec_that_hangs_does_not_hold_the_deadline_up() {
+fn a_hanging_exec_does_not_delay_the_expiry() {
     let it = LeaseBed::new("exec");
     let held = it.bed.dir.join("held");
     fs::copy("/bin/sleep", &held).expect("a program");
-    let mut events = hold_exec(&held).expect("the right to hold an exec (CAP_SYS_ADMIN)");
-    it.tell(&format!(
+    let mut events = block_exec(&held).expect("the right to hold an exec (CAP_SYS_ADMIN)");
+    it.run_commands(&format!(
         "begin 1 60000\nbind db 1\narm 1 1 50000\nprogram 0 db/s {}\nspawn 0 1",
         held.display()
     ));
@@ -290,62 +296,62 @@ fn an_exec_that_hangs_does_not_hold_the_deadline_up() {
     it.wait_until("an empty group", || it.processes().is_empty());
 }
 
-fn without_control_groups_entries_and_marked_processes_are_killed() {
+fn without_cgroups_table_entries_and_marked_processes_are_killed() {
     let it = LeaseBed::new("bare");
     let away = it.bed.dir.join("away");
     let script = format!("setsid sh -c 'echo $$ > {}; sleep 1000' & sleep 1000", away.display());
-    it.tell(&format!(
+    it.run_commands(&format!(
         "begin 1 60000\nbare db 1\narm 1 1 50000\nsh 0 db/s {script}\nfree 1 o/s exec sleep 1000"
     ));
-    it.tell("marked 0 1 db/s#1\nmarked 1 1 o/s#1");
+    it.run_commands("marked 0 1 db/s#1\nmarked 1 1 o/s#1");
     let (service, other) = (it.pid(0), it.pid(1));
     let left = || fs::read_to_string(&away).ok()?.trim().parse::<i32>().ok();
-    it.wait_until("one that left", || left().is_some_and(is_there));
+    it.wait_until("one that left", || left().is_some_and(is_alive));
     it.arm_briefly(1, 2);
     it.line("lease 1 ", "over");
-    it.wait_until("their end", || !is_there(service) && !left().is_some_and(is_there));
-    assert!(is_there(other));
+    it.wait_until("their end", || !is_alive(service) && !left().is_some_and(is_alive));
+    assert!(is_alive(other));
 }
 
-fn nonsense_about_terms_replaces_the_daemon() {
+fn an_invalid_lease_request_restarts_the_daemon() {
     let it = LeaseBed::new("nonsense");
     let mut last = it.last_daemon();
     for order in ["begin 1 0", "begin 0 5000", "begin 1 99999999999", "raw", "watchdog /dev/null 0"] {
-        it.tell(order);
+        it.run_commands(order);
         last = it.bed.wait("another daemon", |_| Some(it.last_daemon()).filter(|pid| *pid != last));
     }
     assert!(!it.bed.lines().iter().any(|l| l.contains("found lease")), "nothing of it was taken");
 }
 
-fn another_file_of_the_keeper_holds_the_deadline_on() {
+fn the_lease_survives_an_upgrade_of_the_keeper() {
     let it = LeaseBed::new("image");
-    it.tell("begin 5 60000\nbind db 5\narm 5 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
+    it.run_commands("begin 5 60000\nbind db 5\narm 5 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
     let (service, before) = (it.pid(0), it.last_daemon());
-    it.tell("replace");
+    it.run_commands("replace");
     it.bed.wait("another daemon", |_| Some(it.last_daemon()).filter(|pid| *pid != before));
     it.line("found lease 5 ", "stands armed=1 ");
     it.line("found bound db 5", "");
-    assert!(is_there(service));
+    assert!(is_alive(service));
     it.arm_briefly(5, 2);
     it.line("lease 5 ", "over");
-    it.wait_until("its end", || !is_there(service));
+    it.wait_until("its end", || !is_alive(service));
     let errors = fs::read_to_string(it.bed.dir.join("errors")).expect("a file");
     assert!(!errors.contains("cannot upgrade the keeper"), "{errors}");
 }
 
-fn a_wall_clock_set_forward_brings_the_deadline_nearer_and_back_does_nothing() {
+fn only_forward_wall_clock_jumps_shorten_the_lease() {
     let it = LeaseBed::new("wall");
     let set = |ms: i64| {
         let new = it.bed.dir.join("wall.new");
         fs::write(&new, ms.to_string()).expect("a file");
         fs::rename(&new, it.bed.dir.join("wall")).expect("a file");
     };
-    it.tell("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
+    it.run_commands("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
     let service = it.pid(0);
     let deadline = || {
         let is_answer = |line: &&String| line.starts_with("lease ");
         let before = it.bed.lines().iter().filter(is_answer).count();
-        it.tell("ask");
+        it.run_commands("ask");
         let last =
             it.bed.wait("an answer", |lines| lines.iter().filter(is_answer).skip(before).last().cloned());
         last.rsplit('=').next().and_then(|n| n.parse::<i64>().ok()).expect("a deadline")
@@ -356,15 +362,15 @@ fn a_wall_clock_set_forward_brings_the_deadline_nearer_and_back_does_nothing() {
     set(-50_000);
     let near = deadline();
     assert!((9_900..=10_100).contains(&(first - near)), "ten seconds nearer: {first} {near}");
-    assert!(is_there(service));
+    assert!(is_alive(service));
     set(0);
-    it.tell("ask");
+    it.run_commands("ask");
     // The report names the clock jump as the cause.
     it.line("lease 1 ", "over ahead=");
-    it.wait_until("its end", || !is_there(service));
+    it.wait_until("its end", || !is_alive(service));
 }
 
-fn a_watchdog_is_fed_as_long_as_nothing_runs_without_a_right() {
+fn the_watchdog_is_fed_unless_processes_run_without_a_lease() {
     let it = LeaseBed::new("watchdog");
     let (device, events) = (it.bed.dir.join("device"), it.bed.dir.join("events"));
     let path = CString::new(device.to_str().expect("a path")).expect("no zero byte");
@@ -379,14 +385,14 @@ fn a_watchdog_is_fed_as_long_as_nothing_runs_without_a_right() {
         bytes[..usize::try_from(n).unwrap_or(0)].to_vec()
     };
     fs::write(&events, "populated 1\n").expect("a file");
-    it.tell(&format!(
+    it.run_commands(&format!(
         "watchdog {} 1\nbegin 1 60000\nfake db 1 {}\narm 1 1 50000",
         device.display(),
         events.display()
     ));
     it.line("lease 1 ", "watchdog");
     it.wait_until("food", || fed().contains(&0));
-    it.tell("end 1");
+    it.run_commands("end 1");
     it.line("lease 1 ", "over");
     fed();
     // A feed is due four times a second, but is skipped because the group still has processes.
@@ -394,11 +400,11 @@ fn a_watchdog_is_fed_as_long_as_nothing_runs_without_a_right() {
     assert_eq!(fed(), []);
     fs::write(&events, "populated 0\n").expect("a file");
     it.wait_until("food", || fed().contains(&0));
-    it.tell("unbind db");
+    it.run_commands("unbind db");
     it.wait_until("the magic close", || fed().contains(&b'V'));
 }
 
-fn the_keeper_goes_before_others_while_something_is_bound_and_no_child_does() {
+fn only_the_keeper_has_real_time_priority_while_a_group_is_bound() {
     let it = LeaseBed::new("means");
     let keeper = it.bed.keeper.id() as i32;
     // SAFETY: the call takes no pointers.
@@ -409,7 +415,7 @@ fn the_keeper_goes_before_others_while_something_is_bound_and_no_child_does() {
         line.and_then(|l| l.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0)
     };
     assert_eq!((policy(keeper), locked(keeper)), (libc::SCHED_OTHER, 0));
-    it.tell("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
+    it.run_commands("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
     let service = it.pid(0);
     it.line("lease 1 ", "memory real_time");
     assert_eq!(policy(keeper), libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK);
@@ -419,25 +425,25 @@ fn the_keeper_goes_before_others_while_something_is_bound_and_no_child_does() {
     kill(before, libc::SIGKILL);
     let daemon = it.bed.wait("another daemon", |_| Some(it.last_daemon()).filter(|pid| *pid != before));
     assert_eq!((policy(daemon), locked(daemon)), (libc::SCHED_OTHER, 0));
-    it.tell("end 1\nunbind db\nask");
+    it.run_commands("end 1\nunbind db\nask");
     it.wait_until("an ordinary keeper", || (policy(keeper), locked(keeper)) == (libc::SCHED_OTHER, 0));
 }
 
-fn what_is_bound_dies_with_the_keeper_and_nothing_else() {
+fn only_bound_services_die_with_the_keeper() {
     let it = LeaseBed::new("death");
-    it.tell("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
-    it.tell("user 1 db/u exec sleep 1000\nspawn 1 1\nfree 2 o/s exec sleep 1000\nspawn 2 1");
+    it.run_commands("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
+    it.run_commands("user 1 db/u exec sleep 1000\nspawn 1 1\nfree 2 o/s exec sleep 1000\nspawn 2 1");
     let (service, user, other) = (it.pid(0), it.pid(1), it.pid(2));
     it.bed.signal(libc::SIGKILL);
-    it.wait_until("their end", || !is_there(service) && !is_there(user));
-    assert!(is_there(other));
+    it.wait_until("their end", || !is_alive(service) && !is_alive(user));
+    assert!(is_alive(other));
     kill(other, libc::SIGKILL);
     assert!(children(it.bed.keeper.id()).is_empty());
 }
 
 // ---- the daemon -----------------------------------------------------------------------------------------------------
 
-fn state(standing: &Standing) -> String {
+fn describe_lease(standing: &Standing) -> String {
     let Standing { term, fired, deadline, armed, means, ahead, .. } = *standing;
     let ahead = if ahead > 0 { format!(" ahead={ahead}") } else { String::new() };
     let stands = if fired > 0 { format!("over{ahead}") } else { "stands".to_owned() };
@@ -460,9 +466,9 @@ fn daemon(dir: &Path) {
     let daemon = Daemon { channel, dir: dir.to_path_buf() };
     for heard in daemon.snapshot() {
         match heard {
-            Heard::Lease(standing) => daemon.log(&format!("found {}", state(&standing))),
-            Heard::Bound(group, term) => daemon.log(&format!("found bound {group} {term}")),
-            Heard::Entry { generation, state, pid, name, .. } => {
+            OwnedReport::Lease(standing) => daemon.log(&format!("found {}", describe_lease(&standing))),
+            OwnedReport::Bound(group, term) => daemon.log(&format!("found bound {group} {term}")),
+            OwnedReport::Entry { generation, state, pid, name, .. } => {
                 daemon.log(&format!("found {name} {generation} {state:?} {pid}"));
             }
             _ => {}
@@ -476,13 +482,13 @@ fn daemon(dir: &Path) {
         let mut poll = libc::pollfd { fd: daemon.channel.as_raw_fd(), events: libc::POLLIN, revents: 0 };
         // SAFETY: writes to `poll`.
         if unsafe { libc::poll(&mut poll, 1, 5) } == 1 {
-            for heard in daemon.hear() {
+            for heard in daemon.receive() {
                 match heard {
-                    Heard::Lease(standing) => daemon.log(&state(&standing)),
-                    Heard::Entry { slot, generation, state, pid, .. } => {
+                    OwnedReport::Lease(standing) => daemon.log(&describe_lease(&standing)),
+                    OwnedReport::Entry { slot, generation, state, pid, .. } => {
                         daemon.log(&format!("entry {slot} {generation} {state:?} {pid}"));
                     }
-                    Heard::Ping => daemon.order(&Order::Pong, &[]),
+                    OwnedReport::Ping => daemon.request(&Order::Pong, &[]),
                     _ => {}
                 }
             }
@@ -490,7 +496,7 @@ fn daemon(dir: &Path) {
         if fs::rename(&orders, &taken).is_ok() {
             let text = fs::read_to_string(&taken).expect("orders");
             let hangs = text.ends_with("hang");
-            text.lines().for_each(|line| obey(&daemon, line));
+            text.lines().for_each(|line| run_command(&daemon, line));
             fs::remove_file(&taken).expect("carried out");
             if text.contains("replace") {
                 std::process::exit(0);
@@ -514,14 +520,14 @@ fn group() -> PathBuf {
     hierarchy().join(format!("guard-{name}")).join("db")
 }
 
-fn obey(daemon: &Daemon, line: &str) {
+fn run_command(daemon: &Daemon, line: &str) {
     let words: Vec<&str> = line.split(' ').collect();
     let number = |n: usize| words[n].parse::<u64>().expect("a number");
     let rest = |n: usize| words[n..].join(" ");
     let bind = |term, files: Option<[OwnedFd; 2]>| {
         let order = Order::Bind { group: b"db", term, cgroup: files.is_some(), messages: b"" };
         let files = files.iter().flatten().collect::<Vec<_>>();
-        daemon.order(&order, &files);
+        daemon.request(&order, &files);
     };
     let image = |script: String, bound| Image {
         program: b"/bin/sh".to_vec(),
@@ -531,7 +537,7 @@ fn obey(daemon: &Daemon, line: &str) {
         ..Image::default()
     };
     match words[0] {
-        "begin" => daemon.order(&Order::Begin { term: number(1), hold: number(2) }, &[]),
+        "begin" => daemon.request(&Order::Begin { term: number(1), hold: number(2) }, &[]),
         "bind" => {
             let dir = group();
             bind(
@@ -551,15 +557,15 @@ fn obey(daemon: &Daemon, line: &str) {
             let deadline = t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000 + number(3);
             // Add a margin, so that a deadline that is too far away still is when the message arrives.
             let deadline = if number(3) > 60_000 { deadline + 30_000 } else { deadline };
-            daemon.order(&Order::Arm { term: number(1), number: number(2), deadline }, &[]);
+            daemon.request(&Order::Arm { term: number(1), number: number(2), deadline }, &[]);
         }
         // The keeper answers even a refused request with the lease status.
-        "ask" => daemon.order(&Order::Begin { term: 1, hold: 60_000 }, &[]),
-        "unbind" => daemon.order(&Order::Unbind { group: words[1].as_bytes() }, &[]),
-        "end" => daemon.order(&Order::EndTerm { term: number(1) }, &[]),
+        "ask" => daemon.request(&Order::Begin { term: 1, hold: 60_000 }, &[]),
+        "unbind" => daemon.request(&Order::Unbind { group: words[1].as_bytes() }, &[]),
+        "end" => daemon.request(&Order::EndTerm { term: number(1) }, &[]),
         "watchdog" => {
             let device = open(Path::new(words[1]), true);
-            daemon.order(&Order::Watchdog { timeout: number(2) as u32 }, &[&device]);
+            daemon.request(&Order::Watchdog { timeout: number(2) as u32 }, &[&device]);
         }
         "sh" => daemon.define_image(number(1) as u32, words[2], &image(rest(3), true)),
         "free" => daemon.define_image(number(1) as u32, words[2], &image(rest(3), false)),
@@ -580,13 +586,13 @@ fn obey(daemon: &Daemon, line: &str) {
             fs::create_dir(&directory).expect("a control group");
             let directory = open(&directory, false);
             let targets = Targets::default();
-            daemon.order(
+            daemon.request(
                 &Order::Spawn { slot, generation, cgroup: true, targets, additions: b"" },
                 &[&directory],
             );
         }
         "marked" => daemon.spawn(number(1) as u32, number(2), &format!("WOODWARD_CHILD={}\0", words[3])),
-        "ack" => daemon.order(&Order::Ack { slot: number(1) as u32, generation: number(2) }, &[]),
+        "ack" => daemon.request(&Order::Ack { slot: number(1) as u32, generation: number(2) }, &[]),
         "raw" => {
             let mut bytes = vec![1u8, 0, 0, 0, 0, 0, 0, 0];
             // This is a `Bind` request with an empty group name.
@@ -597,7 +603,7 @@ fn obey(daemon: &Daemon, line: &str) {
         }
         "replace" => {
             let file = File::open("/proc/self/exe").expect("this program");
-            daemon.order(&Order::Replace, &[&file.into()]);
+            daemon.request(&Order::Replace, &[&file.into()]);
         }
         "hang" => {}
         other => panic!("what is {other}?"),

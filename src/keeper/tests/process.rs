@@ -19,7 +19,7 @@ use woodward_keeper::wire::{HELPER, MARK, Message, Order, State, Status, Targets
 
 mod common;
 
-use common::{Bed, Daemon, Heard, children, hold_exec, is_there, keeper, kill};
+use common::{Bed, Daemon, OwnedReport, block_exec, children, is_alive, keeper, kill};
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();
@@ -35,31 +35,34 @@ fn tests(filter: Option<&str>) {
     let tests: [(&str, fn()); 12] = [
         (
             "killing_the_daemon_loses_no_exit_and_duplicates_no_start",
-            a_killed_daemon_loses_no_end_and_doubles_no_start,
+            killing_the_daemon_loses_no_exit_and_duplicates_no_start,
         ),
         ("an_exec_that_hangs_delays_nothing_else", an_exec_that_hangs_delays_nothing_else),
-        ("a_daemon_that_sends_invalid_messages_is_restarted", a_daemon_that_talks_nonsense_is_replaced),
+        (
+            "a_daemon_that_sends_invalid_messages_is_restarted",
+            a_daemon_that_sends_invalid_messages_is_restarted,
+        ),
         ("a_daemon_that_hangs_is_replaced", a_daemon_that_hangs_is_replaced),
         ("orphans_are_reaped_and_counted", orphans_are_reaped_and_counted),
-        ("a_second_keeper_reports_the_pid_of_the_first", a_second_keeper_is_told_who_is_first),
-        ("the_keeper_exits_with_the_code_that_the_daemon_requests", the_last_word_of_the_daemon_is_the_exit_code),
+        ("a_second_keeper_reports_the_pid_of_the_first", a_second_keeper_reports_the_pid_of_the_first),
+        (
+            "the_keeper_exits_with_the_code_that_the_daemon_requests",
+            the_keeper_exits_with_the_code_that_the_daemon_requests,
+        ),
         (
             "without_a_daemon_the_keeper_stops_the_services_on_sigterm",
-            asked_to_stop_without_a_daemon_the_keeper_stops_all,
+            without_a_daemon_the_keeper_stops_the_services_on_sigterm,
         ),
-        ("log_pipes_are_drained_while_the_daemon_is_down", log_pipes_are_emptied_while_the_daemon_is_away),
+        ("log_pipes_are_drained_while_the_daemon_is_down", log_pipes_are_drained_while_the_daemon_is_down),
         (
             "a_signal_received_between_daemons_goes_to_the_next_one",
-            a_signal_that_no_daemon_was_there_for_is_told_to_the_next,
+            a_signal_received_between_daemons_goes_to_the_next_one,
         ),
         (
             "an_unread_signal_is_forwarded_again_to_the_next_daemon",
-            a_signal_that_a_daemon_has_not_read_of_is_told_to_the_next,
+            an_unread_signal_is_forwarded_again_to_the_next_daemon,
         ),
-        (
-            "the_next_keeper_kills_a_helper_and_its_children",
-            whom_a_helper_has_started_ends_with_it_at_the_next_keeper,
-        ),
+        ("the_next_keeper_kills_a_helper_and_its_children", the_next_keeper_kills_a_helper_and_its_children),
     ];
     for (name, test) in tests.iter().filter(|(name, _)| filter.is_none_or(|f| name.contains(f))) {
         println!("test {name} ...");
@@ -70,7 +73,7 @@ fn tests(filter: Option<&str>) {
 
 // ---- the tests ----
 
-fn a_killed_daemon_loses_no_end_and_doubles_no_start() {
+fn killing_the_daemon_loses_no_exit_and_duplicates_no_start() {
     let bed = Bed::new("storm");
     let mut killed = 0;
     let mut pause = 1;
@@ -136,13 +139,13 @@ fn an_exec_that_hangs_delays_nothing_else() {
     bed.line("then it ran");
 }
 
-fn a_daemon_that_talks_nonsense_is_replaced() {
+fn a_daemon_that_sends_invalid_messages_is_restarted() {
     let bed = Bed::new("nonsense");
     let service: i32 = bed.line("service ").parse().expect("a process id");
     bed.wait("many daemons", |lines| {
         (lines.iter().filter(|l| l.starts_with("ready")).count() > 8).then_some(())
     });
-    assert!(is_there(service));
+    assert!(is_alive(service));
     let found: Vec<String> = bed.lines().into_iter().filter(|l| l.starts_with("found")).collect();
     assert!(found.iter().all(|l| *l == format!("found s 1 Running {service}")), "{found:?}");
 }
@@ -161,11 +164,11 @@ fn orphans_are_reaped_and_counted() {
     let bed = Bed::new("orphans");
     bed.wait("three orphans", |lines| lines.iter().any(|l| l == "orphans 3").then_some(()));
     // The orphans' parent may have exited last, so wait until it is reaped too.
-    let is_zombie = |pid: &i32| !is_there(*pid);
+    let is_zombie = |pid: &i32| !is_alive(*pid);
     bed.wait("no zombie", |_| (!children(bed.keeper.id()).iter().any(is_zombie)).then_some(()));
 }
 
-fn a_second_keeper_is_told_who_is_first() {
+fn a_second_keeper_reports_the_pid_of_the_first() {
     let bed = Bed::new("quiet");
     bed.line("ready ");
     let mut second = Bed::start(&bed.dir, "quiet");
@@ -174,29 +177,29 @@ fn a_second_keeper_is_told_who_is_first() {
     assert!(errors.contains(&format!("(pid {})", bed.keeper.id())), "{errors}");
 }
 
-fn the_last_word_of_the_daemon_is_the_exit_code() {
+fn the_keeper_exits_with_the_code_that_the_daemon_requests() {
     let mut bed = Bed::new("exit");
-    assert_eq!(bed.end().code(), Some(42));
+    assert_eq!(bed.wait_for_exit().code(), Some(42));
     let service = bed.line("service ").parse().expect("a process id");
-    assert!(!is_there(service));
+    assert!(!is_alive(service));
     let left: i32 = bed.line("left ").parse().expect("a process id");
-    bed.wait("end of what a service has left behind", |_| (!is_there(left)).then_some(()));
+    bed.wait("end of what a service has left behind", |_| (!is_alive(left)).then_some(()));
     let other: i32 = bed.line("other ").parse().expect("a process id");
-    assert!(is_there(other), "the child of whoever has executed the keeper is no service's");
+    assert!(is_alive(other), "the child of whoever has executed the keeper is no service's");
     kill(other, libc::SIGKILL);
 }
 
-fn asked_to_stop_without_a_daemon_the_keeper_stops_all() {
+fn without_a_daemon_the_keeper_stops_the_services_on_sigterm() {
     let mut bed = Bed::new("dead");
     let service = bed.line("service ").parse().expect("a process id");
     let left_behind: i32 = bed.line("left ").parse().expect("a process id");
     bed.signal(libc::SIGTERM);
-    assert_eq!(bed.end().code(), Some(75));
-    assert!(!is_there(service));
-    bed.wait("end of what it has left behind", |_| (!is_there(left_behind)).then_some(()));
+    assert_eq!(bed.wait_for_exit().code(), Some(75));
+    assert!(!is_alive(service));
+    bed.wait("end of what it has left behind", |_| (!is_alive(left_behind)).then_some(()));
 }
 
-fn log_pipes_are_emptied_while_the_daemon_is_away() {
+fn log_pipes_are_drained_while_the_daemon_is_down() {
     let bed = Bed::new("logs");
     let first: i32 = bed.line("ready ").parse().expect("a process id");
     bed.line("service ");
@@ -208,19 +211,19 @@ fn log_pipes_are_emptied_while_the_daemon_is_away() {
     assert!(bytes[64..].iter().all(|&b| b == b'x'));
 }
 
-fn a_signal_that_no_daemon_was_there_for_is_told_to_the_next() {
+fn a_signal_received_between_daemons_goes_to_the_next_one() {
     let bed = Bed::new("fleeting");
     // After the fourth daemon exits, the backoff leaves one second without a daemon.
     let fourth = bed.wait("four daemons", |lines| {
         lines.iter().filter_map(|line| line.strip_prefix("ready ")).nth(3).map(str::to_owned)
     });
     let fourth = fourth.parse().expect("a process id");
-    bed.wait("end of the fourth", |_| (!is_there(fourth)).then_some(()));
+    bed.wait("end of the fourth", |_| (!is_alive(fourth)).then_some(()));
     bed.signal(libc::SIGHUP);
     bed.line("signalled 1");
 }
 
-fn a_signal_that_a_daemon_has_not_read_of_is_told_to_the_next() {
+fn an_unread_signal_is_forwarded_again_to_the_next_daemon() {
     let bed = Bed::new("listening");
     let first = bed.line("ready ").parse().expect("a process id");
     kill(first, libc::SIGSTOP);
@@ -235,17 +238,17 @@ fn a_signal_that_a_daemon_has_not_read_of_is_told_to_the_next() {
     bed.line("signalled 1");
 }
 
-fn whom_a_helper_has_started_ends_with_it_at_the_next_keeper() {
+fn the_next_keeper_kills_a_helper_and_its_children() {
     let mut bed = Bed::new("helper");
     let left = bed.line("left ").parse().expect("a process id");
     let daemon = bed.line("ready ").parse().expect("a process id");
     kill(daemon, libc::SIGSTOP);
     bed.signal(libc::SIGKILL);
-    bed.end();
+    bed.wait_for_exit();
     kill(daemon, libc::SIGKILL);
-    assert!(is_there(left));
+    assert!(is_alive(left));
     bed.keeper = Bed::start(&bed.dir, "helper");
-    bed.wait("the end of what it has started", |_| (!is_there(left)).then_some(()));
+    bed.wait("the end of what it has started", |_| (!is_alive(left)).then_some(()));
 }
 
 // ---- the daemon -----------------------------------------------------------------------------------------------------
@@ -260,9 +263,9 @@ fn daemon(dir: &Path, role: &str) {
     };
     let daemon = Daemon { channel, dir: dir.to_path_buf() };
     let found = daemon.snapshot();
-    let empty = !found.iter().any(|s| matches!(s, Heard::Entry { .. }));
+    let empty = !found.iter().any(|s| matches!(s, OwnedReport::Entry { .. }));
     for heard in &found {
-        if let Heard::Entry { generation, state, pid, name, .. } = heard
+        if let OwnedReport::Entry { generation, state, pid, name, .. } = heard
             && role != "storm"
         {
             daemon.log(&format!("found {name} {generation} {state:?} {pid}"));
@@ -270,11 +273,11 @@ fn daemon(dir: &Path, role: &str) {
     }
     daemon.log(&format!("ready {}", std::process::id()));
     match role {
-        "storm" => storm(&daemon, &found),
-        "hang" => hang(&daemon),
-        "nonsense" => nonsense(&daemon, empty),
-        "silent" => silent(&daemon, empty),
-        "orphans" => orphans(&daemon),
+        "storm" => restart_storm(&daemon, &found),
+        "hang" => start_during_hung_exec(&daemon),
+        "nonsense" => send_invalid_message(&daemon, empty),
+        "silent" => ignore_pings(&daemon, empty),
+        "orphans" => create_orphans(&daemon),
         "exit" => {
             daemon.define(0, "s", "/bin/sleep", &["1000"]);
             daemon.spawn(0, 1, "");
@@ -285,7 +288,7 @@ fn daemon(dir: &Path, role: &str) {
             while !fs::read_to_string(dir.join("log")).is_ok_and(|log| log.contains("left ")) {
                 std::thread::sleep(Duration::from_millis(2));
             }
-            daemon.order(&Order::Exit { code: 42 }, &[]);
+            daemon.request(&Order::Exit { code: 42 }, &[]);
         }
         "dead" => {
             if empty {
@@ -297,9 +300,9 @@ fn daemon(dir: &Path, role: &str) {
             }
             std::process::exit(1);
         }
-        "logs" => logs(&daemon, empty),
-        "fleeting" => fleeting(&daemon),
-        "listening" => listen(&daemon),
+        "logs" => write_after_daemon_dies(&daemon, empty),
+        "fleeting" => exit_four_times(&daemon),
+        "listening" => log_signals(&daemon),
         "helper" if empty => {
             let name = format!("t/s{}hook", char::from(HELPER));
             daemon.define(0, &name, "/bin/sh", &["-c", "setsid sleep 1000 & echo left $! >> $LOG; wait"]);
@@ -312,7 +315,7 @@ fn daemon(dir: &Path, role: &str) {
 
 /// Restarts short-lived services as fast as possible. Each start and exit is written to the file `journal`
 /// before the request goes to the keeper.
-fn storm(daemon: &Daemon, found: &[Heard]) {
+fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
     let journal = fs::read_to_string(daemon.dir.join("journal")).unwrap_or_default();
     // Use only complete lines, because the previous daemon may have been killed during a write.
     let ended: Vec<&str> = journal.split_inclusive('\n').filter_map(|l| l.strip_suffix('\n')).collect();
@@ -344,12 +347,12 @@ fn storm(daemon: &Daemon, found: &[Heard]) {
             daemon.write("journal", &format!("end {service} {generation} {code}"));
             last[service] = generation;
         }
-        daemon.order(&Order::Ack { slot: service as u32, generation }, &[]);
+        daemon.request(&Order::Ack { slot: service as u32, generation }, &[]);
         news
     };
     let enough = || daemon.dir.join("enough").exists();
     for heard in found {
-        if let Heard::Entry { slot, generation, state, .. } = heard {
+        if let OwnedReport::Entry { slot, generation, state, .. } = heard {
             known[*slot as usize] = true;
             match state {
                 State::Ended(Status::Code(code)) => {
@@ -375,9 +378,9 @@ fn storm(daemon: &Daemon, found: &[Heard]) {
         }
     }
     while running > 0 {
-        for heard in daemon.hear() {
+        for heard in daemon.receive() {
             match heard {
-                Heard::Entry { slot, generation, state: State::Ended(Status::Code(code)), .. } => {
+                OwnedReport::Entry { slot, generation, state: State::Ended(Status::Code(code)), .. } => {
                     if !end(&mut last, slot as usize, generation, code) {
                         continue;
                     }
@@ -387,21 +390,23 @@ fn storm(daemon: &Daemon, found: &[Heard]) {
                         start(slot, generation + 1);
                     }
                 }
-                Heard::Entry { state: State::Running, .. } | Heard::Other | Heard::Orphans(_) => {}
-                Heard::Ping => daemon.order(&Order::Pong, &[]),
+                OwnedReport::Entry { state: State::Running, .. }
+                | OwnedReport::Other
+                | OwnedReport::Orphans(_) => {}
+                OwnedReport::Ping => daemon.request(&Order::Pong, &[]),
                 other => daemon.log(&format!("strange: {other:?}")),
             }
         }
     }
     daemon.log("stopped");
-    daemon.order(&Order::Exit { code: 0 }, &[]);
+    daemon.request(&Order::Exit { code: 0 }, &[]);
 }
 
 /// Blocks the exec of one program with a fanotify permission event, and starts other programs meanwhile.
-fn hang(daemon: &Daemon) {
+fn start_during_hung_exec(daemon: &Daemon) {
     let program = daemon.dir.join("held");
     fs::copy("/bin/true", &program).expect("a program");
-    let Some(mut events) = hold_exec(&program) else {
+    let Some(mut events) = block_exec(&program) else {
         daemon.log("fanotify refused");
         daemon.wait();
     };
@@ -416,15 +421,15 @@ fn hang(daemon: &Daemon) {
     for generation in 1..=200 {
         daemon.spawn(1, generation, "");
         'ended: loop {
-            for heard in daemon.hear() {
+            for heard in daemon.receive() {
                 match heard {
-                    Heard::Entry { slot: 0, state, .. } => panic!("held, and yet {state:?}"),
-                    Heard::Entry { slot: 1, state: State::Ended(_), .. } => break 'ended,
+                    OwnedReport::Entry { slot: 0, state, .. } => panic!("held, and yet {state:?}"),
+                    OwnedReport::Entry { slot: 1, state: State::Ended(_), .. } => break 'ended,
                     _ => {}
                 }
             }
         }
-        daemon.order(&Order::Ack { slot: 1, generation }, &[]);
+        daemon.request(&Order::Ack { slot: 1, generation }, &[]);
     }
     daemon.log("200 ended while one hangs");
     let mut answer = event[16..20].to_vec();
@@ -436,7 +441,7 @@ fn hang(daemon: &Daemon) {
 }
 
 /// Sends a different kind of invalid message each time the daemon is started.
-fn nonsense(daemon: &Daemon, empty: bool) {
+fn send_invalid_message(daemon: &Daemon, empty: bool) {
     if empty {
         daemon.define(0, "s", "/bin/sleep", &["1000"]);
         daemon.spawn(0, 1, "");
@@ -469,16 +474,16 @@ fn nonsense(daemon: &Daemon, empty: bool) {
         6 => message.order(&Order::Forget { slot: 1 << 30 }),
         // An invalid image is not a protocol error. It only makes the start fail.
         _ => {
-            daemon.order(&Order::Define { slot: 9, name: b"bad", image: 8, output: false }, &[&image]);
+            daemon.request(&Order::Define { slot: 9, name: b"bad", image: 8, output: false }, &[&image]);
             daemon.spawn(9, 1, "");
             loop {
                 if daemon
-                    .hear()
+                    .receive()
                     .iter()
-                    .any(|s| matches!(s, Heard::Entry { slot: 9, state: State::Failed { .. }, .. }))
+                    .any(|s| matches!(s, OwnedReport::Entry { slot: 9, state: State::Failed { .. }, .. }))
                 {
-                    daemon.order(&Order::Ack { slot: 9, generation: 1 }, &[]);
-                    daemon.order(&Order::Forget { slot: 9 }, &[]);
+                    daemon.request(&Order::Ack { slot: 9, generation: 1 }, &[]);
+                    daemon.request(&Order::Forget { slot: 9 }, &[]);
                     std::process::exit(1);
                 }
             }
@@ -489,34 +494,34 @@ fn nonsense(daemon: &Daemon, empty: bool) {
 }
 
 /// Leaves output in a log pipe, and never answers the keeper's ping.
-fn silent(daemon: &Daemon, empty: bool) {
+fn ignore_pings(daemon: &Daemon, empty: bool) {
     if !empty {
         daemon.wait();
     }
     let (fifo, segment) = log_files(daemon);
     daemon.define(0, "s", "/bin/sleep", &["1000"]);
-    daemon.order(&Order::Log { slot: 0 }, &[&fifo, &segment]);
-    daemon.order(&Order::Logs, &[]);
+    daemon.request(&Order::Log { slot: 0 }, &[&fifo, &segment]);
+    daemon.request(&Order::Logs, &[]);
     File::from(fifo).write_all(b"x").expect("written");
     std::thread::sleep(Duration::from_secs(3600));
 }
 
 /// The first four daemons exit immediately. The fifth logs the signals that it receives.
-fn fleeting(daemon: &Daemon) {
+fn exit_four_times(daemon: &Daemon) {
     let log = fs::read_to_string(daemon.dir.join("log")).unwrap_or_default();
     if log.lines().filter(|line| line.starts_with("ready ")).count() < 5 {
         std::process::exit(1);
     }
-    listen(daemon);
+    log_signals(daemon);
 }
 
 /// Logs the signals that the keeper forwards, and answers pings.
-fn listen(daemon: &Daemon) {
+fn log_signals(daemon: &Daemon) {
     loop {
-        for heard in daemon.hear() {
+        for heard in daemon.receive() {
             match heard {
-                Heard::Signalled(signal) => daemon.log(&format!("signalled {signal}")),
-                Heard::Ping => daemon.order(&Order::Pong, &[]),
+                OwnedReport::Signalled(signal) => daemon.log(&format!("signalled {signal}")),
+                OwnedReport::Ping => daemon.request(&Order::Pong, &[]),
                 _ => {}
             }
         }
@@ -524,12 +529,12 @@ fn listen(daemon: &Daemon) {
 }
 
 /// Starts a service that leaves three orphans, and logs the keeper's count.
-fn orphans(daemon: &Daemon) {
+fn create_orphans(daemon: &Daemon) {
     daemon.define(0, "s", "/bin/sh", &["-c", "for i in 1 2 3; do (setsid sleep 0.1 &) ; done; exit 0"]);
     daemon.spawn(0, 1, "");
     loop {
-        for heard in daemon.hear() {
-            if let Heard::Orphans(count) = heard {
+        for heard in daemon.receive() {
+            if let OwnedReport::Orphans(count) = heard {
                 daemon.log(&format!("orphans {count}"));
             }
         }
@@ -554,7 +559,7 @@ fn log_files(daemon: &Daemon) -> (OwnedFd, OwnedFd) {
 }
 
 /// Starts a service that writes two megabytes as soon as the daemon has died.
-fn logs(daemon: &Daemon, empty: bool) {
+fn write_after_daemon_dies(daemon: &Daemon, empty: bool) {
     if !empty {
         std::process::exit(1);
     }
@@ -565,8 +570,8 @@ fn logs(daemon: &Daemon, empty: bool) {
         daemon.dir.join("fifo").display()
     );
     daemon.define(0, "s", "/bin/sh", &["-c", &script]);
-    daemon.order(&Order::Log { slot: 0 }, &[&fifo, &segment]);
-    daemon.order(&Order::Logs, &[]);
+    daemon.request(&Order::Log { slot: 0 }, &[&fifo, &segment]);
+    daemon.request(&Order::Logs, &[]);
     daemon.spawn(0, 1, "");
     daemon.log(&format!("service {}", daemon.started(0)));
     daemon.wait();

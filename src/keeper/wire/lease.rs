@@ -5,7 +5,7 @@
 //! zero is not sent, because the lifetime that was sent earlier lasts just as long.
 
 use super::Malformed;
-use super::read::long;
+use super::read::nth_u64;
 
 /// A prepared netlink datagram, with one message or a batch, that the keeper sends on its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,12 +91,12 @@ pub struct Patches<'a>(&'a [[u8; 4]]);
 impl Patches<'_> {
     /// Decodes the patches in order.
     pub fn iter(&self) -> impl Iterator<Item = Patch> {
-        self.0.iter().filter_map(|bytes| Patch::of(*bytes))
+        self.0.iter().filter_map(|bytes| Patch::decode(*bytes))
     }
 }
 
 impl Patch {
-    fn of([low, high, form, unit]: [u8; 4]) -> Option<Patch> {
+    fn decode([low, high, form, unit]: [u8; 4]) -> Option<Patch> {
         let form = match form {
             0 => Form::Native32,
             1 => Form::Native64,
@@ -115,7 +115,7 @@ impl Patch {
 
 // The encoding of a message: when, protocol, number of patches, 0, and the length as a u32; then the patches;
 // then the datagram.
-const HEAD: usize = 8;
+const HEADER_SIZE: usize = 8;
 
 /// Appends a netlink message to the list for an [`super::Order::Bind`] request. There may be at most 255
 /// patches, and each must lie within `bytes`.
@@ -135,14 +135,14 @@ pub fn read(mut list: &[u8]) -> impl Iterator<Item = Result<Ready<'_>, Malformed
         if list.is_empty() {
             return None;
         }
-        let read = next(list);
+        let read = read_message(list);
         list = read.as_ref().map_or(&[], |(_, rest)| rest);
         Some(read.map(|(message, _)| message))
     })
 }
 
-fn next(list: &[u8]) -> Result<(Ready<'_>, &[u8]), Malformed> {
-    let (head, rest) = list.split_first_chunk::<HEAD>().ok_or(Malformed)?;
+fn read_message(list: &[u8]) -> Result<(Ready<'_>, &[u8]), Malformed> {
+    let (head, rest) = list.split_first_chunk::<HEADER_SIZE>().ok_or(Malformed)?;
     let &[when, protocol, count, _, a, b, c, d] = head;
     let (patches, rest) = rest.split_at_checked(4 * usize::from(count)).ok_or(Malformed)?;
     let length = u32::from_ne_bytes([a, b, c, d]) as usize;
@@ -150,7 +150,7 @@ fn next(list: &[u8]) -> Result<(Ready<'_>, &[u8]), Malformed> {
         rest.split_at_checked(length).filter(|(bytes, _)| !bytes.is_empty()).ok_or(Malformed)?;
     let (patches, _) = patches.as_chunks::<4>();
     let within = |p: Patch| usize::from(p.offset) + p.form.width() <= length;
-    if !patches.iter().all(|p| Patch::of(*p).is_some_and(within)) {
+    if !patches.iter().all(|p| Patch::decode(*p).is_some_and(within)) {
         return Err(Malformed);
     }
     let when = match when {
@@ -207,11 +207,11 @@ pub const LENGTHENS: u8 = 8;
 
 impl Standing {
     /// Packs `means` and `ahead` into one header field.
-    pub(super) fn head(&self) -> u32 {
+    pub(super) fn header_field(&self) -> u32 {
         u32::from(self.means) | self.ahead.min(AHEAD) << 8
     }
 
-    pub(super) fn words(&self) -> [[u8; 8]; 6] {
+    pub(super) fn payload(&self) -> [[u8; 8]; 6] {
         [
             self.fired.to_ne_bytes(),
             self.deadline.to_ne_bytes(),
@@ -222,15 +222,15 @@ impl Standing {
         ]
     }
 
-    pub(super) fn of(term: u64, means: u32, payload: &[u8]) -> Result<Standing, Malformed> {
+    pub(super) fn decode(term: u64, means: u32, payload: &[u8]) -> Result<Standing, Malformed> {
         Ok(Standing {
             term,
-            fired: long(payload, 0)?,
-            deadline: long(payload, 1)?,
-            armed: long(payload, 2)?,
-            refused: long(payload, 3)? as u32,
-            errno: long(payload, 4)? as i32,
-            late: long(payload, 5)?,
+            fired: nth_u64(payload, 0)?,
+            deadline: nth_u64(payload, 1)?,
+            armed: nth_u64(payload, 2)?,
+            refused: nth_u64(payload, 3)? as u32,
+            errno: nth_u64(payload, 4)? as i32,
+            late: nth_u64(payload, 5)?,
             means: means as u8,
             ahead: means >> 8,
         })

@@ -42,7 +42,7 @@ pub const LOGS: usize = 16 << 10;
 /// instruction.
 pub const KILLED_ON_ENTRY: i32 = libc::EOWNERDEAD;
 
-const HEAD: usize = 16;
+const HEADER_SIZE: usize = 16;
 
 pub mod lease;
 mod read;

@@ -1,7 +1,9 @@
 //! Decodes messages. Any input yields a request, a report or [`Malformed`], and never a panic.
 
 use super::lease::{self, Standing};
-use super::{EXTRAS, HEAD, LOGS, Malformed, NAME, Order, Report, SLOTS, State, Status, Targets, VERSION};
+use super::{
+    EXTRAS, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS, State, Status, Targets, VERSION,
+};
 
 /// A reader for the records of one message.
 pub struct Records<'a> {
@@ -28,57 +30,57 @@ impl<'a> Records<'a> {
     /// Returns the next request and the number of descriptors that belong to it, or `None` at the end of the
     /// message.
     pub fn order(&mut self) -> Result<Option<(Order<'a>, usize)>, Malformed> {
-        let Some(r) = self.record()? else { return Ok(None) };
+        let Some(r) = self.next_record()? else { return Ok(None) };
         let order = match r.kind {
             1 => {
-                let (image, rest) = number(r.payload)?;
+                let (image, rest) = split_u32(r.payload)?;
                 let &[length, output @ (0 | 1), _, _, ref name @ ..] = rest else { return Err(Malformed) };
                 let name = name.get(..usize::from(length)).filter(|n| !n.is_empty()).ok_or(Malformed)?;
-                Order::Define { slot: below(r.slot, SLOTS)?, name, image, output: output == 1 }
+                Order::Define { slot: check_bound(r.slot, SLOTS)?, name, image, output: output == 1 }
             }
             24 => {
-                let (length, rest) = number(r.payload)?;
+                let (length, rest) = split_u32(r.payload)?;
                 let &[named, output @ (0 | 1), _, _, ref rest @ ..] = rest else { return Err(Malformed) };
                 let (name, rest) = rest.split_at_checked(usize::from(named)).ok_or(Malformed)?;
                 let image = rest.get(..length as usize).filter(|_| !name.is_empty()).ok_or(Malformed)?;
-                Order::DefineOnce { slot: below(r.slot, SLOTS)?, name, image, output: output == 1 }
+                Order::DefineOnce { slot: check_bound(r.slot, SLOTS)?, name, image, output: output == 1 }
             }
             2 => {
                 let &[cgroup @ (0 | 1), count, _, _, ref rest @ ..] = r.payload else {
                     return Err(Malformed);
                 };
-                let (length, mut rest) = number(rest)?;
+                let (length, mut rest) = split_u32(rest)?;
                 let mut numbers = [0; EXTRAS];
                 let numbers = numbers.get_mut(..usize::from(count)).ok_or(Malformed)?;
                 for n in numbers.iter_mut() {
-                    (*n, rest) = number(rest)?;
+                    (*n, rest) = split_u32(rest)?;
                 }
                 let targets = Targets::new(numbers).ok_or(Malformed)?;
                 let additions = rest.get(..length as usize).ok_or(Malformed)?;
                 if additions.last().is_some_and(|&last| last != 0) {
                     return Err(Malformed);
                 }
-                let (slot, generation) = (below(r.slot, SLOTS)?, r.generation);
+                let (slot, generation) = (check_bound(r.slot, SLOTS)?, r.generation);
                 Order::Spawn { slot, generation, cgroup: cgroup == 1, targets, additions }
             }
             3 => {
                 let &[signal @ 1..=64, group @ (0 | 1), ..] = r.payload else { return Err(Malformed) };
-                let (slot, generation) = (below(r.slot, SLOTS)?, r.generation);
+                let (slot, generation) = (check_bound(r.slot, SLOTS)?, r.generation);
                 Order::Signal { slot, generation, signal, group: group == 1 }
             }
-            4 => Order::Ack { slot: below(r.slot, SLOTS)?, generation: r.generation },
-            5 => Order::Forget { slot: below(r.slot, SLOTS)? },
+            4 => Order::Ack { slot: check_bound(r.slot, SLOTS)?, generation: r.generation },
+            5 => Order::Forget { slot: check_bound(r.slot, SLOTS)? },
             6 => Order::Cgroup,
-            7 => Order::Log { slot: below(r.slot, LOGS)? },
-            8 => Order::DropLog { slot: below(r.slot, LOGS)? },
+            7 => Order::Log { slot: check_bound(r.slot, LOGS)? },
+            8 => Order::DropLog { slot: check_bound(r.slot, LOGS)? },
             9 => Order::Logs,
             10 => Order::Pong,
             11 => Order::Notify { text: r.payload.get(..r.slot as usize).ok_or(Malformed)? },
             12 => Order::Exit { code: u8::try_from(r.slot).map_err(|_| Malformed)? },
-            13 => Order::Put { name: name_of(&r)? },
-            14 => Order::Drop { name: name_of(&r)? },
+            13 => Order::Put { name: read_name(&r)? },
+            14 => Order::Drop { name: read_name(&r)? },
             15 => Order::Replace,
-            16 => Order::Begin { term: r.generation, hold: long(r.payload, 0)? },
+            16 => Order::Begin { term: r.generation, hold: nth_u64(r.payload, 0)? },
             17 => {
                 let &[length, cgroup @ (0 | 1), _, _, ref rest @ ..] = r.payload else {
                     return Err(Malformed);
@@ -91,20 +93,20 @@ impl<'a> Records<'a> {
                 Order::Bind { group, term: r.generation, cgroup: cgroup == 1, messages }
             }
             18 => {
-                let (number, deadline) = (long(r.payload, 0)?, long(r.payload, 1)?);
+                let (number, deadline) = (nth_u64(r.payload, 0)?, nth_u64(r.payload, 1)?);
                 Order::Arm { term: r.generation, number, deadline }
             }
-            19 => Order::Unbind { group: name_of(&r)? },
+            19 => Order::Unbind { group: read_name(&r)? },
             20 => Order::EndTerm { term: r.generation },
             21 => Order::Watchdog { timeout: r.slot },
             22 => {
-                let pid = number(r.payload)?.0 as i32;
+                let pid = split_u32(r.payload)?.0 as i32;
                 if pid <= 0 {
                     return Err(Malformed);
                 }
-                Order::Follow { slot: below(r.slot, SLOTS)?, generation: r.generation, pid }
+                Order::Follow { slot: check_bound(r.slot, SLOTS)?, generation: r.generation, pid }
             }
-            23 => Order::Undefine { slot: below(r.slot, SLOTS)? },
+            23 => Order::Undefine { slot: check_bound(r.slot, SLOTS)? },
             _ => return Err(Malformed),
         };
         let expected = match &order {
@@ -121,13 +123,13 @@ impl<'a> Records<'a> {
 
     /// Returns the next report, or `None` at the end of the message.
     pub fn report(&mut self) -> Result<Option<Report<'a>>, Malformed> {
-        let Some(r) = self.record()? else { return Ok(None) };
+        let Some(r) = self.next_record()? else { return Ok(None) };
         Ok(Some(match r.kind {
             1 => Report::Hello { pid: r.slot },
             2 => {
                 let &[kind, detail, length, _, ref rest @ ..] = r.payload else { return Err(Malformed) };
-                let (value, rest) = number(rest)?;
-                let (pid, name) = number(rest)?;
+                let (value, rest) = split_u32(rest)?;
+                let (pid, name) = split_u32(rest)?;
                 let value = value as i32;
                 let state = match (kind, detail) {
                     (0, _) => State::Idle,
@@ -148,46 +150,46 @@ impl<'a> Records<'a> {
             6 => Report::Signalled { signal: r.slot as u8 },
             7 => Report::Ping,
             8 => Report::Logs,
-            9 => Report::HeldDescriptors { name: name_of(&r)? },
-            10 => Report::Lease(Standing::of(r.generation, r.slot, r.payload)?),
-            11 => Report::Bound { group: name_of(&r)?, term: r.generation },
+            9 => Report::HeldDescriptors { name: read_name(&r)? },
+            10 => Report::Lease(Standing::decode(r.generation, r.slot, r.payload)?),
+            11 => Report::Bound { group: read_name(&r)?, term: r.generation },
             _ => return Err(Malformed),
         }))
     }
 
-    fn record(&mut self) -> Result<Option<Record<'a>>, Malformed> {
+    fn next_record(&mut self) -> Result<Option<Record<'a>>, Malformed> {
         let &[a, b, kind, descriptors, ref rest @ ..] = self.rest else {
             return if self.rest.is_empty() { Ok(None) } else { Err(Malformed) };
         };
         let length = usize::from(u16::from_ne_bytes([a, b]));
-        if length < HEAD || !length.is_multiple_of(8) || length > self.rest.len() {
+        if length < HEADER_SIZE || !length.is_multiple_of(8) || length > self.rest.len() {
             return Err(Malformed);
         }
-        let (slot, _) = number(rest)?;
-        let generation = u64::from_ne_bytes(self.rest[8..HEAD].try_into().map_err(|_| Malformed)?);
-        let payload = &self.rest[HEAD..length];
+        let (slot, _) = split_u32(rest)?;
+        let generation = u64::from_ne_bytes(self.rest[8..HEADER_SIZE].try_into().map_err(|_| Malformed)?);
+        let payload = &self.rest[HEADER_SIZE..length];
         self.rest = &self.rest[length..];
         Ok(Some(Record { kind, descriptors: usize::from(descriptors), slot, generation, payload }))
     }
 }
 
 /// Reads the name from a record whose slot field holds the name's length.
-fn name_of<'a>(r: &Record<'a>) -> Result<&'a [u8], Malformed> {
-    let length = below(r.slot, NAME + 1)? as usize;
+fn read_name<'a>(r: &Record<'a>) -> Result<&'a [u8], Malformed> {
+    let length = check_bound(r.slot, NAME + 1)? as usize;
     r.payload.get(..length).filter(|name| !name.is_empty()).ok_or(Malformed)
 }
 
-fn number(bytes: &[u8]) -> Result<(u32, &[u8]), Malformed> {
+fn split_u32(bytes: &[u8]) -> Result<(u32, &[u8]), Malformed> {
     let (four, rest) = bytes.split_first_chunk::<4>().ok_or(Malformed)?;
     Ok((u32::from_ne_bytes(*four), rest))
 }
 
 /// Reads the `u64` at index `n`.
-pub(super) fn long(bytes: &[u8], n: usize) -> Result<u64, Malformed> {
+pub(super) fn nth_u64(bytes: &[u8], n: usize) -> Result<u64, Malformed> {
     let bytes = bytes.get(8 * n..8 * n + 8).ok_or(Malformed)?;
     Ok(u64::from_ne_bytes(bytes.try_into().map_err(|_| Malformed)?))
 }
 
-fn below(slot: u32, bound: usize) -> Result<u32, Malformed> {
+fn check_bound(slot: u32, bound: usize) -> Result<u32, Malformed> {
     if (slot as usize) < bound { Ok(slot) } else { Err(Malformed) }
 }

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn orders_arrive_as_they_were_given() {
+fn requests_survive_encoding_and_decoding() {
     let mut messages = Vec::new();
     let patch = lease::Patch { offset: 2, form: lease::Form::Big64, unit: lease::Unit::Milliseconds };
     lease::write(&mut messages, lease::When::Arm, 12, b"0123456789", &[patch]);
@@ -49,7 +49,7 @@ fn orders_arrive_as_they_were_given() {
 }
 
 #[test]
-fn reports_arrive_as_they_were_given() {
+fn reports_survive_encoding_and_decoding() {
     let entry = |state, name| Report::Entry { slot: 5, generation: 6, state, pid: 77, name };
     let standing = lease::Standing {
         term: 5,
@@ -91,7 +91,7 @@ fn reports_arrive_as_they_were_given() {
 }
 
 #[test]
-fn nonsense_is_malformed_and_never_a_panic() {
+fn corrupt_messages_are_rejected_without_a_panic() {
     let mut message = Message::default();
     message.order(&Order::Define { slot: 7, name: b"acs/naming", image: 4711, output: true });
     let targets = Targets::new(&[3, 9]).unwrap();
@@ -122,7 +122,7 @@ fn nonsense_is_malformed_and_never_a_panic() {
 }
 
 #[test]
-fn a_message_with_a_time_outside_itself_is_malformed() {
+fn a_patch_outside_its_netlink_message_is_malformed() {
     let read = |list: &[u8]| lease::read(list).collect::<Result<Vec<_>, _>>().map(|all| all.len());
     let patch = |offset, form| lease::Patch { offset, form, unit: lease::Unit::Seconds };
     let message = |when, bytes: &[u8], patches: &[lease::Patch]| {

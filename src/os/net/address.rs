@@ -26,8 +26,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use super::message::{CREATE, DUMP, Kernel, Message, REPLACE, attributes};
-use super::{NetError, Renewal, Unit, lasting};
+use super::message::{CREATE, DUMP, Message, NetlinkSocket, REPLACE, attributes};
+use super::{NetError, Renewal, Unit, with_lifetime};
 use crate::plan::failover::Address;
 
 const RTM_GETLINK: u16 = 18;
@@ -51,12 +51,12 @@ const IFA_F_NODAD: u32 = 0x02;
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 /// The `IFA_PROTO` value that marks woodward's addresses. It is above the values that the kernel uses, and no
 /// other program is known to use it.
-const OURS: u8 = 0x77;
+const WOODWARD_PROTO: u8 = 0x77;
 const LABEL: &str = ":ww";
 /// The lifetime of an address that never expires.
-const FOR_EVER: u32 = u32::MAX;
+const INFINITE_LIFETIME: u32 = u32::MAX;
 /// The maximum length of a device name or label, without the NUL byte.
-const NAME: usize = 15;
+const MAX_NAME: usize = 15;
 
 /// A network interface.
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ pub(super) struct Device {
 
 /// An address that is assigned to an interface.
 #[derive(Clone, Debug)]
-struct Held {
+struct AssignedAddress {
     index: u32,
     ip: IpAddr,
     prefix: u8,
@@ -82,9 +82,9 @@ struct Held {
     flags: u32,
 }
 
-impl Held {
+impl AssignedAddress {
     /// Returns whether `other` is a secondary address that the kernel would delete together with this one.
-    fn leads(&self, other: &Held) -> bool {
+    fn is_primary_of(&self, other: &AssignedAddress) -> bool {
         self.ip.is_ipv4()
             && self.flags & IFA_F_SECONDARY == 0
             && other.flags & IFA_F_SECONDARY != 0
@@ -94,7 +94,7 @@ impl Held {
 }
 
 /// The state of one virtual address on this host.
-pub(crate) struct Condition {
+pub(crate) struct AddressState {
     /// The message with which the keeper renews the address, or `None` if the address is not on its device.
     pub renewal: Option<Renewal>,
     /// The device has an address of the host's own whose network contains the virtual address.
@@ -104,66 +104,66 @@ pub(crate) struct Condition {
 }
 
 /// A snapshot of the host's addresses, so that checking many virtual addresses costs one dump.
-pub(crate) struct Survey {
-    kernel: Kernel,
-    held: Vec<Held>,
+pub(crate) struct AddressSnapshot {
+    kernel: NetlinkSocket,
+    assigned: Vec<AssignedAddress>,
     devices: HashMap<String, Option<u32>>,
 }
 
-impl Survey {
-    pub fn take() -> Result<Survey, NetError> {
-        let kernel = Kernel::route().map_err(NetError::Unknown)?;
-        let held = list(&kernel).map_err(NetError::Unknown)?;
-        Ok(Survey { kernel, held, devices: HashMap::new() })
+impl AddressSnapshot {
+    pub fn take() -> Result<AddressSnapshot, NetError> {
+        let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;
+        let assigned = list(&kernel).map_err(NetError::Unknown)?;
+        Ok(AddressSnapshot { kernel, assigned, devices: HashMap::new() })
     }
 
-    pub fn condition(&mut self, address: &Address) -> Result<Condition, NetError> {
+    pub fn state_of(&mut self, address: &Address) -> Result<AddressState, NetError> {
         if !self.devices.contains_key(&address.device) {
-            let found = device(&self.kernel, &address.device).map_err(NetError::Unknown)?;
+            let found = device_by_name(&self.kernel, &address.device).map_err(NetError::Unknown)?;
             self.devices.insert(address.device.clone(), found.map(|device| device.index));
         }
         let index = self.devices[&address.device];
-        let on_device = || self.held.iter().filter(|held| Some(held.index) == index);
+        let on_device = || self.assigned.iter().filter(|held| Some(held.index) == index);
         let own =
             on_device().find(|held| held.ours && (held.ip, held.prefix) == (address.ip, address.prefix));
         let of_host = || on_device().filter(|held| !held.ours);
         let has_host_address = of_host().any(|held| contains(held.ip, held.prefix, address.ip));
-        Ok(Condition {
-            renewal: own.map(|own| message(address, own.index, flags(address, has_host_address))),
+        Ok(AddressState {
+            renewal: own.map(|own| build_renewal(address, own.index, flags(address, has_host_address))),
             has_host_address,
-            displaces_host_address: own.is_some_and(|own| of_host().any(|held| own.leads(held))),
+            displaces_host_address: own.is_some_and(|own| of_host().any(|held| own.is_primary_of(held))),
         })
     }
 }
 
 /// Checks that an address can be added.
 pub(crate) fn check(address: &Address) -> Result<(), NetError> {
-    let kernel = Kernel::route().map_err(NetError::Unknown)?;
-    place(&kernel, address).map(|_| ())
+    let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;
+    resolve(&kernel, address).map(|_| ())
 }
 
 /// Adds an address with the lifetime `left`, or sets that lifetime if the address is already there.
-pub(crate) fn put(address: &Address, left: Duration) -> Result<(), NetError> {
-    let kernel = Kernel::route().map_err(NetError::Unknown)?;
-    let (device, flags) = place(&kernel, address)?;
-    let message = lasting(&message(address, device.index, flags), left);
-    let put = kernel.ask(&message);
+pub(crate) fn add(address: &Address, left: Duration) -> Result<(), NetError> {
+    let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;
+    let (device, flags) = resolve(&kernel, address)?;
+    let message = with_lifetime(&build_renewal(address, device.index, flags), left);
+    let put = kernel.request(&message);
     put.map(|_| ()).map_err(|why| NetError::Address { what: "add", address: address.clone(), why })
 }
 
 /// Returns the messages that renew and remove an address.
 pub(crate) fn renewal(address: &Address) -> Result<Renewal, NetError> {
-    let kernel = Kernel::route().map_err(NetError::Unknown)?;
-    let (device, flags) = place(&kernel, address)?;
-    Ok(message(address, device.index, flags))
+    let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;
+    let (device, flags) = resolve(&kernel, address)?;
+    Ok(build_renewal(address, device.index, flags))
 }
 
 /// Removes the address if it is ours. All other addresses stay.
 pub(crate) fn remove(address: &Address) -> Result<(), NetError> {
-    let kernel = Kernel::route().map_err(NetError::Unknown)?;
+    let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;
     let held = list(&kernel).map_err(NetError::Unknown)?;
     for one in held.iter().filter(|one| one.ip == address.ip && one.ours) {
-        match delete(&kernel, address, one, held.iter().any(|other| one.leads(other))) {
+        match delete(&kernel, address, one, held.iter().any(|other| one.is_primary_of(other))) {
             // The address has expired in the meantime.
             Err(e) if e.raw_os_error() == Some(libc::EADDRNOTAVAIL) => {}
             Err(why) => return Err(NetError::Address { what: "remove", address: address.clone(), why }),
@@ -174,13 +174,18 @@ pub(crate) fn remove(address: &Address) -> Result<(), NetError> {
 }
 
 /// Deletes one address. The kernel keeps its secondaries only with `promote_secondaries`, so that is enabled meanwhile.
-fn delete(kernel: &Kernel, address: &Address, one: &Held, has_secondaries: bool) -> io::Result<()> {
+fn delete(
+    kernel: &NetlinkSocket,
+    address: &Address,
+    one: &AssignedAddress,
+    has_secondaries: bool,
+) -> io::Result<()> {
     let must_enable =
         has_secondaries && !by_index(kernel, one.index).is_some_and(|(device, _)| device.promotes);
     if must_enable {
         set_promotes(kernel, one.index, true)?;
     }
-    let deleted = kernel.ask(removal(address, one.index, one.prefix).bytes()).map(drop);
+    let deleted = kernel.request(removal(address, one.index, one.prefix).bytes()).map(drop);
     if must_enable {
         set_promotes(kernel, one.index, false)?;
     }
@@ -188,28 +193,29 @@ fn delete(kernel: &Kernel, address: &Address, one: &Held, has_secondaries: bool)
 }
 
 /// Returns the device of an address, if woodward has added the address there and it is still assigned.
-pub(super) fn held(address: &Address) -> Option<Device> {
-    let kernel = Kernel::route().ok()?;
-    let device = device(&kernel, &address.device).ok()??;
+pub(super) fn device_if_assigned(address: &Address) -> Option<Device> {
+    let kernel = NetlinkSocket::route().ok()?;
+    let device = device_by_name(&kernel, &address.device).ok()??;
     let held = list(&kernel).ok()?;
     held.iter().any(|h| h.ip == address.ip && h.ours && h.index == device.index).then_some(device)
 }
 
 /// Checks that an address can be added, and returns its device and the flags to use.
-fn place(kernel: &Kernel, address: &Address) -> Result<(Device, u32), NetError> {
-    let device = device(kernel, &address.device).map_err(NetError::Unknown)?;
+fn resolve(kernel: &NetlinkSocket, address: &Address) -> Result<(Device, u32), NetError> {
+    let device = device_by_name(kernel, &address.device).map_err(NetError::Unknown)?;
     let device = device.ok_or_else(|| NetError::NoDevice(address.clone()))?;
     if device.flags & libc::IFF_UP as u32 == 0 {
         return Err(NetError::DeviceDown(address.clone()));
     }
     let held = list(kernel).map_err(NetError::Unknown)?;
-    let other = |h: &&Held| h.ip == address.ip && (!h.ours || h.index != device.index);
+    let other = |h: &&AssignedAddress| h.ip == address.ip && (!h.ours || h.index != device.index);
     if let Some(other) = held.iter().find(other) {
         let on = by_index(kernel, other.index)
             .map_or_else(|| format!("interface {}", other.index), |(_, name)| name);
         return Err(NetError::Taken { address: address.clone(), on });
     }
-    let around = |h: &Held| h.index == device.index && !h.ours && contains(h.ip, h.prefix, address.ip);
+    let around =
+        |h: &AssignedAddress| h.index == device.index && !h.ours && contains(h.ip, h.prefix, address.ip);
     let flags = flags(address, held.iter().any(around));
     Ok((device, flags))
 }
@@ -220,27 +226,28 @@ fn flags(address: &Address, has_host_address: bool) -> u32 {
     route | detection
 }
 
-fn message(address: &Address, index: u32, flags: u32) -> Renewal {
-    let mut message = Message::new(RTM_NEWADDR, CREATE | REPLACE, &fixed(address.ip, address.prefix, index));
-    named(&mut message, address);
-    message.add(IFA_FLAGS, &flags.to_ne_bytes()).add(IFA_PROTO, &[OURS]);
+fn build_renewal(address: &Address, index: u32, flags: u32) -> Renewal {
+    let mut message =
+        Message::new(RTM_NEWADDR, CREATE | REPLACE, &ifaddrmsg(address.ip, address.prefix, index));
+    add_address_attributes(&mut message, address);
+    message.add(IFA_FLAGS, &flags.to_ne_bytes()).add(IFA_PROTO, &[WOODWARD_PROTO]);
     // The fields are the preferred lifetime, the valid lifetime, and two timestamps that the kernel fills in.
     message.add(IFA_CACHEINFO, &[0; 16]);
     if address.ip.is_ipv4() {
-        message.lifetime(16, Unit::Seconds);
+        message.mark_lifetime(16, Unit::Seconds);
     }
-    message.lifetime(12, Unit::Seconds);
-    message.renewal(libc::NETLINK_ROUTE, removal(address, index, address.prefix))
+    message.mark_lifetime(12, Unit::Seconds);
+    message.into_renewal(libc::NETLINK_ROUTE, removal(address, index, address.prefix))
 }
 
 fn removal(address: &Address, index: u32, prefix: u8) -> Message {
-    let mut message = Message::new(RTM_DELADDR, 0, &fixed(address.ip, prefix, index));
+    let mut message = Message::new(RTM_DELADDR, 0, &ifaddrmsg(address.ip, prefix, index));
     let ip = octets(address.ip);
     message.add(IFA_LOCAL, &ip).add(IFA_ADDRESS, &ip);
     message
 }
 
-fn named(message: &mut Message, address: &Address) {
+fn add_address_attributes(message: &mut Message, address: &Address) {
     let ip = octets(address.ip);
     message.add(IFA_LOCAL, &ip).add(IFA_ADDRESS, &ip);
     if address.ip.is_ipv4() {
@@ -251,39 +258,39 @@ fn named(message: &mut Message, address: &Address) {
 /// Returns the label for woodward's addresses on a device. The kernel accepts any label that is no longer
 /// than a device name may be.
 fn label(device: &str) -> String {
-    let room = (0..=NAME - LABEL.len()).rev().find(|room| device.is_char_boundary(*room)).unwrap_or(0);
+    let room = (0..=MAX_NAME - LABEL.len()).rev().find(|room| device.is_char_boundary(*room)).unwrap_or(0);
     format!("{}{LABEL}", &device[..room.min(device.len())])
 }
 
-fn fixed(ip: IpAddr, prefix: u8, index: u32) -> [u8; 8] {
+fn ifaddrmsg(ip: IpAddr, prefix: u8, index: u32) -> [u8; 8] {
     let family = if ip.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
     let i = index.to_ne_bytes();
     [family as u8, prefix, 0, 0, i[0], i[1], i[2], i[3]]
 }
 
 /// Looks up a device by name.
-fn device(kernel: &Kernel, name: &str) -> io::Result<Option<Device>> {
-    if name.is_empty() || name.len() > NAME {
+fn device_by_name(kernel: &NetlinkSocket, name: &str) -> io::Result<Option<Device>> {
+    if name.is_empty() || name.len() > MAX_NAME {
         return Ok(None);
     }
     let mut request = Message::new(RTM_GETLINK, 0, &[0; 16]);
     request.text(IFLA_IFNAME, name);
-    match kernel.ask(request.bytes()) {
-        Ok(answers) => Ok(answers.iter().find_map(|(_, body)| link(body)).map(|(device, _)| device)),
+    match kernel.request(request.bytes()) {
+        Ok(answers) => Ok(answers.iter().find_map(|(_, body)| parse_link(body)).map(|(device, _)| device)),
         Err(e) if e.raw_os_error() == Some(libc::ENODEV) => Ok(None),
         Err(e) => Err(e),
     }
 }
 
 /// Returns a device and its name.
-fn by_index(kernel: &Kernel, index: u32) -> Option<(Device, String)> {
+fn by_index(kernel: &NetlinkSocket, index: u32) -> Option<(Device, String)> {
     let mut fixed = [0; 16];
     fixed[4..8].copy_from_slice(&index.to_ne_bytes());
-    let answers = kernel.ask(Message::new(RTM_GETLINK, 0, &fixed).bytes()).ok()?;
-    answers.iter().find_map(|(_, body)| link(body))
+    let answers = kernel.request(Message::new(RTM_GETLINK, 0, &fixed).bytes()).ok()?;
+    answers.iter().find_map(|(_, body)| parse_link(body))
 }
 
-fn link(body: &[u8]) -> Option<(Device, String)> {
+fn parse_link(body: &[u8]) -> Option<(Device, String)> {
     let word = |at: usize| Some(u32::from_ne_bytes(body.get(at..at + 4)?.try_into().ok()?));
     let kind = u16::from_ne_bytes(body.get(2..4)?.try_into().ok()?);
     let mut device = Device { index: word(4)?, kind, flags: word(8)?, mac: Vec::new(), promotes: false };
@@ -291,7 +298,7 @@ fn link(body: &[u8]) -> Option<(Device, String)> {
     for (kind, value) in attributes(body.get(16..)?) {
         match kind {
             IFLA_ADDRESS => device.mac = value.to_vec(),
-            IFLA_IFNAME => name = text(value),
+            IFLA_IFNAME => name = parse_string(value),
             IFLA_AF_SPEC => device.promotes = promotes(value).unwrap_or(false),
             _ => {}
         }
@@ -307,7 +314,7 @@ fn promotes(families: &[u8]) -> Option<bool> {
     Some(value != [0; 4])
 }
 
-fn set_promotes(kernel: &Kernel, index: u32, on: bool) -> io::Result<()> {
+fn set_promotes(kernel: &NetlinkSocket, index: u32, on: bool) -> io::Result<()> {
     let mut fixed = [0; 16];
     fixed[4..8].copy_from_slice(&index.to_ne_bytes());
     let mut message = Message::new(RTM_SETLINK, 0, &fixed);
@@ -318,32 +325,32 @@ fn set_promotes(kernel: &Kernel, index: u32, on: bool) -> io::Result<()> {
             });
         });
     });
-    kernel.ask(message.bytes()).map(drop)
+    kernel.request(message.bytes()).map(drop)
 }
 
 /// Lists all addresses in this network namespace.
-fn list(kernel: &Kernel) -> io::Result<Vec<Held>> {
-    let answers = kernel.ask(Message::new(RTM_GETADDR, DUMP, &[0; 8]).bytes())?;
+fn list(kernel: &NetlinkSocket) -> io::Result<Vec<AssignedAddress>> {
+    let answers = kernel.request(Message::new(RTM_GETADDR, DUMP, &[0; 8]).bytes())?;
     Ok(answers
         .iter()
         .filter(|(kind, _)| *kind == RTM_NEWADDR)
-        .filter_map(|(_, body)| address(body))
+        .filter_map(|(_, body)| parse_address(body))
         .collect())
 }
 
-fn address(body: &[u8]) -> Option<Held> {
+fn parse_address(body: &[u8]) -> Option<AssignedAddress> {
     let (prefix, index) = (*body.get(1)?, u32::from_ne_bytes(body.get(4..8)?.try_into().ok()?));
     let (mut local, mut peer, mut ours) = (None, None, false);
-    let (mut flags, mut times) = (0, [FOR_EVER; 2]);
+    let (mut flags, mut times) = (0, [INFINITE_LIFETIME; 2]);
     let number = |value: &[u8], at: usize| {
         value.get(at..at + 4).and_then(|four| four.try_into().ok()).map_or(0, u32::from_ne_bytes)
     };
     for (kind, value) in attributes(&body[8..]) {
         match kind {
-            IFA_LOCAL => local = ip(value),
-            IFA_ADDRESS => peer = ip(value),
-            IFA_LABEL => ours |= text(value).ends_with(LABEL),
-            IFA_PROTO => ours |= value == [OURS],
+            IFA_LOCAL => local = parse_ip(value),
+            IFA_ADDRESS => peer = parse_ip(value),
+            IFA_LABEL => ours |= parse_string(value).ends_with(LABEL),
+            IFA_PROTO => ours |= value == [WOODWARD_PROTO],
             IFA_FLAGS => flags = number(value, 0),
             IFA_CACHEINFO => times = [number(value, 0), number(value, 4)],
             _ => {}
@@ -353,16 +360,16 @@ fn address(body: &[u8]) -> Option<Held> {
     let six = i32::from(*body.first()?) == libc::AF_INET6;
     // IPv6 addresses have no label. Only woodward combines a finite lifetime, a preferred lifetime of zero
     // and no duplicate address detection.
-    ours |= six && flags & IFA_F_NODAD != 0 && preferred == 0 && valid != FOR_EVER;
+    ours |= six && flags & IFA_F_NODAD != 0 && preferred == 0 && valid != INFINITE_LIFETIME;
     // An IPv6 address has `IFA_LOCAL` only if it has a peer.
-    Some(Held { index, ip: local.or(peer)?, prefix, ours, flags })
+    Some(AssignedAddress { index, ip: local.or(peer)?, prefix, ours, flags })
 }
 
-fn text(value: &[u8]) -> String {
+fn parse_string(value: &[u8]) -> String {
     String::from_utf8_lossy(value).trim_end_matches('\0').to_owned()
 }
 
-fn ip(value: &[u8]) -> Option<IpAddr> {
+fn parse_ip(value: &[u8]) -> Option<IpAddr> {
     let four = <[u8; 4]>::try_from(value).map(|v| IpAddr::V4(Ipv4Addr::from(v)));
     four.ok().or_else(|| Some(IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(value).ok()?))))
 }
@@ -389,16 +396,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_known_as_ours_on_a_device_with_a_long_name_too() {
+    fn labels_fit_even_with_long_device_names() {
         assert_eq!(label("eth0"), "eth0:ww");
         for device in ["enp0s31f6-lan", "fifteen-letters", "zwölf-ä-und-ä"] {
             let label = label(device);
-            assert!(label.len() <= NAME && label.ends_with(LABEL) && label.len() > 10, "{label}");
+            assert!(label.len() <= MAX_NAME && label.ends_with(LABEL) && label.len() > 10, "{label}");
         }
     }
 
     #[test]
-    fn a_network_contains_what_begins_alike() {
+    fn a_network_contains_the_addresses_with_its_prefix() {
         for (network, prefix, ip, within) in [
             ("10.1.2.3", 24, "10.1.2.200", true),
             ("10.1.2.3", 24, "10.1.3.200", false),

@@ -23,26 +23,26 @@ pub(super) async fn announce(addresses: &[Address]) {
         for address in addresses {
             // Check right before each announcement. Announcing an address that has moved would divert traffic
             // from its new owner.
-            if let Some(device) = address::held(address) {
-                let _ = once(address.ip, &device);
+            if let Some(device) = address::device_if_assigned(address) {
+                let _ = announce_once(address.ip, &device);
             }
         }
     }
 }
 
 /// Sends one announcement. Devices without neighbours, such as loopback and tunnels, are skipped.
-pub(super) fn once(ip: IpAddr, device: &Device) -> io::Result<()> {
+pub(super) fn announce_once(ip: IpAddr, device: &Device) -> io::Result<()> {
     let Ok(mac) = <[u8; 6]>::try_from(device.mac.as_slice()) else { return Ok(()) };
     if device.kind != ARPHRD_ETHER || device.flags & libc::IFF_NOARP as u32 != 0 {
         return Ok(());
     }
     match ip {
-        IpAddr::V4(ip) => arp(ip, mac, device.index),
-        IpAddr::V6(ip) => advertisement(ip, mac, device.index),
+        IpAddr::V4(ip) => send_arp(ip, mac, device.index),
+        IpAddr::V6(ip) => send_advertisement(ip, mac, device.index),
     }
 }
 
-fn arp(ip: Ipv4Addr, mac: [u8; 6], index: u32) -> io::Result<()> {
+fn send_arp(ip: Ipv4Addr, mac: [u8; 6], index: u32) -> io::Result<()> {
     let protocol = (libc::ETH_P_ARP as u16).to_be();
     let socket = socket(libc::AF_PACKET, libc::SOCK_DGRAM, protocol.into())?;
     // SAFETY: a zeroed `sockaddr_ll` is valid.
@@ -52,22 +52,22 @@ fn arp(ip: Ipv4Addr, mac: [u8; 6], index: u32) -> io::Result<()> {
     to.sll_ifindex = index as i32;
     to.sll_halen = 6;
     to.sll_addr[..6].copy_from_slice(&BROADCAST);
-    send(&socket, &request(ip, mac), &to)
+    send(&socket, &arp_request(ip, mac), &to)
 }
 
 /// Builds a gratuitous ARP request, in which the owner of an address asks for that address.
-fn request(ip: Ipv4Addr, mac: [u8; 6]) -> Vec<u8> {
+fn arp_request(ip: Ipv4Addr, mac: [u8; 6]) -> Vec<u8> {
     let ethernet_ipv4_request = [0, 1, 8, 0, 6, 4, 0, 1];
     [&ethernet_ipv4_request[..], &mac, &ip.octets(), &[0; 6], &ip.octets()].concat()
 }
 
-fn advertisement(ip: Ipv6Addr, mac: [u8; 6], index: u32) -> io::Result<()> {
+fn send_advertisement(ip: Ipv6Addr, mac: [u8; 6], index: u32) -> io::Result<()> {
     let socket = socket(libc::AF_INET6, libc::SOCK_RAW, libc::IPPROTO_ICMPV6)?;
     for option in [libc::IPV6_MULTICAST_HOPS, libc::IPV6_UNICAST_HOPS] {
         // Receivers drop neighbour discovery packets with any other hop limit.
-        set(&socket, option, &255_i32)?;
+        set_ipv6_option(&socket, option, &255_i32)?;
     }
-    set(&socket, libc::IPV6_MULTICAST_IF, &(index as i32))?;
+    set_ipv6_option(&socket, libc::IPV6_MULTICAST_IF, &(index as i32))?;
     let from = sockaddr(SocketAddrV6::new(ip, 0, 0, 0));
     // SAFETY: the length is that of the address.
     let bound =
@@ -76,12 +76,12 @@ fn advertisement(ip: Ipv6Addr, mac: [u8; 6], index: u32) -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-    send(&socket, &neighbour(ip, mac), &sockaddr(SocketAddrV6::new(all_nodes, 0, 0, index)))
+    send(&socket, &advertisement_packet(ip, mac), &sockaddr(SocketAddrV6::new(all_nodes, 0, 0, index)))
 }
 
 /// Builds a neighbour advertisement (ICMPv6 type 136) with the override flag and the link-layer address. The
 /// kernel adds the checksum.
-fn neighbour(ip: Ipv6Addr, mac: [u8; 6]) -> Vec<u8> {
+fn advertisement_packet(ip: Ipv6Addr, mac: [u8; 6]) -> Vec<u8> {
     [&[136, 0, 0, 0, 0x20, 0, 0, 0][..], &ip.octets(), &[2, 1], &mac].concat()
 }
 
@@ -104,7 +104,7 @@ fn socket(family: i32, kind: i32, protocol: i32) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-fn set(socket: &OwnedFd, option: i32, value: &i32) -> io::Result<()> {
+fn set_ipv6_option(socket: &OwnedFd, option: i32, value: &i32) -> io::Result<()> {
     let length = size_of_val(value) as u32;
     // SAFETY: the length is that of the value.
     let set = unsafe {

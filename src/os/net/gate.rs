@@ -44,8 +44,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::address::octets;
-use super::message::{CREATE, Kernel, Message};
-use super::{NetError, Renewal, Unit, lasting};
+use super::message::{CREATE, Message, NetlinkSocket};
+use super::{NetError, Renewal, Unit, with_lifetime};
 
 const NFNL_MSG_BATCH_BEGIN: u16 = 0x10;
 const NFNL_MSG_BATCH_END: u16 = 0x11;
@@ -130,19 +130,19 @@ impl Gate {
 
     /// Sets up the gate, replacing any existing one. Each member is put behind it, and the gate is opened for
     /// the given time.
-    pub fn raise(&self, members: &[(Member, Duration)]) -> Result<(), NetError> {
-        let mut batch = begin();
+    pub fn install(&self, members: &[(Member, Duration)]) -> Result<(), NetError> {
+        let mut batch = begin_batch();
         for family in [NFPROTO_INET, NFPROTO_ARP] {
-            self.table(&mut batch, NEWTABLE, family);
-            self.table(&mut batch, DELTABLE, family);
-            self.table(&mut batch, NEWTABLE, family);
+            self.push_table(&mut batch, NEWTABLE, family);
+            self.push_table(&mut batch, DELTABLE, family);
+            self.push_table(&mut batch, NEWTABLE, family);
         }
-        self.sets(&mut batch);
-        self.chains(&mut batch);
+        self.push_sets(&mut batch);
+        self.push_chains(&mut batch);
         for (member, _) in members {
-            self.behind(&mut batch, NEWSETELEM, member);
+            self.push_membership(&mut batch, NEWSETELEM, member);
         }
-        send(end(batch).bytes(), "set up")?;
+        send(end_batch(batch).bytes(), "set up")?;
         for (member, left) in members {
             self.open(member, *left)?;
         }
@@ -154,69 +154,69 @@ impl Gate {
         if left.is_zero() {
             return Ok(());
         }
-        send(&lasting(&self.renewal(member), left), "open")
+        send(&with_lifetime(&self.renewal(member), left), "open")
     }
 
     /// Removes the gate, if it exists.
     pub fn remove(&self) -> Result<(), NetError> {
-        let mut batch = begin();
+        let mut batch = begin_batch();
         for family in [NFPROTO_INET, NFPROTO_ARP] {
-            self.table(&mut batch, NEWTABLE, family);
-            self.table(&mut batch, DELTABLE, family);
+            self.push_table(&mut batch, NEWTABLE, family);
+            self.push_table(&mut batch, DELTABLE, family);
         }
-        send(end(batch).bytes(), "remove")
+        send(end_batch(batch).bytes(), "remove")
     }
 
     /// Puts a group behind the gate.
     pub fn admit(&self, member: &Member) -> Result<(), NetError> {
-        let mut batch = begin();
-        self.behind(&mut batch, NEWSETELEM, member);
-        send(end(batch).bytes(), "add a group to")
+        let mut batch = begin_batch();
+        self.push_membership(&mut batch, NEWSETELEM, member);
+        send(end_batch(batch).bytes(), "add a group to")
     }
 
     /// Removes a group from the gate.
     pub fn dismiss(&self, member: &Member) -> Result<(), NetError> {
-        let mut batch = begin();
+        let mut batch = begin_batch();
         // Add the elements first. Deleting a missing element would fail the whole batch.
-        self.behind(&mut batch, NEWSETELEM, member);
-        self.behind(&mut batch, DELSETELEM, member);
-        self.closed(&mut batch, member);
-        send(end(batch).bytes(), "remove a group from")
+        self.push_membership(&mut batch, NEWSETELEM, member);
+        self.push_membership(&mut batch, DELSETELEM, member);
+        self.push_close(&mut batch, member);
+        send(end_batch(batch).bytes(), "remove a group from")
     }
 
     /// Returns the renewal that opens the gate for a group for the given lifetime. Its `end` message closes
     /// the gate.
     pub fn renewal(&self, member: &Member) -> Renewal {
-        let mut open = begin();
+        let mut open = begin_batch();
         for (family, _, set, key) in member.elements() {
-            self.element(&mut open, NEWSETELEM, family, set, &key, true);
-            self.element(&mut open, DELSETELEM, family, set, &key, false);
-            self.element(&mut open, NEWSETELEM, family, set, &key, true);
+            self.push_element(&mut open, NEWSETELEM, family, set, &key, true);
+            self.push_element(&mut open, DELSETELEM, family, set, &key, false);
+            self.push_element(&mut open, NEWSETELEM, family, set, &key, true);
         }
-        let mut close = begin();
-        self.closed(&mut close, member);
-        end(open).renewal(libc::NETLINK_NETFILTER, end(close))
+        let mut close = begin_batch();
+        self.push_close(&mut close, member);
+        end_batch(open).into_renewal(libc::NETLINK_NETFILTER, end_batch(close))
     }
 
-    fn behind(&self, batch: &mut Message, kind: u16, member: &Member) {
+    fn push_membership(&self, batch: &mut Message, kind: u16, member: &Member) {
         for (family, set, _, key) in member.elements() {
-            self.element(batch, kind, family, set, &key, false);
+            self.push_element(batch, kind, family, set, &key, false);
         }
     }
 
-    fn closed(&self, batch: &mut Message, member: &Member) {
+    fn push_close(&self, batch: &mut Message, member: &Member) {
         for (family, _, set, key) in member.elements() {
-            self.element(batch, NEWSETELEM, family, set, &key, false);
-            self.element(batch, DELSETELEM, family, set, &key, false);
+            self.push_element(batch, NEWSETELEM, family, set, &key, false);
+            self.push_element(batch, DELSETELEM, family, set, &key, false);
         }
     }
 
-    fn table(&self, batch: &mut Message, kind: u16, family: u8) {
+    fn push_table(&self, batch: &mut Message, kind: u16, family: u8) {
         const TABLE_NAME: u16 = 1;
-        then(batch, kind, family).text(TABLE_NAME, &self.table);
+        push_message(batch, kind, family).text(TABLE_NAME, &self.table);
     }
 
-    fn sets(&self, batch: &mut Message) {
+    fn push_sets(&self, batch: &mut Message) {
         const TABLE: u16 = 1;
         const NAME: u16 = 2;
         const FLAGS: u16 = 3;
@@ -232,7 +232,7 @@ impl Gate {
         {
             for (name, flags) in [(behind, 0), (open, NFT_SET_TIMEOUT)] {
                 id += 1;
-                let set = then(batch, NEWSET, family);
+                let set = push_message(batch, NEWSET, family);
                 set.text(TABLE, &self.table).text(NAME, name).number(FLAGS, flags);
                 set.number(KEY_TYPE, kind).number(KEY_LEN, length).number(ID, id);
                 // This tells `nft list` the key's byte order: 1 is native, and 2 is network order.
@@ -242,7 +242,7 @@ impl Gate {
         }
     }
 
-    fn chains(&self, batch: &mut Message) {
+    fn push_chains(&self, batch: &mut Message) {
         const TABLE: u16 = 1;
         const NAME: u16 = 3;
         const HOOK: u16 = 4;
@@ -253,55 +253,55 @@ impl Gate {
         const NF_INET_LOCAL_OUT: u32 = 3;
         const NF_ARP_OUT: u32 = 1;
         for (family, hook) in [(NFPROTO_INET, NF_INET_LOCAL_OUT), (NFPROTO_ARP, NF_ARP_OUT)] {
-            let chain = then(batch, NEWCHAIN, family);
+            let chain = push_message(batch, NEWCHAIN, family);
             chain.text(TABLE, &self.table).text(NAME, "out").text(TYPE, "filter");
             chain.number(POLICY, libc::NF_ACCEPT as u32);
             chain.nest(HOOK, |hooks| _ = hooks.number(HOOKNUM, hook).number(PRIORITY, 0));
         }
         let level = self.level;
-        self.rule(batch, NFPROTO_INET, |rule| {
-            meta(rule, META_OIF);
+        self.push_rule(batch, NFPROTO_INET, |rule| {
+            load_meta(rule, META_OIF);
             compare(rule, &LOOPBACK.to_ne_bytes());
             verdict(rule, libc::NF_ACCEPT);
         });
-        self.rule(batch, NFPROTO_INET, |rule| {
-            drop_unless_open(rule, "groups", "open", |rule| socket_group(rule, level));
+        self.push_rule(batch, NFPROTO_INET, |rule| {
+            drop_unless_open(rule, "groups", "open", |rule| load_socket_cgroup(rule, level));
         });
         for (protocol, offset, behind, open, length) in [
             (libc::NFPROTO_IPV4, 12, "addresses", "open4", 4),
             (libc::NFPROTO_IPV6, 8, "addresses6", "open6", 16),
         ] {
-            self.rule(batch, NFPROTO_INET, |rule| {
-                meta(rule, META_NFPROTO);
+            self.push_rule(batch, NFPROTO_INET, |rule| {
+                load_meta(rule, META_NFPROTO);
                 compare(rule, &[protocol as u8]);
-                drop_unless_open(rule, behind, open, |rule| header(rule, offset, length));
+                drop_unless_open(rule, behind, open, |rule| load_header(rule, offset, length));
             });
         }
-        self.rule(batch, NFPROTO_ARP, |rule| {
-            drop_unless_open(rule, "addresses", "open", |rule| header(rule, 14, 4));
+        self.push_rule(batch, NFPROTO_ARP, |rule| {
+            drop_unless_open(rule, "addresses", "open", |rule| load_header(rule, 14, 4));
         });
     }
 
-    fn rule(&self, batch: &mut Message, family: u8, expressions: impl FnOnce(&mut Message)) {
+    fn push_rule(&self, batch: &mut Message, family: u8, expressions: impl FnOnce(&mut Message)) {
         const TABLE: u16 = 1;
         const CHAIN: u16 = 2;
         const EXPRESSIONS: u16 = 4;
-        let rule = then(batch, NEWRULE, family);
+        let rule = push_message(batch, NEWRULE, family);
         rule.text(TABLE, &self.table).text(CHAIN, "out").nest(EXPRESSIONS, expressions);
     }
 
-    fn element(&self, batch: &mut Message, kind: u16, family: u8, set: &str, key: &[u8], timed: bool) {
+    fn push_element(&self, batch: &mut Message, kind: u16, family: u8, set: &str, key: &[u8], timed: bool) {
         const TABLE: u16 = 1;
         const SET: u16 = 2;
         const ELEMENTS: u16 = 3;
         const KEY: u16 = 1;
         const TIMEOUT: u16 = 4;
-        let message = then(batch, kind, family);
+        let message = push_message(batch, kind, family);
         message.text(TABLE, &self.table).text(SET, set).nest(ELEMENTS, |elements| {
             elements.nest(LIST_ELEM, |element| {
                 element.nest(KEY, |data| _ = data.add(DATA_VALUE, key));
                 if timed {
-                    element.add(TIMEOUT, &[0; 8]).lifetime(8, Unit::Milliseconds);
+                    element.add(TIMEOUT, &[0; 8]).mark_lifetime(8, Unit::Milliseconds);
                 }
             });
         });
@@ -318,13 +318,13 @@ fn expression(rule: &mut Message, name: &str, data: impl FnOnce(&mut Message)) {
     rule.nest(LIST_ELEM, |expression| _ = expression.text(NAME, name).nest(DATA, data));
 }
 
-fn meta(rule: &mut Message, key: u32) {
+fn load_meta(rule: &mut Message, key: u32) {
     const DREG: u16 = 1;
     const KEY: u16 = 2;
     expression(rule, "meta", |meta| _ = meta.number(KEY, key).number(DREG, REGISTER));
 }
 
-fn socket_group(rule: &mut Message, level: u32) {
+fn load_socket_cgroup(rule: &mut Message, level: u32) {
     const KEY: u16 = 1;
     const DREG: u16 = 2;
     const LEVEL: u16 = 3;
@@ -335,7 +335,7 @@ fn socket_group(rule: &mut Message, level: u32) {
 }
 
 /// Appends an expression that loads bytes from the network header.
-fn header(rule: &mut Message, offset: u32, length: u32) {
+fn load_header(rule: &mut Message, offset: u32, length: u32) {
     const DREG: u16 = 1;
     const BASE: u16 = 2;
     const OFFSET: u16 = 3;
@@ -391,30 +391,30 @@ fn verdict(rule: &mut Message, code: libc::c_int) {
 }
 
 /// Starts a batch. The messages that follow form one transaction.
-fn begin() -> Message {
-    Message::new(NFNL_MSG_BATCH_BEGIN, 0, &fixed(0, NFNL_SUBSYS_NFTABLES))
+fn begin_batch() -> Message {
+    Message::new(NFNL_MSG_BATCH_BEGIN, 0, &nfgenmsg(0, NFNL_SUBSYS_NFTABLES))
 }
 
-fn end(mut batch: Message) -> Message {
-    batch.then(NFNL_MSG_BATCH_END, 0, &fixed(0, NFNL_SUBSYS_NFTABLES));
+fn end_batch(mut batch: Message) -> Message {
+    batch.append(NFNL_MSG_BATCH_END, 0, &nfgenmsg(0, NFNL_SUBSYS_NFTABLES));
     batch
 }
 
-fn then(batch: &mut Message, kind: u16, family: u8) -> &mut Message {
+fn push_message(batch: &mut Message, kind: u16, family: u8) -> &mut Message {
     let flags = match kind {
         NEWRULE => CREATE | APPEND,
         NEWTABLE | NEWCHAIN | NEWSET | NEWSETELEM => CREATE,
         _ => 0,
     };
-    batch.then(NFNL_SUBSYS_NFTABLES << 8 | kind, flags, &fixed(family, 0))
+    batch.append(NFNL_SUBSYS_NFTABLES << 8 | kind, flags, &nfgenmsg(family, 0))
 }
 
-fn fixed(family: u8, subsystem: u16) -> [u8; 4] {
+fn nfgenmsg(family: u8, subsystem: u16) -> [u8; 4] {
     let [high, low] = subsystem.to_be_bytes();
     [family, 0, high, low]
 }
 
 fn send(batch: &[u8], what: &'static str) -> Result<(), NetError> {
-    let sent = Kernel::netfilter().and_then(|kernel| kernel.ask(batch));
+    let sent = NetlinkSocket::netfilter().and_then(|kernel| kernel.request(batch));
     sent.map(|_| ()).map_err(|why: io::Error| NetError::Gate { what, why })
 }

@@ -32,28 +32,28 @@ const DATAGRAM: usize = 64 << 10;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Message {
     bytes: Vec<u8>,
-    places: Vec<Place>,
+    lifetimes: Vec<Place>,
     /// The offset of the last message.
-    begin: usize,
+    last_start: usize,
 }
 
 impl Message {
     /// Starts a message with the fixed header of its type. Attributes are added afterwards.
     pub fn new(kind: u16, flags: u16, fixed: &[u8]) -> Message {
         let mut message = Message::default();
-        message.then(kind, flags, fixed);
+        message.append(kind, flags, fixed);
         message
     }
 
     /// Starts another message after the existing ones.
-    pub fn then(&mut self, kind: u16, flags: u16, fixed: &[u8]) -> &mut Message {
-        self.begin = self.bytes.len();
+    pub fn append(&mut self, kind: u16, flags: u16, fixed: &[u8]) -> &mut Message {
+        self.last_start = self.bytes.len();
         self.bytes.extend([0; 4]);
         self.bytes.extend(kind.to_ne_bytes());
         self.bytes.extend((flags | REQUEST).to_ne_bytes());
         self.bytes.extend([0; 8]);
         self.bytes.extend(fixed);
-        self.measured()
+        self.update_length()
     }
 
     /// Appends an attribute.
@@ -61,7 +61,7 @@ impl Message {
         self.bytes.extend(((value.len() + 4) as u16).to_ne_bytes());
         self.bytes.extend(kind.to_ne_bytes());
         self.bytes.extend(value);
-        self.measured()
+        self.update_length()
     }
 
     /// Appends a NUL-terminated string attribute.
@@ -85,15 +85,15 @@ impl Message {
     }
 
     /// Marks a lifetime field that starts `from_end` bytes before the current end of the buffer.
-    pub fn lifetime(&mut self, value: usize, unit: Unit) -> &mut Message {
-        let at = self.bytes.len() - value;
-        self.places.push(Place { at: at as u32, unit });
+    pub fn mark_lifetime(&mut self, from_end: usize, unit: Unit) -> &mut Message {
+        let at = self.bytes.len() - from_end;
+        self.lifetimes.push(Place { at: at as u32, unit });
         self
     }
 
     /// Converts the buffer into a renewal. `end` is the message that undoes it.
-    pub fn renewal(self, protocol: i32, end: Message) -> Renewal {
-        Renewal { protocol, renew: self.bytes, places: self.places, end: end.bytes }
+    pub fn into_renewal(self, protocol: i32, end: Message) -> Renewal {
+        Renewal { protocol, renew: self.bytes, places: self.lifetimes, end: end.bytes }
     }
 
     /// Returns the encoded messages.
@@ -102,40 +102,40 @@ impl Message {
     }
 
     /// Pads the buffer to a multiple of four bytes, and updates the length in the last message's header.
-    fn measured(&mut self) -> &mut Message {
+    fn update_length(&mut self) -> &mut Message {
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
-        let length = (self.bytes.len() - self.begin) as u32;
-        self.bytes[self.begin..self.begin + 4].copy_from_slice(&length.to_ne_bytes());
+        let length = (self.bytes.len() - self.last_start) as u32;
+        self.bytes[self.last_start..self.last_start + 4].copy_from_slice(&length.to_ne_bytes());
         self
     }
 }
 
 /// A netlink socket.
 #[derive(Debug)]
-pub(super) struct Kernel {
+pub(super) struct NetlinkSocket {
     fd: OwnedFd,
 }
 
-impl Kernel {
+impl NetlinkSocket {
     /// Opens an rtnetlink socket, for addresses and devices.
-    pub fn route() -> io::Result<Kernel> {
-        Kernel::open(SockProtocol::NetlinkRoute)
+    pub fn route() -> io::Result<NetlinkSocket> {
+        NetlinkSocket::open(SockProtocol::NetlinkRoute)
     }
 
     /// Opens a netfilter socket, for the gate.
-    pub fn netfilter() -> io::Result<Kernel> {
-        Kernel::open(SockProtocol::NetlinkNetFilter)
+    pub fn netfilter() -> io::Result<NetlinkSocket> {
+        NetlinkSocket::open(SockProtocol::NetlinkNetFilter)
     }
 
-    fn open(protocol: SockProtocol) -> io::Result<Kernel> {
+    fn open(protocol: SockProtocol) -> io::Result<NetlinkSocket> {
         let fd = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
         bind(fd.as_raw_fd(), &NetlinkAddr::new(0, 0))?;
-        Ok(Kernel { fd })
+        Ok(NetlinkSocket { fd })
     }
 
     /// Sends a request, and returns the type and body of each reply. Fails with the first error that the
     /// kernel returns.
-    pub fn ask(&self, request: &[u8]) -> io::Result<Vec<(u16, Vec<u8>)>> {
+    pub fn request(&self, request: &[u8]) -> io::Result<Vec<(u16, Vec<u8>)>> {
         sendto(self.fd.as_raw_fd(), request, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
         let mut answers = Vec::new();
         let mut failed = None;
@@ -149,7 +149,7 @@ impl Kernel {
             };
             for (kind, body) in messages(&buffer[..n]) {
                 match kind {
-                    NLMSG_ERROR => match number(body) {
+                    NLMSG_ERROR => match read_i32(body) {
                         Some(0) | None => {}
                         Some(code) => _ = failed.get_or_insert(-code),
                     },
@@ -162,7 +162,7 @@ impl Kernel {
     }
 }
 
-fn number(bytes: &[u8]) -> Option<i32> {
+fn read_i32(bytes: &[u8]) -> Option<i32> {
     Some(i32::from_ne_bytes(bytes.get(..4)?.try_into().ok()?))
 }
 
@@ -194,25 +194,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn encoded_messages_can_be_parsed_back() {
         let mut message = Message::new(20, CREATE, &[2, 24, 0, 0, 1, 0, 0, 0]);
         message
             .text(3, "eth0")
             .nest(4, |m| _ = m.number(1, 7))
             .add(6, &[0; 8])
-            .lifetime(8, Unit::Milliseconds);
-        message.then(21, 0, &[9]);
+            .mark_lifetime(8, Unit::Milliseconds);
+        message.append(21, 0, &[9]);
         let all: Vec<_> = messages(message.bytes()).collect();
         assert_eq!((all.len(), all[0].0, all[1]), (2, 20, (21, [9, 0, 0, 0].as_slice())));
         let read: Vec<_> = attributes(&all[0].1[8..]).collect();
         assert_eq!(read[0], (3, b"eth0\0".as_slice()));
         assert_eq!(attributes(read[1].1).collect::<Vec<_>>(), [(1, [0, 0, 0, 7].as_slice())]);
-        let place = message.places[0].at as usize;
+        let place = message.lifetimes[0].at as usize;
         assert_eq!(place, 16 + 8 + 12 + 12 + 4);
     }
 
     #[test]
-    fn nonsense_from_the_kernel_is_no_panic() {
+    fn malformed_replies_do_not_cause_a_panic() {
         for bytes in [&[][..], &[1], &[0; 16], &[255; 64], &[17, 0, 0, 0, 1]] {
             assert!(messages(bytes).count() < 9);
             assert!(attributes(bytes).count() < 9);

@@ -50,7 +50,7 @@ use crate::plan::failover::Address;
 
 /// Returns a renewal's message with the lifetime `left` filled in. Unlike the keeper, this rounds each
 /// lifetime up to at least one unit.
-fn lasting(renewal: &Renewal, left: Duration) -> Vec<u8> {
+fn with_lifetime(renewal: &Renewal, left: Duration) -> Vec<u8> {
     let mut bytes = renewal.renew.clone();
     for place in &renewal.places {
         let at = place.at as usize;
@@ -134,7 +134,9 @@ impl NetError {
             };
         };
         match (why.raw_os_error()?, self) {
-            (libc::EPERM | libc::EACCES, _) => Some("run as root or with CAP_NET_ADMIN to use virtual addresses and the gate"),
+            (libc::EPERM | libc::EACCES, _) => {
+                Some("run as root or with CAP_NET_ADMIN to use virtual addresses and the gate")
+            }
             (
                 libc::EAFNOSUPPORT | libc::EOPNOTSUPP | libc::EPROTONOSUPPORT | libc::ENOENT,
                 NetError::Gate { .. },
@@ -162,7 +164,7 @@ impl Net {
     /// Creates a handle. The gate is named after the state directory `state`. `root` is woodward's root
     /// cgroup, which has one child for each failover group.
     pub fn new(state: &Path, root: &Path) -> Result<Net, NetError> {
-        let name = cgroup::id_of(state).map_err(|why| NetError::Gate { what: "name", why })?;
+        let name = cgroup::instance_id(state).map_err(|why| NetError::Gate { what: "name", why })?;
         let level = cgroup::level(root).ok_or_else(|| NetError::NoGroups(root.to_owned()))? + 1;
         Ok(Net { gate: gate::Gate::new(name, level) })
     }
@@ -177,7 +179,7 @@ impl Net {
 
     /// Sets up an empty gate, replacing any existing one.
     pub fn raise(&self) -> Result<(), NetError> {
-        self.gate.raise(&[])
+        self.gate.install(&[])
     }
 
     /// Sets up the gate again after another program has removed it. The running `groups` are put behind it,
@@ -185,7 +187,7 @@ impl Net {
     pub fn mend(&self, groups: &[&Presence], left: Duration) -> Result<(), NetError> {
         let members: Vec<_> =
             groups.iter().filter_map(|p| Some((p.gate.as_ref()?.1.clone(), left))).collect();
-        self.gate.raise(&members)
+        self.gate.install(&members)
     }
 
     /// Returns the presence of one group. `directory` is the group's cgroup. If `gate` is set, that cgroup
@@ -224,7 +226,7 @@ impl Presence {
     }
 
     /// Removes from the gate whatever `next`, the group's new presence, does not have.
-    pub(crate) fn give_way_to(&self, next: &Presence) -> Result<(), NetError> {
+    pub(crate) fn dismiss_except(&self, next: &Presence) -> Result<(), NetError> {
         match (&self.gate, &next.gate) {
             (Some((gate, member)), Some((_, next))) => gate.dismiss(&member.without(next)),
             _ => self.dismiss(),
@@ -263,7 +265,7 @@ impl Presence {
         if let Some(address) = self.addresses.first().filter(|_| left.is_zero()) {
             return Err(NetError::Over(address.clone()));
         }
-        let done = self.addresses.iter().try_for_each(|address| address::put(address, left));
+        let done = self.addresses.iter().try_for_each(|address| address::add(address, left));
         if done.is_err() {
             let _ = self.vanish();
         }

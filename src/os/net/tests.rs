@@ -10,12 +10,12 @@ use std::time::Instant;
 
 use nix::sched::{CloneFlags, unshare};
 
-use super::message::Kernel;
+use super::message::NetlinkSocket;
 use super::*;
 
 /// Runs `test` on a thread in a new network namespace. It has a veth pair: `v0`, with 10.9.0.1/24 and
 /// fd09::1/64, and its peer `v1`.
-fn in_a_network(test: impl FnOnce() + Send + 'static) {
+fn in_network_namespace(test: impl FnOnce() + Send + 'static) {
     let run = move || {
         unshare(CloneFlags::CLONE_NEWNET).expect("root can have a network of its own");
         ip("link set lo up");
@@ -33,7 +33,7 @@ fn in_a_network(test: impl FnOnce() + Send + 'static) {
 }
 
 /// The simulated host at the other end of the veth pair: `v1`, with 10.9.0.2 and fd09::2.
-struct Outside {
+struct Peer {
     /// The path of its network namespace, for `nsenter`.
     network: String,
     /// A UDP socket that listens on that host.
@@ -42,8 +42,8 @@ struct Outside {
     _end: Sender<()>,
 }
 
-impl Outside {
-    fn new() -> Outside {
+impl Peer {
+    fn new() -> Peer {
         let (end, ended) = channel::<()>();
         let (tell, told) = channel();
         std::thread::spawn(move || {
@@ -56,19 +56,19 @@ impl Outside {
         let (network, sink) = told.recv().expect("there is another host");
         sink.set_nonblocking(true).expect("it can be asked");
         ip(&format!("link set v1 netns {network}"));
-        let outside = Outside { network, sink, _end: end };
+        let outside = Peer { network, sink, _end: end };
         outside.ip("link set v1 up");
         outside.ip("addr add 10.9.0.2/24 dev v1");
         outside.ip("addr add fd09::2/64 dev v1 nodad");
         outside
     }
 
-    fn ip(&self, words: &str) -> String {
-        run("nsenter", &format!("--net={} ip {words}", self.network))
+    fn ip(&self, args: &str) -> String {
+        run("nsenter", &format!("--net={} ip {args}", self.network))
     }
 
     /// Returns whether an ARP request for this address is answered.
-    fn answered(&self, ip: &str) -> bool {
+    fn arp_is_answered(&self, ip: &str) -> bool {
         let command = format!("--net={} arping -q -f -c 1 -w 1 -I v1 {ip}", self.network);
         let status = Command::new("nsenter").args(command.split(' ')).status();
         status.expect("arping is installed").success()
@@ -76,19 +76,19 @@ impl Outside {
 }
 
 /// Reads all waiting datagrams from a socket, and returns how many there were.
-fn arrived(socket: &UdpSocket) -> usize {
+fn drain_count(socket: &UdpSocket) -> usize {
     std::iter::from_fn(|| socket.recv_from(&mut [0; 64]).ok()).count()
 }
 
 /// Runs `ip` in this thread's network namespace, and returns its output.
-fn ip(words: &str) -> String {
-    run("ip", words)
+fn ip(args: &str) -> String {
+    run("ip", args)
 }
 
-fn run(program: &str, words: &str) -> String {
-    let output = Command::new(program).args(words.split(' ')).output().expect("the tool is installed");
+fn run(program: &str, args: &str) -> String {
+    let output = Command::new(program).args(args.split(' ')).output().expect("the tool is installed");
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{program} {words}: {errors}");
+    assert!(output.status.success(), "{program} {args}: {errors}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -122,20 +122,20 @@ fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// The directories of a woodward instance: a state directory, and a root cgroup with one failover group.
-struct Place {
+struct Instance {
     state: tempfile::TempDir,
     root: PathBuf,
     group: PathBuf,
 }
 
-impl Place {
-    fn new() -> Place {
+impl Instance {
+    fn new() -> Instance {
         let state = tempfile::tempdir().expect("a directory");
         let own = cgroup::own_directory().expect("control groups");
-        let root = own.join(cgroup::id_of(state.path()).expect("it is there"));
+        let root = own.join(cgroup::instance_id(state.path()).expect("it is there"));
         let group = root.join("g");
         fs::create_dir_all(&group).expect("a control group");
-        Place { state, root, group }
+        Instance { state, root, group }
     }
 
     fn net(&self) -> Net {
@@ -155,7 +155,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Instance {
     fn drop(&mut self) {
         let _ = fs::write(self.root.join("cgroup.kill"), "1");
         until("an empty group", || {
@@ -174,8 +174,8 @@ fn remove(group: &Path) {
 }
 
 #[test]
-fn an_address_comes_lasts_is_renewed_and_goes() {
-    in_a_network(|| {
+fn an_address_is_added_renewed_and_removed_or_expires() {
+    in_network_namespace(|| {
         for text in
             ["10.9.0.50/24 dev v0", "10.8.0.50/24 dev v0", "fd09::50/64 dev v0", "fd08::50/128 dev v0"]
         {
@@ -183,22 +183,24 @@ fn an_address_comes_lasts_is_renewed_and_goes() {
             let name = format!("{}/{}", one.ip, one.prefix);
             let there = || ip("addr show dev v0").contains(&name);
             address::check(&one).expect("it is free");
-            let put = |life| address::put(&one, life).expect("it is put up");
+            let put = |life| address::add(&one, life).expect("it is put up");
             let shown = shown_after(|| put(Duration::from_millis(5900)));
             assert!(shown.contains(&name) && shown.contains("valid_lft 5sec"), "{shown}");
             put(crate::wait::timeout());
             assert!(!ip("addr show dev v0 scope global").contains("tentative"), "{shown}");
             let renewal = address::renewal(&one).expect("it can be renewed");
-            let renewed = lasting(&renewal, Duration::from_secs(90));
-            let shown = shown_after(|| drop(Kernel::route().unwrap().ask(&renewed).expect("it is renewed")));
+            let renewed = with_lifetime(&renewal, Duration::from_secs(90));
+            let shown = shown_after(|| {
+                drop(NetlinkSocket::route().unwrap().request(&renewed).expect("it is renewed"))
+            });
             assert!(shown.contains("valid_lft 90sec"), "{shown}");
             let shown = shown_after(|| put(Duration::from_millis(300)));
             assert!(shown.contains("valid_lft 1sec"), "a second at least: {shown}");
             until("the end of its life", || !there());
-            address::put(&one, crate::wait::timeout()).expect("it is put up");
-            Kernel::route().unwrap().ask(&renewal.end).expect("the end is its end");
+            address::add(&one, crate::wait::timeout()).expect("it is put up");
+            NetlinkSocket::route().unwrap().request(&renewal.end).expect("the end is its end");
             assert!(!there());
-            address::put(&one, crate::wait::timeout()).expect("it is put up");
+            address::add(&one, crate::wait::timeout()).expect("it is put up");
             address::remove(&one).expect("it is taken down");
             assert!(!there());
             address::remove(&one).expect("once more does no harm");
@@ -209,8 +211,8 @@ fn an_address_comes_lasts_is_renewed_and_goes() {
 }
 
 #[test]
-fn what_cannot_be_put_up_says_why() {
-    in_a_network(|| {
+fn an_address_that_cannot_be_added_reports_the_reason() {
+    in_network_namespace(|| {
         ip("link add v2 type veth peer name v3");
         ip("addr add 10.9.0.60/24 dev v1");
         for (text, words) in [
@@ -231,7 +233,7 @@ fn what_cannot_be_put_up_says_why() {
         ] {
             let one = address(text);
             assert_eq!(address::check(&one).expect_err(text).to_string(), words);
-            assert_eq!(address::put(&one, crate::wait::timeout()).expect_err(text).to_string(), words);
+            assert_eq!(address::add(&one, crate::wait::timeout()).expect_err(text).to_string(), words);
             address::remove(&one).expect("what is not ours is left alone");
         }
         assert!(ip("addr").contains("10.9.0.60/24"), "what is not ours is left alone");
@@ -240,16 +242,16 @@ fn what_cannot_be_put_up_says_why() {
 
 /// A service that sends a datagram to the peer and one over loopback every half millisecond. It can be
 /// frozen.
-struct Writer<'a> {
-    place: &'a Place,
-    outside: &'a Outside,
+struct UdpWriter<'a> {
+    instance: &'a Instance,
+    outside: &'a Peer,
     process: Child,
     /// Receives the datagrams that are sent over loopback.
     inside: UdpSocket,
 }
 
-impl Writer<'_> {
-    fn new<'a>(place: &'a Place, outside: &'a Outside) -> Writer<'a> {
+impl UdpWriter<'_> {
+    fn new<'a>(instance: &'a Instance, outside: &'a Peer) -> UdpWriter<'a> {
         let inside = UdpSocket::bind("127.0.0.1:0").expect("a port");
         inside.set_nonblocking(true).expect("it can be asked");
         let port = |socket: &UdpSocket| socket.local_addr().expect("it is bound").port();
@@ -264,46 +266,46 @@ impl Writer<'_> {
             port(&outside.sink),
             port(&inside)
         );
-        Writer { place, outside, process: place.spawn(&["python3", "-c", &text]), inside }
+        UdpWriter { instance, outside, process: instance.spawn(&["python3", "-c", &text]), inside }
     }
 
     /// Freezes the service, waits until it is frozen, and discards the datagrams that it sent before.
     fn freeze(&self) {
-        fs::write(self.place.group.join("cgroup.freeze"), "1").expect("it can be frozen");
-        let events = self.place.group.join("cgroup.events");
+        fs::write(self.instance.group.join("cgroup.freeze"), "1").expect("it can be frozen");
+        let events = self.instance.group.join("cgroup.events");
         until("a frozen group", || fs::read_to_string(&events).expect("it is there").contains("frozen 1"));
-        self.forget();
+        self.discard_received();
     }
 
     fn thaw(&self) {
-        fs::write(self.place.group.join("cgroup.freeze"), "0").expect("it can be thawed");
+        fs::write(self.instance.group.join("cgroup.freeze"), "0").expect("it can be thawed");
     }
 
     /// Waits until all datagrams that passed the gate before a change have arrived. This works because the
     /// service sends to the peer first, then over loopback.
     fn settle(&self) {
-        self.sent(3);
+        self.count_delivered(3);
     }
 
-    fn forget(&self) {
-        arrived(&self.outside.sink);
-        arrived(&self.inside);
+    fn discard_received(&self) {
+        drain_count(&self.outside.sink);
+        drain_count(&self.inside);
     }
 
     /// Returns how many datagrams reach the peer while `inside` of them arrive over loopback.
-    fn sent(&self, inside: usize) -> usize {
-        self.forget();
+    fn count_delivered(&self, inside: usize) -> usize {
+        self.discard_received();
         let (mut out, mut done) = (0, 0);
         until("a writer that writes", || {
-            done += arrived(&self.inside);
-            out += arrived(&self.outside.sink);
+            done += drain_count(&self.inside);
+            out += drain_count(&self.outside.sink);
             done >= inside
         });
         out
     }
 }
 
-impl Drop for Writer<'_> {
+impl Drop for UdpWriter<'_> {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -313,53 +315,53 @@ impl Drop for Writer<'_> {
 fn renew(renewals: &[Renewal], left: Duration) -> io::Result<()> {
     for renewal in renewals {
         let route = renewal.protocol == libc::NETLINK_ROUTE;
-        let kernel = if route { Kernel::route()? } else { Kernel::netfilter()? };
-        kernel.ask(&lasting(renewal, left))?;
+        let kernel = if route { NetlinkSocket::route()? } else { NetlinkSocket::netfilter()? };
+        kernel.request(&with_lifetime(renewal, left))?;
     }
     Ok(())
 }
 
 #[test]
-fn nothing_leaves_a_host_that_wakes_up_too_late() {
-    in_a_network(|| {
-        let (outside, place) = (Outside::new(), Place::new());
+fn a_group_thawed_after_its_deadline_cannot_send_packets() {
+    in_network_namespace(|| {
+        let (outside, place) = (Peer::new(), Instance::new());
         let net = place.net();
         let presence =
             net.presence(&place.group, &[address("10.9.0.50/24 dev v0")], true).expect("there is one");
-        let writer = Writer::new(&place, &outside);
-        assert!(writer.sent(50) > 0, "there is no gate yet");
+        let writer = UdpWriter::new(&place, &outside);
+        assert!(writer.count_delivered(50) > 0, "there is no gate yet");
         net.raise().expect("the gate is put up");
-        assert!(writer.sent(50) > 0, "nobody is behind it yet");
+        assert!(writer.count_delivered(50) > 0, "nobody is behind it yet");
         presence.admit().expect("it is put behind it");
         writer.settle();
-        assert_eq!(writer.sent(50), 0, "nobody has opened it");
+        assert_eq!(writer.count_delivered(50), 0, "nobody has opened it");
         for round in 0..12 {
             // On a busy machine the gate may close again before anything is sent.
             until("an open gate", || {
                 renew(&presence.hidden(), Duration::from_millis(200)).expect("it is opened");
-                writer.sent(20 + round) > 0
+                writer.count_delivered(20 + round) > 0
             });
             writer.freeze();
             std::thread::sleep(Duration::from_millis(250));
             writer.thaw();
-            assert_eq!(writer.sent(200), 0, "its time was over");
+            assert_eq!(writer.count_delivered(200), 0, "its time was over");
         }
         renew(&presence.hidden(), crate::wait::timeout()).expect("it is opened");
-        assert!(writer.sent(50) > 0);
+        assert!(writer.count_delivered(50) > 0);
         renew(&presence.hidden(), crate::wait::timeout() * 2).expect("once more while it is open");
-        assert!(writer.sent(50) > 0);
-        Kernel::netfilter().unwrap().ask(&presence.hidden()[0].end).expect("it is closed");
+        assert!(writer.count_delivered(50) > 0);
+        NetlinkSocket::netfilter().unwrap().request(&presence.hidden()[0].end).expect("it is closed");
         writer.settle();
-        assert_eq!(writer.sent(50), 0, "long before the end of its time");
+        assert_eq!(writer.count_delivered(50), 0, "long before the end of its time");
         presence.dismiss().expect("it is let out");
-        assert!(writer.sent(50) > 0, "it is nobody's any more");
+        assert!(writer.count_delivered(50) > 0, "it is nobody's any more");
     });
 }
 
 #[test]
-fn the_gate_is_for_the_group_and_its_addresses_alone() {
-    in_a_network(|| {
-        let (outside, place) = (Outside::new(), Place::new());
+fn the_gate_filters_only_the_group_and_its_addresses() {
+    in_network_namespace(|| {
+        let (outside, place) = (Peer::new(), Instance::new());
         let net = place.net();
         let addresses = [address("10.9.0.50/24 dev v0"), address("fd09::50/64 dev v0")];
         let presence = net.presence(&place.group, &addresses, true).expect("there is one");
@@ -371,7 +373,7 @@ fn the_gate_is_for_the_group_and_its_addresses_alone() {
         let passes = |from: &str| {
             let sent = UdpSocket::bind(from).expect("a port").send_to(b"x", ("10.9.0.2", port));
             let got = sent.is_ok() && {
-                until("a datagram", || arrived(&outside.sink) > 0);
+                until("a datagram", || drain_count(&outside.sink) > 0);
                 true
             };
             assert_eq!(got, sent.is_ok());
@@ -379,8 +381,8 @@ fn the_gate_is_for_the_group_and_its_addresses_alone() {
         };
         assert!(passes("10.9.0.1:0"), "who is not of the group is not stopped");
         assert!(!passes("10.9.0.50:0"), "but nobody uses its address");
-        until("an answer", || outside.answered("10.9.0.1"));
-        assert!(!outside.answered("10.9.0.50"));
+        until("an answer", || outside.arp_is_answered("10.9.0.1"));
+        assert!(!outside.arp_is_answered("10.9.0.50"));
         let to_neighbour = |from: &str| {
             let command = format!("-6 -c 1 -W 1 -q -I {from} fd09::2");
             Command::new("ping").args(command.split(' ')).status().expect("ping is installed").success()
@@ -389,7 +391,7 @@ fn the_gate_is_for_the_group_and_its_addresses_alone() {
         assert!(!to_neighbour("fd09::50"));
         renew(&presence.hidden(), crate::wait::timeout()).expect("it is opened");
         assert!(passes("10.9.0.50:0"));
-        until("an answer", || outside.answered("10.9.0.50") && to_neighbour("fd09::50"));
+        until("an answer", || outside.arp_is_answered("10.9.0.50") && to_neighbour("fd09::50"));
         presence.vanish().expect("the addresses are taken down");
         presence.dismiss().expect("it is let out");
         assert!(!ip("addr").contains("10.9.0.50") && !ip("addr").contains("fd09::50"));
@@ -397,20 +399,20 @@ fn the_gate_is_for_the_group_and_its_addresses_alone() {
 }
 
 #[test]
-fn a_gate_that_somebody_has_flushed_is_put_up_again() {
-    in_a_network(|| {
-        let (outside, place) = (Outside::new(), Place::new());
+fn the_gate_is_restored_after_the_ruleset_is_flushed() {
+    in_network_namespace(|| {
+        let (outside, place) = (Peer::new(), Instance::new());
         let net = place.net();
         let presence = net.presence(&place.group, &[], true).expect("there is one");
-        let writer = Writer::new(&place, &outside);
+        let writer = UdpWriter::new(&place, &outside);
         net.raise().expect("the gate is put up");
         presence.admit().expect("it is put behind it");
         run("nft", "flush ruleset");
-        assert!(writer.sent(50) > 0, "there is no gate");
+        assert!(writer.count_delivered(50) > 0, "there is no gate");
         let refused = renew(&presence.hidden(), crate::wait::timeout()).expect_err("there is no gate");
         assert_eq!(refused.raw_os_error(), Some(libc::ENOENT));
         net.mend(&[&presence], Duration::from_millis(300)).expect("it is put up again");
-        until("the end of its time", || writer.sent(20) == 0);
+        until("the end of its time", || writer.count_delivered(20) == 0);
         assert!(net.clear(&[]).is_empty(), "it is taken away");
         assert_eq!(run("nft", "list ruleset"), "");
         assert!(net.clear(&[]).is_empty(), "once more does no harm");
@@ -418,9 +420,9 @@ fn a_gate_that_somebody_has_flushed_is_put_up_again() {
 }
 
 #[test]
-fn what_an_earlier_life_has_left_is_cleared() {
-    in_a_network(|| {
-        let place = Place::new();
+fn addresses_and_the_gate_of_an_earlier_run_are_cleared() {
+    in_network_namespace(|| {
+        let place = Instance::new();
         let addresses = [address("10.9.0.50/24 dev v0"), address("fd09::50/64 dev v0")];
         let net = place.net();
         net.raise().expect("the gate is put up");
@@ -442,9 +444,9 @@ fn what_an_earlier_life_has_left_is_cleared() {
 }
 
 #[test]
-fn if_one_address_cannot_be_put_up_none_is() {
-    in_a_network(|| {
-        let place = Place::new();
+fn no_address_is_added_if_one_of_them_fails() {
+    in_network_namespace(|| {
+        let place = Instance::new();
         let addresses = [address("10.9.0.50/24 dev v0"), address("10.9.0.51/24 dev v9")];
         let presence = place.net().presence(&place.group, &addresses, false).expect("there is one");
         presence.check().expect_err("v9 is missing");
@@ -457,9 +459,9 @@ fn if_one_address_cannot_be_put_up_none_is() {
 }
 
 #[test]
-fn neighbours_are_told_where_an_address_is_now() {
-    in_a_network(|| {
-        let (outside, place) = (Outside::new(), Place::new());
+fn neighbours_learn_the_new_location_of_an_address() {
+    in_network_namespace(|| {
+        let (outside, place) = (Peer::new(), Instance::new());
         let addresses = [address("10.9.0.50/24 dev v0"), address("fd09::50/64 dev v0")];
         let presence = place.net().presence(&place.group, &addresses, false).expect("there is one");
         let former = "lladdr 02:00:00:00:00:07 dev v1 nud stale";

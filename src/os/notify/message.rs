@@ -9,7 +9,7 @@ use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 const MAX_MESSAGE: usize = 64 << 10;
 /// The size of the control buffer: the maximum number of descriptors (`SCM_MAX_FD`), the sender's
 /// credentials, and their headers.
-const CONTROL: usize = 4 * 253 + 128;
+const CONTROL_SIZE: usize = 4 * 253 + 128;
 
 /// A message, with its sender as the kernel reports it.
 pub(super) struct Message {
@@ -21,7 +21,7 @@ pub(super) struct Message {
 }
 
 #[repr(C, align(8))]
-struct Control([u8; CONTROL]);
+struct ControlBuffer([u8; CONTROL_SIZE]);
 
 impl Message {
     /// Receives the next message. Fails with `WouldBlock` if there is none.
@@ -29,7 +29,7 @@ impl Message {
         // Leave the buffer uninitialized. This runs before every exit is reported, and usually finds no
         // message.
         let mut buffer = [const { MaybeUninit::<u8>::uninit() }; MAX_MESSAGE];
-        let mut control = Control([0; CONTROL]);
+        let mut control = ControlBuffer([0; CONTROL_SIZE]);
         let mut piece = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
         let (mut pid, mut uid, mut descriptors) = (0, 0, Vec::new());
         // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received descriptor is
@@ -39,7 +39,7 @@ impl Message {
             head.msg_iov = &mut piece;
             head.msg_iovlen = 1;
             head.msg_control = control.0.as_mut_ptr().cast();
-            head.msg_controllen = CONTROL as _;
+            head.msg_controllen = CONTROL_SIZE as _;
             let length = libc::recvmsg(socket, &mut head, libc::MSG_DONTWAIT | libc::MSG_CMSG_CLOEXEC);
             if length < 0 {
                 return Err(io::Error::last_os_error());
@@ -83,7 +83,7 @@ mod tests {
     use std::os::unix::net::{UnixDatagram, UnixStream};
 
     #[test]
-    fn a_message_is_heard_whatever_comes_with_it_and_its_descriptors_are_closed() {
+    fn long_messages_and_many_descriptors_are_received_and_closed() {
         let (ours, theirs) = UnixDatagram::pair().unwrap();
         setsockopt(&ours, sockopt::PassCred, &true).unwrap();
         let (mut end, given) = UnixStream::pair().unwrap();

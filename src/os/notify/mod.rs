@@ -26,7 +26,7 @@ use tokio::task::AbortHandle;
 use super::Os;
 use crate::plan::WorkerPlan;
 use message::Message;
-use names::Names;
+use names::NotifyAddresses;
 
 /// A handle to the server. It is cheap to clone, and the server stops when the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub struct NotifyServer {
 
 #[derive(Debug)]
 struct Shared {
-    names: Names,
+    names: NotifyAddresses,
     /// The server has been closed, so deleted socket files are no longer restored.
     closed: AtomicBool,
     tasks: Mutex<Vec<AbortHandle>>,
@@ -50,7 +50,7 @@ struct Subscribers {
     sinks: Mutex<HashMap<Box<str>, Subscriber>>,
     /// Messages whose sender is not known yet. The report of its start or exit, which identifies it, may
     /// still be in transit.
-    early: Mutex<Vec<Message>>,
+    deferred: Mutex<Vec<Message>>,
     unauthorized: AtomicU64,
     on_unauthorized: Mutex<Box<dyn FnMut(UnauthorizedSender) + Send>>,
 }
@@ -65,11 +65,11 @@ type Sink = Box<dyn FnMut(Notice) + Send>;
 
 /// The maximum number of messages that are read from a socket before an exit is reported, so that a flood
 /// cannot delay the report.
-const BEFORE_AN_END: usize = 1000;
+const MAX_FLUSH: usize = 1000;
 /// The maximum number of messages that can wait for their sender to be identified.
-const MAX_EARLY: usize = 100;
+const MAX_DEFERRED: usize = 100;
 /// How long a message waits for its sender to be identified.
-const KNOWN_WITHIN: Duration = Duration::from_secs(5);
+const DEFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One `NAME=value` assignment in a service's sd_notify message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,24 +124,25 @@ impl NotifyServer {
         file: &Path,
         on_unauthorized: impl FnMut(UnauthorizedSender) + Send + 'static,
     ) -> io::Result<NotifyServer> {
-        let (names, sockets) = Names::bind(os, file)?;
+        let (names, sockets) = NotifyAddresses::bind(os, file)?;
         let subscribers = Arc::new(Subscribers {
             os: os.clone(),
             sockets: Mutex::default(),
             sinks: Mutex::default(),
-            early: Mutex::default(),
+            deferred: Mutex::default(),
             unauthorized: AtomicU64::default(),
             on_unauthorized: Mutex::new(Box::new(on_unauthorized)),
         });
         let hearing = Arc::downgrade(&subscribers);
-        os.before_an_end(move || {
+        os.set_notify_flush(move || {
             let Some(subscribers) = hearing.upgrade() else { return };
-            subscribers.hear_early();
+            subscribers.retry_deferred();
             let sockets = subscribers.sockets().clone();
             for socket in sockets.iter().filter_map(Weak::upgrade) {
-                let heard =
-                    |_: &usize| Message::receive(socket.as_raw_fd()).map(|m| subscribers.hear(m)).is_ok();
-                (0..BEFORE_AN_END).take_while(heard).for_each(drop);
+                let heard = |_: &usize| {
+                    Message::receive(socket.as_raw_fd()).map(|m| subscribers.handle_message(m)).is_ok()
+                };
+                (0..MAX_FLUSH).take_while(heard).for_each(drop);
             }
         });
         let shared = Shared { names, closed: AtomicBool::new(false), tasks: Mutex::default(), subscribers };
@@ -167,7 +168,7 @@ impl NotifyServer {
 
     /// Returns the value of `NOTIFY_SOCKET` for a service.
     pub fn address_for(&self, plan: &WorkerPlan) -> String {
-        self.shared.names.of(plan)
+        self.shared.names.address_for(plan)
     }
 
     /// Delivers the messages of this generation to `sink`, replacing the sink of an older generation. The
@@ -242,15 +243,15 @@ impl Subscribers {
 
     /// Delivers, defers or rejects a message, depending on its sender. The message's descriptors are closed
     /// afterwards, which is what `BARRIER=1` waits for.
-    fn hear(self: &Arc<Subscribers>, message: Message) {
-        let Some(mut message) = self.hear_if_known(message) else { return };
+    fn handle_message(self: &Arc<Subscribers>, message: Message) {
+        let Some(mut message) = self.try_deliver(message) else { return };
         let pid = message.pid;
         let is_gone = pid > 0 && !Path::new(&format!("/proc/{pid}")).exists();
-        let may_be_known_soon = is_gone || self.os.client.is_starting();
-        let mut early = self.early();
-        if !may_be_known_soon || early.len() >= MAX_EARLY {
+        let may_be_known_soon = is_gone || self.os.client.may_have_unknown_pid();
+        let mut early = self.deferred();
+        if !may_be_known_soon || early.len() >= MAX_DEFERRED {
             drop(early);
-            return self.refuse(&message);
+            return self.reject(&message);
         }
         // Limit the descriptors that are kept, so that unknown senders cannot exhaust them. A live sender
         // waits for at most one, and an exited sender for none.
@@ -258,40 +259,40 @@ impl Subscribers {
         early.push(message);
         let subscribers = Arc::downgrade(self);
         tokio::spawn(async move {
-            tokio::time::sleep(KNOWN_WITHIN).await;
+            tokio::time::sleep(DEFER_TIMEOUT).await;
             let Some(subscribers) = subscribers.upgrade() else { return };
-            let unknown: Vec<Message> = subscribers.early().extract_if(.., |m| m.pid == pid).collect();
-            unknown.iter().for_each(|message| subscribers.refuse(message));
+            let unknown: Vec<Message> = subscribers.deferred().extract_if(.., |m| m.pid == pid).collect();
+            unknown.iter().for_each(|message| subscribers.reject(message));
         });
     }
 
     /// Retries the deferred messages after a start or an exit has been reported.
-    fn hear_early(&self) {
-        let early = std::mem::take(&mut *self.early());
-        let unknown: Vec<Message> = early.into_iter().filter_map(|m| self.hear_if_known(m)).collect();
-        self.early().extend(unknown);
+    fn retry_deferred(&self) {
+        let early = std::mem::take(&mut *self.deferred());
+        let unknown: Vec<Message> = early.into_iter().filter_map(|m| self.try_deliver(m)).collect();
+        self.deferred().extend(unknown);
     }
 
     /// Delivers a message if its sender is known, and otherwise returns it.
-    fn hear_if_known(&self, message: Message) -> Option<Message> {
+    fn try_deliver(&self, message: Message) -> Option<Message> {
         let Some((path, generation)) = self.os.client.owner(message.pid) else { return Some(message) };
-        self.tell(&path, generation, parse(&message.text));
+        self.call_sink(&path, generation, parse(&message.text));
         None
     }
 
-    fn refuse(&self, message: &Message) {
+    fn reject(&self, message: &Message) {
         self.unauthorized.fetch_add(1, Ordering::Relaxed);
         let mut on_unauthorized = self.on_unauthorized.lock().unwrap_or_else(PoisonError::into_inner);
         on_unauthorized(UnauthorizedSender { pid: message.pid, uid: message.uid });
     }
 
-    fn early(&self) -> MutexGuard<'_, Vec<Message>> {
-        self.early.lock().unwrap_or_else(PoisonError::into_inner)
+    fn deferred(&self) -> MutexGuard<'_, Vec<Message>> {
+        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Calls the sink of this generation without holding the lock, because the sink may call `listen` or
     /// `mute`.
-    fn tell(&self, path: &str, generation: u64, notices: Vec<Notice>) {
+    fn call_sink(&self, path: &str, generation: u64, notices: Vec<Notice>) {
         let sink =
             self.lock().get_mut(path).filter(|e| e.generation == generation).and_then(|e| e.sink.take());
         let Some(mut sink) = sink else { return };
@@ -315,7 +316,7 @@ async fn serve(socket: Arc<UnixDatagram>, subscribers: Weak<Subscribers>) {
         let received = socket.async_io(Interest::READABLE, || Message::receive(socket.as_raw_fd())).await;
         let Some(subscribers) = subscribers.upgrade() else { return };
         if let Ok(message) = received {
-            subscribers.hear(message);
+            subscribers.handle_message(message);
         }
     }
 }
@@ -359,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_known_assignments_count() {
+    fn only_known_assignments_are_parsed() {
         let text = "READY=1\nSTATUS=a=b\nMAINPID=x\nMAINPID=12\nREADY=0\nnonsense\nSTOPPING=1";
         let notices =
             [Notice::Ready, Notice::Status("a=b".to_owned()), Notice::MainPid(12), Notice::Stopping];

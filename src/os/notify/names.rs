@@ -25,43 +25,54 @@ use crate::os::Os;
 use crate::plan::WorkerPlan;
 
 /// The public socket directory for root.
-const SYSTEM: &str = "/run/woodward";
+const SYSTEM_DIR: &str = "/run/woodward";
 /// The number of abstract names to try. A container that shares the network namespace may have a state
 /// directory with the same ID.
 const ATTEMPTS: u32 = 16;
 
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct NotifyAddresses {
     file: PathBuf,
     /// A hard link to the same socket, in a public directory next to the run state.
-    beside: Option<PathBuf>,
+    public_link: Option<PathBuf>,
     /// A separate socket in [`SYSTEM_DIR`].
     system: Option<PathBuf>,
-    hidden: Option<String>,
+    abstract_name: Option<String>,
 }
 
-impl Names {
+impl NotifyAddresses {
     /// Binds the sockets, or takes over those of a daemon that was killed, along with their queued messages.
-    pub fn bind(os: &Os, file: &Path) -> io::Result<(Names, Vec<UnixDatagram>)> {
-        let socket = match kept(os, "notify").filter(|_| !is_removed(file)) {
+    pub fn bind(os: &Os, file: &Path) -> io::Result<(NotifyAddresses, Vec<UnixDatagram>)> {
+        let socket = match stored_socket(os, "notify").filter(|_| !is_removed(file)) {
             Some(kept) => kept,
             None => {
                 remove(file)?;
                 bind(os, "notify", file)?
             }
         };
-        let beside = link(file);
-        let system = kept(os, "notify system")
+        let public_link = link_publicly(file);
+        let system = stored_socket(os, "notify system")
             .filter(|socket| path(socket).is_some_and(|path| path.exists()))
-            .or_else(|| beside.as_deref().is_none_or(is_temporary).then(|| system(os, file)).flatten());
-        let hidden = kept(os, "notify abstract")
-            .or_else(|| abstract_socket(file).and_then(|socket| dress(os, "notify abstract", socket).ok()));
+            .or_else(|| {
+                public_link
+                    .as_deref()
+                    .is_none_or(is_temporary)
+                    .then(|| bind_system_socket(os, file))
+                    .flatten()
+            });
+        let hidden = stored_socket(os, "notify abstract").or_else(|| {
+            abstract_socket(file).and_then(|socket| configure_and_store(os, "notify abstract", socket).ok())
+        });
         let name = hidden.as_ref().and_then(|socket| {
             let address = socket.local_addr().ok()?;
             Some(format!("@{}", String::from_utf8_lossy(address.as_abstract_name()?)))
         });
-        let names =
-            Names { file: file.to_owned(), beside, system: system.as_ref().and_then(path), hidden: name };
+        let names = NotifyAddresses {
+            file: file.to_owned(),
+            public_link,
+            system: system.as_ref().and_then(path),
+            abstract_name: name,
+        };
         Ok((names, [Some(socket), system, hidden].into_iter().flatten().collect()))
     }
 
@@ -69,7 +80,7 @@ impl Names {
     /// were started with. Returns the sockets that had to be bound again.
     pub fn restore(&self, os: &Os) -> Vec<UnixDatagram> {
         let mut new = Vec::new();
-        let beside = self.beside.as_deref();
+        let beside = self.public_link.as_deref();
         if is_removed(&self.file) {
             match beside.map(|beside| fs::hard_link(beside, &self.file)) {
                 Some(Ok(())) => {}
@@ -91,10 +102,10 @@ impl Names {
     }
 
     /// Returns a value of `NOTIFY_SOCKET` that the service can reach, even if it changes its user.
-    pub fn of(&self, plan: &WorkerPlan) -> String {
+    pub fn address_for(&self, plan: &WorkerPlan) -> String {
         let own = Some(&self.file).filter(|_| plan.identity.user.is_none());
         let is_seen = |file: &&PathBuf| !plan.sandbox.private_tmp || !is_temporary(file);
-        match (self.open().chain(own).find(is_seen), &self.hidden) {
+        match (self.public_files().chain(own).find(is_seen), &self.abstract_name) {
             (Some(file), _) => file.display().to_string(),
             (None, Some(name)) => name.clone(),
             (None, None) => self.file.display().to_string(),
@@ -102,12 +113,12 @@ impl Names {
     }
 
     /// Returns the socket files in public directories, the preferred one first.
-    fn open(&self) -> impl Iterator<Item = &PathBuf> {
-        self.beside.iter().chain(&self.system)
+    fn public_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.public_link.iter().chain(&self.system)
     }
 
     pub fn remove(&self) {
-        for file in self.open().chain([&self.file]) {
+        for file in self.public_files().chain([&self.file]) {
             // The file may already have been deleted.
             let _ = fs::remove_file(file);
         }
@@ -127,7 +138,7 @@ fn remove(file: &Path) -> io::Result<()> {
 }
 
 /// Returns a socket that an earlier daemon stored in the keeper.
-fn kept(os: &Os, name: &str) -> Option<UnixDatagram> {
+fn stored_socket(os: &Os, name: &str) -> Option<UnixDatagram> {
     Some(OwnedFd::try_clone(&*os.kept(name)?).ok()?.into())
 }
 
@@ -143,11 +154,11 @@ fn is_removed(file: &Path) -> bool {
 fn bind(os: &Os, name: &str, file: &Path) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::bind(file)?;
     fs::set_permissions(file, Permissions::from_mode(0o666))?;
-    dress(os, name, socket)
+    configure_and_store(os, name, socket)
 }
 
 /// Enables sender credentials on a socket, and stores it in the keeper for the next daemon.
-fn dress(os: &Os, name: &str, socket: UnixDatagram) -> io::Result<UnixDatagram> {
+fn configure_and_store(os: &Os, name: &str, socket: UnixDatagram) -> io::Result<UnixDatagram> {
     setsockopt(&socket, sockopt::PassCred, &true)?;
     os.keep(name, Arc::new(socket.as_fd().try_clone_to_owned()?));
     Ok(socket)
@@ -155,13 +166,13 @@ fn dress(os: &Os, name: &str, socket: UnixDatagram) -> io::Result<UnixDatagram> 
 
 /// Returns an ID for the run state directory, for use in shared namespaces. It is stable, so the next run can
 /// reuse the name after woodward was killed.
-fn id(file: &Path) -> Option<String> {
+fn run_state_id(file: &Path) -> Option<String> {
     let run = fs::metadata(file.parent()?).ok()?;
     Some(format!("{:x}-{:x}", run.dev(), run.ino()))
 }
 
 fn abstract_socket(file: &Path) -> Option<UnixDatagram> {
-    let id = id(file)?;
+    let id = run_state_id(file)?;
     let bind = |n: u32| {
         let name = format!("woodward/{id}/notify{n}");
         UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).ok()?).ok()
@@ -171,14 +182,14 @@ fn abstract_socket(file: &Path) -> Option<UnixDatagram> {
 
 /// Binds a socket in [`SYSTEM_DIR`] if running as root. Also removes the stale sockets of instances that were
 /// killed.
-fn system(os: &Os, file: &Path) -> Option<UnixDatagram> {
-    let dir = Path::new(SYSTEM);
+fn bind_system_socket(os: &Os, file: &Path) -> Option<UnixDatagram> {
+    let dir = Path::new(SYSTEM_DIR);
     if !geteuid().is_root() {
         return None;
     }
     // Errors are ignored. If the directory is missing, the next check fails.
     let _ = DirBuilder::new().mode(0o755).create(dir);
-    if !is_ours_and_open(dir) {
+    if !is_owned_and_public(dir) {
         return None;
     }
     for entry in fs::read_dir(dir).ok()?.flatten().map(|entry| entry.path()) {
@@ -187,19 +198,19 @@ fn system(os: &Os, file: &Path) -> Option<UnixDatagram> {
             let _ = fs::remove_file(&entry);
         }
     }
-    let name = dir.join(format!("{}.notify", id(file)?));
+    let name = dir.join(format!("{}.notify", run_state_id(file)?));
     remove(&name).ok()?;
     bind(os, "notify system", &name).ok()
 }
 
 /// Creates a hard link to the socket file in a public directory. Returns `None` if there is no such directory
 /// that this user owns.
-fn link(file: &Path) -> Option<PathBuf> {
+fn link_publicly(file: &Path) -> Option<PathBuf> {
     let run = fs::canonicalize(file.parent()?).ok()?;
     // With `--state DIR`, the run state is in DIR/ID/run, and DIR/ID is private too.
     let private = if run.ends_with("run") { run.parent()? } else { &run };
     let (dir, name) = (private.parent()?, private.file_name()?);
-    if !is_ours_and_open(dir) {
+    if !is_owned_and_public(dir) {
         return None;
     }
     let link = dir.join(format!("{}.notify", name.to_string_lossy()));
@@ -209,13 +220,13 @@ fn link(file: &Path) -> Option<PathBuf> {
 }
 
 /// Returns whether every user can enter the directory, and only this user can write to it.
-fn is_ours_and_open(dir: &Path) -> bool {
+fn is_owned_and_public(dir: &Path) -> bool {
     fs::metadata(dir).is_ok_and(|dir| dir.uid() == geteuid().as_raw() && dir.mode() & 0o022 == 0)
-        && dir.ancestors().all(is_open)
+        && dir.ancestors().all(is_public)
 }
 
 /// Returns whether every user has search permission on the directory.
-fn is_open(dir: &Path) -> bool {
+fn is_public(dir: &Path) -> bool {
     fs::metadata(dir).is_ok_and(|dir| dir.mode() & 0o001 != 0)
 }
 
@@ -224,12 +235,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_one_that_the_service_can_see_whoever_it_becomes() {
-        let names = |open: [Option<&str>; 2]| Names {
+    fn each_service_gets_an_address_that_it_can_reach() {
+        let names = |open: [Option<&str>; 2]| NotifyAddresses {
             file: "/tmp/state/t/run/notify".into(),
-            beside: open[0].map(PathBuf::from),
+            public_link: open[0].map(PathBuf::from),
             system: open[1].map(PathBuf::from),
-            hidden: Some("@hidden".to_owned()),
+            abstract_name: Some("@hidden".to_owned()),
         };
         let plan = |user: Option<&str>, private_tmp| {
             let mut plan = WorkerPlan::default();
@@ -246,7 +257,7 @@ mod tests {
             ([None, None], None, true, "@hidden"),
         ] {
             assert_eq!(
-                names(open).of(&plan(user, private_tmp)),
+                names(open).address_for(&plan(user, private_tmp)),
                 expected,
                 "{open:?}, {user:?}, {private_tmp}"
             );
@@ -254,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_name_lies_beside_the_run_state_where_everybody_may_enter() {
+    fn the_socket_is_linked_next_to_the_run_state_if_that_is_public() {
         let mode = |dir: &Path, mode| fs::set_permissions(dir, Permissions::from_mode(mode)).unwrap();
         let bed = tempfile::tempdir().unwrap();
         let run = bed.path().join("t/run");
@@ -265,11 +276,11 @@ mod tests {
         mode(&bed.path().join("t"), 0o700);
         mode(bed.path(), 0o755);
         let expected = fs::canonicalize(bed.path()).unwrap().join("t.notify");
-        assert_eq!(link(&file), Some(expected.clone()));
+        assert_eq!(link_publicly(&file), Some(expected.clone()));
         assert!(UnixDatagram::unbound().unwrap().send_to(b"READY=1", &expected).is_ok());
         for closed in [0o700, 0o777] {
             mode(bed.path(), closed);
-            assert_eq!(link(&file), None, "{closed:o}");
+            assert_eq!(link_publicly(&file), None, "{closed:o}");
         }
     }
 }

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use woodward_keeper::image::Step;
 
-use super::{Settings, Stop, Verdict, check, isolate, mounts, read_only, rights, seccomp};
+use super::{Settings, StageError, Verdict, check, isolate, mounts, read_only, rights, seccomp};
 
 /// The exit code after a failure. Only an operator who runs the stage manually sees it.
 const FAILED: u8 = 126;
@@ -31,20 +31,23 @@ pub fn enter(args: impl Iterator<Item = OsString>) -> ExitCode {
         libc::fcntl(socket, libc::F_SETFD, libc::FD_CLOEXEC);
         UnixStream::from_raw_fd(socket)
     };
-    let Err(Stop(verdict)) = go(&mut daemon, args.into_iter().skip(2));
-    tell(&mut daemon, &verdict);
+    let Err(StageError(verdict)) = set_up_and_exec(&mut daemon, args.into_iter().skip(2));
+    send_verdict(&mut daemon, &verdict);
     ExitCode::from(FAILED)
 }
 
-fn tell(daemon: &mut UnixStream, verdict: &Verdict) {
+fn send_verdict(daemon: &mut UnixStream, verdict: &Verdict) {
     let mut line = serde_json::to_vec(verdict).unwrap_or_default();
     line.push(b'\n');
     // If this fails, there is nowhere else to report it.
     let _ = daemon.write_all(&line);
 }
 
-fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<Infallible, Stop> {
-    let settings = read(daemon).map_err(Stop::own("stage"))?;
+fn set_up_and_exec(
+    daemon: &mut UnixStream,
+    args: impl Iterator<Item = OsString>,
+) -> Result<Infallible, StageError> {
+    let settings = read_settings(daemon).map_err(StageError::custom("stage"))?;
     if let Some(errors) = settings.errors {
         // SAFETY: the daemon passed this descriptor for this purpose, and nothing else owns it.
         let moved = unsafe {
@@ -52,10 +55,10 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
             libc::close(errors);
             moved
         };
-        check(moved).map_err(Stop::at(Step::Descriptors))?;
+        check(moved).map_err(StageError::at_step(Step::Descriptors))?;
     }
     for group in &settings.groups_of_v1 {
-        fs::write(group, "0").map_err(Stop::own(format!("cgroup {}", group.display())))?;
+        fs::write(group, "0").map_err(StageError::custom(format!("cgroup {}", group.display())))?;
     }
     // SAFETY: the call takes no arguments.
     let keeper = unsafe { libc::getppid() };
@@ -63,22 +66,24 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
         isolate::enter()?;
     }
     if let Some(adjust) = settings.oom_score_adjust {
-        fs::write("/proc/self/oom_score_adj", adjust.to_string()).map_err(Stop::own("oom_score_adjust"))?;
+        fs::write("/proc/self/oom_score_adj", adjust.to_string())
+            .map_err(StageError::custom("oom_score_adjust"))?;
     }
     let here = std::env::current_dir().ok();
     if let Some(mounts) = &settings.mounts {
-        mounts::make(mounts)?;
+        mounts::set_up(mounts)?;
     }
     for &(resource, soft, hard) in &settings.limits {
         let limit = libc::rlimit { rlim_cur: soft, rlim_max: hard };
         // SAFETY: reads `limit`.
-        check(unsafe { libc::setrlimit(resource as _, &limit) }).map_err(Stop::at(Step::Limits))?;
+        check(unsafe { libc::setrlimit(resource as _, &limit) })
+            .map_err(StageError::at_step(Step::Limits))?;
     }
     if let Some(umask) = settings.umask {
         // SAFETY: the call takes no pointers.
         unsafe { libc::umask(umask) };
     }
-    rights::take(&settings)?;
+    rights::apply(&settings)?;
     if settings.bound && !settings.isolate {
         // SAFETY: the calls take no pointers.
         let parent = unsafe {
@@ -86,17 +91,19 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
             libc::getppid()
         };
         if parent != keeper {
-            return Err(Stop::at(Step::Lease)(io::Error::from_raw_os_error(libc::ESRCH)));
+            return Err(StageError::at_step(Step::Lease)(io::Error::from_raw_os_error(libc::ESRCH)));
         }
     }
     match (&settings.directory, &settings.mounts) {
-        (Some(directory), _) => std::env::set_current_dir(directory).map_err(Stop::at(Step::Directory))?,
+        (Some(directory), _) => {
+            std::env::set_current_dir(directory).map_err(StageError::at_step(Step::Directory))?
+        }
         // Enter the working directory again. The current one refers to the old mounts, through which
         // everything would be writable.
         (None, Some(_)) => {
             let stays = here.is_some_and(|here| std::env::set_current_dir(here).is_ok());
             if !stays {
-                std::env::set_current_dir("/").map_err(Stop::at(Step::Directory))?;
+                std::env::set_current_dir("/").map_err(StageError::at_step(Step::Directory))?;
             }
         }
         (None, None) => {}
@@ -104,7 +111,7 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
     if settings.no_new_privileges || !settings.read_only.is_empty() {
         // SAFETY: the call takes no pointers.
         check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) })
-            .map_err(Stop::own("no_new_privileges"))?;
+            .map_err(StageError::custom("no_new_privileges"))?;
     }
     if !settings.read_only.is_empty() {
         read_only::protect(&settings.read_only)?;
@@ -114,10 +121,10 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
     let arguments: Vec<CString> = args.filter_map(Result::ok).collect();
     let mut pointers: Vec<*const libc::c_char> = arguments.iter().map(|arg| arg.as_ptr()).collect();
     pointers.push(std::ptr::null());
-    tell(daemon, &Verdict::Leaving);
+    send_verdict(daemon, &Verdict::Leaving);
     // Install the filter last, because it blocks calls that earlier steps need.
     if settings.seccomp {
-        seccomp::forbid()?;
+        seccomp::install()?;
     }
     // SAFETY: the strings stay valid until the exec, and no other thread can change the environment.
     let error = unsafe {
@@ -127,14 +134,14 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
         libc::execve(file.as_ptr(), pointers.as_ptr(), environ);
         io::Error::last_os_error()
     };
-    Err(Stop::at(Step::Execute)(error))
+    Err(StageError::at_step(Step::Execute)(error))
 }
 
 unsafe extern "C" {
     static environ: *const *const libc::c_char;
 }
 
-fn read(daemon: &UnixStream) -> io::Result<Settings> {
+fn read_settings(daemon: &UnixStream) -> io::Result<Settings> {
     let mut line = String::new();
     BufReader::new(daemon).read_line(&mut line)?;
     Ok(Settings::decode(&line)?)

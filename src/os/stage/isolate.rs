@@ -20,22 +20,22 @@
 
 use std::os::fd::RawFd;
 
-use super::{Stop, check};
-use crate::os::process_tree::of_process;
+use super::{StageError, check};
+use crate::os::process_tree::read_proc_file;
 
 /// The process name of the two wrappers. They are skipped when a signal is sent to all processes of a
 /// generation.
-const NAME: &std::ffi::CStr = c"woodward-warden";
+const WRAPPER_NAME: &std::ffi::CStr = c"woodward-warden";
 
 /// Returns the real-time signal that carries a forwarded signal's number from the warden to the init.
-fn passed_on() -> i32 {
+fn relay_signal() -> i32 {
     libc::SIGRTMAX()
 }
 
 /// Creates the namespace and forks twice. Returns only in the process that becomes the service; the other two
 /// become the warden and the init. The process must have only one thread.
-pub(super) fn enter() -> Result<(), Stop> {
-    let wrong = || Stop::own("isolate");
+pub(super) fn enter() -> Result<(), StageError> {
+    let failed = || StageError::custom("isolate");
     // SAFETY: the strings are valid C strings. There is only one thread, so each forked child's state is
     // consistent.
     unsafe {
@@ -44,65 +44,67 @@ pub(super) fn enter() -> Result<(), Stop> {
         let (mut all, mut before): (libc::sigset_t, libc::sigset_t) =
             (std::mem::zeroed(), std::mem::zeroed());
         libc::sigfillset(&mut all);
-        check(libc::sigprocmask(libc::SIG_SETMASK, &all, &mut before)).map_err(wrong())?;
-        check(libc::unshare(libc::CLONE_NEWPID | libc::CLONE_NEWNS)).map_err(wrong())?;
+        check(libc::sigprocmask(libc::SIG_SETMASK, &all, &mut before)).map_err(failed())?;
+        check(libc::unshare(libc::CLONE_NEWPID | libc::CLONE_NEWNS)).map_err(failed())?;
         let flags = libc::MS_REC | libc::MS_SLAVE;
         let (none, root) = (std::ptr::null(), c"/".as_ptr());
-        check(libc::mount(none, root, none, flags, std::ptr::null())).map_err(wrong())?;
+        check(libc::mount(none, root, none, flags, std::ptr::null())).map_err(failed())?;
         let mut pipe = [0; 2];
-        check(libc::pipe2(pipe.as_mut_ptr(), libc::O_CLOEXEC)).map_err(wrong())?;
-        let [end, tell] = pipe;
-        let init = check(libc::fork()).map_err(wrong())? as i32;
+        check(libc::pipe2(pipe.as_mut_ptr(), libc::O_CLOEXEC)).map_err(failed())?;
+        let [status_reader, status_writer] = pipe;
+        let init = check(libc::fork()).map_err(failed())? as i32;
         if init > 0 {
-            watch(init, end);
+            run_warden(init, status_reader);
         }
-        check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL)).map_err(wrong())?;
-        let mut poll = libc::pollfd { fd: tell, events: 0, revents: 0 };
-        libc::close(end);
+        check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL)).map_err(failed())?;
+        let mut poll = libc::pollfd { fd: status_writer, events: 0, revents: 0 };
+        libc::close(status_reader);
         if libc::poll(&mut poll, 1, 0) != 0 {
             // The warden died before the `prctl` call.
             libc::_exit(1);
         }
         let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
         let proc = c"proc".as_ptr();
-        check(libc::mount(proc, c"/proc".as_ptr(), proc, flags, std::ptr::null())).map_err(wrong())?;
-        let service = check(libc::fork()).map_err(wrong())? as i32;
+        check(libc::mount(proc, c"/proc".as_ptr(), proc, flags, std::ptr::null())).map_err(failed())?;
+        let service = check(libc::fork()).map_err(failed())? as i32;
         if service > 0 {
-            mind(service, tell);
+            run_init(service, status_writer);
         }
-        check(libc::sigprocmask(libc::SIG_SETMASK, &before, std::ptr::null_mut())).map_err(wrong())?;
+        check(libc::sigprocmask(libc::SIG_SETMASK, &before, std::ptr::null_mut())).map_err(failed())?;
     }
-    tell_own_number();
+    update_listen_pid();
     Ok(())
 }
 
 /// Runs the warden, which forwards signals to the init and exits in the same way as the service.
-fn watch(init: i32, end: RawFd) -> ! {
-    settle(end);
+fn run_warden(init: i32, status_reader: RawFd) -> ! {
+    become_wrapper(status_reader);
     loop {
         // SAFETY: all signals are blocked. `init` is an unreaped child, so its PID is valid.
         unsafe {
             let info = wait_for_signal();
             if info.si_signo != libc::SIGCHLD {
                 let value = libc::sigval { sival_ptr: info.si_signo as usize as *mut libc::c_void };
-                libc::sigqueue(init, passed_on(), value);
+                libc::sigqueue(init, relay_signal(), value);
                 continue;
             }
             let mut status = 0;
             if libc::waitpid(init, &mut status, libc::WNOHANG) == init {
                 // Use the service's status. If the init was killed before it sent one, use the init's own.
-                let mut told = 0i32;
-                if libc::read(end, (&raw mut told).cast(), size_of::<i32>()) == size_of::<i32>() as isize {
-                    status = told;
+                let mut service_status = 0i32;
+                if libc::read(status_reader, (&raw mut service_status).cast(), size_of::<i32>())
+                    == size_of::<i32>() as isize
+                {
+                    status = service_status;
                 }
-                end_as(status);
+                exit_with_status(status);
             }
         }
     }
 }
 
 /// Exits this process with the code or the signal of a wait status.
-fn end_as(status: i32) -> ! {
+fn exit_with_status(status: i32) -> ! {
     // SAFETY: the calls affect only this process, and a zeroed `sigset_t` is valid.
     unsafe {
         if libc::WIFSIGNALED(status) {
@@ -122,14 +124,14 @@ fn end_as(status: i32) -> ! {
 
 /// Runs PID 1 of the namespace, which reaps orphans, forwards signals to the service, and reports its exit
 /// status.
-fn mind(service: i32, tell: RawFd) -> ! {
-    settle(tell);
+fn run_init(service: i32, status_writer: RawFd) -> ! {
+    become_wrapper(status_writer);
     loop {
         // SAFETY: all signals are blocked. The service's PID is valid, because this process exits as soon as
         // it has reaped it.
         unsafe {
             let info = wait_for_signal();
-            if info.si_signo == passed_on() && info.si_code == libc::SI_QUEUE {
+            if info.si_signo == relay_signal() && info.si_code == libc::SI_QUEUE {
                 libc::kill(service, info.si_value().sival_ptr as usize as i32);
                 continue;
             }
@@ -137,7 +139,7 @@ fn mind(service: i32, tell: RawFd) -> ! {
             loop {
                 let pid = libc::waitpid(-1, &mut status, libc::WNOHANG);
                 if pid == service {
-                    libc::write(tell, (&raw const status).cast(), size_of::<i32>());
+                    libc::write(status_writer, (&raw const status).cast(), size_of::<i32>());
                     libc::_exit(0);
                 }
                 if pid <= 0 {
@@ -149,25 +151,25 @@ fn mind(service: i32, tell: RawFd) -> ! {
 }
 
 /// Turns this process into a wrapper: sets its name, and closes all descriptors except `keep` and stdio.
-fn settle(keep: RawFd) {
+fn become_wrapper(keep: RawFd) {
     // SAFETY: the name is a valid C string.
-    unsafe { libc::prctl(libc::PR_SET_NAME, NAME.as_ptr()) };
+    unsafe { libc::prctl(libc::PR_SET_NAME, WRAPPER_NAME.as_ptr()) };
     if keep > 3 {
-        close(3, keep - 1);
+        close_range(3, keep - 1);
     }
-    close(keep + 1, RawFd::MAX);
+    close_range(keep + 1, RawFd::MAX);
 }
 
 /// Closes all descriptors from `first` to `last`. Nothing in this process may use them afterwards.
-fn close(first: RawFd, last: RawFd) {
+fn close_range(first: RawFd, last: RawFd) {
     /// The highest descriptor that the fallback closes. No service is passed that many.
-    const MOST: RawFd = 4096;
+    const MAX_FD: RawFd = 4096;
     // SAFETY: the calls take no pointers, and the caller guarantees that the descriptors are unused.
     unsafe {
         if libc::syscall(libc::SYS_close_range, first as libc::c_uint, last as libc::c_uint, 0) != 0 {
             // The call is missing before Linux 5.9. `/proc` cannot list the open descriptors, because it may
             // belong to another namespace by now.
-            for fd in first..=last.min(MOST) {
+            for fd in first..=last.min(MAX_FD) {
                 libc::close(fd);
             }
         }
@@ -193,8 +195,8 @@ unsafe extern "C" {
 }
 
 /// Sets `LISTEN_PID` to the service's PID in the namespace. The keeper has set it to the warden's PID.
-fn tell_own_number() {
-    const NAME: &[u8] = b"LISTEN_PID=";
+fn update_listen_pid() {
+    const WRAPPER_NAME: &[u8] = b"LISTEN_PID=";
     let own = format!("{}\0", std::process::id());
     // SAFETY: the process has only one thread, and the length check ensures that the new value fits into the
     // old one.
@@ -202,8 +204,8 @@ fn tell_own_number() {
         let mut at = environ;
         while !at.is_null() && !(*at).is_null() {
             let variable = std::ffi::CStr::from_ptr(*at).to_bytes();
-            if variable.starts_with(NAME) && variable.len() + 1 >= NAME.len() + own.len() {
-                std::ptr::copy_nonoverlapping(own.as_ptr(), (*at).add(NAME.len()).cast(), own.len());
+            if variable.starts_with(WRAPPER_NAME) && variable.len() + 1 >= WRAPPER_NAME.len() + own.len() {
+                std::ptr::copy_nonoverlapping(own.as_ptr(), (*at).add(WRAPPER_NAME.len()).cast(), own.len());
             }
             at = at.add(1);
         }
@@ -213,7 +215,7 @@ fn tell_own_number() {
 /// Returns whether a process is one of the two wrappers of an isolated service.
 pub(in crate::os) fn is_warden(pid: i32) -> bool {
     std::fs::read(format!("/proc/{pid}/comm"))
-        .is_ok_and(|name| name.strip_suffix(b"\n") == Some(NAME.to_bytes()))
+        .is_ok_and(|name| name.strip_suffix(b"\n") == Some(WRAPPER_NAME.to_bytes()))
 }
 
 /// Returns whether the service with this main process handles a signal, either with a handler or by blocking
@@ -228,7 +230,7 @@ pub fn handles(pid: i32, signal: i32) -> bool {
     };
     // The wrappers of an isolated service block and forward all signals, so inspect the service itself.
     let service = if is_warden(pid) { child(pid).and_then(child) } else { Some(pid) };
-    let status = service.and_then(|pid| of_process(&format!("/proc/{pid}/status")).ok());
+    let status = service.and_then(|pid| read_proc_file(&format!("/proc/{pid}/status")).ok());
     let mask = |name: &str| {
         let line = status.as_deref()?.lines().find_map(|line| line.strip_prefix(name))?;
         u64::from_str_radix(line.trim(), 16).ok()
@@ -246,7 +248,7 @@ mod tests {
     use std::io::{BufRead, BufReader};
 
     #[test]
-    fn a_signal_with_a_handler_is_handled_and_one_that_kills_or_is_ignored_is_not() {
+    fn only_signals_with_a_handler_count_as_handled() {
         // SIGHUP is not used, because a shell cannot trap it under nohup(1).
         let mut child = std::process::Command::new("sh")
             .args(["-c", "trap : USR2; trap '' USR1; echo up; read line"])

@@ -32,7 +32,7 @@ use tokio::io::AsyncReadExt;
 use woodward_keeper::image::{Image, Step};
 use woodward_keeper::rights::{Mounting, capable, mounting};
 
-use super::program::{self, Attempt};
+use super::program::{self, StartDetails};
 use super::{Program, SpawnError};
 use crate::plan::Bound;
 use crate::values::encoding;
@@ -41,7 +41,7 @@ pub use enter::enter;
 pub use isolate::handles;
 pub(super) use isolate::is_warden;
 
-const SETPCAP: u8 = 8;
+const CAP_SETPCAP: u8 = 8;
 
 /// The `argv[0]` by which the library's constructor recognizes the stage in a host program.
 pub(super) const NAME: &str = "woodward-stage";
@@ -127,7 +127,7 @@ enum Verdict {
 
 /// The daemon's end of the socket pair.
 #[derive(Debug)]
-pub(super) struct Watch(UnixStream);
+pub(super) struct OutcomeReader(UnixStream);
 
 /// The outcome of a start that went through the stage.
 pub(super) enum Outcome {
@@ -136,11 +136,11 @@ pub(super) enum Outcome {
     /// The process was killed or exited before the exec.
     Died,
     /// A setup step failed.
-    Failed(Why),
+    Failed(ErrorBuilder),
 }
 
 /// Builds the error of a failed start from its details.
-type Why = Box<dyn Fn(&Attempt) -> SpawnError + Send>;
+type ErrorBuilder = Box<dyn Fn(&StartDetails) -> SpawnError + Send>;
 
 /// Returns whether a start must go through the stage.
 pub(super) fn is_needed(program: &Program, groups_of_v1: &[PathBuf]) -> bool {
@@ -164,18 +164,18 @@ pub(super) fn prepare(
     program: &Program,
     groups_of_v1: Vec<PathBuf>,
     errors: Option<i32>,
-) -> io::Result<(Watch, OwnedFd)> {
+) -> io::Result<(OutcomeReader, OwnedFd)> {
     use std::os::unix::ffi::OsStrExt;
     let sandbox = &program.sandbox;
-    let itself =
+    let can_mount =
         (sandbox.needs_mounts() || !sandbox.read_only_paths.is_empty()) && mounting() == Mounting::Itself;
     let path = |bytes: &Vec<u8>| PathBuf::from(std::ffi::OsStr::from_bytes(bytes));
-    let mounts = sandbox.needs_mounts() || (itself && !sandbox.read_only_paths.is_empty());
+    let mounts = sandbox.needs_mounts() || (can_mount && !sandbox.read_only_paths.is_empty());
     let settings = Settings {
         errors,
         groups_of_v1,
         mounts: mounts.then(|| Mounts {
-            user_namespace: !itself,
+            user_namespace: !can_mount,
             private_tmp: sandbox.private_tmp,
             read_only: sandbox.read_only_paths.clone(),
             strict: sandbox.strict.clone(),
@@ -188,7 +188,8 @@ pub(super) fn prepare(
         capabilities: sandbox.capabilities.clone(),
         // Without CAP_SETPCAP the bounding set cannot be reduced, so use `no_new_privileges` to keep the
         // service from regaining capabilities.
-        no_new_privileges: sandbox.no_new_privileges || (sandbox.capabilities.is_some() && !capable(SETPCAP)),
+        no_new_privileges: sandbox.no_new_privileges
+            || (sandbox.capabilities.is_some() && !capable(CAP_SETPCAP)),
         seccomp: sandbox.strict.is_some(),
         bound: program.bound != Bound::No,
         isolate: program.bound == Bound::Namespace,
@@ -200,10 +201,10 @@ pub(super) fn prepare(
     // the daemon.
     ours.set_nonblocking(true)?;
     (&ours).write_all(&text)?;
-    Ok((Watch(ours), theirs.into()))
+    Ok((OutcomeReader(ours), theirs.into()))
 }
 
-impl Watch {
+impl OutcomeReader {
     /// Waits for the outcome of the start.
     pub async fn outcome(self) -> Outcome {
         let mut text = String::new();
@@ -211,17 +212,17 @@ impl Watch {
             // After an error, use what has been read so far.
             let _ = stream.read_to_string(&mut text).await;
         }
-        judge(&text)
+        parse_outcome(&text)
     }
 }
 
-fn judge(text: &str) -> Outcome {
+fn parse_outcome(text: &str) -> Outcome {
     let mut outcome = Outcome::Died;
     for line in text.lines() {
         outcome = match serde_json::from_str(line) {
             Ok(Verdict::Leaving) => Outcome::Executed,
             Ok(Verdict::Step(step, errno)) => {
-                return Outcome::Failed(Box::new(move |attempt| program::explain(attempt, step, errno)));
+                return Outcome::Failed(Box::new(move |attempt| program::start_error(attempt, step, errno)));
             }
             Ok(Verdict::Own(step, errno)) => {
                 return Outcome::Failed(Box::new(move |_| SpawnError::Step {
@@ -236,16 +237,16 @@ fn judge(text: &str) -> Outcome {
 }
 
 /// The error that aborts the stage.
-struct Stop(Verdict);
+struct StageError(Verdict);
 
-impl Stop {
-    fn own(what: impl Into<String>) -> impl FnOnce(io::Error) -> Stop {
+impl StageError {
+    fn custom(what: impl Into<String>) -> impl FnOnce(io::Error) -> StageError {
         let what = what.into();
-        move |error| Stop(Verdict::Own(what, error.raw_os_error().unwrap_or(libc::EIO)))
+        move |error| StageError(Verdict::Own(what, error.raw_os_error().unwrap_or(libc::EIO)))
     }
 
-    fn at(step: Step) -> impl FnOnce(io::Error) -> Stop {
-        move |error| Stop(Verdict::Step(step as u8, error.raw_os_error().unwrap_or(libc::EIO)))
+    fn at_step(step: Step) -> impl FnOnce(io::Error) -> StageError {
+        move |error| StageError(Verdict::Step(step as u8, error.raw_os_error().unwrap_or(libc::EIO)))
     }
 }
 
@@ -260,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_reach_the_stage_whatever_they_are_written_in() {
+    fn non_utf8_paths_reach_the_stage_unchanged() {
         let latin = || encoding::to_path(&encoding::from_bytes(b"/srv/Gr\xf6\xdfe"));
         let mounts = Mounts { read_only: vec![latin()], strict: Some(vec![latin()]), ..Mounts::default() };
         let settings = Settings {

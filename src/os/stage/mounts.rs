@@ -9,7 +9,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use super::{Mounts, Stop, check};
+use super::{Mounts, StageError, check};
 
 /// The device nodes that are available with `harden = "strict"`.
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
@@ -38,32 +38,33 @@ struct Attributes {
     userns: u64,
 }
 
-pub(super) fn make(mounts: &Mounts) -> Result<(), Stop> {
+pub(super) fn set_up(mounts: &Mounts) -> Result<(), StageError> {
     if mounts.user_namespace {
-        user_namespace().map_err(Stop::own("user namespace"))?;
+        enter_user_namespace().map_err(StageError::custom("user namespace"))?;
     }
     // SAFETY: the call takes no pointers, and the process has only one thread.
-    check(unsafe { libc::unshare(libc::CLONE_NEWNS) }).map_err(Stop::own("mount namespace"))?;
+    check(unsafe { libc::unshare(libc::CLONE_NEWNS) }).map_err(StageError::custom("mount namespace"))?;
     // Keep the following mounts from propagating to the host, while unmounts on the host still propagate
     // here.
     mount(None, Path::new("/"), None, libc::MS_REC | libc::MS_SLAVE, None)
-        .map_err(Stop::own("mount namespace"))?;
+        .map_err(StageError::custom("mount namespace"))?;
     if let Some(writable) = &mounts.strict {
-        strict(writable)?;
+        apply_strict(writable)?;
     }
     if mounts.private_tmp {
         for tmp in ["/tmp", "/var/tmp"].map(Path::new).into_iter().filter(|tmp| tmp.is_dir()) {
-            temporary(tmp, "mode=1777").map_err(Stop::own(format!("private {}", tmp.display())))?;
+            mount_tmpfs(tmp, "mode=1777")
+                .map_err(StageError::custom(format!("private {}", tmp.display())))?;
         }
     }
     for path in &mounts.read_only {
-        read_only(path).map_err(Stop::own(format!("read-only path {}", path.display())))?;
+        bind_read_only(path).map_err(StageError::custom(format!("read-only path {}", path.display())))?;
     }
     Ok(())
 }
 
 /// Enters a user namespace with the same user and group, in which this process may mount.
-fn user_namespace() -> io::Result<()> {
+fn enter_user_namespace() -> io::Result<()> {
     // SAFETY: the calls take no arguments.
     let (uid, gid) = unsafe { (libc::geteuid(), libc::getegid()) };
     // SAFETY: the call takes no pointers, and the process has only one thread.
@@ -75,10 +76,10 @@ fn user_namespace() -> io::Result<()> {
 
 /// Makes everything read-only except the service's own directories, `/proc` and a minimal `/dev`. The mounts
 /// to keep are cloned first and attached again afterwards.
-fn strict(writable: &[PathBuf]) -> Result<(), Stop> {
+fn apply_strict(writable: &[PathBuf]) -> Result<(), StageError> {
     let mut kept = Vec::new();
     for path in writable.iter().map(PathBuf::as_path).chain([Path::new("/proc")]) {
-        let tree = open_tree(path).map_err(Stop::own(format!("directory {}", path.display())))?;
+        let tree = open_tree(path).map_err(StageError::custom(format!("directory {}", path.display())))?;
         kept.push((path, tree));
     }
     let dev = Path::new("/dev");
@@ -88,16 +89,16 @@ fn strict(writable: &[PathBuf]) -> Result<(), Stop> {
     let log_link = fs::read_link(&log).ok();
     let names = DEVICES.iter().chain(&DIRECTORIES).chain(log_link.is_none().then_some(&"log"));
     for path in names.map(|name| dev.join(name)).filter(|path| path.exists()) {
-        let tree = open_tree(&path).map_err(Stop::own(format!("device {}", path.display())))?;
+        let tree = open_tree(&path).map_err(StageError::custom(format!("device {}", path.display())))?;
         let directory = path.is_dir();
         devices.push((path, tree, directory));
     }
-    set_read_only(Path::new("/")).map_err(Stop::own("read-only system"))?;
+    set_read_only(Path::new("/")).map_err(StageError::custom("read-only system"))?;
     for (path, tree) in kept {
-        attach(&tree, path).map_err(Stop::own(format!("directory {}", path.display())))?;
+        attach(&tree, path).map_err(StageError::custom(format!("directory {}", path.display())))?;
     }
-    let few = || {
-        temporary(dev, "mode=755")?;
+    let build_private_dev = || {
+        mount_tmpfs(dev, "mode=755")?;
         for (path, tree, directory) in devices {
             if directory {
                 fs::create_dir(&path)?
@@ -109,9 +110,10 @@ fn strict(writable: &[PathBuf]) -> Result<(), Stop> {
         log_link.map_or(Ok(()), |to| symlink(to, &log))?;
         LINKS.iter().try_for_each(|(name, to)| symlink(to, dev.join(name)))
     };
-    few().map_err(Stop::own("private devices"))?;
+    build_private_dev().map_err(StageError::custom("private devices"))?;
     for tunable in TUNABLES.map(|name| Path::new("/proc").join(name)).iter().filter(|path| path.exists()) {
-        read_only(tunable).map_err(Stop::own(format!("kernel tunables {}", tunable.display())))?;
+        bind_read_only(tunable)
+            .map_err(StageError::custom(format!("kernel tunables {}", tunable.display())))?;
     }
     Ok(())
 }
@@ -119,7 +121,7 @@ fn strict(writable: &[PathBuf]) -> Result<(), Stop> {
 /// Returns a detached recursive copy of the mounts at `path`. Device nodes are copied this way too, because
 /// only root could create new ones.
 fn open_tree(path: &Path) -> io::Result<OwnedFd> {
-    let path = text(path)?;
+    let path = c_path(path)?;
     let flags = OPEN_TREE_CLONE | libc::O_CLOEXEC as libc::c_uint | libc::AT_RECURSIVE as libc::c_uint;
     // SAFETY: the path is a valid C string, and the descriptor is new.
     unsafe {
@@ -128,12 +130,12 @@ fn open_tree(path: &Path) -> io::Result<OwnedFd> {
     }
 }
 
-fn temporary(at: &Path, options: &str) -> io::Result<()> {
+fn mount_tmpfs(at: &Path, options: &str) -> io::Result<()> {
     mount(Some("tmpfs"), at, Some("tmpfs"), libc::MS_NOSUID | libc::MS_STRICTATIME, Some(options))
 }
 
 fn attach(tree: &OwnedFd, at: &Path) -> io::Result<()> {
-    let at = text(at)?;
+    let at = c_path(at)?;
     // SAFETY: the strings are valid C strings, and the descriptor is open.
     check(unsafe {
         let (empty, flags) = (c"".as_ptr(), MOVE_MOUNT_F_EMPTY_PATH);
@@ -143,14 +145,14 @@ fn attach(tree: &OwnedFd, at: &Path) -> io::Result<()> {
 }
 
 /// Bind-mounts a path onto itself and makes that mount read-only.
-fn read_only(path: &Path) -> io::Result<()> {
+fn bind_read_only(path: &Path) -> io::Result<()> {
     attach(&open_tree(path)?, path)?;
     set_read_only(path)
 }
 
 /// Makes the mount at `path` and all mounts below it read-only.
 fn set_read_only(path: &Path) -> io::Result<()> {
-    let at = text(path)?;
+    let at = c_path(path)?;
     let attributes = Attributes { set: MOUNT_ATTR_RDONLY, ..Attributes::default() };
     // SAFETY: the call only reads `attributes` and a valid C string.
     let set = check(unsafe {
@@ -210,16 +212,16 @@ fn unescaped(mut text: &[u8]) -> Vec<u8> {
 }
 
 fn mount(
-    what: Option<&str>,
+    source: Option<&str>,
     at: &Path,
     kind: Option<&str>,
     flags: libc::c_ulong,
     options: Option<&str>,
 ) -> io::Result<()> {
     let or_null = |text: Option<&str>| text.map(CString::new).transpose();
-    let (what, kind, options) = (or_null(what)?, or_null(kind)?, or_null(options)?);
+    let (what, kind, options) = (or_null(source)?, or_null(kind)?, or_null(options)?);
     let pointer = |text: &Option<CString>| text.as_ref().map_or(std::ptr::null(), |text| text.as_ptr());
-    let at = text(at)?;
+    let at = c_path(at)?;
     // SAFETY: each pointer is a valid C string or null.
     check(unsafe {
         libc::mount(pointer(&what), at.as_ptr(), pointer(&kind), flags, pointer(&options).cast())
@@ -227,7 +229,7 @@ fn mount(
     Ok(())
 }
 
-fn text(path: &Path) -> io::Result<CString> {
+fn c_path(path: &Path) -> io::Result<CString> {
     Ok(CString::new(path.as_os_str().as_bytes())?)
 }
 
@@ -236,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_mounted_below_a_path_keeps_its_flags() {
+    fn mounts_below_a_path_are_listed_with_their_flags() {
         let table = b"22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/root rw\n\
             23 22 0:21 / /srv/two\\040words rw,nosuid,nodev,noexec,noatime - tmpfs tmpfs rw\n\
             24 22 0:22 / /srv2 ro - tmpfs tmpfs rw\n";

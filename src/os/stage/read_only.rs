@@ -17,49 +17,49 @@ use landlock::{
     RulesetCreatedAttr, RulesetError, RulesetStatus,
 };
 
-use super::{Mounts, Stop, mounts};
+use super::{Mounts, StageError, mounts};
 
 /// The first Landlock ABI version that covers truncation.
-const WHOLE: ABI = ABI::V3;
+const FULL_ABI: ABI = ABI::V3;
 
 /// Makes these paths read-only for this process and its descendants. `no_new_privileges` must already be set.
-pub(super) fn protect(read_only: &[PathBuf]) -> Result<(), Stop> {
-    let rules = match rules(CompatLevel::HardRequirement) {
+pub(super) fn protect(read_only: &[PathBuf]) -> Result<(), StageError> {
+    let rules = match deny_all_writes(CompatLevel::HardRequirement) {
         Ok(rules) => rules,
-        Err(_) if mounted(read_only) => return Ok(()),
-        Err(_) => rules(CompatLevel::BestEffort).map_err(wrong)?,
+        Err(_) if protect_with_mounts(read_only) => return Ok(()),
+        Err(_) => deny_all_writes(CompatLevel::BestEffort).map_err(ruleset_error)?,
     };
     let real = |path: &PathBuf| {
-        fs::canonicalize(path).map_err(Stop::own(format!("read-only path {}", path.display())))
+        fs::canonicalize(path).map_err(StageError::custom(format!("read-only path {}", path.display())))
     };
     let read_only = read_only.iter().map(real).collect::<Result<Vec<_>, _>>()?;
-    match restrict(rules, &all_but(&read_only)).map_err(wrong)? {
-        RulesetStatus::NotEnforced => Err(refused(io::Error::from_raw_os_error(libc::ENOSYS))),
+    match restrict(rules, &writable_paths(&read_only)).map_err(ruleset_error)? {
+        RulesetStatus::NotEnforced => Err(landlock_error(io::Error::from_raw_os_error(libc::ENOSYS))),
         RulesetStatus::FullyEnforced | RulesetStatus::PartiallyEnforced => Ok(()),
     }
 }
 
-fn wrong(error: RulesetError) -> Stop {
+fn ruleset_error(error: RulesetError) -> StageError {
     let mut cause: &dyn Error = &error;
     while let Some(next) = cause.source() {
         cause = next;
     }
     let errno = cause.downcast_ref::<io::Error>().and_then(io::Error::raw_os_error).unwrap_or(libc::ENOSYS);
-    refused(io::Error::from_raw_os_error(errno))
+    landlock_error(io::Error::from_raw_os_error(errno))
 }
 
-fn refused(error: io::Error) -> Stop {
-    Stop::own("read-only paths by Landlock")(error)
+fn landlock_error(error: io::Error) -> StageError {
+    StageError::custom("read-only paths by Landlock")(error)
 }
 
 /// Creates a ruleset that denies all writes until rules are added.
-fn rules(level: CompatLevel) -> Result<RulesetCreated, RulesetError> {
-    Ruleset::default().set_compatibility(level).handle_access(AccessFs::from_write(WHOLE))?.create()
+fn deny_all_writes(level: CompatLevel) -> Result<RulesetCreated, RulesetError> {
+    Ruleset::default().set_compatibility(level).handle_access(AccessFs::from_write(FULL_ABI))?.create()
 }
 
 /// Tries to protect the paths with read-only mounts, and returns whether that worked. Not used for root, who
 /// could undo the mounts in a user namespace.
-fn mounted(read_only: &[PathBuf]) -> bool {
+fn protect_with_mounts(read_only: &[PathBuf]) -> bool {
     if nix::unistd::Uid::effective().is_root() {
         return false;
     }
@@ -67,11 +67,11 @@ fn mounted(read_only: &[PathBuf]) -> bool {
     let wanted = Mounts { user_namespace: true, read_only: read_only.to_vec(), ..Mounts::default() };
     // Enter the working directory again. The current one refers to the old mounts, through which everything
     // would be writable.
-    mounts::make(&wanted).is_ok() && here.and_then(std::env::set_current_dir).is_ok()
+    mounts::set_up(&wanted).is_ok() && here.and_then(std::env::set_current_dir).is_ok()
 }
 
 /// Returns the paths that stay writable when `read_only` is excluded.
-fn all_but(read_only: &[PathBuf]) -> Vec<PathBuf> {
+fn writable_paths(read_only: &[PathBuf]) -> Vec<PathBuf> {
     let mut writable = Vec::new();
     let mut todo = vec![PathBuf::from("/")];
     while let Some(dir) = todo.pop() {
@@ -94,7 +94,7 @@ fn restrict(rules: RulesetCreated, writable: &[PathBuf]) -> Result<RulesetStatus
     let below = writable.iter().filter_map(|path| PathFd::new(path).ok());
     // With `BestEffort`, the rights that apply only to directories are dropped for files.
     let below =
-        below.map(|place| Ok::<_, RulesetError>(PathBeneath::new(place, AccessFs::from_write(WHOLE))));
+        below.map(|place| Ok::<_, RulesetError>(PathBeneath::new(place, AccessFs::from_write(FULL_ABI))));
     let rules = rules.set_compatibility(CompatLevel::BestEffort).add_rules(below)?;
     Ok(rules.restrict_self()?.ruleset)
 }

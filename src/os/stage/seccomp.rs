@@ -6,7 +6,7 @@
 //! Calls for another architecture kill the process, and so do x32 calls on x86-64, because both would bypass
 //! the list. The `seccompiler` crate lets x32 calls through.
 
-use super::{Stop, check};
+use super::{StageError, check};
 
 /// The blocked calls. systemd groups them as clock, module, reboot, swap, mount, debug, raw-io, keyring and
 /// obsolete.
@@ -79,7 +79,7 @@ const KILL: u32 = 0x8000_0000;
 const ALLOW: u32 = 0x7fff_0000;
 const REFUSE: u32 = 0x0005_0000 | libc::EPERM as u32;
 
-fn program() -> Vec<libc::sock_filter> {
+fn build_filter() -> Vec<libc::sock_filter> {
     let step = |code, jt, jf, k| libc::sock_filter { code, jt, jf, k };
     let mut program = vec![
         step(LOAD, 0, 0, 4),
@@ -98,11 +98,11 @@ fn program() -> Vec<libc::sock_filter> {
 }
 
 /// Installs the filter for this process and its descendants.
-pub(super) fn forbid() -> Result<(), Stop> {
-    let mut filter = program();
+pub(super) fn install() -> Result<(), StageError> {
+    let mut filter = build_filter();
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: reads `program` and what it points to.
     check(unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) })
-        .map_err(Stop::own("system call filter"))?;
+        .map_err(StageError::custom("system call filter"))?;
     Ok(())
 }

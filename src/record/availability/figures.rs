@@ -6,7 +6,7 @@ use super::timeline::{Cause, Condition, Span};
 use super::{Figures, GOALS, Share};
 
 /// Sums the spans between `since` and `until`.
-pub(super) fn over(path: &str, spans: &[Span], since: u64, until: u64) -> Figures {
+pub(super) fn summarize(path: &str, spans: &[Span], since: u64, until: u64) -> Figures {
     let mut sums = Figures { path: path.to_owned(), ..Figures::default() };
     let (mut repaired, mut repair_ms) = (0u64, 0u64);
     let (mut causes, mut planned) = (BTreeMap::new(), BTreeMap::new());
@@ -21,12 +21,12 @@ pub(super) fn over(path: &str, spans: &[Span], since: u64, until: u64) -> Figure
             Condition::Unknown => sums.unknown_ms += ms,
             Condition::Planned => {
                 sums.planned_ms += ms;
-                share(&mut planned, &span.cause, ms);
+                add_cause(&mut planned, &span.cause, ms);
             }
             Condition::Down => {
                 sums.down_ms += ms;
                 sums.interruptions += 1;
-                share(&mut causes, &span.cause, ms);
+                add_cause(&mut causes, &span.cause, ms);
                 if spans.get(at + 1).is_some_and(|next| next.condition == Condition::Up && next.from < until)
                 {
                     repaired += 1;
@@ -39,26 +39,26 @@ pub(super) fn over(path: &str, spans: &[Span], since: u64, until: u64) -> Figure
     sums.ratio = (counted > 0).then(|| sums.up_ms as f64 / counted as f64);
     sums.mttr_ms = repair_ms.checked_div(repaired);
     sums.mtbf_ms = sums.up_ms.checked_div(u64::from(sums.interruptions));
-    sums.causes = ranked(causes);
-    sums.planned = ranked(planned);
+    sums.causes = rank_causes(causes);
+    sums.planned = rank_causes(planned);
     sums
 }
 
 /// Returns the highest target that `ratio` meets.
-pub(super) fn met(ratio: f64) -> Option<u32> {
+pub(super) fn highest_goal_met(ratio: f64) -> Option<u32> {
     GOALS.into_iter().rfind(|goal| ratio >= f64::from(*goal) / 100_000.0)
 }
 
 /// Maps the path and text of a cause to its count and total milliseconds.
-type Shares<'a> = BTreeMap<(&'a str, &'a str), (u32, u64)>;
+type CauseTotals<'a> = BTreeMap<(&'a str, &'a str), (u32, u64)>;
 
-fn share<'a>(shares: &mut Shares<'a>, cause: &'a Cause, ms: u64) {
+fn add_cause<'a>(shares: &mut CauseTotals<'a>, cause: &'a Cause, ms: u64) {
     let (times, sum) = shares.entry((&cause.path, &cause.text)).or_default();
     *times += 1;
     *sum += ms;
 }
 
-fn ranked(shares: Shares<'_>) -> Vec<Share> {
+fn rank_causes(shares: CauseTotals<'_>) -> Vec<Share> {
     let share = |((path, text), (times, ms)): ((&str, &str), (u32, u64))| Share {
         path: path.to_owned(),
         text: text.to_owned(),
@@ -72,7 +72,7 @@ fn ranked(shares: Shares<'_>) -> Vec<Share> {
 
 /// Merges the timelines of children into that of their supervisor. At each moment it has the worst state
 /// among them, with the cause of the child that entered that state first.
-pub(super) fn together<'a>(children: impl Iterator<Item = &'a [Span]>) -> Vec<Span> {
+pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = &'a [Span]>) -> Vec<Span> {
     // In each step, one child leaves a span and enters the next.
     let mut steps: Vec<(u64, Option<&Span>, Option<&Span>)> = Vec::new();
     for spans in children {

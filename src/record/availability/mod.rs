@@ -142,24 +142,24 @@ pub struct Goal {
 /// Computes the availability figures for a query.
 pub fn availability(asked: &Asked<'_>) -> Availability {
     let begin = asked.facts.first().map_or(asked.now, |fact| fact.at.min(asked.now));
-    let lines = timeline::read(asked.facts, asked.now, asked.live);
+    let lines = timeline::build(asked.facts, asked.now, asked.live);
     let since = asked.since.unwrap_or(begin).clamp(begin, asked.now.max(begin));
     let mut rows = Vec::new();
-    for path in sorted(&lines) {
+    for path in paths_in_tree_order(&lines) {
         if !is_within(path, asked.path) {
             continue;
         }
         let supervisor = !lines.spans.contains_key(path);
-        rows.push(of(path, supervisor, &spans(&lines, path), since, begin, asked.now));
+        rows.push(figures_with_goals(path, supervisor, &timeline_for(&lines, path), since, begin, asked.now));
     }
     Availability { records_since: begin, since, until: asked.now, rows }
 }
 
 /// Returns the successive availability states of the queried path.
 pub fn stretches(asked: &Asked<'_>) -> Vec<Stretch> {
-    let lines = timeline::read(asked.facts, asked.now, asked.live);
+    let lines = timeline::build(asked.facts, asked.now, asked.live);
     let since = asked.since.unwrap_or(0);
-    let spans = spans(&lines, asked.path);
+    let spans = timeline_for(&lines, asked.path);
     let counted = spans.iter().filter(|span| span.until > since && span.until > span.from);
     let stretch = |span: &Span| Stretch {
         from: span.from.max(since),
@@ -172,33 +172,40 @@ pub fn stretches(asked: &Asked<'_>) -> Vec<Stretch> {
 }
 
 /// Returns the timeline of a service, or the merged timeline of all services below a supervisor.
-fn spans<'l>(lines: &'l Timelines, path: &str) -> Cow<'l, [Span]> {
+fn timeline_for<'l>(lines: &'l Timelines, path: &str) -> Cow<'l, [Span]> {
     match lines.spans.get(path) {
         Some(spans) => Cow::Borrowed(spans),
         None => {
             let below = lines.spans.iter().filter(|(key, _)| is_within(key, path));
-            Cow::Owned(figures::together(below.map(|(_, spans)| spans.as_slice())))
+            Cow::Owned(figures::merge_timelines(below.map(|(_, spans)| spans.as_slice())))
         }
     }
 }
 
-fn of(path: &str, supervisor: bool, spans: &[Span], since: u64, begin: u64, now: u64) -> Figures {
+fn figures_with_goals(
+    path: &str,
+    supervisor: bool,
+    spans: &[Span],
+    since: u64,
+    begin: u64,
+    now: u64,
+) -> Figures {
     let goals = WINDOWS.iter().map(|(name, length)| {
         let from = now.saturating_sub(*length).max(begin);
-        let ratio = figures::over(path, spans, from, now).ratio;
+        let ratio = figures::summarize(path, spans, from, now).ratio;
         Goal {
             window: (*name).to_owned(),
             recorded_ms: now.saturating_sub(from),
             of_ms: *length,
             ratio,
-            met: ratio.and_then(figures::met),
+            met: ratio.and_then(figures::highest_goal_met),
         }
     });
-    Figures { supervisor, goals: goals.collect(), ..figures::over(path, spans, since, now) }
+    Figures { supervisor, goals: goals.collect(), ..figures::summarize(path, spans, since, now) }
 }
 
 /// Returns all paths, with supervisors before their children and otherwise in order of first appearance.
-fn sorted(lines: &Timelines) -> Vec<&str> {
+fn paths_in_tree_order(lines: &Timelines) -> Vec<&str> {
     let known: HashSet<&str> = lines.order.iter().map(String::as_str).collect();
     let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
     let mut tops = Vec::new();

@@ -9,7 +9,7 @@ type Row<'a> = (u64, u64, &'a str, &'a str, &'a [(&'a str, &'a str)]);
 const NONE: &[(&str, &str)] = &[];
 const CRASH: &[(&str, &str)] = &[("exit", "SIGKILL"), ("exit_signal", "9"), ("reason", "crash")];
 const ASKED: &[(&str, &str)] = &[("exit", "SIGTERM"), ("exit_signal", "15"), ("asked", "true")];
-const CALM: &[(&str, &str)] = &[("exit", "exit 0"), ("exit_code", "0"), ("reason", "normal")];
+const CLEAN_EXIT: &[(&str, &str)] = &[("exit", "exit 0"), ("exit_code", "0"), ("reason", "normal")];
 const ANA: &[(&str, &str)] = &[("by", "ana")];
 
 fn facts(rows: &[Row<'_>]) -> Vec<FactLine> {
@@ -61,7 +61,7 @@ fn causes(all: &Availability, path: &str) -> Vec<String> {
 }
 
 /// Returns the events of a tree with two services that is up from second 10, followed by `more`.
-fn two<'a>(more: &[Row<'a>]) -> Vec<Row<'a>> {
+fn two_services<'a>(more: &[Row<'a>]) -> Vec<Row<'a>> {
     let mut rows: Vec<Row<'a>> = vec![
         (0, 0, "", "daemon_started", &[("boot", "one")]),
         (0, 1, "t", "starting", NONE),
@@ -76,8 +76,8 @@ fn two<'a>(more: &[Row<'a>]) -> Vec<Row<'a>> {
 }
 
 #[test]
-fn what_was_never_down_was_up_all_the_time_and_its_first_start_is_planned() {
-    let all = figures(&two(&[]), 100, true);
+fn the_first_start_counts_as_planned_downtime() {
+    let all = figures(&two_services(&[]), 100, true);
     check(&all, "t/a", [90, 0, 10, 0], 0);
     check(&all, "t/b", [90, 0, 0, 0], 0);
     check(&all, "t", [90, 0, 10, 0], 0);
@@ -89,9 +89,9 @@ fn what_was_never_down_was_up_all_the_time_and_its_first_start_is_planned() {
 }
 
 #[test]
-fn a_crash_lasts_until_it_is_ready_again() {
+fn downtime_after_a_crash_lasts_until_the_service_is_ready() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (20, 2, "t/a", "ended", CRASH),
             (20, 2, "t/a", "restart", &[("count", "1")]),
             (21, 2, "t/a", "starting", NONE),
@@ -114,8 +114,8 @@ fn a_crash_lasts_until_it_is_ready_again() {
 }
 
 #[test]
-fn a_crash_that_is_over_within_a_millisecond_is_an_interruption() {
-    let crash = two(&[
+fn a_crash_repaired_within_a_millisecond_is_an_interruption() {
+    let crash = two_services(&[
         (20, 2, "t/a", "ended", CRASH),
         (20, 2, "t/a", "starting", NONE),
         (20, 2, "t/a", "ready", NONE),
@@ -127,9 +127,9 @@ fn a_crash_that_is_over_within_a_millisecond_is_an_interruption() {
 }
 
 #[test]
-fn a_stop_by_hand_is_planned_until_it_is_up_again() {
+fn a_manual_stop_is_planned_downtime_until_the_service_is_up() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (20, 2, "t/a", "stopped_by_hand", ANA),
             (20, 2, "t/a", "asked", NONE),
             (22, 2, "t/a", "ended", ASKED),
@@ -146,9 +146,9 @@ fn a_stop_by_hand_is_planned_until_it_is_up_again() {
 }
 
 #[test]
-fn a_restart_by_hand_is_planned_and_a_failure_in_it_is_not() {
+fn a_manual_restart_is_planned_but_a_failed_start_is_not() {
     let restart = |more: &[Row<'static>]| {
-        let mut rows = two(&[
+        let mut rows = two_services(&[
             (20, 2, "t/a", "restart", &[("count", "0"), ("by", "ana")]),
             (20, 2, "t/a", "asked", NONE),
             (21, 2, "t/a", "ended", ASKED),
@@ -169,9 +169,9 @@ fn a_restart_by_hand_is_planned_and_a_failure_in_it_is_not() {
 }
 
 #[test]
-fn what_ends_while_it_is_held_is_planned() {
+fn an_exit_during_a_hold_is_planned_downtime() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (20, 2, "t/a", "held", ANA),
             (30, 3, "t/a", "ended", CRASH),
             (60, 4, "t/a", "released", NONE),
@@ -187,17 +187,17 @@ fn what_ends_while_it_is_held_is_planned() {
 }
 
 #[test]
-fn a_hold_on_what_is_down_makes_the_rest_planned() {
-    let all = figures(&two(&[(20, 2, "t/a", "ended", CRASH), (30, 3, "t", "held", ANA)]), 100, true);
+fn a_hold_makes_the_remaining_downtime_planned() {
+    let all = figures(&two_services(&[(20, 2, "t/a", "ended", CRASH), (30, 3, "t", "held", ANA)]), 100, true);
     check(&all, "t/a", [10, 10, 80, 0], 1);
     assert_eq!(row(&all, "t/a").mttr_ms, None, "nobody repaired it");
 }
 
 #[test]
-fn what_is_parked_is_down() {
+fn a_parked_service_is_down() {
     let all = figures(
-        &two(&[
-            (20, 2, "t/a", "ended", CALM),
+        &two_services(&[
+            (20, 2, "t/a", "ended", CLEAN_EXIT),
             (20, 2, "t/a", "limit_exceeded", NONE),
             (20, 2, "t/a", "parked", NONE),
         ]),
@@ -209,16 +209,16 @@ fn what_is_parked_is_down() {
 }
 
 #[test]
-fn a_transient_that_ended_calmly_is_done() {
-    let all = figures(&two(&[(20, 2, "t/a", "ended", CALM)]), 100, true);
+fn a_transient_service_that_exits_normally_counts_as_up() {
+    let all = figures(&two_services(&[(20, 2, "t/a", "ended", CLEAN_EXIT)]), 100, true);
     check(&all, "t/a", [90, 0, 10, 0], 0);
 }
 
 #[test]
-fn a_permanent_that_ended_calmly_was_interrupted() {
+fn a_permanent_service_that_exits_normally_is_interrupted() {
     let all = figures(
-        &two(&[
-            (20, 2, "t/a", "ended", CALM),
+        &two_services(&[
+            (20, 2, "t/a", "ended", CLEAN_EXIT),
             (20, 2, "t/a", "restart", &[("count", "1")]),
             (20, 2, "t/a", "starting", NONE),
             (24, 2, "t/a", "ready", NONE),
@@ -230,14 +230,14 @@ fn a_permanent_that_ended_calmly_was_interrupted() {
 }
 
 #[test]
-fn a_oneshot_does_its_work_without_an_interruption() {
+fn rerunning_a_oneshot_is_not_an_interruption() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (10, 1, "t/s", "starting", NONE),
-            (12, 1, "t/s", "ended", CALM),
+            (12, 1, "t/s", "ended", CLEAN_EXIT),
             (12, 1, "t/s", "done", NONE),
             (20, 2, "t/s", "starting", NONE),
-            (21, 2, "t/s", "ended", CALM),
+            (21, 2, "t/s", "ended", CLEAN_EXIT),
             (21, 2, "t/s", "done", NONE),
         ]),
         100,
@@ -247,9 +247,9 @@ fn a_oneshot_does_its_work_without_an_interruption() {
 }
 
 #[test]
-fn a_restart_with_a_sibling_counts_with_that_cause() {
+fn a_group_restart_is_attributed_to_the_crashed_sibling() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (20, 2, "t/a", "ended", CRASH),
             (20, 2, "t/a", "restart", &[("count", "1"), ("others", "1")]),
             (20, 2, "t/b", "dragged_along", &[("with", "t/a")]),
@@ -270,9 +270,9 @@ fn a_restart_with_a_sibling_counts_with_that_cause() {
 }
 
 #[test]
-fn incidents_that_overlap_are_one_interruption_of_the_tree() {
+fn overlapping_incidents_are_one_interruption_of_the_tree() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (20, 2, "t/a", "ended", CRASH),
             (25, 3, "t/b", "ended", CRASH),
             (30, 2, "t/a", "ready", NONE),
@@ -290,9 +290,9 @@ fn incidents_that_overlap_are_one_interruption_of_the_tree() {
 }
 
 #[test]
-fn a_crash_during_its_repair_is_the_same_interruption() {
+fn a_crash_during_recovery_is_the_same_interruption() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (20, 2, "t/a", "ended", CRASH),
             (21, 2, "t/a", "starting", NONE),
             (22, 3, "t/a", "ended", CRASH),
@@ -308,7 +308,7 @@ fn a_crash_during_its_repair_is_the_same_interruption() {
 #[test]
 fn a_failed_health_check_is_a_fault() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (20, 2, "t/a", "sick", NONE),
             (20, 2, "t/a", "asked", NONE),
             (21, 2, "t/a", "ended", &[("exit", "SIGTERM"), ("asked", "true"), ("reason", "sick")]),
@@ -322,7 +322,7 @@ fn a_failed_health_check_is_a_fault() {
 }
 
 #[test]
-fn an_ordered_stop_of_the_tree_is_planned_until_the_next_run() {
+fn an_orderly_stop_of_the_tree_is_planned_until_the_next_run() {
     let stop = [
         (20, 2, "t", "asked", NONE),
         (20, 2, "t/b", "asked", NONE),
@@ -331,10 +331,10 @@ fn an_ordered_stop_of_the_tree_is_planned_until_the_next_run() {
         (20, 2, "t/a", "ended", ASKED),
         (20, 2, "t", "tree_ended", &[("how", "stopped")] as &[_]),
     ];
-    check(&figures(&two(&stop), 100, false), "t", [10, 0, 90, 0], 0);
-    let mut rows = two(&stop);
+    check(&figures(&two_services(&stop), 100, false), "t", [10, 0, 90, 0], 0);
+    let mut rows = two_services(&stop);
     rows.extend(
-        two(&[])
+        two_services(&[])
             .into_iter()
             .map(|(at, incident, path, kind, fields)| (at + 50, incident, path, kind, fields)),
     );
@@ -346,7 +346,7 @@ fn an_ordered_stop_of_the_tree_is_planned_until_the_next_run() {
 #[test]
 fn a_tree_that_gave_up_is_down() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (20, 2, "t/a", "ended", CRASH),
             (20, 2, "t/a", "limit_exceeded", NONE),
             (20, 2, "t/b", "asked", NONE),
@@ -361,9 +361,9 @@ fn a_tree_that_gave_up_is_down() {
 }
 
 #[test]
-fn a_daemon_that_was_killed_is_no_interruption_of_what_lived_on() {
+fn a_daemon_crash_does_not_interrupt_adopted_services() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (50, 0, "", "daemon_started", &[("boot", "one")]),
             (50, 1, "t", "starting", NONE),
             (50, 1, "t/a", "adopted", NONE),
@@ -380,10 +380,10 @@ fn a_daemon_that_was_killed_is_no_interruption_of_what_lived_on() {
 }
 
 #[test]
-fn what_died_unseen_was_interrupted_after_a_time_nobody_knows() {
-    let mut rows = two(&[]);
+fn an_unobserved_exit_counts_as_unknown_time_and_one_interruption() {
+    let mut rows = two_services(&[]);
     rows.extend(
-        two(&[])
+        two_services(&[])
             .into_iter()
             .map(|(at, incident, path, kind, fields)| (at + 50, incident, path, kind, fields)),
     );
@@ -395,10 +395,10 @@ fn what_died_unseen_was_interrupted_after_a_time_nobody_knows() {
 }
 
 #[test]
-fn a_host_that_was_down_is_counted_apart() {
-    let mut rows = two(&[]);
+fn host_downtime_is_planned_downtime() {
+    let mut rows = two_services(&[]);
     rows.extend(
-        two(&[])
+        two_services(&[])
             .into_iter()
             .map(|(at, incident, path, kind, fields)| (at + 50, incident, path, kind, fields)),
     );
@@ -410,14 +410,14 @@ fn a_host_that_was_down_is_counted_apart() {
 }
 
 #[test]
-fn after_the_last_fact_nothing_is_known_without_a_daemon() {
-    check(&figures(&two(&[(40, 0, "t", "note", NONE)]), 100, false), "t/a", [30, 0, 10, 60], 0);
+fn without_a_daemon_the_time_after_the_last_event_is_unknown() {
+    check(&figures(&two_services(&[(40, 0, "t", "note", NONE)]), 100, false), "t/a", [30, 0, 10, 60], 0);
 }
 
 #[test]
-fn a_child_counts_from_its_first_mention_until_it_leaves_the_plan() {
+fn a_child_counts_from_its_first_event_until_it_is_removed() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (30, 5, "t/new", "starting", NONE),
             (35, 5, "t/new", "ready", NONE),
             (50, 0, "", "daemon_started", NONE),
@@ -435,9 +435,9 @@ fn a_child_counts_from_its_first_mention_until_it_leaves_the_plan() {
 }
 
 #[test]
-fn what_no_daemon_speaks_of_any_more_has_left_the_plan() {
+fn a_child_that_the_new_daemon_never_mentions_counts_as_removed() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (50, 0, "", "daemon_started", NONE),
             (50, 1, "t/a", "adopted", NONE),
             (50, 1, "t", "ready", NONE),
@@ -450,9 +450,9 @@ fn what_no_daemon_speaks_of_any_more_has_left_the_plan() {
 }
 
 #[test]
-fn what_apply_does_is_planned_and_what_it_takes_out_counts_no_more() {
+fn an_apply_is_planned_and_removed_children_stop_counting() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (20, 2, "t/a", "restarted_by_apply", NONE),
             (20, 2, "t/a", "asked", NONE),
             (21, 2, "t/a", "ended", ASKED),
@@ -472,9 +472,9 @@ fn what_apply_does_is_planned_and_what_it_takes_out_counts_no_more() {
 }
 
 #[test]
-fn an_instance_that_was_stopped_is_no_more() {
+fn a_stopped_instance_counts_as_removed() {
     let all = figures(
-        &two(&[
+        &two_services(&[
             (20, 2, "t/w#1", "starting", NONE),
             (20, 2, "t/w#1", "ready", NONE),
             (40, 3, "t/w#1", "stopped_by_hand", ANA),
@@ -489,14 +489,14 @@ fn an_instance_that_was_stopped_is_no_more() {
 }
 
 #[test]
-fn records_that_begin_in_the_middle_are_taken_from_there() {
+fn a_truncated_history_is_counted_from_its_first_event() {
     let all = figures(&[(10, 7, "t/a", "ended", CRASH), (14, 7, "t/a", "ready", NONE)], 100, true);
     check(&all, "t/a", [86, 4, 0, 0], 1);
     assert_eq!(all.records_since, 10_000);
 }
 
 #[test]
-fn goals_are_met_by_the_records_there_are() {
+fn targets_are_evaluated_over_the_recorded_part_of_each_window() {
     let facts = facts(&[
         (0, 1, "t/a", "starting", NONE),
         (0, 1, "t/a", "ready", NONE),
@@ -515,14 +515,18 @@ fn goals_are_met_by_the_records_there_are() {
     ];
     assert_eq!(goals, expected);
     assert_eq!(
-        (figures::met(0.99999), figures::met(0.99989), figures::met(0.98)),
+        (
+            figures::highest_goal_met(0.99999),
+            figures::highest_goal_met(0.99989),
+            figures::highest_goal_met(0.98)
+        ),
         (Some(99_999), Some(99_900), None)
     );
 }
 
 #[test]
-fn only_what_lies_in_the_time_asked_for_is_counted() {
-    let rows = facts(&two(&[(20, 2, "t/a", "ended", CRASH), (30, 2, "t/a", "ready", NONE)]));
+fn only_the_requested_period_is_counted() {
+    let rows = facts(&two_services(&[(20, 2, "t/a", "ended", CRASH), (30, 2, "t/a", "ready", NONE)]));
     let asked = Asked { facts: &rows, path: "t/a", since: Some(25_000), now: 125_000, live: true };
     let all = availability(&asked);
     assert_eq!((all.rows.len(), all.since), (1, 25_000));

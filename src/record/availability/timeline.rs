@@ -80,13 +80,13 @@ pub(super) struct Timelines {
 
 /// Builds the timelines from `facts`, oldest first, up to `now`. If `live` is set, a daemon is running, so
 /// the state after the last event still applies.
-pub(super) fn read(facts: &[FactLine], now: u64, live: bool) -> Timelines {
-    let mut reader = Reader::new(facts.first().map_or(now, |fact| fact.at));
-    facts.iter().filter(|fact| fact.at <= now).for_each(|fact| reader.fact(fact));
+pub(super) fn build(facts: &[FactLine], now: u64, live: bool) -> Timelines {
+    let mut reader = TimelineBuilder::new(facts.first().map_or(now, |fact| fact.at));
+    facts.iter().filter(|fact| fact.at <= now).for_each(|fact| reader.handle_event(fact));
     reader.finish(now, live)
 }
 
-struct Reader {
+struct TimelineBuilder {
     /// The time of the latest event. It never decreases, even if the wall clock was set back.
     at: u64,
     order: Vec<String>,
@@ -95,13 +95,13 @@ struct Reader {
     origins: HashMap<u64, Origin>,
     held: HashMap<String, Rc<Cause>>,
     /// The trees that have ended, so that their state is known without a daemon.
-    over: HashSet<String>,
+    ended_trees: HashSet<String>,
     gap: Option<Gap>,
     /// The boot ID of the most recent daemon.
     boot: Option<String>,
     /// The time of the first event of the current daemon.
-    begin: u64,
-    nothing: Rc<Cause>,
+    daemon_start: u64,
+    no_cause: Rc<Cause>,
 }
 
 /// The timeline of one child while it is being built.
@@ -112,13 +112,13 @@ struct Track {
     cause: Rc<Cause>,
     generation: u64,
     /// Whether it has exited normally by itself. That is an interruption only if it is restarted.
-    normal: bool,
+    exited_normally: bool,
     /// Whether it has completed. Running it again is then not an interruption.
     done: bool,
     /// Whether the current daemon has recorded an event about it.
     mentioned: bool,
     /// Whether it is being removed from the tree.
-    leaves: bool,
+    is_removed: bool,
     supervisor: bool,
 }
 
@@ -152,30 +152,30 @@ impl Track {
     }
 
     /// Counts the time since a normal exit as uptime, because no restart followed.
-    fn was_done(&mut self) {
-        if std::mem::take(&mut self.normal) && self.condition == Condition::Down {
+    fn resolve_normal_exit(&mut self) {
+        if std::mem::take(&mut self.exited_normally) && self.condition == Condition::Down {
             self.condition = Condition::Up;
         }
     }
 }
 
-impl Reader {
-    fn new(begin: u64) -> Reader {
-        Reader {
-            at: begin,
+impl TimelineBuilder {
+    fn new(daemon_start: u64) -> TimelineBuilder {
+        TimelineBuilder {
+            at: daemon_start,
             order: Vec::new(),
             tracks: HashMap::new(),
             origins: HashMap::new(),
             held: HashMap::new(),
-            over: HashSet::new(),
+            ended_trees: HashSet::new(),
             gap: None,
             boot: None,
-            begin,
-            nothing: because("", ""),
+            daemon_start,
+            no_cause: new_cause("", ""),
         }
     }
 
-    fn fact(&mut self, fact: &FactLine) {
+    fn handle_event(&mut self, fact: &FactLine) {
         let before = self.at;
         self.at = self.at.max(fact.at);
         if fact.is(FactKind::DaemonStarted) {
@@ -185,60 +185,62 @@ impl Reader {
             return;
         }
         let origin = self.origin(fact);
-        let fresh = self.enter(fact);
+        let fresh = self.ensure_track(fact);
         match fact.kind() {
-            FactKind::Starting => self.starting(fact, &origin, fresh),
-            FactKind::Adopted => self.adopted(fact),
+            FactKind::Starting => self.on_starting(fact, &origin, fresh),
+            FactKind::Adopted => self.on_adopted(fact),
             FactKind::Ready | FactKind::Done | FactKind::Declined => {
-                let nothing = self.nothing.clone();
+                let nothing = self.no_cause.clone();
                 self.set(&fact.path, Condition::Up, nothing);
                 if let Some(track) = self.tracks.get_mut(&fact.path) {
                     track.done = !fact.is(FactKind::Ready);
                 }
                 if fact.is(FactKind::Ready) && !fact.path.contains('/') {
-                    self.all_are_mentioned(&fact.path);
+                    self.remove_unmentioned(&fact.path);
                 }
             }
-            FactKind::Ended => self.ended(fact, &origin),
-            FactKind::Asked => self.down_from_up(&fact.path, &origin),
+            FactKind::Ended => self.on_exit(fact, &origin),
+            FactKind::Asked => self.on_requested_stop(&fact.path, &origin),
             FactKind::StartFailed => {
-                self.settle(&fact.path);
-                let cause = because(&fact.path, fact.outcome());
-                self.down(&fact.path, cause);
+                self.count_exit_as_fault(&fact.path);
+                let cause = new_cause(&fact.path, fact.outcome());
+                self.mark_down(&fact.path, cause);
             }
             FactKind::Restart => {
-                self.settle(&fact.path);
+                self.count_exit_as_fault(&fact.path);
                 if fact.number("count") != Some(0) {
                     // A held child is never restarted automatically, so the hold must have ended.
                     self.held.retain(|held, _| !is_within(&fact.path, held));
                 }
             }
-            FactKind::Backoff | FactKind::LimitExceeded | FactKind::Parked => self.settle(&fact.path),
+            FactKind::Backoff | FactKind::LimitExceeded | FactKind::Parked => {
+                self.count_exit_as_fault(&fact.path)
+            }
             FactKind::AutoShutdown => {
-                let cause = because(&fact.path, "exited and shut its supervisor down");
+                let cause = new_cause(&fact.path, "exited and shut its supervisor down");
                 self.origins.insert(fact.incident, Origin { condition: Condition::Planned, cause });
             }
-            FactKind::StoppedByHand => self.planned_below(&fact.path, &origin.cause),
-            FactKind::StoppedByApply => self.leaves(&fact.path),
+            FactKind::StoppedByHand => self.mark_planned(&fact.path, &origin.cause),
+            FactKind::StoppedByApply => self.mark_removed(&fact.path),
             FactKind::Held => {
-                let cause = because(&fact.path, &by("held", fact));
+                let cause = new_cause(&fact.path, &describe_request("held", fact));
                 self.held.insert(fact.path.clone(), cause.clone());
-                self.planned_below(&fact.path, &cause);
+                self.mark_planned(&fact.path, &cause);
             }
             FactKind::Released => drop(self.held.remove(&fact.path)),
             FactKind::Evicted => {
-                let nothing = self.nothing.clone();
+                let nothing = self.no_cause.clone();
                 self.set(&fact.path, Condition::Absent, nothing);
             }
             FactKind::TreeEnded => {
-                self.over.insert(fact.path.clone());
+                self.ended_trees.insert(fact.path.clone());
                 let is_planned = match fact.word("how") {
                     Some("stopped" | "shutdown") => true,
                     Some("essential") => fact.number("exit_code") == Some(0),
                     _ => false,
                 };
                 if is_planned {
-                    self.planned_below(&fact.path, &because(&fact.path, "the tree has ended"));
+                    self.mark_planned(&fact.path, &new_cause(&fact.path, "the tree has ended"));
                 }
             }
             _ => {}
@@ -250,7 +252,7 @@ impl Reader {
         let last = std::mem::replace(&mut self.boot, boot);
         let rebooted = last.is_some() && self.boot.is_some() && last != self.boot;
         self.gap = (!self.tracks.is_empty()).then_some(Gap { from: before, rebooted });
-        self.begin = self.at;
+        self.daemon_start = self.at;
         if !fact.flag("follows") {
             self.origins.clear();
         }
@@ -261,33 +263,33 @@ impl Reader {
     fn origin(&mut self, fact: &FactLine) -> Origin {
         let origin = self.origins.entry(fact.incident).or_insert_with(|| {
             let (condition, text) = match fact.kind() {
-                FactKind::Ended if !fact.flag("asked") => (Condition::Down, fate(fact)),
+                FactKind::Ended if !fact.flag("asked") => (Condition::Down, describe_exit(fact)),
                 FactKind::Sick => (Condition::Down, "its health check failed".to_owned()),
                 FactKind::StartFailed => (Condition::Down, fact.outcome().to_owned()),
                 FactKind::LimitExceeded | FactKind::Stuck => (Condition::Down, fact.text.clone()),
-                FactKind::StoppedByHand => (Condition::Planned, by("stopped", fact)),
+                FactKind::StoppedByHand => (Condition::Planned, describe_request("stopped", fact)),
                 FactKind::Restart if fact.number("count") == Some(0) => {
-                    (Condition::Planned, by("restarted", fact))
+                    (Condition::Planned, describe_request("restarted", fact))
                 }
-                FactKind::StartedByHand => (Condition::Planned, by("started", fact)),
+                FactKind::StartedByHand => (Condition::Planned, describe_request("started", fact)),
                 FactKind::StartedByApply | FactKind::StoppedByApply | FactKind::RestartedByApply => {
                     (Condition::Planned, fact.kind.replace('_', " "))
                 }
-                FactKind::Released => (Condition::Planned, by("released", fact)),
+                FactKind::Released => (Condition::Planned, describe_request("released", fact)),
                 FactKind::Starting => (Condition::Planned, "was being started".to_owned()),
                 FactKind::Asked | FactKind::Stopping if !fact.path.contains('/') => {
                     (Condition::Planned, "the tree was stopped".to_owned())
                 }
                 _ => (Condition::Planned, "stopped as planned".to_owned()),
             };
-            Origin { condition, cause: because(&fact.path, &text) }
+            Origin { condition, cause: new_cause(&fact.path, &text) }
         });
         origin.clone()
     }
 
     /// Starts a timeline at the first event about a path. Returns whether this is the current daemon's first
     /// event about that path.
-    fn enter(&mut self, fact: &FactLine) -> bool {
+    fn ensure_track(&mut self, fact: &FactLine) -> bool {
         if let Some(track) = self.tracks.get_mut(&fact.path) {
             track.supervisor |= fact.flag("supervisor");
             return !std::mem::replace(&mut track.mentioned, true);
@@ -302,57 +304,57 @@ impl Reader {
         let condition = if was_up { Condition::Up } else { Condition::Absent };
         let track = Track {
             spans: Vec::new(),
-            since: self.begin,
+            since: self.daemon_start,
             condition,
-            cause: self.nothing.clone(),
+            cause: self.no_cause.clone(),
             generation: fact.generation,
-            normal: false,
+            exited_normally: false,
             done: false,
             mentioned: true,
-            leaves: false,
+            is_removed: false,
             supervisor: fact.flag("supervisor"),
         };
         self.tracks.insert(fact.path.clone(), track);
         true
     }
 
-    fn starting(&mut self, fact: &FactLine, origin: &Origin, fresh: bool) {
+    fn on_starting(&mut self, fact: &FactLine, origin: &Origin, fresh: bool) {
         let (at, gap) = (self.at, self.gap);
         if !fact.path.contains('/') {
-            self.over.remove(&fact.path);
+            self.ended_trees.remove(&fact.path);
         }
         let Some(track) = self.tracks.get_mut(&fact.path) else { return };
-        track.was_done();
-        track.leaves = false;
+        track.resolve_normal_exit();
+        track.is_removed = false;
         // If it had survived the gap, it would have been adopted instead of started.
         let died_in = gap.filter(|_| fresh);
         track.generation = fact.generation;
         match (track.condition, died_in) {
             (Condition::Up, _) if track.done => {}
             (Condition::Up | Condition::Down, Some(gap)) if gap.rebooted => {
-                track.set(gap.from, Condition::Planned, because("", "the host was down"));
+                track.set(gap.from, Condition::Planned, new_cause("", "the host was down"));
             }
             (Condition::Up, Some(gap)) => {
-                let cause = because("", "unknown: its exit was not observed");
+                let cause = new_cause("", "unknown: its exit was not observed");
                 track.set(gap.from, Condition::Unknown, cause.clone());
-                track.set(self.begin, Condition::Down, cause);
+                track.set(self.daemon_start, Condition::Down, cause);
             }
             (Condition::Up, None) => track.set(at, origin.condition, origin.cause.clone()),
             (Condition::Absent, _) => {
-                track.set(at, Condition::Planned, because(&fact.path, "was being started"));
+                track.set(at, Condition::Planned, new_cause(&fact.path, "was being started"));
             }
             (Condition::Down | Condition::Planned | Condition::Unknown, _) => {}
         }
     }
 
-    fn adopted(&mut self, fact: &FactLine) {
+    fn on_adopted(&mut self, fact: &FactLine) {
         let (at, gap) = (self.at, self.gap);
-        let nothing = self.nothing.clone();
+        let nothing = self.no_cause.clone();
         let Some(track) = self.tracks.get_mut(&fact.path) else { return };
         match gap {
             // The generation has changed, so the previous daemon restarted it but did not record that.
             Some(gap) if track.generation != fact.generation && track.condition == Condition::Up => {
-                track.set(gap.from, Condition::Unknown, because("", "unknown: its exit was not observed"));
+                track.set(gap.from, Condition::Unknown, new_cause("", "unknown: its exit was not observed"));
                 track.set(at, Condition::Up, nothing);
             }
             _ if track.condition == Condition::Absent => track.set(at, Condition::Up, nothing),
@@ -361,9 +363,9 @@ impl Reader {
         track.generation = fact.generation;
     }
 
-    fn ended(&mut self, fact: &FactLine, origin: &Origin) {
+    fn on_exit(&mut self, fact: &FactLine, origin: &Origin) {
         if fact.flag("asked") {
-            return self.down_from_up(&fact.path, origin);
+            return self.on_requested_stop(&fact.path, origin);
         }
         let normal = matches!(fact.word("reason"), Some("normal" | "shutdown"));
         if let Some(held) = self.held.iter().find(|(held, _)| is_within(&fact.path, held)) {
@@ -375,29 +377,29 @@ impl Reader {
             return;
         }
         if normal && track.condition == Condition::Up {
-            track.normal = true;
+            track.exited_normally = true;
         }
-        if !normal || track.normal {
-            self.down(&fact.path, because(&fact.path, &fate(fact)));
+        if !normal || track.exited_normally {
+            self.mark_down(&fact.path, new_cause(&fact.path, &describe_exit(fact)));
         }
     }
 
     /// Handles a stop that an operator requested, or that woodward initiated because of another event.
-    fn down_from_up(&mut self, path: &str, origin: &Origin) {
+    fn on_requested_stop(&mut self, path: &str, origin: &Origin) {
         let Some(track) = self.tracks.get(path).filter(|track| track.condition == Condition::Up) else {
             return;
         };
         // A manually stopped instance ceases to exist, as does a child that was removed from the tree.
         let made = leaf(path).contains('#') && origin.condition == Condition::Planned;
-        let condition = if made || track.leaves { Condition::Absent } else { origin.condition };
+        let condition = if made || track.is_removed { Condition::Absent } else { origin.condition };
         self.set(path, condition, origin.cause.clone());
     }
 
     /// Marks the children at or below `path` as removed. A running child stays up until it is asked to stop.
-    fn leaves(&mut self, path: &str) {
-        let (at, nothing) = (self.at, self.nothing.clone());
+    fn mark_removed(&mut self, path: &str) {
+        let (at, nothing) = (self.at, self.no_cause.clone());
         for (_, track) in self.tracks.iter_mut().filter(|(key, _)| is_within(key, path)) {
-            track.leaves = true;
+            track.is_removed = true;
             if track.condition != Condition::Up {
                 track.set(at, Condition::Absent, nothing.clone());
             }
@@ -405,7 +407,7 @@ impl Reader {
     }
 
     /// Marks a child as down because of a fault. If it is already down, the first cause is kept.
-    fn down(&mut self, path: &str, cause: Rc<Cause>) {
+    fn mark_down(&mut self, path: &str, cause: Rc<Cause>) {
         self.set(path, Condition::Down, cause);
     }
 
@@ -417,18 +419,18 @@ impl Reader {
     }
 
     /// Makes a preceding normal exit count as an interruption, because the child is supposed to keep running.
-    fn settle(&mut self, path: &str) {
+    fn count_exit_as_fault(&mut self, path: &str) {
         if let Some(track) = self.tracks.get_mut(path) {
-            track.normal = false;
+            track.exited_normally = false;
         }
     }
 
     /// Turns the current downtime at or below `path` into planned downtime from now on.
-    fn planned_below(&mut self, path: &str, cause: &Rc<Cause>) {
+    fn mark_planned(&mut self, path: &str, cause: &Rc<Cause>) {
         let at = self.at;
         let below = self.tracks.iter_mut().filter(|(key, _)| is_within(key, path));
         for (_, track) in below.filter(|(_, track)| track.condition == Condition::Down) {
-            track.was_done();
+            track.resolve_normal_exit();
             if track.condition == Condition::Down {
                 track.set(at, Condition::Planned, cause.clone());
             }
@@ -436,11 +438,11 @@ impl Reader {
     }
 
     /// Called when a tree is ready. Children that its new daemon has not mentioned are no longer in the tree.
-    fn all_are_mentioned(&mut self, root: &str) {
+    fn remove_unmentioned(&mut self, root: &str) {
         let Some(gap) = self.gap else { return };
         for (path, track) in &mut self.tracks {
             if !track.mentioned && is_within(path, root) {
-                track.set(gap.from, Condition::Absent, self.nothing.clone());
+                track.set(gap.from, Condition::Absent, self.no_cause.clone());
             }
         }
     }
@@ -449,14 +451,14 @@ impl Reader {
         let mut spans = HashMap::new();
         let supervisors: HashSet<&str> =
             self.order.iter().filter_map(|path| path.rsplit_once('/')).map(|(above, _)| above).collect();
-        let unseen = because("", "no daemon is running");
+        let unseen = new_cause("", "no daemon is running");
         for (path, mut track) in std::mem::take(&mut self.tracks) {
             if track.supervisor || supervisors.contains(path.as_str()) {
                 continue;
             }
-            track.was_done();
+            track.resolve_normal_exit();
             let root = path.split('/').next().unwrap_or_default();
-            let seen = live || self.over.contains(root);
+            let seen = live || self.ended_trees.contains(root);
             if !seen && matches!(track.condition, Condition::Up | Condition::Down) {
                 track.set(self.at, Condition::Unknown, unseen.clone());
             }
@@ -470,17 +472,17 @@ impl Reader {
     }
 }
 
-fn because(path: &str, text: &str) -> Rc<Cause> {
+fn new_cause(path: &str, text: &str) -> Rc<Cause> {
     Rc::new(Cause { path: path.to_owned(), text: text.to_owned() })
 }
 
 /// Returns a clause such as `stopped by ana`.
-fn by(what: &str, fact: &FactLine) -> String {
+fn describe_request(what: &str, fact: &FactLine) -> String {
     format!("{what} {}", fact.by_whom())
 }
 
 /// Describes an unrequested exit, such as `killed by SIGKILL` or `exit 1`.
-fn fate(ended: &FactLine) -> String {
+fn describe_exit(ended: &FactLine) -> String {
     let exit = ended.word("exit").unwrap_or("not known");
     match (ended.word("reason"), ended.number("exit_signal")) {
         (Some("sick"), _) => "its health check failed".to_owned(),

@@ -89,14 +89,14 @@ pub(crate) struct Count {
 
 impl Count {
     /// Returns what one row adds to a count. Supervisors and services that wait for a manual start add nothing.
-    pub(crate) fn of_one(kind: Kind, state: State, manual: bool) -> Count {
+    pub(crate) fn for_row(kind: Kind, state: State, manual: bool) -> Count {
         let counts = kind != Kind::Supervisor && !manual;
         Count { up: usize::from(counts && matches!(state, State::Up | State::Done)), total: counts.into() }
     }
 
     /// Counts the services among `rows`.
-    pub(crate) fn of<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Count {
-        rows.into_iter().map(|row| Count::of_one(row.kind, row.state, row.manual)).sum()
+    pub(crate) fn for_rows<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Count {
+        rows.into_iter().map(|row| Count::for_row(row.kind, row.state, row.manual)).sum()
     }
 }
 
@@ -155,7 +155,7 @@ pub(crate) struct Conditions(HashMap<String, Verdict>);
 
 impl Conditions {
     /// Computes the verdicts. Each supervisor must precede its children. `now` is in milliseconds since 1970.
-    pub(crate) fn of<'a>(rows: impl IntoIterator<Item = Cow<'a, Row>>, now: u64) -> Conditions {
+    pub(crate) fn compute<'a>(rows: impl IntoIterator<Item = Cow<'a, Row>>, now: u64) -> Conditions {
         Conditions(rules::assess(rows, now))
     }
 
@@ -171,12 +171,12 @@ impl Conditions {
 }
 
 /// Returns the cause if `row` is a supervisor that gave up and has not been started since.
-fn gave_up(row: &Row) -> Option<&str> {
+fn give_up_cause(row: &Row) -> Option<&str> {
     row.reason.as_deref()?.strip_prefix(GAVE_UP)
 }
 
 /// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was stopped or finished its work.
-pub(crate) fn cause_of_end(end: &FactLine) -> Option<&str> {
+pub(crate) fn tree_failure_cause(end: &FactLine) -> Option<&str> {
     let is_orderly = matches!(end.word("how"), Some("stopped" | "shutdown"))
         || end.number("exit_code") == Some(0)
         || end.word("exit") == Some("normal");

@@ -25,7 +25,7 @@ pub(crate) fn json_array<'a, I>(rows: impl Fn() -> I, top: &str, dropped: impl F
 where
     I: Iterator<Item = Cow<'a, Row>>,
 {
-    let conditions = Conditions::of(rows(), clock::wall());
+    let conditions = Conditions::compute(rows(), clock::wall());
     let mut text = vec![b'['];
     for mut row in rows().filter(|row| is_within(&row.path, top)) {
         let dropped = dropped(&row.path);
@@ -44,7 +44,7 @@ where
 
 /// Rows with their conditions. This is what a client reads `/v1/status` into.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(from = "Vec<Received>")]
+#[serde(from = "Vec<ReceivedRow>")]
 pub(crate) struct Report {
     pub rows: Vec<Row>,
     pub conditions: Conditions,
@@ -52,7 +52,7 @@ pub(crate) struct Report {
 
 /// A row from a daemon of any release.
 #[derive(Deserialize)]
-struct Received {
+struct ReceivedRow {
     #[serde(flatten)]
     row: Row,
     condition: Option<Condition>,
@@ -60,13 +60,13 @@ struct Received {
     services: Option<Count>,
 }
 
-impl From<Vec<Received>> for Report {
-    fn from(received: Vec<Received>) -> Report {
+impl From<Vec<ReceivedRow>> for Report {
+    fn from(received: Vec<ReceivedRow>) -> Report {
         if received.iter().any(|one| one.condition.is_none()) {
             return Report::assess(received.into_iter().map(|one| one.row).collect(), clock::wall());
         }
         let mut report = Report::default();
-        for Received { row, condition, condition_reason, services } in received {
+        for ReceivedRow { row, condition, condition_reason, services } in received {
             let condition = condition.unwrap_or(Condition::Unknown);
             report.push(
                 row,
@@ -86,7 +86,7 @@ impl Serialize for Report {
 impl Report {
     /// Computes the conditions of `rows`.
     pub(crate) fn assess(rows: Vec<Row>, now: u64) -> Report {
-        Report { conditions: Conditions::of(rows.iter().map(Cow::Borrowed), now), rows }
+        Report { conditions: Conditions::compute(rows.iter().map(Cow::Borrowed), now), rows }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Status<'_>> {

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::Condition::{Degraded, Failed, Healthy, Starting, Stopped};
-use super::{COMPLETED, Count, NORMAL_EXIT, RUNNING, STOPPED_BY, Verdict, gave_up};
+use super::{COMPLETED, Count, NORMAL_EXIT, RUNNING, STOPPED_BY, Verdict, give_up_cause};
 use crate::record::format::{from_rfc3339, parent, span};
 use crate::record::view::{Held, Kind, Row, State};
 
@@ -60,7 +60,7 @@ impl<'a> Forest<'a> {
         let parent = parent(&row.path).and_then(|path| self.by_path.get(path)).copied();
         let mut parked_before = None;
         if let Some(above) = parent.map(|parent| &mut self.nodes[parent]) {
-            above.services += Count::of_one(row.kind, row.state, row.manual);
+            above.services += Count::for_row(row.kind, row.state, row.manual);
             parked_before = above.parked_child;
             match row.state {
                 State::Parked => above.parked_child = Some(at),
@@ -104,8 +104,8 @@ impl<'a> Forest<'a> {
                 Verdict::new(Failed, sentence("It is parked until its next retry", cause(row)))
             }
             State::Parked => Verdict::new(Failed, sentence("It is parked", cause(row))),
-            State::Waiting => self.waiting(at),
-            State::Stopping | State::Stopped => self.down(at),
+            State::Waiting => self.waiting_verdict(at),
+            State::Stopping | State::Stopped => self.down_verdict(at),
         }
     }
 
@@ -126,15 +126,15 @@ impl<'a> Forest<'a> {
 
     /// Returns the verdict for a waiting child. If it waits for a failed or stopped sibling, it stays down
     /// for as long as that sibling does.
-    fn waiting(&self, at: usize) -> Verdict {
-        let Some(direct) = self.awaited(at) else {
+    fn waiting_verdict(&self, at: usize) -> Verdict {
+        let Some(direct) = self.blocking_sibling(at) else {
             return Verdict::new(Starting, "It is waiting for its turn to start.");
         };
         let mut last = direct;
         // The bound protects against a cycle in rows that did not come from the engine.
         for _ in 0..self.nodes.len() {
             let is_open = last >= self.verdicts.len() && self.nodes[last].row.state == State::Waiting;
-            match self.awaited(last).filter(|_| is_open) {
+            match self.blocking_sibling(last).filter(|_| is_open) {
                 Some(next) => last = next,
                 None => break,
             }
@@ -153,7 +153,7 @@ impl<'a> Forest<'a> {
     }
 
     /// Returns the sibling that keeps a waiting child from starting.
-    fn awaited(&self, at: usize) -> Option<usize> {
+    fn blocking_sibling(&self, at: usize) -> Option<usize> {
         let node = &self.nodes[at];
         match &node.row.waits_for {
             Some(path) => self.by_path.get(path).copied(),
@@ -165,7 +165,7 @@ impl<'a> Forest<'a> {
     }
 
     /// Returns the verdict for a row that is stopping or stopped.
-    fn down(&self, at: usize) -> Verdict {
+    fn down_verdict(&self, at: usize) -> Verdict {
         let node = &self.nodes[at];
         let row = &*node.row;
         let why = reason(row);
@@ -179,7 +179,7 @@ impl<'a> Forest<'a> {
         if let Some(verdict) = node.parent.and_then(|above| self.down_with_supervisor(row, above)) {
             return verdict;
         }
-        if let Some(cause) = gave_up(row) {
+        if let Some(cause) = give_up_cause(row) {
             // While a nested supervisor stops its children, its parent has not yet decided whether to restart it.
             let is_final = row.state == State::Stopped || node.parent.is_none();
             return Verdict::new(if is_final { Failed } else { Degraded }, sentence("It gave up", cause));
@@ -190,7 +190,7 @@ impl<'a> Forest<'a> {
                 false => Verdict::new(Stopped, "It is shutting down."),
             };
         }
-        if let Some(held) = self.hold(at) {
+        if let Some(held) = self.nearest_hold(at) {
             let text = format!("It is not restarted while it is held by {}", held.by);
             return Verdict::new(Stopped, sentence(&text, held.text.as_deref().unwrap_or_default()));
         }
@@ -232,9 +232,10 @@ impl<'a> Forest<'a> {
             return None;
         }
         let path = &supervisor.path;
-        let is_blamed = gave_up(supervisor).is_some_and(|cause| cause.contains(&format!("{}: ", row.path)));
+        let is_blamed =
+            give_up_cause(supervisor).is_some_and(|cause| cause.contains(&format!("{}: ", row.path)));
         Some(match self.verdicts[above].condition {
-            Failed if is_blamed || has_exceeded_limit(row) || gave_up(row).is_some() => {
+            Failed if is_blamed || has_exceeded_limit(row) || give_up_cause(row).is_some() => {
                 Verdict::new(Failed, sentence(&format!("It made its supervisor {path} give up"), cause(row)))
             }
             Failed => Verdict::new(Failed, format!("It is down because its supervisor {path} has failed.")),
@@ -244,7 +245,7 @@ impl<'a> Forest<'a> {
     }
 
     /// Returns the nearest hold on a node or above it.
-    fn hold(&self, at: usize) -> Option<&Held> {
+    fn nearest_hold(&self, at: usize) -> Option<&Held> {
         std::iter::successors(Some(at), |&at| self.nodes[at].parent)
             .find_map(|at| self.nodes[at].row.held.as_ref())
     }

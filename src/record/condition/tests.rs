@@ -96,7 +96,7 @@ fn counts_cover_nested_services_and_leave_out_manual_ones() {
     ];
     let report = Report::assess(rows.clone(), NOW);
     assert_eq!(report.conditions.get(&rows[0]).services, Some(Count { up: 2, total: 3 }));
-    assert_eq!(Count::of(&rows), Count { up: 2, total: 3 });
+    assert_eq!(Count::for_rows(&rows), Count { up: 2, total: 3 });
 }
 
 #[test]

@@ -8,16 +8,16 @@ use crate::plan::{LogFile, Stamp};
 const LONG: usize = 40_000;
 
 /// A record whose services all write to the same file, `a.log`.
-struct Shared {
+struct SharedLog {
     dir: TempDir,
     record: Record,
 }
 
-impl Shared {
-    fn new() -> Shared {
+impl SharedLog {
+    fn new() -> SharedLog {
         let dir = tempfile::tempdir().expect("a directory");
-        let record = follower(dir.path(), false);
-        Shared { dir, record }
+        let record = open_record(dir.path(), false);
+        SharedLog { dir, record }
     }
 
     fn service(&self, name: &str, max_size: Option<u64>, log_file: LogFile) -> File {
@@ -44,8 +44,8 @@ impl Shared {
 }
 
 #[tokio::test]
-async fn a_log_that_was_moved_emptied_or_deleted_is_opened_anew_and_no_line_is_lost() {
-    let bed = Shared::new();
+async fn a_moved_truncated_or_deleted_log_is_reopened_without_loss() {
+    let bed = SharedLog::new();
     let mut service = bed.service("a", None, LogFile::default());
     let mut write = |text: &str| service.write_all(text.as_bytes()).expect("written");
     write("one\n");
@@ -75,8 +75,8 @@ async fn a_log_that_was_moved_emptied_or_deleted_is_opened_anew_and_no_line_is_l
 }
 
 #[tokio::test]
-async fn a_long_line_is_whole_and_the_lines_of_others_come_after_it() {
-    let bed = Shared::new();
+async fn a_long_line_is_not_interleaved_with_other_services() {
+    let bed = SharedLog::new();
     let mut long = bed.service("long", None, LogFile::default());
     let mut short = bed.service("short", None, LogFile::default());
     long.write_all(&[b'x'; LONG]).expect("written");
@@ -84,7 +84,7 @@ async fn a_long_line_is_whole_and_the_lines_of_others_come_after_it() {
     short.write_all(b"short\n").expect("written");
     settled(&bed.record).await;
     long.write_all(b"end\n").expect("written");
-    until("the other line", || {
+    wait_until("the other line", || {
         std::fs::read_to_string(bed.log()).is_ok_and(|text| text.ends_with("short\n"))
     })
     .await;
@@ -92,16 +92,16 @@ async fn a_long_line_is_whole_and_the_lines_of_others_come_after_it() {
 }
 
 #[tokio::test]
-async fn a_line_is_whole_though_the_daemon_died_in_the_middle_of_it() {
+async fn a_long_line_stays_whole_across_a_daemon_crash() {
     for stamp in [Stamp::None, Stamp::Time] {
-        let mut bed = Shared::new();
+        let mut bed = SharedLog::new();
         let log_file = LogFile { stamp, ..LogFile::default() };
         let mut service = bed.service("a", None, log_file.clone());
         service.write_all(b"first\n").expect("written");
         service.write_all(&[b'x'; LONG]).expect("written");
         let there = || std::fs::read(bed.log()).is_ok_and(|text| text.len() > 2 * stream::MAX_LINE);
-        until("some of it is in the file", there).await;
-        bed.record = follower(bed.dir.path(), false);
+        wait_until("some of it is in the file", there).await;
+        bed.record = open_record(bed.dir.path(), false);
         let _stream = bed.stream("a", None, log_file);
         service.write_all(b"end\nnext\n").expect("written");
         let text = bed.text().await;
@@ -114,7 +114,7 @@ async fn a_line_is_whole_though_the_daemon_died_in_the_middle_of_it() {
 
 #[tokio::test]
 async fn services_that_share_a_file_share_its_rotation() {
-    let bed = Shared::new();
+    let bed = SharedLog::new();
     let mut services =
         ["a", "b"].map(|name| (name, bed.service(name, (name == "a").then_some(1000), LogFile::default())));
     for n in 0..500 {
@@ -123,7 +123,7 @@ async fn services_that_share_a_file_share_its_rotation() {
         }
     }
     closed(&bed.record).await;
-    let files = older::files(&bed.log());
+    let files = rotated_files::files(&bed.log());
     assert!(files.len() > 5 && files.iter().all(|file| file.metadata().expect("a file").len() <= 1000));
     let text: String = files.iter().map(|file| std::fs::read_to_string(file).expect("a file")).collect();
     for (name, _) in &services {
@@ -134,8 +134,8 @@ async fn services_that_share_a_file_share_its_rotation() {
 }
 
 #[tokio::test]
-async fn who_may_read_a_log_is_said_by_the_tree_for_rotated_files_and_directories_too() {
-    let bed = Shared::new();
+async fn configured_permissions_also_apply_to_rotated_files_and_directories() {
+    let bed = SharedLog::new();
     let group = nix::unistd::getegid().as_raw().to_string();
     let log_file = LogFile { group: Some(group), mode: Some(0o604), ..LogFile::default() };
     let mut service = bed.service("a", Some(4), log_file);
@@ -154,8 +154,8 @@ async fn who_may_read_a_log_is_said_by_the_tree_for_rotated_files_and_directorie
 }
 
 #[tokio::test]
-async fn a_stamp_is_the_time_with_its_offset() {
-    let bed = Shared::new();
+async fn a_timestamp_includes_the_utc_offset() {
+    let bed = SharedLog::new();
     let mut service = bed.service("a", None, LogFile { stamp: Stamp::Time, ..LogFile::default() });
     service.write_all(b"one\ntwo\n").expect("written");
     let text = bed.text().await;
@@ -167,12 +167,14 @@ async fn a_stamp_is_the_time_with_its_offset() {
 }
 
 #[tokio::test]
-async fn streams_that_are_kept_apart_are_known_wherever_their_lines_go() {
+async fn separate_stdout_and_stderr_are_labelled_in_memory_and_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let output = Output::File { file: dir.path().join("a.log"), max_size: None, keep: 0 };
     let log_file = LogFile { stamp: Stamp::Stream, ..LogFile::default() };
     let worker = WorkerPlan { separate_errors: true, log_file, ..worker(output) };
-    for (n, record) in [follower(dir.path(), false), follower(dir.path(), false)].into_iter().enumerate() {
+    for (n, record) in
+        [open_record(dir.path(), false), open_record(dir.path(), false)].into_iter().enumerate()
+    {
         let stream = record.stream(&worker, "t/a").expect("a stream");
         stream.begin(n as u64 + 1, 0);
         for (writer, text) in [(stream.writer(), "out\n"), (stream.errors(), "err\n")] {

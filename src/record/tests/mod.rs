@@ -19,18 +19,18 @@ pub(super) fn worker(output: Output) -> WorkerPlan {
 }
 
 /// A record in a temporary directory, with the stream of one child.
-struct Bed {
+struct Fixture {
     dir: TempDir,
     record: Record,
     stream: Stream,
 }
 
-impl Bed {
-    fn new(worker: &WorkerPlan) -> Bed {
-        Bed::with_journal(worker, |_| {})
+impl Fixture {
+    fn new(worker: &WorkerPlan) -> Fixture {
+        Fixture::with_journal(worker, |_| {})
     }
 
-    fn with_journal(worker: &WorkerPlan, listen: impl FnOnce(&Path)) -> Bed {
+    fn with_journal(worker: &WorkerPlan, listen: impl FnOnce(&Path)) -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
         let journal = dir.path().join("journal");
         listen(&journal);
@@ -38,15 +38,15 @@ impl Bed {
             Places { journal, ..Places::new(dir.path().join("run"), Some(dir.path().join("history"))) };
         let record = Record::open(places, None).expect("a record");
         let stream = record.stream(worker, "t/a").expect("a stream");
-        Bed { dir, record, stream }
+        Fixture { dir, record, stream }
     }
 
     /// Creates a fixture whose child writes to the log file `a.log`.
-    fn with_file(max_size: Option<u64>, keep: u32, rate: Option<RateLimit>) -> Bed {
+    fn with_file(max_size: Option<u64>, keep: u32, rate: Option<RateLimit>) -> Fixture {
         let dir = tempfile::tempdir().expect("a directory").keep();
         let file = dir.join("a.log");
         let worker = worker(Output::File { file, max_size, keep });
-        let bed = Bed::new(&WorkerPlan { log_rate_limit: rate, ..worker });
+        let bed = Fixture::new(&WorkerPlan { log_rate_limit: rate, ..worker });
         // Link the log directory into the fixture's directory, where the tests look for it.
         std::os::unix::fs::symlink(&dir, bed.dir.path().join("logs")).expect("a link");
         bed
@@ -70,7 +70,7 @@ impl Bed {
 
     async fn file(&self) -> String {
         closed(&self.record).await;
-        let files = older::files(&self.dir.path().join("logs/a.log"));
+        let files = rotated_files::files(&self.dir.path().join("logs/a.log"));
         files.iter().map(|file| std::fs::read_to_string(file).expect("a file")).collect()
     }
 
@@ -96,7 +96,7 @@ async fn closed(record: &Record) {
 }
 
 /// Waits for a condition that another thread is about to make true.
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let wait = async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -111,7 +111,7 @@ fn line(generation: u64, text: &str) -> (u64, String) {
 
 #[tokio::test]
 async fn lines_belong_to_the_generation_that_wrote_them() {
-    let bed = Bed::new(&worker(Output::Auto));
+    let bed = Fixture::new(&worker(Output::Auto));
     bed.stream.begin(2, 7);
     bed.write("one\ntwo\n");
     bed.stream.end();
@@ -125,13 +125,13 @@ async fn lines_belong_to_the_generation_that_wrote_them() {
 }
 
 #[tokio::test]
-async fn the_last_lines_are_those_read_last_though_the_clock_was_set_back() {
+async fn lines_stay_in_order_after_the_clock_is_set_back() {
     let dir = tempfile::tempdir().expect("a directory");
-    let record = follower(dir.path(), false);
+    let record = open_record(dir.path(), false);
     for (path, now, at, text) in [("t/a", 1000, 7_200_000, "before"), ("t/b", 2000, 3_600_000, "after")] {
         let stream = record.stream(&worker(Output::Auto), path).expect("a stream");
         let mut ring = lock(&stream.source.as_ref().expect("captured").ring);
-        ring.read_at(woodward_engine::Time(now));
+        ring.set_read_time(woodward_engine::Time(now));
         ring.push(1, at, 1, text.as_bytes());
     }
     let texts = |n| record.lines(&[], n).iter().map(|line| line.text.clone()).collect::<Vec<_>>();
@@ -142,15 +142,15 @@ async fn the_last_lines_are_those_read_last_though_the_clock_was_set_back() {
 }
 
 #[tokio::test]
-async fn the_last_lines_of_many_services_are_the_last_of_all() {
+async fn the_last_lines_are_selected_across_many_services() {
     let dir = tempfile::tempdir().expect("a directory");
-    let record = follower(dir.path(), false);
+    let record = open_record(dir.path(), false);
     for service in 0..20u64 {
         let stream = record.stream(&worker(Output::Auto), &format!("t/{service}")).expect("a stream");
         let mut ring = lock(&stream.source.as_ref().expect("captured").ring);
         for line in 0..10 {
             let at = service * 7 % 20 + line * 3;
-            ring.read_at(woodward_engine::Time(at * 64));
+            ring.set_read_time(woodward_engine::Time(at * 64));
             ring.push(line, at, 1, b"x");
         }
     }
@@ -162,8 +162,8 @@ async fn the_last_lines_of_many_services_are_the_last_of_all() {
 }
 
 #[tokio::test]
-async fn a_line_without_newline_is_kept_and_closed_at_the_end() {
-    let bed = Bed::with_file(None, 0, None);
+async fn an_unfinished_line_is_kept_and_terminated_on_exit() {
+    let bed = Fixture::with_file(None, 0, None);
     bed.stream.begin(1, 0);
     bed.write("name: ");
     assert_eq!(bed.lines().await, [line(1, "name: ")]);
@@ -176,12 +176,12 @@ async fn a_line_without_newline_is_kept_and_closed_at_the_end() {
 }
 
 #[tokio::test]
-async fn a_line_that_never_ends_is_cut_and_says_so() {
-    let bed = Bed::with_file(None, 0, None);
+async fn an_endless_line_is_split_and_marked() {
+    let bed = Fixture::with_file(None, 0, None);
     bed.stream.begin(1, 0);
     let mut child = bed.child();
     let writer = std::thread::spawn(move || child.write_all(&[b'x'; 1 << 20]));
-    until("the writer is never blocked", || writer.is_finished()).await;
+    wait_until("the writer is never blocked", || writer.is_finished()).await;
     bed.stream.end();
     let lines = bed.lines().await;
     assert!(lines.iter().rev().skip(1).all(|(_, text)| text.ends_with(" [woodward: line continues]")));
@@ -191,8 +191,8 @@ async fn a_line_that_never_ends_is_cut_and_says_so() {
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_text_are_replaced_in_memory_and_kept_in_files() {
-    let bed = Bed::with_file(None, 0, None);
+async fn invalid_utf8_is_replaced_in_memory_and_kept_in_files() {
+    let bed = Fixture::with_file(None, 0, None);
     bed.write(b"\xff\0ok\n");
     assert_eq!(bed.lines().await, [line(0, "\u{fffd}\0ok")]);
     closed(&bed.record).await;
@@ -202,7 +202,7 @@ async fn bytes_that_are_no_text_are_replaced_in_memory_and_kept_in_files() {
 #[tokio::test]
 async fn lines_beyond_the_rate_limit_are_counted_and_shown() {
     let limit = RateLimit { lines: 10, per: Duration::from_secs(3600) };
-    let bed = Bed::with_file(None, 0, Some(limit));
+    let bed = Fixture::with_file(None, 0, Some(limit));
     bed.stream.begin(1, 0);
     bed.write("x\n".repeat(322));
     bed.stream.end();
@@ -214,23 +214,23 @@ async fn lines_beyond_the_rate_limit_are_counted_and_shown() {
 }
 
 #[tokio::test]
-async fn drops_are_shown_though_the_child_goes_on() {
+async fn dropped_lines_are_reported_while_the_child_is_running() {
     let limit = RateLimit { lines: 1, per: Duration::from_secs(3600) };
-    let bed = Bed::with_file(None, 0, Some(limit));
+    let bed = Fixture::with_file(None, 0, Some(limit));
     bed.write("x\n".repeat(3));
     let shown = || bed.record.lines(&[], 1).first().is_some_and(|line| line.text.contains("2 lines dropped"));
-    until("the drops are shown within a second or so", shown).await;
+    wait_until("the drops are shown within a second or so", shown).await;
 }
 
 #[tokio::test]
-async fn a_flood_is_in_the_file_or_counted() {
+async fn every_line_of_a_flood_is_written_or_counted_as_dropped() {
     const LINES: usize = 300_000;
-    let bed = Bed::with_file(Some(1 << 20), 100, None);
+    let bed = Fixture::with_file(Some(1 << 20), 100, None);
     bed.stream.begin(1, 0);
     let mut child = bed.child();
     let text = [[b'x'; 99].as_slice(), b"\n"].concat();
     let writer = std::thread::spawn(move || (0..LINES).try_for_each(|_| child.write_all(&text)));
-    until("the writer is never blocked", || writer.is_finished()).await;
+    wait_until("the writer is never blocked", || writer.is_finished()).await;
     bed.stream.end();
     let file = bed.file().await;
     let whole = file.lines().filter(|line| line.len() == 99 && !line.starts_with("woodward")).count();
@@ -241,7 +241,7 @@ async fn a_flood_is_in_the_file_or_counted() {
 }
 
 #[tokio::test]
-async fn the_line_of_readiness_is_seen_though_there_is_no_room_for_it() {
+async fn the_readiness_line_is_detected_even_if_it_is_discarded() {
     let dir = tempfile::tempdir().expect("a directory");
     let run = dir.path().join("run");
     std::fs::create_dir_all(run.join("log/t")).expect("a directory");
@@ -250,7 +250,7 @@ async fn the_line_of_readiness_is_seen_though_there_is_no_room_for_it() {
     let ready = Some(Probe::Log("is ready".to_owned()));
     let worker = WorkerPlan { ready, ..worker(Output::Auto) };
     let stream = record.stream(&worker, "t/a").expect("a stream");
-    let bed = Bed { dir, record, stream };
+    let bed = Fixture { dir, record, stream };
     bed.stream.begin(1, 0);
     bed.write("it is ready\n");
     // The line is discarded before anything waits for it.
@@ -260,9 +260,9 @@ async fn the_line_of_readiness_is_seen_though_there_is_no_room_for_it() {
 }
 
 #[tokio::test]
-async fn a_full_disk_drops_counts_and_says_so_once() {
+async fn a_full_disk_drops_lines_and_is_reported_once() {
     let file = PathBuf::from("/dev/full");
-    let bed = Bed::new(&worker(Output::File { file, max_size: None, keep: 0 }));
+    let bed = Fixture::new(&worker(Output::File { file, max_size: None, keep: 0 }));
     for n in 0..3 {
         bed.write(format!("line {n}\n"));
         closed(&bed.record).await;
@@ -275,8 +275,8 @@ async fn a_full_disk_drops_counts_and_says_so_once() {
 }
 
 #[tokio::test]
-async fn a_file_that_can_be_written_again_says_what_it_missed() {
-    let bed = Bed::with_file(None, 0, None);
+async fn a_log_file_notes_lost_lines_once_it_is_writable() {
+    let bed = Fixture::with_file(None, 0, None);
     let file = bed.dir.path().join("logs/a.log");
     std::fs::create_dir(&file).expect("in the way");
     bed.write("one\ntwo\n");
@@ -289,7 +289,7 @@ async fn a_file_that_can_be_written_again_says_what_it_missed() {
 }
 
 #[tokio::test]
-async fn a_history_that_cannot_be_written_costs_memory_nothing() {
+async fn events_stay_in_memory_if_the_history_is_unwritable() {
     let dir = tempfile::tempdir().expect("a directory");
     let nowhere = dir.path().join("file");
     std::fs::write(&nowhere, "in the way").expect("written");
@@ -306,10 +306,10 @@ async fn a_history_that_cannot_be_written_costs_memory_nothing() {
 }
 
 #[tokio::test]
-async fn whoever_asks_for_the_history_gets_what_could_not_be_written_too() {
+async fn the_history_query_includes_events_that_could_not_be_written() {
     let dir = tempfile::tempdir().expect("a directory");
     let ended = |n: u64| FactLine::note(n, n, "t/a", n, "ended", format!("ended: exit {n}"));
-    let first = follower(dir.path(), true);
+    let first = open_record(dir.path(), true);
     first.fact(ended(1));
     closed(&first).await;
     drop(first);
@@ -317,7 +317,7 @@ async fn whoever_asks_for_the_history_gets_what_could_not_be_written_too() {
     let file = dir.path().join("history/history.jsonl");
     std::fs::rename(&file, file.with_extension("jsonl.1")).expect("moved");
     std::os::unix::fs::symlink("/proc/version", &file).expect("a link");
-    let next = follower(dir.path(), true);
+    let next = open_record(dir.path(), true);
     next.fact(ended(2));
     closed(&next).await;
     assert!(next.facts("").iter().any(|fact| fact.kind == "history_lost"));
@@ -327,8 +327,8 @@ async fn whoever_asks_for_the_history_gets_what_could_not_be_written_too() {
 }
 
 #[tokio::test]
-async fn facts_are_numbered_followed_and_in_the_history() {
-    let bed = Bed::new(&worker(Output::Null));
+async fn events_are_numbered_broadcast_and_written_to_the_history() {
+    let bed = Fixture::new(&worker(Output::Null));
     let mut followed = bed.record.follow_facts();
     for n in 0..3 {
         bed.record.fact(FactLine::note(n, n, "t/a", n, "test", format!("fact {n}")));
@@ -344,8 +344,8 @@ async fn facts_are_numbered_followed_and_in_the_history() {
 }
 
 #[tokio::test]
-async fn a_line_is_waited_for_in_this_generation_only() {
-    let bed = Bed::new(&worker(Output::Auto));
+async fn waiting_for_a_line_ignores_earlier_generations() {
+    let bed = Fixture::new(&worker(Output::Auto));
     bed.stream.begin(1, 0);
     bed.write("it is ready\n");
     bed.stream.wait_for(1, "is ready".to_owned()).await;
@@ -362,13 +362,13 @@ async fn a_line_is_waited_for_in_this_generation_only() {
 }
 
 #[tokio::test]
-async fn a_line_of_readiness_is_found_though_much_came_before_anybody_waited_for_it() {
+async fn the_readiness_line_is_detected_after_it_has_left_the_ring() {
     let dir = tempfile::tempdir().expect("a directory");
     let ready = |text: &str| {
         let output = Output::File { file: dir.path().join("a.log"), max_size: None, keep: 0 };
         WorkerPlan { ready: Some(Probe::Log(text.to_owned())), ..worker(output) }
     };
-    let bed = Bed::new(&ready("is up"));
+    let bed = Fixture::new(&ready("is up"));
     let much = "x\n".repeat(100_000);
     bed.stream.begin(1, 0);
     bed.write(format!("it is up\n{much}"));
@@ -389,7 +389,7 @@ async fn a_line_of_readiness_is_found_though_much_came_before_anybody_waited_for
 
 #[tokio::test]
 async fn followers_get_every_line() {
-    let bed = Bed::new(&worker(Output::Auto));
+    let bed = Fixture::new(&worker(Output::Auto));
     let mut follower = bed.record.follow_lines();
     bed.write("one\ntwo\n");
     for (seq, text) in [(1, "one"), (2, "two")] {
@@ -400,17 +400,17 @@ async fn followers_get_every_line() {
 
 #[tokio::test]
 async fn null_is_not_captured_unless_readiness_needs_it() {
-    assert!(Bed::new(&worker(Output::Null)).stream.writer().is_none());
+    assert!(Fixture::new(&worker(Output::Null)).stream.writer().is_none());
     let ready = Some(Probe::Log("up".to_owned()));
-    let bed = Bed::new(&WorkerPlan { ready, ..worker(Output::Null) });
+    let bed = Fixture::new(&WorkerPlan { ready, ..worker(Output::Null) });
     bed.stream.begin(1, 0);
     bed.write("up\n");
     bed.stream.wait_for(1, "up".to_owned()).await;
 }
 
 #[tokio::test]
-async fn a_child_that_closes_its_output_takes_nothing_from_the_next() {
-    let bed = Bed::new(&worker(Output::Auto));
+async fn closing_the_output_does_not_affect_the_next_generation() {
+    let bed = Fixture::new(&worker(Output::Auto));
     bed.stream.begin(1, 0);
     let child = bed.child();
     drop(child);
@@ -421,7 +421,7 @@ async fn a_child_that_closes_its_output_takes_nothing_from_the_next() {
 
 #[tokio::test]
 async fn a_stream_that_is_forgotten_leaves_no_files() {
-    let bed = Bed::new(&worker(Output::Auto));
+    let bed = Fixture::new(&worker(Output::Auto));
     let fifo = bed.dir.path().join("run/log/t/a.fifo");
     assert!(fifo.exists());
     bed.record.forget("t/a");
@@ -430,7 +430,7 @@ async fn a_stream_that_is_forgotten_leaves_no_files() {
 }
 
 #[tokio::test]
-async fn a_daemon_that_follows_reads_what_was_left() {
+async fn the_next_daemon_reads_unconsumed_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut pipe = LogPipe::open(&dir.path().join("run"), "t/a", None).expect("a pipe");
     let mut child = File::from(pipe.writer().try_clone().expect("a descriptor"));
@@ -448,11 +448,11 @@ async fn a_daemon_that_follows_reads_what_was_left() {
 }
 
 #[tokio::test]
-async fn lines_are_numbered_and_shown_through_the_deaths_of_daemons() {
+async fn lines_and_their_numbers_survive_daemon_restarts() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut seen = Vec::new();
     for n in 0..3 {
-        let record = follower(dir.path(), false);
+        let record = open_record(dir.path(), false);
         let stream = record.stream(&worker(Output::Auto), "t/a").expect("a stream");
         stream.begin(n + 1, 0);
         let mut child = File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"));
@@ -467,10 +467,10 @@ async fn lines_are_numbered_and_shown_through_the_deaths_of_daemons() {
 }
 
 #[tokio::test]
-async fn a_disk_that_hangs_holds_up_no_other() {
+async fn a_hung_disk_does_not_delay_other_disks() {
     let dir = tempfile::tempdir().expect("a directory");
     let shm = tempfile::tempdir_in("/dev/shm").expect("a directory of another file system");
-    let record = follower(dir.path(), true);
+    let record = open_record(dir.path(), true);
     let stream = |name: &str, dir: &Path| {
         let output = Output::File { file: dir.join(name), max_size: None, keep: 0 };
         record.stream(&worker(output), &format!("t/{name}")).expect("a stream")
@@ -489,31 +489,31 @@ async fn a_disk_that_hangs_holds_up_no_other() {
     record.fact(FactLine::note(1, 1, "t/lives", 1, "ended", "ended: exit 1".to_owned()));
     record.keep();
     let there = |path: &Path, text: &str| std::fs::read_to_string(path).is_ok_and(|all| all.contains(text));
-    until("the other file", || there(&dir.path().join("lives"), "two")).await;
-    until("the history", || there(&dir.path().join("history/history.jsonl"), "exit 1")).await;
+    wait_until("the other file", || there(&dir.path().join("lives"), "two")).await;
+    wait_until("the history", || there(&dir.path().join("history/history.jsonl"), "exit 1")).await;
     assert!(!there(&shm.path().join("hangs"), "one"));
     drop(disk);
-    until("the file that was held up", || there(&shm.path().join("hangs"), "one")).await;
+    wait_until("the file that was held up", || there(&shm.path().join("hangs"), "one")).await;
 }
 
 /// Opens a record in `dir`, as a new daemon would.
-fn follower(dir: &Path, history: bool) -> Record {
+fn open_record(dir: &Path, history: bool) -> Record {
     let history = history.then(|| dir.join("history"));
     let places = Places { journal: dir.join("none"), ..Places::new(dir.join("run"), history) };
     Record::open(places, None).expect("a record")
 }
 
 #[tokio::test]
-async fn a_daemon_that_follows_knows_what_happened_before_it_and_numbers_go_on() {
+async fn the_next_daemon_inherits_events_and_continues_their_numbers() {
     let dir = tempfile::tempdir().expect("a directory");
     for history in [true, false] {
-        let first = follower(dir.path(), history);
+        let first = open_record(dir.path(), history);
         first.fact(FactLine::note(5, 0x7f3a, "t/a", 1, "ended", "ended: exit 1".to_owned()));
         first.keep();
         let (last, seq) = (first.last_incident(), first.facts("").last().expect("a fact").seq);
         // Skip `close`, as if the daemon had been killed.
         drop(first);
-        let second = follower(dir.path(), history);
+        let second = open_record(dir.path(), history);
         assert_eq!((second.last_incident(), last), (0x7f3a, 0x7f3a));
         let facts = second.facts("");
         let numbers: Vec<u64> = facts.iter().map(|fact| fact.seq).collect();
@@ -524,14 +524,14 @@ async fn a_daemon_that_follows_knows_what_happened_before_it_and_numbers_go_on()
 }
 
 #[tokio::test]
-async fn what_a_killed_daemon_had_not_written_yet_its_follower_adds_to_the_history_once() {
+async fn the_next_daemon_adds_missing_events_to_the_history_once() {
     let dir = tempfile::tempdir().expect("a directory");
-    let first = follower(dir.path(), false);
+    let first = open_record(dir.path(), false);
     first.fact(FactLine::note(5, 1, "t/a", 1, "ended", "ended: exit 1".to_owned()));
     first.keep();
     drop(first);
     for _ in 0..2 {
-        let next = follower(dir.path(), true);
+        let next = open_record(dir.path(), true);
         closed(&next).await;
     }
     let facts = history::read(&dir.path().join("history")).expect("a history");
@@ -539,7 +539,7 @@ async fn what_a_killed_daemon_had_not_written_yet_its_follower_adds_to_the_histo
     assert_eq!(numbers, [1, 2, 3, 4]);
     assert_eq!(facts[1].text, "ended: exit 1");
     // Without a daemon, reading also returns the events that are only in the run state.
-    let last = follower(dir.path(), false);
+    let last = open_record(dir.path(), false);
     drop(last);
     let all =
         history::read_with(Some(&dir.path().join("history")), Some(&dir.path().join("run"))).expect("read");
@@ -547,16 +547,16 @@ async fn what_a_killed_daemon_had_not_written_yet_its_follower_adds_to_the_histo
 }
 
 #[tokio::test]
-async fn the_run_state_of_another_boot_is_not_believed() {
+async fn the_run_state_of_another_boot_is_ignored() {
     let dir = tempfile::tempdir().expect("a directory");
-    drop(follower(dir.path(), false));
+    drop(open_record(dir.path(), false));
     std::fs::write(dir.path().join("run/facts.boot"), "another").expect("written");
-    let next = follower(dir.path(), false);
+    let next = open_record(dir.path(), false);
     assert_eq!(next.facts("").len(), 1);
 }
 
 /// Returns the next journal record that is a child's output rather than an event.
-fn next_of_child(socket: &UnixDatagram) -> String {
+fn next_output_record(socket: &UnixDatagram) -> String {
     let mut buffer = vec![0; 1 << 16];
     loop {
         let n = socket.recv(&mut buffer).expect("a record");
@@ -568,15 +568,15 @@ fn next_of_child(socket: &UnixDatagram) -> String {
 }
 
 #[tokio::test]
-async fn the_journal_gets_lines_and_facts_with_our_fields() {
+async fn the_journal_gets_lines_and_events_with_woodward_fields() {
     let mut journal = None;
-    let bed = Bed::with_journal(&worker(Output::Auto), |path| journal = UnixDatagram::bind(path).ok());
+    let bed = Fixture::with_journal(&worker(Output::Auto), |path| journal = UnixDatagram::bind(path).ok());
     let journal = journal.expect("a socket");
     bed.stream.begin(3, 0x7f3a);
     bed.write("hello\n");
     let fields = "MESSAGE=hello\nPRIORITY=6\nSYSLOG_IDENTIFIER=t/a\nWOODWARD_PATH=t/a\nWOODWARD_CHILD=a\n\
                   WOODWARD_GENERATION=3\nWOODWARD_INCIDENT=32570\nWOODWARD_SEQ=1\n";
-    assert_eq!(next_of_child(&journal), fields);
+    assert_eq!(next_output_record(&journal), fields);
 
     let text = "ended: SIGKILL, not sent by woodward".to_owned();
     bed.record.fact(FactLine::note(0, 0x7f3a, "t/a", 3, "ended", text).with("exit", "SIGKILL"));
@@ -597,11 +597,11 @@ async fn the_journal_gets_lines_and_facts_with_our_fields() {
 }
 
 #[tokio::test]
-async fn a_record_too_big_for_a_datagram_goes_as_a_file() {
+async fn a_record_too_big_for_a_datagram_is_sent_as_a_file() {
     use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
     use std::os::fd::AsRawFd;
     let mut journal = None;
-    let bed = Bed::with_journal(&worker(Output::Auto), |path| journal = UnixDatagram::bind(path).ok());
+    let bed = Fixture::with_journal(&worker(Output::Auto), |path| journal = UnixDatagram::bind(path).ok());
     let journal = journal.expect("a socket");
     let text = "x".repeat(1 << 20);
     bed.record.fact(FactLine::note(0, 0, "t/a", 0, "big", text));
@@ -621,15 +621,15 @@ async fn a_record_too_big_for_a_datagram_goes_as_a_file() {
 }
 
 #[tokio::test]
-async fn a_journal_that_reads_nothing_blocks_no_child_and_every_loss_is_counted() {
+async fn a_stalled_journal_blocks_no_child_and_losses_are_counted() {
     let mut journal = None;
-    let bed = Bed::with_journal(&worker(Output::Auto), |path| journal = UnixDatagram::bind(path).ok());
+    let bed = Fixture::with_journal(&worker(Output::Auto), |path| journal = UnixDatagram::bind(path).ok());
     let journal = journal.expect("a socket");
     bed.stream.begin(1, 0);
     let mut child = bed.child();
     let text = [[b'x'; 9999].as_slice(), b"\n"].concat();
     let writer = std::thread::spawn(move || (0..2000).try_for_each(|_| child.write_all(&text)));
-    until("the writer is never blocked", || writer.is_finished()).await;
+    wait_until("the writer is never blocked", || writer.is_finished()).await;
     settled(&bed.record).await;
     assert!(bed.stream.dropped() > 0);
     let dropped = bed.stream.dropped();
@@ -637,14 +637,14 @@ async fn a_journal_that_reads_nothing_blocks_no_child_and_every_loss_is_counted(
     let reader = std::thread::spawn(move || {
         let mut lines = 0;
         loop {
-            let record = next_of_child(&journal);
+            let record = next_output_record(&journal);
             if record.contains(" lines dropped: the log destination is too slow") {
                 return lines;
             }
             lines += 1;
         }
     });
-    until("the loss is said in the journal", || {
+    wait_until("the loss is said in the journal", || {
         bed.write("more\n");
         reader.is_finished()
     })
@@ -654,7 +654,7 @@ async fn a_journal_that_reads_nothing_blocks_no_child_and_every_loss_is_counted(
 }
 
 #[tokio::test]
-async fn the_end_waits_for_lines_that_a_full_queue_holds_back() {
+async fn closing_waits_for_lines_held_back_by_a_full_queue() {
     const LINES: usize = 2000;
     let dir = tempfile::tempdir().expect("a directory");
     let address = dir.path().join("journal");

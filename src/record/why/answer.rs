@@ -1,7 +1,7 @@
 //! Composes the one-sentence answer of `woodward why`.
 
 use super::super::kinds::FactKind;
-use super::{Chain, Known, some};
+use super::{Chain, Known, list_names};
 use crate::record::fact::FactLine;
 use crate::record::format::{clock, from_rfc3339, is_within, parent};
 use crate::record::view::{Held, Row, State};
@@ -9,23 +9,27 @@ use crate::record::view::{Held, Row, State};
 /// Returns what happened to the path and why, with full paths.
 pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
     let path = known.path;
-    let end = chain.own().rfind(|fact| matches!(fact.kind(), FactKind::TreeEnded | FactKind::Starting));
+    let end =
+        chain.own_events().rfind(|fact| matches!(fact.kind(), FactKind::TreeEnded | FactKind::Starting));
     if let Some(cause) = end.and_then(|end| end.word("cause")) {
         return format!("{path} gave up because of {cause}");
     }
     if let Some(row) = known.row(path) {
-        if let Some(not) = not_happened(known, row) {
+        if let Some(not) = describe_blocker(known, row) {
             return format!("{path} {not}");
         }
         let calm = row.state == State::Up && row.restarts == 0;
-        if calm && chain.own().all(|fact| !fact.is(FactKind::Ended)) && chain.started_again().is_empty() {
-            if chain.own().any(|fact| fact.is(FactKind::Adopted)) {
+        if calm
+            && chain.own_events().all(|fact| !fact.is(FactKind::Ended))
+            && chain.restarted_children().is_empty()
+        {
+            if chain.own_events().any(|fact| fact.is(FactKind::Adopted)) {
                 return format!(
                     "{path} was already running when this daemon started and has not been restarted since"
                 );
             }
             let root = parent(path).map(|_| path.split('/').next().unwrap_or(path));
-            let with = match chain.own().any(|fact| fact.is(FactKind::StartedByApply)) {
+            let with = match chain.own_events().any(|fact| fact.is(FactKind::StartedByApply)) {
                 true => " by an apply".to_owned(),
                 false => root.map(|root| format!(" with {root}")).unwrap_or_default(),
             };
@@ -34,13 +38,13 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
     }
     let Some(cause) = chain.cause() else {
         return match known.row(path) {
-            Some(row) => format!("{path} is {}; nothing is recorded about it", word(row.state)),
+            Some(row) => format!("{path} is {}; nothing is recorded about it", state_name(row.state)),
             None => format!("nothing is recorded about {path}"),
         };
     };
-    let happened = happened(chain);
-    let because = because(chain, cause).map(|because| format!(" {because}")).unwrap_or_default();
-    let background = match chain.own().any(|fact| fact.is(FactKind::BackgroundKilled)) {
+    let happened = describe_outcome(chain);
+    let because = describe_cause(chain, cause).map(|because| format!(" {because}")).unwrap_or_default();
+    let background = match chain.own_events().any(|fact| fact.is(FactKind::BackgroundKilled)) {
         true => "; its background processes were killed",
         false => "",
     };
@@ -48,40 +52,47 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
 }
 
 /// Returns what keeps the child from starting or restarting, if anything does.
-fn not_happened(known: &Known<'_>, row: &Row) -> Option<String> {
-    let state = |path: &str| known.row(path).map_or("not up", |other| word(other.state));
+fn describe_blocker(known: &Known<'_>, row: &Row) -> Option<String> {
+    let state = |path: &str| known.row(path).map_or("not up", |other| state_name(other.state));
     match row.state {
         State::Waiting => {
             if let Some(other) = &row.waits_for {
-                return Some(format!("has not started: it is waiting for {other}, which is {}", state(other)));
+                return Some(format!(
+                    "has not started: it is waiting for {other}, which is {}",
+                    state(other)
+                ));
             }
             let before = known.rows.iter().take_while(|other| other.path != row.path);
             let siblings = before.filter(|other| parent(&other.path) == parent(&row.path));
             let busy = siblings.filter(|other| !matches!(other.state, State::Up | State::Done)).last();
             Some(match busy {
                 Some(other) => {
-                    format!("has not started: it comes after {}, which is {}", other.path, word(other.state))
+                    format!(
+                        "has not started: it comes after {}, which is {}",
+                        other.path,
+                        state_name(other.state)
+                    )
                 }
                 None => "has not started: it is waiting for its turn".to_owned(),
             })
         }
         State::Stopped | State::Backoff | State::Parked => {
-            let (at, held) = holder(known, &row.path)?;
+            let (at, held) = nearest_hold(known, &row.path)?;
             let whole = if at == row.path { String::new() } else { format!("{at} is ") };
-            Some(format!("is not restarted: {whole}held{}", hand(held, known.zone)))
+            Some(format!("is not restarted: {whole}held{}", describe_hold(held, known.zone)))
         }
         _ => None,
     }
 }
 
 /// Returns the nearest hold at or above a path, with the path that it was set on.
-pub(super) fn holder<'a>(known: &Known<'a>, path: &str) -> Option<(&'a str, &'a Held)> {
+pub(super) fn nearest_hold<'a>(known: &Known<'a>, path: &str) -> Option<(&'a str, &'a Held)> {
     let above = known.rows.iter().filter(|row| is_within(path, &row.path));
     above.filter_map(|row| Some((row.path.as_str(), row.held.as_ref()?))).next_back()
 }
 
 /// Returns a suffix such as ` by ana until 04:00: "mirror is being moved"`.
-pub(super) fn hand(held: &Held, zone: i32) -> String {
+pub(super) fn describe_hold(held: &Held, zone: i32) -> String {
     let until = held.until.as_deref().and_then(from_rfc3339);
     let until = until.map(|at| format!(" until {}", &clock(at, zone)[..5])).unwrap_or_default();
     let text = held.text.as_ref().map(|text| format!(": \"{text}\"")).unwrap_or_default();
@@ -90,22 +101,23 @@ pub(super) fn hand(held: &Held, zone: i32) -> String {
 }
 
 /// Returns the outcome of the incident for the path, such as `was restarted`.
-fn happened(chain: &Chain<'_>) -> String {
+fn describe_outcome(chain: &Chain<'_>) -> String {
     use FactKind::{
         Asked, AutoShutdown, BackgroundKilled, Backoff, Ended, Killed, LeftoversKilled, LimitExceeded,
         Restart, Sick, StartFailed,
     };
-    let again =
-        chain.own().any(|fact| matches!(fact.kind(), Ended | Asked | Killed | StartFailed | Backoff | Sick));
+    let again = chain
+        .own_events()
+        .any(|fact| matches!(fact.kind(), Ended | Asked | Killed | StartFailed | Backoff | Sick));
     // Skip events that only comment on another event or on leftover processes.
-    let last = chain.own().rfind(|fact| {
+    let last = chain.own_events().rfind(|fact| {
         !matches!(fact.kind(), Restart | LimitExceeded | AutoShutdown | BackgroundKilled | LeftoversKilled)
     });
     let Some(last) = last else {
         // The incident only involved children below the path.
-        return match chain.started_again().as_slice() {
+        return match chain.restarted_children().as_slice() {
             [] => "was notified of a crash".to_owned(),
-            names => format!("restarted {}", some(names)),
+            names => format!("restarted {}", list_names(names)),
         };
     };
     match last.kind() {
@@ -131,13 +143,13 @@ fn happened(chain: &Chain<'_>) -> String {
 }
 
 /// Returns the cause as a clause, such as `because acs/logging/channel was killed` or `by ana`.
-fn because(chain: &Chain<'_>, cause: &FactLine) -> Option<String> {
+fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<String> {
     let itself = cause.path == chain.path;
     let whom = if itself { "it" } else { cause.path.as_str() };
     let by = || cause.by_whom();
     let fate = match cause.kind() {
         FactKind::Ended if chain.chaos.is_some() => "was killed by chaos".to_owned(),
-        FactKind::Ended => fate(cause),
+        FactKind::Ended => describe_exit(cause),
         FactKind::Sick => "failed its health check".to_owned(),
         FactKind::StartFailed => format!("could not be started: {}", cause.outcome()),
         FactKind::StoppedByHand | FactKind::Held | FactKind::Released | FactKind::StartedByHand => {
@@ -151,13 +163,13 @@ fn because(chain: &Chain<'_>, cause: &FactLine) -> Option<String> {
         FactKind::Stopping => "was stopped".to_owned(),
         _ => return None,
     };
-    let limit = chain.own().any(|fact| fact.is(FactKind::LimitExceeded));
+    let limit = chain.own_events().any(|fact| fact.is(FactKind::LimitExceeded));
     let limit = if limit { ", which exceeded its restart limit" } else { "" };
     Some(format!("because {whom} {fate}{limit}"))
 }
 
 /// Describes an exit, such as `was killed` or `exited with code 1`.
-fn fate(ended: &FactLine) -> String {
+fn describe_exit(ended: &FactLine) -> String {
     let exit = ended.word("exit").unwrap_or("not known");
     if let Some(cause) = ended.word("error").filter(|_| ended.is(FactKind::Ended)) {
         return format!("exited ({cause})");
@@ -175,7 +187,7 @@ fn fate(ended: &FactLine) -> String {
 }
 
 /// Returns the display name of a state.
-pub(super) fn word(state: State) -> &'static str {
+pub(super) fn state_name(state: State) -> &'static str {
     match state {
         State::Waiting => "waiting",
         State::Starting => "starting",

@@ -96,7 +96,7 @@ pub fn explain(known: &Known<'_>) -> Why {
 /// Like [`explain`], but calls `lines` to fetch the output of just the child that exited. The output of all
 /// children of a large site can be gigabytes.
 pub(super) fn explain_with(known: &Known<'_>, lines: impl FnOnce(&str) -> Vec<Arc<Line>>) -> Why {
-    let chain = Chain::of(known);
+    let chain = Chain::find(known);
     let mut facts = chain.steps();
     let left_out = facts.len().saturating_sub(FIRST_STEPS + LAST_STEPS);
     if left_out > 0 {
@@ -125,28 +125,28 @@ impl<'a> Known<'a> {
 struct Chain<'a> {
     path: &'a str,
     /// The events of the incident, beginning with the cause. It is empty if nothing has happened to the path.
-    all: Vec<&'a FactLine>,
+    events: Vec<&'a FactLine>,
     /// The injected fault that led to the cause, if there was one.
     chaos: Option<&'a FactLine>,
 }
 
 impl<'a> Chain<'a> {
-    fn of(known: &Known<'a>) -> Chain<'a> {
+    fn find(known: &Known<'a>) -> Chain<'a> {
         let path = known.path;
         // Incident numbers start over in a daemon that has no predecessor in the same boot.
-        let anew = |fact: &FactLine| fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
-        let runs = || known.facts.split(anew).rev();
+        let starts_numbering = |fact: &FactLine| fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
+        let runs = || known.facts.split(starts_numbering).rev();
         let touched = |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0;
         // Skip incidents in which a new daemon merely took over, unless nothing else has happened.
         let happened = |run: &'a [FactLine]| {
-            let taken_over = takeovers(run);
+            let taken_over = takeover_incidents(run);
             let found = run.iter().rfind(|fact| touched(fact) && !taken_over.contains(&fact.incident));
             Some((run, found?.incident))
         };
         let any = |run: &'a [FactLine]| Some((run, run.iter().rfind(touched)?.incident));
         let last = runs().find_map(happened).or_else(|| runs().find_map(any));
-        let Some((run, incident)) = last else { return Chain { path, all: Vec::new(), chaos: None } };
-        let all = match failure_that_ended(run, path) {
+        let Some((run, incident)) = last else { return Chain { path, events: Vec::new(), chaos: None } };
+        let events = match failure_that_ended(run, path) {
             // The last events of a tree can carry the incident of its first start, which explains nothing.
             Some(failure) => {
                 let is_its_end = |fact: &FactLine| fact.path == path && fact.seq > failure.seq;
@@ -154,19 +154,19 @@ impl<'a> Chain<'a> {
             }
             None => run.iter().filter(|fact| fact.incident == incident).collect(),
         };
-        let chain = Chain { path, all, chaos: None };
-        let chaos = chain.cause().and_then(|cause| injected(run, cause));
+        let chain = Chain { path, events, chaos: None };
+        let chaos = chain.cause().and_then(|cause| injected_fault(run, cause));
         Chain { chaos, ..chain }
     }
 
     /// Returns the event that began the incident.
     fn cause(&self) -> Option<&'a FactLine> {
-        self.all.iter().find(|fact| !fact.is_report()).copied()
+        self.events.iter().find(|fact| !fact.is_report()).copied()
     }
 
     /// Returns the events about the path itself, oldest first.
-    fn own(&self) -> impl DoubleEndedIterator<Item = &'a FactLine> {
-        self.all.iter().filter(|fact| fact.path == self.path && !fact.is_report()).copied()
+    fn own_events(&self) -> impl DoubleEndedIterator<Item = &'a FactLine> {
+        self.events.iter().filter(|fact| fact.path == self.path && !fact.is_report()).copied()
     }
 
     fn steps(&self) -> Vec<Step> {
@@ -178,14 +178,14 @@ impl<'a> Chain<'a> {
                 _ => fact.path.clone(),
             },
             text: match fact.kind() {
-                FactKind::Restart => super::fact::restart_clause(fact, &self.along(at)),
+                FactKind::Restart => super::fact::restart_clause(fact, &self.describe_siblings(at)),
                 // The preceding step shows that woodward did send the signal, as an injected fault.
                 FactKind::Ended if self.chaos.is_some() => fact.text.replace(", not sent by woodward", ""),
                 _ => fact.text.clone(),
             },
             fact: (**fact).clone(),
         };
-        let told = self.all.iter().enumerate().filter(|(at, fact)| self.tells(*at, fact));
+        let told = self.events.iter().enumerate().filter(|(at, fact)| self.is_shown(*at, fact));
         let injected = self.chaos.map(|fact| Step {
             after: 0,
             who: fact.path.clone(),
@@ -196,8 +196,8 @@ impl<'a> Chain<'a> {
     }
 
     /// Returns whether an event concerns this path and is not covered better by another event.
-    fn tells(&self, at: usize, fact: &FactLine) -> bool {
-        let later = &self.all[at + 1..];
+    fn is_shown(&self, at: usize, fact: &FactLine) -> bool {
+        let later = &self.events[at + 1..];
         let followed_by = |kinds: &[FactKind]| {
             later.iter().any(|next| next.path == fact.path && kinds.contains(&next.kind()))
         };
@@ -207,7 +207,7 @@ impl<'a> Chain<'a> {
             }
             FactKind::Backoff => followed_by(&[FactKind::Started]),
             // The restart decision already names the siblings.
-            FactKind::DraggedAlong => self.all[..at].iter().any(|before| before.is(FactKind::Restart)),
+            FactKind::DraggedAlong => self.events[..at].iter().any(|before| before.is(FactKind::Restart)),
             _ => fact.is_report(),
         };
         let about = is_within(&fact.path, self.path)
@@ -217,11 +217,11 @@ impl<'a> Chain<'a> {
     }
 
     /// Returns the names of the children below the path that were restarted, in order.
-    fn started_again(&self) -> Vec<&'a str> {
-        if !self.all.iter().any(|fact| fact.is(FactKind::Restart)) {
+    fn restarted_children(&self) -> Vec<&'a str> {
+        if !self.events.iter().any(|fact| fact.is(FactKind::Restart)) {
             return Vec::new();
         }
-        let started = self.all.iter().filter(|fact| fact.is(FactKind::Started) && fact.path != self.path);
+        let started = self.events.iter().filter(|fact| fact.is(FactKind::Started) && fact.path != self.path);
         let mut names: Vec<&str> = Vec::new();
         for fact in started.filter(|fact| is_within(&fact.path, self.path)) {
             let name = leaf(&fact.path);
@@ -233,9 +233,9 @@ impl<'a> Chain<'a> {
     }
 
     /// Names the siblings that are restarted with the restart at index `at`, as in `also restarts logger`.
-    fn along(&self, at: usize) -> String {
-        let restart = self.all[at];
-        let later = self.all[at + 1..].iter().take_while(|fact| !fact.is(FactKind::Restart));
+    fn describe_siblings(&self, at: usize) -> String {
+        let restart = self.events[at];
+        let later = self.events[at + 1..].iter().take_while(|fact| !fact.is(FactKind::Restart));
         let goes = |fact: &&&FactLine| {
             fact.is(FactKind::DraggedAlong) && fact.word("with") == Some(restart.path.as_str())
         };
@@ -250,7 +250,7 @@ impl<'a> Chain<'a> {
                 n => format!("also restarts {n} siblings"),
             },
             [one] => format!("also restarts {one}"),
-            names => format!("also restarts {}", some(names)),
+            names => format!("also restarts {}", list_names(names)),
         }
     }
 
@@ -261,7 +261,7 @@ impl<'a> Chain<'a> {
         let Some(cause) = self.cause() else { return Vec::new() };
         let ended = match ends(&&cause) {
             true => Some(cause),
-            false => self.all.iter().filter(ends).rfind(|fact| fact.path == self.path).copied(),
+            false => self.events.iter().filter(ends).rfind(|fact| fact.path == self.path).copied(),
         };
         let Some(ended) = ended else { return Vec::new() };
         let lines = lines(&ended.path);
@@ -279,7 +279,7 @@ impl<'a> Chain<'a> {
 fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLine> {
     let last_run = || run.iter().rev().take_while(|fact| !(fact.path == path && fact.is(FactKind::Starting)));
     let end = last_run().find(|fact| fact.path == path && fact.is(FactKind::TreeEnded))?;
-    super::condition::cause_of_end(end).filter(|_| end.word("how") != Some("essential"))?;
+    super::condition::tree_failure_cause(end).filter(|_| end.word("how") != Some("essential"))?;
     let below = |kind: FactKind| {
         last_run().find(|fact| fact.path != path && is_within(&fact.path, path) && fact.kind() == kind)
     };
@@ -288,7 +288,7 @@ fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLin
 }
 
 /// Returns the incidents in which a new daemon only took over running services.
-fn takeovers(facts: &[FactLine]) -> HashSet<u64> {
+fn takeover_incidents(facts: &[FactLine]) -> HashSet<u64> {
     let adopted = facts.iter().filter(|fact| fact.is(FactKind::Adopted)).map(|fact| fact.incident);
     let mut found: HashSet<u64> = adopted.collect();
     let calm = |kind: &str| ["adopted", "starting", "started", "ready"].contains(&kind);
@@ -299,7 +299,7 @@ fn takeovers(facts: &[FactLine]) -> HashSet<u64> {
 }
 
 /// Joins names as `a`, `a and b`, or `a, b and 3 more`.
-fn some(names: &[&str]) -> String {
+fn list_names(names: &[&str]) -> String {
     match names {
         [] => String::new(),
         [one] => (*one).to_owned(),
@@ -309,7 +309,7 @@ fn some(names: &[&str]) -> String {
 }
 
 /// Returns the `woodward chaos` event that killed the process whose exit is `cause`, if there is one.
-fn injected<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
+fn injected_fault<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
     let killed = cause.is(FactKind::Ended) && cause.word("exit") == Some("SIGKILL") && !cause.flag("asked");
     let done = |fact: &&FactLine| {
         fact.is(FactKind::Chaos)

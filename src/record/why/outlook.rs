@@ -5,8 +5,8 @@ use std::time::Duration;
 use woodward_engine::spec::{Order, Strategy, restart_group};
 
 use super::super::kinds::FactKind;
-use super::answer::{hand, holder, word};
-use super::{Chain, Known, some};
+use super::answer::{describe_hold, nearest_hold, state_name};
+use super::{Chain, Known, list_names};
 use crate::record::format::{about, clock, from_rfc3339, leaf, parent, span};
 use crate::record::view::{Exhausted, Kind, Limit, Row, State};
 
@@ -15,23 +15,23 @@ pub(super) fn now(known: &Known<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     let since = from_rfc3339(&row.since).map(|at| known.now.saturating_sub(at));
     let lasts = since.map(|ms| format!(" for {}", about(Duration::from_millis(ms)))).unwrap_or_default();
-    let mut text = format!("{}{lasts}", word(row.state));
+    let mut text = format!("{}{lasts}", state_name(row.state));
     if let Some(health) = &row.health {
         text.push_str(&format!(", health checks passed: {}", health.now().words(known.zone)));
     }
     if let Some(wanted) = row.waits_for.as_ref() {
         text.push_str(&format!("; waits for {wanted}"));
     }
-    if let Some(left) = left(known, row) {
+    if let Some(left) = time_left(known, row) {
         let what = match row.state {
             State::Starting => "times out in",
             _ => "next start in",
         };
         text.push_str(&format!("; {what} {left}"));
     }
-    if let Some((at, held)) = holder(known, known.path) {
+    if let Some((at, held)) = nearest_hold(known, known.path) {
         let whole = if at == known.path { String::new() } else { format!("{at} is ") };
-        text.push_str(&format!("; {whole}held{}", hand(held, known.zone)));
+        text.push_str(&format!("; {whole}held{}", describe_hold(held, known.zone)));
     }
     if row.dropped_lines > 0 {
         text.push_str(&format!("; {} lines of its output dropped", row.dropped_lines));
@@ -56,7 +56,7 @@ pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
     let crashes = if more == 1 { "crash" } else { "crashes" };
     let below = if account.kind == Kind::Supervisor { "below" } else { "of" };
     let counted =
-        chain.all.iter().rfind(|fact| fact.is(FactKind::Restart) && fact.number("count") != Some(0));
+        chain.events.iter().rfind(|fact| fact.is(FactKind::Restart) && fact.number("count") != Some(0));
     let period = Duration::from_secs(limit.period.into());
     let window = counted.filter(|_| limit.used > 0).map(|fact| fact.at + u64::from(limit.period) * 1000);
     let window = match window.filter(|end| *end > known.now) {
@@ -64,12 +64,12 @@ pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
         None => format!("within {}", span(period)),
     };
     let again = if limit.used > 0 { "more " } else { "" };
-    let then = then(known, account, &limit);
+    let then = describe_consequence(known, account, &limit);
     Some(format!("after {more} {again}{crashes} {below} {} {window}, it {then}", account.path))
 }
 
 /// Describes what happens when the limit is exceeded, such as `gives up: the tree stops`.
-fn then(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
+fn describe_consequence(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
     match (limit.exhausted, parent(&row.path)) {
         (Some(Exhausted::Park), _) => "is parked".to_owned(),
         (Some(Exhausted::Failover), _) => "gives up: the tree fails over to another node".to_owned(),
@@ -80,19 +80,20 @@ fn then(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
             let Some(above) = known.row(above) else { return "gives up".to_owned() };
             let counts = above.limit.map(|limit| {
                 let period = span(Duration::from_secs(limit.period.into()));
-                format!(
-                    " and counts that restart ({} of {} in {period})",
-                    limit.used, limit.intensity
-                )
+                format!(" and counts that restart ({} of {} in {period})", limit.used, limit.intensity)
             });
             let counts = counts.unwrap_or_default();
-            format!("gives up: {} restarts it{counts}{}", leaf(&above.path), stay(known, above, row))
+            format!(
+                "gives up: {} restarts it{counts}{}",
+                leaf(&above.path),
+                describe_unaffected(known, above, row)
+            )
         }
     }
 }
 
 /// Names the running siblings that a restart of `row` does not affect, as in `; naming and cdb stay up`.
-fn stay(known: &Known<'_>, above: &Row, row: &Row) -> String {
+fn describe_unaffected(known: &Known<'_>, above: &Row, row: &Row) -> String {
     let siblings: Vec<&Row> =
         known.rows.iter().copied().filter(|other| parent(&other.path) == Some(above.path.as_str())).collect();
     let group = siblings.iter().position(|other| other.path == row.path).map(|at| {
@@ -110,12 +111,12 @@ fn stay(known: &Known<'_>, above: &Row, row: &Row) -> String {
     match names.as_slice() {
         [] => String::new(),
         [one] => format!("; {one} stays up"),
-        names => format!("; {} stay up", some(names)),
+        names => format!("; {} stay up", list_names(names)),
     }
 }
 
 /// Returns the time until the current backoff, parking period or readiness timeout ends.
-fn left(known: &Known<'_>, row: &Row) -> Option<String> {
+fn time_left(known: &Known<'_>, row: &Row) -> Option<String> {
     let next = from_rfc3339(row.next.as_deref()?)?;
     Some(about(Duration::from_millis(next.saturating_sub(known.now))))
 }

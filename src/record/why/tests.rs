@@ -59,7 +59,7 @@ fn check(path: &str, facts: &[FactLine], rows: &[Row], lines: &[Arc<Line>], now:
 }
 
 /// Returns the events of an incident in which `channel` is killed and `rest_for_one` also restarts `logger`.
-fn mock_up() -> Vec<FactLine> {
+fn group_restart_events() -> Vec<FactLine> {
     let (channel, logger) = ("acs/logging/channel", "acs/logging/logger");
     let restart =
         fact(0, channel, 2, "restart", "rest_for_one: also restarts 1 sibling; restart 2 of 5 in 1m");
@@ -90,7 +90,7 @@ fn mock_up() -> Vec<FactLine> {
     ]
 }
 
-fn forest() -> Vec<Row> {
+fn acs_rows() -> Vec<Row> {
     vec![
         supervisor("acs", "one_for_one", 0, 3, 300),
         row("acs/naming", State::Up, 0),
@@ -102,13 +102,13 @@ fn forest() -> Vec<Row> {
 }
 
 #[test]
-fn a_restart_is_told_from_cause_to_effect() {
+fn a_restart_is_explained_from_cause_to_effect() {
     let lines = [
         line("acs/logging/channel", 2, AT - 1000, "event queue 4127 entries"),
         line("acs/logging/channel", 3, AT + 600, "up again"),
         line("acs/logging/logger", 2, AT - 500, "not asked about"),
     ];
-    let text = check("acs/logging/logger", &mock_up(), &forest(), &lines, AT + 1829 + 38_000);
+    let text = check("acs/logging/logger", &group_restart_events(), &acs_rows(), &lines, AT + 1829 + 38_000);
     insta::assert_snapshot!(text, @r#"
     acs/logging/logger was restarted because acs/logging/channel was killed
                                                              incident 7f3a, 03:12:40
@@ -129,8 +129,8 @@ fn a_restart_is_told_from_cause_to_effect() {
 }
 
 #[test]
-fn the_one_that_was_killed_is_told_about_itself() {
-    let text = check("acs/logging/channel", &mock_up(), &forest(), &[], AT + 1604 + 90_000);
+fn the_killed_child_omits_the_events_of_its_sibling() {
+    let text = check("acs/logging/channel", &group_restart_events(), &acs_rows(), &[], AT + 1604 + 90_000);
     insta::assert_snapshot!(text, @r"
     acs/logging/channel was restarted because it was killed
                                                              incident 7f3a, 03:12:40
@@ -145,8 +145,8 @@ fn the_one_that_was_killed_is_told_about_itself() {
 }
 
 #[test]
-fn a_supervisor_is_told_what_happened_below_it() {
-    let text = check("acs/logging", &mock_up(), &forest(), &[], AT + 40_000);
+fn a_supervisor_shows_the_events_of_its_children() {
+    let text = check("acs/logging", &group_restart_events(), &acs_rows(), &[], AT + 40_000);
     insta::assert_snapshot!(text, @r#"
     acs/logging restarted channel and logger because acs/logging/channel was killed
                                                              incident 7f3a, 03:12:40
@@ -165,8 +165,8 @@ fn a_supervisor_is_told_what_happened_below_it() {
 }
 
 #[test]
-fn what_did_not_happen_is_told_too() {
-    let mut rows = forest();
+fn a_waiting_child_names_what_it_waits_for() {
+    let mut rows = acs_rows();
     rows[5].state = State::Parked;
     rows.push(Row { waits_for: Some("acs/cdb".to_owned()), ..row("acs/manager", State::Waiting, AT) });
     let text = check("acs/manager", &[], &rows, &[], AT + 5000);
@@ -186,7 +186,7 @@ fn what_did_not_happen_is_told_too() {
 }
 
 #[test]
-fn a_parked_child_says_when_it_is_tried_again() {
+fn a_parked_child_shows_its_next_retry() {
     let path = "acs/interface-repository";
     let facts = [
         fact(0, path, 9, "ended", "ended: exit 1").with("exit", "exit 1").with("exit_code", 1),
@@ -212,7 +212,7 @@ fn a_parked_child_says_when_it_is_tried_again() {
 }
 
 #[test]
-fn a_start_that_fails_over_and_over_is_shortened() {
+fn a_long_chain_of_failed_starts_is_shortened() {
     let path = "acs/x";
     let mut facts = vec![fact(0, path, 1, "ended", "ended: exit 1").with("exit", "exit 1")];
     for n in 1..20 {
@@ -256,8 +256,8 @@ fn a_start_that_fails_over_and_over_is_shortened() {
 }
 
 #[test]
-fn of_all_lines_those_of_the_one_that_ended_are_asked_for() {
-    let facts = mock_up();
+fn only_the_output_of_the_exited_child_is_fetched() {
+    let facts = group_restart_events();
     let known = Known { path: "acs", facts: &facts, rows: &[], lines: &[], now: AT, zone: 0 };
     let mut asked = Vec::new();
     let why = explain_with(&known, |path| {
@@ -268,7 +268,7 @@ fn of_all_lines_those_of_the_one_that_ended_are_asked_for() {
 }
 
 #[test]
-fn a_hand_is_named() {
+fn a_manual_stop_or_hold_names_the_operator() {
     let path = "acs/containers/mount";
     let mut facts = vec![
         fact(0, "acs/containers", 0, "stopped_by_hand", "stopped by ana").with("by", "ana"),
@@ -305,7 +305,7 @@ fn a_hand_is_named() {
 }
 
 #[test]
-fn a_child_that_never_ended_says_so() {
+fn a_child_that_never_exited_is_reported_as_never_restarted() {
     let facts = [fact(0, "acs", 1, "starting", "starting"), fact(4, "acs/naming", 2, "ready", "ready")];
     let naming = Row { restarts: 0, ..row("acs/naming", State::Up, AT + 4) };
     let text =
@@ -321,7 +321,7 @@ fn a_child_that_never_ended_says_so() {
 }
 
 #[test]
-fn a_child_that_came_later_says_by_what() {
+fn a_child_added_by_an_apply_names_the_apply() {
     let apply = "started by apply: new in the tree";
     let facts = [
         fact(0, "acs", 1, "starting", "starting"),
@@ -335,8 +335,8 @@ fn a_child_that_came_later_says_by_what() {
 }
 
 #[test]
-fn without_a_daemon_the_last_run_that_knows_it_is_told() {
-    let mut facts = mock_up();
+fn without_a_daemon_the_last_run_involving_the_path_is_used() {
+    let mut facts = group_restart_events();
     let path = "acs/logging/logger";
     facts.insert(0, fact(0, "", 0, "daemon_started", "daemon started"));
     facts.push(fact(9000, "", 0, "daemon_started", "daemon started"));
@@ -359,8 +359,8 @@ fn without_a_daemon_the_last_run_that_knows_it_is_told() {
 }
 
 #[test]
-fn harm_on_purpose_is_told_as_the_cause() {
-    let mut facts = mock_up();
+fn an_injected_fault_is_shown_as_the_cause() {
+    let mut facts = group_restart_events();
     let channel = "acs/logging/channel";
     let text = "chaos: SIGKILL to its main process, pid 91211".to_owned();
     facts.insert(0, FactLine::note(AT - 1, 0, channel, 2, "chaos", text));
@@ -374,7 +374,7 @@ fn harm_on_purpose_is_told_as_the_cause() {
 }
 
 #[test]
-fn now_tells_the_health_of_what_is_up() {
+fn the_now_line_includes_health_check_results() {
     let of = |health: Health| {
         let row = Row { health: Some(health.into()), ..row("t/a", State::Up, AT) };
         let rows = [&row];
@@ -383,7 +383,10 @@ fn now_tells_the_health_of_what_is_up() {
     let good = Health { good: 7, asked: 7, ..Health::default() };
     assert_eq!(of(good.clone()).as_deref(), Some("up for 38s, health checks passed: 7 of 7"));
     let waits = Health { waits_for: Some("t/db".to_owned()), ..good.clone() };
-    assert_eq!(of(waits).as_deref(), Some("up for 38s, health checks passed: 7 of 7; not checked while t/db is not up"));
+    assert_eq!(
+        of(waits).as_deref(),
+        Some("up for 38s, health checks passed: 7 of 7; not checked while t/db is not up")
+    );
     let failure = Failure { at: rfc3339(AT), text: "tcp h:1: connection refused".to_owned() };
     let starved = Some("80% of the last 10s it waited for CPU".to_owned());
     let missed = Health { asked: 8, starved, last_failure: Some(failure), ..good };
@@ -396,10 +399,10 @@ fn now_tells_the_health_of_what_is_up() {
 }
 
 #[test]
-fn who_stays_up_follows_from_what_each_is_after() {
-    let mut rows = forest();
+fn the_unaffected_siblings_follow_from_the_dependencies() {
+    let mut rows = acs_rows();
     rows[0] = Row { order: Some("dependencies".to_owned()), ..supervisor("acs", "rest_for_one", 0, 3, 300) };
     rows[1].after = vec!["logging".to_owned()];
-    let text = check("acs/logging/logger", &mock_up(), &rows, &[], AT + 40_000);
+    let text = check("acs/logging/logger", &group_restart_events(), &rows, &[], AT + 40_000);
     assert!(text.contains("(0 of 3 in 5m); cdb stays up"), "{text}");
 }

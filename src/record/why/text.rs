@@ -5,7 +5,7 @@ use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable};
 
 const WIDTH: usize = 80;
 /// The width of a timestamp such as `03:12:40.118`.
-const TIME: usize = 12;
+const TIME_WIDTH: usize = 12;
 
 impl Why {
     /// Returns the answer as lines of at most 80 columns, each with its newline. Longer words are not broken.
@@ -14,7 +14,7 @@ impl Why {
         wrap(&mut out, "", 0, &self.answer);
         if let Some(cause) = self.facts.first() {
             out.push_str(&format!("{:>WIDTH$}\n", self.heading(cause)));
-            self.steps(&mut out);
+            self.write_steps(&mut out);
         }
         if let Some(now) = &self.now {
             wrap(&mut out, "now", 6, now);
@@ -46,21 +46,21 @@ impl Why {
         format!("incident {:04x}, {when}", cause.fact.incident)
     }
 
-    fn steps(&self, out: &mut String) {
+    fn write_steps(&self, out: &mut String) {
         let names = self.facts.iter().map(|step| leaf(&step.who).chars().count());
         let width = names.max().unwrap_or(0).clamp(7, 24) + 3;
         let first = self.facts.len().min(super::FIRST_STEPS);
         for (at, step) in self.facts.iter().enumerate() {
             if at == first && self.left_out > 0 {
                 let left_out = format!("... {} more (woodward events {}) ...", self.left_out, self.path);
-                wrap(out, "", TIME + 2, &left_out);
+                wrap(out, "", TIME_WIDTH + 2, &left_out);
             }
             let time = match at {
                 0 => clock_ms(step.fact.at, self.zone),
                 _ => format!("+{}", step.after),
             };
-            let head = format!("{time:>TIME$}  {:<width$}", leaf(&step.who));
-            wrap(out, &head, TIME + 2 + width, &step.text);
+            let head = format!("{time:>TIME_WIDTH$}  {:<width$}", leaf(&step.who));
+            wrap(out, &head, TIME_WIDTH + 2 + width, &step.text);
         }
     }
 }

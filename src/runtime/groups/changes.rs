@@ -31,12 +31,14 @@ impl Handle {
     /// Refuses changes of `[failover]` that cannot take effect. Call it with all trees of an apply, before any is changed.
     pub(in crate::runtime) fn check_failover(&self, proposed: &[Arc<Plan>]) -> Result<(), Refused> {
         let Some(review) = self.groups.0.review.get() else { return Ok(()) };
-        review.check(&self.heads(), proposed).map_err(|why| Refused::Broken(format!("cannot apply: {why}")))
+        review
+            .check(&self.plan_headers(), proposed)
+            .map_err(|why| Refused::Broken(format!("cannot apply: {why}")))
     }
 
     /// Waits for the changes of `[failover]` since `before`, and records an event for each that is still pending.
     pub(in crate::runtime) async fn finish_failover(&self, before: &[Arc<Plan>]) {
-        for new in self.heads() {
+        for new in self.plan_headers() {
             let id = &new.tree.id;
             let Some(old) = before.iter().find(|old| old.tree.id == *id) else { continue };
             let mut notes = match self.groups.0.review.get() {

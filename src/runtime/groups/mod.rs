@@ -148,7 +148,7 @@ impl Groups {
     }
 
     /// Sends a report to the cluster task, if there is one.
-    pub(super) fn tell(&self, group: &str, epoch: u64, what: Happening) {
+    pub(super) fn report(&self, group: &str, epoch: u64, what: Happening) {
         if let Some(news) = &self.0.news {
             // If the cluster task is gone, the daemon is about to exit.
             let _ = news.send(News { group: group.into(), epoch, what });
@@ -157,7 +157,7 @@ impl Groups {
 
     /// Returns the environment variables for the processes of a group. It is empty if `path` is not in a
     /// group.
-    pub(super) fn additions(&self, path: &str) -> Vec<(&'static str, String)> {
+    pub(super) fn variables(&self, path: &str) -> Vec<(&'static str, String)> {
         let group = root(path);
         let Some(token) = self.lock().get(group).cloned() else { return Vec::new() };
         vec![
@@ -221,6 +221,6 @@ impl Handle {
     pub fn term_over(&self) {
         let groups = self.groups.tokens();
         self.groups.expired().extend(groups.into_iter().map(|(group, _)| group));
-        self.inbox.post(Input::TermOver);
+        self.inbox.post(Input::LeaseExpired);
     }
 }

@@ -27,17 +27,17 @@ use tokio::task::AbortHandle;
 use woodward_engine::{Engine, Gen, PathId, Time};
 
 use super::inbox::Input;
-use super::readiness::{LastLook, NotReady, still_fresh};
+use super::readiness::{LastObservation, NotReady, still_fresh};
 use super::running_plan::WorkerRef;
 use super::view::{Failure, HealthRecord};
-use super::worker::{WorkerEvent, WorkerState, ask_once};
+use super::worker::{WorkerEvent, WorkerState, probe_once};
 use crate::os::clock;
 use crate::plan::{Check, Health};
 use crate::record::fact;
 use crate::record::format::rfc3339;
 use crate::secrets::hide;
 use schedule::Schedule;
-use watch::{Moment, Todo, Watch};
+use watch::{StepContext, Watch, WatchAction};
 
 /// If a deadline is handled later than this, the delay is blamed on woodward and not on the service. It is
 /// ten times the longest wait for a CPU that a hundred tasks share.
@@ -48,18 +48,18 @@ pub(super) const TRIGGERED: &str = "it sent WATCHDOG=trigger";
 
 /// A watchdog message from a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Life {
+pub(super) enum WatchdogMessage {
     /// `WATCHDOG=1`.
     Alive,
     /// `WATCHDOG=trigger`.
     Trigger,
     /// `WATCHDOG_USEC=` sets a new interval. `None` turns the watchdog off.
-    Every(Option<Duration>),
+    Interval(Option<Duration>),
 }
 
 /// Returns the health check in effect for a generation. A watchdog interval that the service has `announced`
 /// overrides a planned watchdog, but not any other kind of check.
-fn check(planned: Option<&Health>, announced: Option<Option<Duration>>) -> Option<Health> {
+fn effective_check(planned: Option<&Health>, announced: Option<Option<Duration>>) -> Option<Health> {
     let watchdog = planned.is_none_or(|health| matches!(health.check, Check::Watchdog(_)));
     let Some(announced) = announced.filter(|_| watchdog) else { return planned.cloned() };
     let start_after = planned.map(|health| health.start_after).unwrap_or_default();
@@ -74,9 +74,9 @@ pub(super) struct HealthMonitor {
     /// The paths that are not up.
     down: HashSet<PathId>,
     /// The paths whose checks are currently failing.
-    doubtful: HashSet<PathId>,
+    failing: HashSet<PathId>,
     /// The number of watches started so far, which determines the phase of the next one.
-    begun: u32,
+    watches_started: u32,
 }
 
 /// The health check state of one generation.
@@ -87,17 +87,17 @@ pub(super) struct Watched {
     plan: WorkerRef,
     health: Health,
     secrets: Vec<String>,
-    asking: Option<AbortHandle>,
+    running_check: Option<AbortHandle>,
     /// The last observation of the file, for a check of a file's age.
-    last_look: LastLook,
+    last_observation: LastObservation,
     /// The dependency because of which the checks were suspended.
     waited_for: String,
-    pub(super) record_of_health: HealthRecord,
+    pub(super) health_record: HealthRecord,
 }
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        if let Some(asking) = &self.asking {
+        if let Some(asking) = &self.running_check {
             asking.abort();
         }
     }
@@ -109,17 +109,17 @@ pub(super) enum Outcome {
     /// An event to record, with its kind and text.
     Fact(&'static str, String),
     /// The service is unhealthy, for this reason.
-    Sick(String),
+    Unhealthy(String),
 }
 
 impl HealthMonitor {
     /// Returns when the next check or deadline is due.
-    pub(super) fn next(&self) -> Option<Time> {
+    pub(super) fn next_due(&self) -> Option<Time> {
         self.schedule.first()
     }
 
     /// Records whether a path is up.
-    pub(super) fn note(&mut self, path: PathId, up: bool) {
+    pub(super) fn set_up(&mut self, path: PathId, up: bool) {
         if up {
             self.down.remove(&path)
         } else {
@@ -129,7 +129,7 @@ impl HealthMonitor {
 
     /// Starts monitoring a ready generation. Returns `None` if it has no health check. `announced` is the
     /// watchdog interval that the service has set, and `secrets` are masked in failure messages.
-    pub(super) fn begin(
+    pub(super) fn start_watch(
         &mut self,
         generation: Gen,
         path: PathId,
@@ -137,38 +137,38 @@ impl HealthMonitor {
         announced: Option<Option<Duration>>,
         secrets: &[String],
     ) -> Option<Box<Watched>> {
-        let health = check(plan.health.as_ref(), announced)?;
-        let watch = Watch::new(&health, self.begun, clock::now());
-        self.begun = self.begun.wrapping_add(1);
-        self.schedule.set(generation, None, Some(watch.next()));
+        let health = effective_check(plan.health.as_ref(), announced)?;
+        let watch = Watch::new(&health, self.watches_started, clock::now());
+        self.watches_started = self.watches_started.wrapping_add(1);
+        self.schedule.set(generation, None, Some(watch.next_due()));
         Some(Box::new(Watched {
             watch,
             path,
             plan: plan.clone(),
             health,
             secrets: secrets.to_vec(),
-            asking: None,
-            last_look: LastLook::default(),
+            running_check: None,
+            last_observation: LastObservation::default(),
             waited_for: String::new(),
-            record_of_health: HealthRecord::default(),
+            health_record: HealthRecord::default(),
         }))
     }
 
     /// Stops monitoring a generation.
-    pub(super) fn end(&mut self, generation: Gen, watched: &Watched) {
-        self.schedule.set(generation, Some(watched.watch.next()), None);
-        self.doubtful.remove(&watched.path);
+    pub(super) fn stop_watch(&mut self, generation: Gen, watched: &Watched) {
+        self.schedule.set(generation, Some(watched.watch.next_due()), None);
+        self.failing.remove(&watched.path);
     }
 
     /// Removes a generation that is due from the schedule. Returns it, and whether woodward is late in
     /// handling it.
-    pub(super) fn due(&mut self, now: Time) -> Option<(Gen, bool)> {
-        let (at, generation) = self.schedule.due(now)?;
+    pub(super) fn pop_due(&mut self, now: Time) -> Option<(Gen, bool)> {
+        let (at, generation) = self.schedule.pop_due(now)?;
         Some((generation, now.since(at) > LATE_AFTER))
     }
 
     /// Handles a generation that [`HealthMonitor::pop_due`] has returned.
-    pub(super) fn look(
+    pub(super) fn handle_due(
         &mut self,
         engine: &Engine,
         worker: &Arc<WorkerState>,
@@ -179,125 +179,133 @@ impl HealthMonitor {
             self.skip(worker.generation, watched);
             return Vec::new();
         }
-        self.change(engine, worker, watched, None, late, |watch, moment| watch.due(moment))
+        self.run_step(engine, worker, watched, None, late, |watch, moment| watch.handle_due(moment))
     }
 
     /// Skips the check of a service that has no process at the moment. Its earlier failures no longer delay
     /// the verdict on its dependents.
     fn skip(&mut self, generation: Gen, watched: &mut Watched) {
         watched.watch.skip(clock::now());
-        self.schedule.set(generation, None, Some(watched.watch.next()));
-        self.doubtful.remove(&watched.path);
+        self.schedule.set(generation, None, Some(watched.watch.next_due()));
+        self.failing.remove(&watched.path);
     }
 
     /// Handles the result of check number `n`.
-    pub(super) fn answered(
+    pub(super) fn handle_result(
         &mut self,
         engine: &Engine,
         worker: &Arc<WorkerState>,
         watched: &mut Watched,
         (n, answer): (u32, Result<(), NotReady>),
     ) -> Vec<Outcome> {
-        let at = Some(watched.watch.next());
+        let at = Some(watched.watch.next_due());
         let answer = match answer {
-            Err(NotReady { why, is_unasked: true }) => {
-                watched.watch.unasked(n, clock::now());
-                self.schedule.set(worker.generation, at, Some(watched.watch.next()));
-                watched.not_well(&hide(&watched.secrets, &format!("not checked: {why}")));
+            Err(NotReady { why, is_inconclusive: true }) => {
+                watched.watch.check_not_run(n, clock::now());
+                self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
+                watched.set_last_failure(&hide(&watched.secrets, &format!("not checked: {why}")));
                 return Vec::new();
             }
             answer => answer.map_err(|why| why.why),
         };
-        self.change(engine, worker, watched, at, false, |watch, moment| watch.answered(n, answer, moment))
+        self.run_step(engine, worker, watched, at, false, |watch, moment| {
+            watch.handle_result(n, answer, moment)
+        })
     }
 
     /// Handles a watchdog message from the service.
-    pub(super) fn spoke(
+    pub(super) fn handle_watchdog(
         &mut self,
         engine: &Engine,
         worker: &Arc<WorkerState>,
         watched: &mut Watched,
-        life: Life,
+        life: WatchdogMessage,
     ) -> Vec<Outcome> {
-        let at = Some(watched.watch.next());
+        let at = Some(watched.watch.next_due());
         match life {
-            Life::Alive => {
-                self.change(engine, worker, watched, at, false, |watch, moment| watch.alive(moment))
+            WatchdogMessage::Alive => {
+                self.run_step(engine, worker, watched, at, false, |watch, moment| watch.alive(moment))
             }
-            Life::Every(Some(time)) => self.change(engine, worker, watched, at, false, |watch, moment| {
-                watch.watchdog_every(time, moment)
-            }),
-            Life::Every(None) => Vec::new(),
-            Life::Trigger => {
-                watched.missed(TRIGGERED);
-                vec![Outcome::Sick(TRIGGERED.to_owned())]
+            WatchdogMessage::Interval(Some(time)) => {
+                self.run_step(engine, worker, watched, at, false, |watch, moment| {
+                    watch.set_watchdog_interval(time, moment)
+                })
+            }
+            WatchdogMessage::Interval(None) => Vec::new(),
+            WatchdogMessage::Trigger => {
+                watched.record_failure(TRIGGERED);
+                vec![Outcome::Unhealthy(TRIGGERED.to_owned())]
             }
         }
     }
 
     /// Runs one step of a watch, reschedules it and carries out the resulting actions. `at` is the watch's
     /// current entry in the schedule.
-    fn change(
+    fn run_step(
         &mut self,
         engine: &Engine,
         worker: &Arc<WorkerState>,
         watched: &mut Watched,
         at: Option<Time>,
         late: bool,
-        step: impl FnOnce(&mut Watch, &Moment<'_>) -> Vec<Todo>,
+        step: impl FnOnce(&mut Watch, &StepContext<'_>) -> Vec<WatchAction>,
     ) -> Vec<Outcome> {
-        let down = relied_on(engine, watched.path, &self.down);
-        let moment = Moment {
+        let down = first_dependency_in(engine, watched.path, &self.down);
+        let moment = StepContext {
             now: clock::now(),
-            down: down.is_some(),
-            doubt: relied_on(engine, watched.path, &self.doubtful).is_some(),
+            dependency_down: down.is_some(),
+            dependency_failing: first_dependency_in(engine, watched.path, &self.failing).is_some(),
             late,
             pressure: &|| worker.pressure(),
         };
         let todo = step(&mut watched.watch, &moment);
-        self.schedule.set(worker.generation, at, Some(watched.watch.next()));
-        if watched.watch.is_doubtful() {
-            self.doubtful.insert(watched.path);
+        self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
+        if watched.watch.is_failing() {
+            self.failing.insert(watched.path);
         } else {
-            self.doubtful.remove(&watched.path);
+            self.failing.remove(&watched.path);
         }
         let health = &watched.health.clone();
         let mut outcomes = Vec::new();
         for todo in todo {
             match todo {
-                Todo::Ask(n) => watched.asking = Some(ask(worker, health, &watched.last_look, n)),
-                Todo::Abandon => {
-                    if let Some(asking) = watched.asking.take() {
+                WatchAction::StartCheck(n) => {
+                    watched.running_check = Some(spawn_check(worker, health, &watched.last_observation, n))
+                }
+                WatchAction::CancelCheck => {
+                    if let Some(asking) = watched.running_check.take() {
                         asking.abort();
                     }
                 }
-                Todo::Good => watched.good(),
-                Todo::Missed(why) => watched.missed(&hide(&watched.secrets, &told(health, &why))),
-                Todo::Suspended => {
+                WatchAction::Passed => watched.record_success(),
+                WatchAction::Missed(why) => {
+                    watched.record_failure(&hide(&watched.secrets, &describe_failure(health, &why)))
+                }
+                WatchAction::Suspended => {
                     let whom = down.map(|id| engine.path(id)).unwrap_or_default();
-                    watched.record_of_health.change(|health| health.waits_for = Some(whom.clone()));
+                    watched.health_record.change(|health| health.waits_for = Some(whom.clone()));
                     let text = format!("health checks are suspended while {whom} is not up");
                     watched.waited_for = whom;
                     outcomes.push(Outcome::Fact("suspended", text));
                 }
-                Todo::Resumed => {
-                    watched.record_of_health.change(|health| health.waits_for = None);
+                WatchAction::Resumed => {
+                    watched.health_record.change(|health| health.waits_for = None);
                     let text = format!("health checks resumed: {} is up", watched.waited_for);
                     outcomes.push(Outcome::Fact("resumed", text));
                 }
-                Todo::Starved(figures) => {
-                    watched.record_of_health.change(|health| health.starved = Some(figures.clone()));
+                WatchAction::Starved(figures) => {
+                    watched.health_record.change(|health| health.starved = Some(figures.clone()));
                     let text =
-                        format!("{}; starved, one grace period: {figures}", watched.record_of_health.why());
+                        format!("{}; starved, one grace period: {figures}", watched.health_record.why());
                     outcomes.push(Outcome::Fact("starved", text));
                 }
-                Todo::Sick => {
-                    let (why, times) = (watched.record_of_health.why(), health.misses);
+                WatchAction::Unhealthy => {
+                    let (why, times) = (watched.health_record.why(), health.misses);
                     let many = !matches!(health.check, Check::Watchdog(_)) && times > 1;
                     let times = if many { format!(", {times} times in a row") } else { String::new() };
-                    let grace = watched.record_of_health.now().starved;
+                    let grace = watched.health_record.now().starved;
                     let grace = grace.map(|figures| format!("; it has had its grace period: {figures}"));
-                    outcomes.push(Outcome::Sick(format!("{why}{times}{}", grace.unwrap_or_default())));
+                    outcomes.push(Outcome::Unhealthy(format!("{why}{times}{}", grace.unwrap_or_default())));
                 }
             }
         }
@@ -312,28 +320,28 @@ impl Watched {
     }
 
     /// Returns whether `plan` has the health check that this watch was started with.
-    pub(super) fn is_by(&self, plan: &WorkerRef) -> bool {
+    pub(super) fn matches_plan(&self, plan: &WorkerRef) -> bool {
         self.plan.health == plan.health
     }
 
-    fn good(&mut self) {
-        self.record_of_health.count_check(true);
-        self.record_of_health.change(|health| health.starved = None);
+    fn record_success(&mut self) {
+        self.health_record.count_check(true);
+        self.health_record.change(|health| health.starved = None);
     }
 
-    fn missed(&mut self, why: &str) {
-        self.record_of_health.count_check(false);
-        self.not_well(why);
+    fn record_failure(&mut self, why: &str) {
+        self.health_record.count_check(false);
+        self.set_last_failure(why);
     }
 
-    fn not_well(&mut self, why: &str) {
+    fn set_last_failure(&mut self, why: &str) {
         let failure = Failure { at: rfc3339(clock::wall()), text: why.to_owned() };
-        self.record_of_health.change(|health| health.last_failure = Some(failure));
+        self.health_record.change(|health| health.last_failure = Some(failure));
     }
 }
 
 /// Returns the first path in `which` that is at or below something that `path` relies on.
-fn relied_on(engine: &Engine, path: PathId, which: &HashSet<PathId>) -> Option<PathId> {
+fn first_dependency_in(engine: &Engine, path: PathId, which: &HashSet<PathId>) -> Option<PathId> {
     if which.is_empty() {
         return None;
     }
@@ -355,7 +363,7 @@ fn relied_on(engine: &Engine, path: PathId, which: &HashSet<PathId>) -> Option<P
 }
 
 /// Prefixes the reason for a failed check with the probe, as in `tcp 127.0.0.1:3201: connection refused`.
-pub(crate) fn told(health: &Health, why: &str) -> String {
+pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
     let what = match &health.check {
         Check::Probe(probe) => fact::probe(probe),
         Check::Fresh { .. } | Check::Watchdog(_) => return why.to_owned(),
@@ -366,16 +374,21 @@ pub(crate) fn told(health: &Health, why: &str) -> String {
 }
 
 /// Runs check number `n` in a task, which sends the result to the dispatcher.
-fn ask(worker: &Arc<WorkerState>, health: &Health, last_look: &LastLook, n: u32) -> AbortHandle {
+fn spawn_check(
+    worker: &Arc<WorkerState>,
+    health: &Health,
+    last_look: &LastObservation,
+    n: u32,
+) -> AbortHandle {
     let (worker, check, last_look) = (worker.clone(), health.check.clone(), last_look.clone());
     let task = tokio::spawn(async move {
         let answer = match &check {
-            Check::Probe(probe) => ask_once(&worker, probe).await,
+            Check::Probe(probe) => probe_once(&worker, probe).await,
             Check::Fresh { path, max_age } => still_fresh(path, *max_age, &last_look).await,
             Check::Watchdog(_) => return,
         };
-        let event = WorkerEvent::Answered(n, answer);
-        worker.context.kernel.post(Input::WorkerEvent { generation: worker.generation, event });
+        let event = WorkerEvent::HealthCheckResult(n, answer);
+        worker.context.inbox.post(Input::WorkerEvent { generation: worker.generation, event });
     });
     task.abort_handle()
 }
@@ -386,7 +399,7 @@ mod tests {
     use crate::plan::Probe;
 
     #[test]
-    fn one_that_rests_leaves_no_doubt_behind() {
+    fn skipping_a_check_clears_the_failing_mark() {
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
         let text = "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n";
         std::fs::write(file.path(), text).expect("it can be written");
@@ -394,15 +407,15 @@ mod tests {
         let (mut monitor, path) = (HealthMonitor::default(), PathId(1));
         let plan = WorkerRef::new(plan.workers.remove(0));
         let said = Some(Some(Duration::from_secs(1)));
-        let mut watched = monitor.begin(Gen(1), path, &plan, said, &[]).expect("a watchdog");
-        assert!(monitor.due(Time(u64::MAX)).is_some());
-        monitor.doubtful.insert(path);
+        let mut watched = monitor.start_watch(Gen(1), path, &plan, said, &[]).expect("a watchdog");
+        assert!(monitor.pop_due(Time(u64::MAX)).is_some());
+        monitor.failing.insert(path);
         monitor.skip(Gen(1), &mut watched);
-        assert!(monitor.doubtful.is_empty() && monitor.next().is_some());
+        assert!(monitor.failing.is_empty() && monitor.next_due().is_some());
     }
 
     #[test]
-    fn a_service_has_the_last_word_of_its_watchdog_and_none_of_other_checks() {
+    fn a_service_can_override_its_watchdog_but_no_other_check() {
         let seconds = Duration::from_secs;
         let planned = |check| Health {
             check,
@@ -413,7 +426,7 @@ mod tests {
         };
         let (watchdog, tcp) =
             (planned(Check::Watchdog(seconds(2))), planned(Check::Probe(Probe::Tcp("h:1".to_owned()))));
-        let found = |planned, announced| check(planned, announced).map(|health| health.check);
+        let found = |planned, announced| effective_check(planned, announced).map(|health| health.check);
         for (planned, announced, expected) in [
             (None, None, None),
             (None, Some(Some(seconds(7))), Some(Check::Watchdog(seconds(7)))),

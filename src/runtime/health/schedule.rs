@@ -24,7 +24,7 @@ impl Schedule {
     }
 
     /// Removes and returns the earliest entry if it is due.
-    pub(super) fn due(&mut self, now: Time) -> Option<(Time, Gen)> {
+    pub(super) fn pop_due(&mut self, now: Time) -> Option<(Time, Gen)> {
         if self.first()? > now { None } else { self.0.pop_first() }
     }
 }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checks_that_begin_together_are_spread_evenly() {
+    fn checks_that_start_together_are_spread_evenly() {
         let every = Duration::from_secs(10);
         let mut all: Vec<u64> = (0..1000).map(|n| Phase::nth(n).next(Time(123_456), every).0).collect();
         all.sort_unstable();
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_phase_is_the_same_moments_whenever_it_is_asked() {
+    fn a_phase_always_yields_the_same_due_times() {
         let (phase, every) = (Phase::nth(7), Duration::from_secs(20));
         let first = phase.next(Time(1), every);
         assert_eq!(phase.next(first, every), first);
@@ -76,14 +76,14 @@ mod tests {
     }
 
     #[test]
-    fn one_generation_has_one_moment() {
+    fn a_generation_has_at_most_one_due_time() {
         let mut schedule = Schedule::default();
         schedule.set(Gen(1), None, Some(Time(10)));
         schedule.set(Gen(2), None, Some(Time(20)));
         schedule.set(Gen(1), Some(Time(10)), Some(Time(30)));
         assert_eq!(schedule.first(), Some(Time(20)));
-        assert_eq!(schedule.due(Time(19)), None);
-        assert_eq!(schedule.due(Time(20)), Some((Time(20), Gen(2))));
+        assert_eq!(schedule.pop_due(Time(19)), None);
+        assert_eq!(schedule.pop_due(Time(20)), Some((Time(20), Gen(2))));
         schedule.set(Gen(1), Some(Time(30)), None);
         assert_eq!(schedule.first(), None);
     }

@@ -25,9 +25,9 @@ use crate::os::pressure::{Pressure, Source};
 /// The time constant of Linux's `avg10`, in seconds.
 const DECAY: f64 = 10.0;
 /// The interval at which Linux updates the average, in seconds.
-const UPDATES: f64 = 2.0;
+const UPDATE_INTERVAL: f64 = 2.0;
 /// The number of runnable tasks per CPU from which every service counts as starved.
-const LOAD: f64 = 4.0;
+const STARVING_LOAD: f64 = 4.0;
 
 /// Returns a description of the pressure if the service is starved. `since` is the time since its last
 /// successful check.
@@ -38,13 +38,13 @@ pub(super) fn starved(pressure: Pressure, since: Duration) -> Option<String> {
                 Source::Group => ("of the last 10s it", 60.0, 60.0, 40.0),
                 Source::Machine => ("of the last 10s the host", 90.0, 60.0, 40.0),
             };
-            let seen = 1.0 - (-(since.as_secs_f64() - UPDATES).max(UPDATES) / DECAY).exp();
+            let seen = 1.0 - (-(since.as_secs_f64() - UPDATE_INTERVAL).max(UPDATE_INTERVAL) / DECAY).exp();
             let all = [("for CPU", cpu, cpu_at), ("for I/O", io, io_at), ("for memory", memory, memory_at)];
             let worst = all.into_iter().filter(|(_, share, at)| *share >= at * seen);
             let worst = worst.max_by(|(_, a, at_a), (_, b, at_b)| (a / at_a).total_cmp(&(b / at_b)));
             worst.map(|(what, share, _)| format!("{share:.0}% {whose} waited {what}"))
         }
-        Pressure::Load(load) if load >= LOAD => Some(format!("{load:.1} runnable tasks per CPU")),
+        Pressure::Load(load) if load >= STARVING_LOAD => Some(format!("{load:.1} runnable tasks per CPU")),
         Pressure::Load(_) | Pressure::Unknown => None,
     }
 }
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_waits_for_most_of_the_time_starves() {
+    fn a_service_that_mostly_waits_for_resources_is_starved() {
         use Source::{Group, Machine};
         check(Group, [0.0, 0.0, 0.0], 30, None);
         check(Group, [50.0, 50.0, 30.0], 30, None);
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_stall_shows_only_a_part_of_itself_in_the_average() {
+    fn thresholds_are_lower_for_a_short_stall() {
         check(Source::Group, [30.0, 0.0, 0.0], 60, None);
         check(Source::Group, [30.0, 0.0, 0.0], 6, Some("30% of the last 10s it waited for CPU"));
         // A time shorter than one update interval is rounded up to one interval.
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn without_stall_information_the_load_tells() {
+    fn the_load_average_decides_without_stall_information() {
         let since = Duration::from_secs(30);
         assert_eq!(starved(Pressure::Load(3.9), since), None);
         assert_eq!(starved(Pressure::Load(8.25), since).as_deref(), Some("8.2 runnable tasks per CPU"));

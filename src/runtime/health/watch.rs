@@ -33,7 +33,7 @@ use crate::plan::{Check, Health};
 use crate::record::format::span;
 
 /// How long after its timeout a response is still accepted.
-const ANSWER_GRACE: Duration = Duration::from_millis(100);
+const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 
 /// The health state machine of one generation.
 pub(crate) struct Watch {
@@ -44,13 +44,13 @@ pub(crate) struct Watch {
     watchdog: Option<Duration>,
     phase: Phase,
     state: State,
-    asked: u32,
+    checks_started: u32,
     /// `Some` during [`RESPONSE_GRACE`]. The value is whether woodward noticed the timeout late.
-    hearing: Option<bool>,
+    timed_out: Option<bool>,
     missed: u32,
-    graced: bool,
+    grace_used: bool,
     suspended: bool,
-    good: Time,
+    last_success: Time,
 }
 
 /// What the watch is waiting for.
@@ -59,17 +59,17 @@ enum State {
     /// The time of the next check, or the deadline of a watchdog.
     Waiting(Time),
     /// The result of check number `n`, which times out at `until`.
-    Asking { n: u32, until: Time },
+    Checking { n: u32, until: Time },
 }
 
 /// The circumstances in which a step of the watch runs.
 #[derive(Clone, Copy)]
-pub(crate) struct Moment<'a> {
+pub(crate) struct StepContext<'a> {
     pub(crate) now: Time,
     /// Whether a dependency is down.
-    pub(crate) down: bool,
+    pub(crate) dependency_down: bool,
     /// Whether a dependency is failing its health checks.
-    pub(crate) doubt: bool,
+    pub(crate) dependency_failing: bool,
     /// Whether the daemon is handling this deadline late.
     pub(crate) late: bool,
     /// Reads the current pressure on the service.
@@ -78,23 +78,23 @@ pub(crate) struct Moment<'a> {
 
 /// An action or result that a step of the watch produces.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Todo {
+pub(crate) enum WatchAction {
     /// Start check number n.
-    Ask(u32),
+    StartCheck(u32),
     /// Cancel the running check.
-    Abandon,
+    CancelCheck,
     /// The checks are now suspended.
     Suspended,
     /// The checks have resumed.
     Resumed,
     /// The check succeeded.
-    Good,
+    Passed,
     /// The check failed, for this reason.
     Missed(String),
     /// The service gets its grace period. The text describes the pressure.
     Starved(String),
     /// The service is unhealthy.
-    Sick,
+    Unhealthy,
 }
 
 impl Watch {
@@ -112,50 +112,50 @@ impl Watch {
             watchdog,
             phase,
             state: State::Waiting(first),
-            asked: 0,
-            hearing: None,
+            checks_started: 0,
+            timed_out: None,
             missed: 0,
-            graced: false,
+            grace_used: false,
             suspended: false,
-            good: now,
+            last_success: now,
         }
     }
 
     /// Returns when [`Watch::handle_due`] must be called next.
-    pub(crate) fn next(&self) -> Time {
+    pub(crate) fn next_due(&self) -> Time {
         match self.state {
-            State::Waiting(at) | State::Asking { until: at, .. } => at,
+            State::Waiting(at) | State::Checking { until: at, .. } => at,
         }
     }
 
     /// Returns whether checks have failed since the last success, unless they are suspended.
-    pub(crate) fn is_doubtful(&self) -> bool {
-        (self.missed > 0 || self.graced) && !self.suspended
+    pub(crate) fn is_failing(&self) -> bool {
+        (self.missed > 0 || self.grace_used) && !self.suspended
     }
 
     /// Starts the next check or handles a timeout, when the time from [`Watch::next_due`] has come.
-    pub(crate) fn due(&mut self, moment: &Moment<'_>) -> Vec<Todo> {
+    pub(crate) fn handle_due(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
         if self.watchdog.is_none() && matches!(self.state, State::Waiting(_)) {
-            return self.ask(moment);
+            return self.start_check(moment);
         }
-        let Some(late) = self.hearing.take() else {
-            self.hearing = Some(moment.late);
-            let (State::Waiting(at) | State::Asking { until: at, .. }) = &mut self.state;
-            *at = moment.now + ANSWER_GRACE;
+        let Some(late) = self.timed_out.take() else {
+            self.timed_out = Some(moment.late);
+            let (State::Waiting(at) | State::Checking { until: at, .. }) = &mut self.state;
+            *at = moment.now + RESPONSE_GRACE;
             return Vec::new();
         };
-        let moment = &Moment { late, ..*moment };
+        let moment = &StepContext { late, ..*moment };
         match (self.state, self.watchdog) {
             (State::Waiting(_), time) => {
                 let time = time.unwrap_or(self.timeout);
                 self.state = State::Waiting(moment.now + time);
                 let reason = format!("no WATCHDOG=1 within {}", span(time));
-                self.failed(reason, moment)
+                self.count_miss(reason, moment)
             }
-            (State::Asking { .. }, _) => {
+            (State::Checking { .. }, _) => {
                 let reason = format!("no answer within {}", span(self.timeout));
-                let mut todo = vec![Todo::Abandon];
-                todo.extend(self.over(reason, moment));
+                let mut todo = vec![WatchAction::CancelCheck];
+                todo.extend(self.finish_failed_check(reason, moment));
                 todo
             }
         }
@@ -164,32 +164,38 @@ impl Watch {
     /// Resets and reschedules the watch of a service that has no process. A check would start a lazy service
     /// by connecting to it.
     pub(crate) fn skip(&mut self, now: Time) {
-        (self.missed, self.graced, self.hearing, self.good) = (0, false, None, now);
-        self.state = State::Waiting(self.watchdog.map_or_else(|| self.slot(now), |time| now + time));
+        (self.missed, self.grace_used, self.timed_out, self.last_success) = (0, false, None, now);
+        self.state =
+            State::Waiting(self.watchdog.map_or_else(|| self.next_check_time(now), |time| now + time));
     }
 
-    fn ask(&mut self, moment: &Moment<'_>) -> Vec<Todo> {
-        if moment.down {
-            self.state = State::Waiting(self.slot(moment.now));
+    fn start_check(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
+        if moment.dependency_down {
+            self.state = State::Waiting(self.next_check_time(moment.now));
             return self.suspend();
         }
         let mut todo = self.resume();
-        self.asked = self.asked.wrapping_add(1);
-        let n = self.asked;
-        self.state = State::Asking { n, until: moment.now + self.timeout };
-        todo.push(Todo::Ask(n));
+        self.checks_started = self.checks_started.wrapping_add(1);
+        let n = self.checks_started;
+        self.state = State::Checking { n, until: moment.now + self.timeout };
+        todo.push(WatchAction::StartCheck(n));
         todo
     }
 
     /// Handles the result of check number `n`. The result of a check that has timed out is ignored.
-    pub(crate) fn answered(&mut self, n: u32, answer: Result<(), String>, moment: &Moment<'_>) -> Vec<Todo> {
+    pub(crate) fn handle_result(
+        &mut self,
+        n: u32,
+        answer: Result<(), String>,
+        moment: &StepContext<'_>,
+    ) -> Vec<WatchAction> {
         match self.state {
-            State::Asking { n: open, .. } if open == n => match answer {
+            State::Checking { n: open, .. } if open == n => match answer {
                 Ok(()) => {
-                    self.state = State::Waiting(self.slot(moment.now));
-                    self.is_good(moment)
+                    self.state = State::Waiting(self.next_check_time(moment.now));
+                    self.count_success(moment)
                 }
-                Err(why) => self.over(why, moment),
+                Err(why) => self.finish_failed_check(why, moment),
             },
             _ => Vec::new(),
         }
@@ -197,43 +203,47 @@ impl Watch {
 
     /// Handles a check that woodward could not run. It counts as neither success nor failure, and the next
     /// one runs on schedule.
-    pub(crate) fn unasked(&mut self, n: u32, now: Time) {
-        if matches!(self.state, State::Asking { n: open, .. } if open == n) {
-            self.state = State::Waiting(self.slot(now));
+    pub(crate) fn check_not_run(&mut self, n: u32, now: Time) {
+        if matches!(self.state, State::Checking { n: open, .. } if open == n) {
+            self.state = State::Waiting(self.next_check_time(now));
         }
     }
 
     /// Handles `WATCHDOG=1`.
-    pub(crate) fn alive(&mut self, moment: &Moment<'_>) -> Vec<Todo> {
+    pub(crate) fn alive(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
         let Some(time) = self.watchdog else { return Vec::new() };
         self.state = State::Waiting(moment.now + time);
-        self.is_good(moment)
+        self.count_success(moment)
     }
 
     /// Handles `WATCHDOG_USEC=`, which sets a new interval and also counts as a keep-alive.
-    pub(crate) fn watchdog_every(&mut self, time: Duration, moment: &Moment<'_>) -> Vec<Todo> {
+    pub(crate) fn set_watchdog_interval(
+        &mut self,
+        time: Duration,
+        moment: &StepContext<'_>,
+    ) -> Vec<WatchAction> {
         if self.watchdog.is_some() {
             self.watchdog = Some(time);
         }
         self.alive(moment)
     }
 
-    fn is_good(&mut self, moment: &Moment<'_>) -> Vec<Todo> {
-        (self.missed, self.graced, self.good) = (0, false, moment.now);
-        self.hearing = None;
-        let mut todo = if moment.down { Vec::new() } else { self.resume() };
-        todo.push(Todo::Good);
+    fn count_success(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
+        (self.missed, self.grace_used, self.last_success) = (0, false, moment.now);
+        self.timed_out = None;
+        let mut todo = if moment.dependency_down { Vec::new() } else { self.resume() };
+        todo.push(WatchAction::Passed);
         todo
     }
 
-    fn over(&mut self, why: String, moment: &Moment<'_>) -> Vec<Todo> {
-        self.hearing = None;
-        self.state = State::Waiting(self.slot(moment.now));
-        self.failed(why, moment)
+    fn finish_failed_check(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
+        self.timed_out = None;
+        self.state = State::Waiting(self.next_check_time(moment.now));
+        self.count_miss(why, moment)
     }
 
-    fn failed(&mut self, why: String, moment: &Moment<'_>) -> Vec<Todo> {
-        if moment.down {
+    fn count_miss(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
+        if moment.dependency_down {
             return self.suspend();
         }
         let mut todo = self.resume();
@@ -241,41 +251,46 @@ impl Watch {
             // A dependency was down until just now, so this miss does not count.
             return todo;
         }
-        todo.push(Todo::Missed(why));
-        if moment.late && !self.graced {
-            (self.graced, self.missed) = (true, 0);
-            todo.push(Todo::Starved("woodward itself was not running when the response was due".to_owned()));
+        todo.push(WatchAction::Missed(why));
+        if moment.late && !self.grace_used {
+            (self.grace_used, self.missed) = (true, 0);
+            todo.push(WatchAction::Starved(
+                "woodward itself was not running when the response was due".to_owned(),
+            ));
             return todo;
         }
         self.missed += 1;
-        if self.missed < self.misses || moment.doubt {
+        if self.missed < self.misses || moment.dependency_failing {
             return todo;
         }
         self.missed = 0;
-        let figures =
-            if self.graced { None } else { starved((moment.pressure)(), moment.now.since(self.good)) };
+        let figures = if self.grace_used {
+            None
+        } else {
+            starved((moment.pressure)(), moment.now.since(self.last_success))
+        };
         todo.push(match figures {
             Some(figures) => {
-                self.graced = true;
-                Todo::Starved(figures)
+                self.grace_used = true;
+                WatchAction::Starved(figures)
             }
-            None => Todo::Sick,
+            None => WatchAction::Unhealthy,
         });
         todo
     }
 
-    fn suspend(&mut self) -> Vec<Todo> {
-        (self.missed, self.graced) = (0, false);
+    fn suspend(&mut self) -> Vec<WatchAction> {
+        (self.missed, self.grace_used) = (0, false);
         let begins = !std::mem::replace(&mut self.suspended, true);
-        if begins { vec![Todo::Suspended] } else { Vec::new() }
+        if begins { vec![WatchAction::Suspended] } else { Vec::new() }
     }
 
-    fn resume(&mut self) -> Vec<Todo> {
+    fn resume(&mut self) -> Vec<WatchAction> {
         let ends = std::mem::replace(&mut self.suspended, false);
-        if ends { vec![Todo::Resumed] } else { Vec::new() }
+        if ends { vec![WatchAction::Resumed] } else { Vec::new() }
     }
 
-    fn slot(&self, now: Time) -> Time {
+    fn next_check_time(&self, now: Time) -> Time {
         self.phase.next(now + Duration::from_millis(1), self.every)
     }
 }
@@ -300,45 +315,60 @@ mod tests {
 
     /// Advances the watch to its next due time and returns the resulting actions. If it starts a check, the
     /// check fails if `bad` is set.
-    fn round(watch: &mut Watch, bad: bool, set: impl Fn(&mut Moment<'_>)) -> String {
-        let mut moment =
-            Moment { now: watch.next(), down: false, doubt: false, late: false, pressure: &|| IDLE };
+    fn round(watch: &mut Watch, bad: bool, set: impl Fn(&mut StepContext<'_>)) -> String {
+        let mut moment = StepContext {
+            now: watch.next_due(),
+            dependency_down: false,
+            dependency_failing: false,
+            late: false,
+            pressure: &|| IDLE,
+        };
         set(&mut moment);
-        let mut todo = watch.due(&moment);
-        if watch.hearing.is_some() {
-            todo.extend(watch.due(&Moment { now: watch.next(), late: false, ..moment }));
+        let mut todo = watch.handle_due(&moment);
+        if watch.timed_out.is_some() {
+            todo.extend(watch.handle_due(&StepContext { now: watch.next_due(), late: false, ..moment }));
         }
-        if let Some(&Todo::Ask(n)) = todo.last() {
+        if let Some(&WatchAction::StartCheck(n)) = todo.last() {
             todo.pop();
             let answer = if bad { Err("refused".to_owned()) } else { Ok(()) };
-            todo.extend(watch.answered(n, answer, &moment));
+            todo.extend(watch.handle_result(n, answer, &moment));
         }
-        todo.iter().map(word).collect::<Vec<_>>().join(" ")
+        todo.iter().map(action_name).collect::<Vec<_>>().join(" ")
     }
 
-    fn word(todo: &Todo) -> &'static str {
+    fn action_name(todo: &WatchAction) -> &'static str {
         match todo {
-            Todo::Ask(_) => "ask",
-            Todo::Abandon => "abandon",
-            Todo::Suspended => "suspended",
-            Todo::Resumed => "resumed",
-            Todo::Good => "good",
-            Todo::Missed(_) => "missed",
-            Todo::Starved(_) => "starved",
-            Todo::Sick => "sick",
+            WatchAction::StartCheck(_) => "ask",
+            WatchAction::CancelCheck => "abandon",
+            WatchAction::Suspended => "suspended",
+            WatchAction::Resumed => "resumed",
+            WatchAction::Passed => "good",
+            WatchAction::Missed(_) => "missed",
+            WatchAction::Starved(_) => "starved",
+            WatchAction::Unhealthy => "sick",
         }
     }
 
-    fn plain(_: &mut Moment<'_>) {}
+    fn plain(_: &mut StepContext<'_>) {}
 
-    fn at(now: u64) -> Moment<'static> {
-        Moment { now: Time(now), down: false, doubt: false, late: false, pressure: &|| IDLE }
+    fn at(now: u64) -> StepContext<'static> {
+        StepContext {
+            now: Time(now),
+            dependency_down: false,
+            dependency_failing: false,
+            late: false,
+            pressure: &|| IDLE,
+        }
     }
 
     #[test]
-    fn so_many_misses_in_a_row_mean_that_it_hangs() {
+    fn enough_consecutive_misses_make_a_service_unhealthy() {
         let mut watch = tcp();
-        assert_eq!(watch.next(), Time(10_000), "nothing before start_after, then its place in the interval");
+        assert_eq!(
+            watch.next_due(),
+            Time(10_000),
+            "nothing before start_after, then its place in the interval"
+        );
         for (bad, expected) in [
             (false, "good"),
             (true, "missed"),
@@ -354,27 +384,33 @@ mod tests {
     }
 
     #[test]
-    fn a_question_without_an_answer_is_a_miss_when_its_time_is_over() {
+    fn a_check_that_times_out_is_a_miss() {
         let mut watch = tcp();
         let quiet = at(10_000);
-        let Some(&Todo::Ask(n)) = watch.due(&quiet).first() else { panic!("it asks") };
-        assert_eq!(watch.next(), Time(13_000));
-        assert_eq!(watch.due(&Moment { now: Time(13_000), ..quiet }), [], "what was said is heard first");
-        let over = Moment { now: Time(13_100), ..quiet };
-        let missed = Todo::Missed("no answer within 3s".to_owned());
-        assert_eq!(watch.due(&over), [Todo::Abandon, missed]);
-        assert_eq!(watch.next(), Time(20_000));
-        assert_eq!(watch.answered(n, Ok(()), &over), [], "an answer that comes too late is not heard");
+        let Some(&WatchAction::StartCheck(n)) = watch.handle_due(&quiet).first() else { panic!("it asks") };
+        assert_eq!(watch.next_due(), Time(13_000));
+        assert_eq!(
+            watch.handle_due(&StepContext { now: Time(13_000), ..quiet }),
+            [],
+            "what was said is heard first"
+        );
+        let over = StepContext { now: Time(13_100), ..quiet };
+        let missed = WatchAction::Missed("no answer within 3s".to_owned());
+        assert_eq!(watch.handle_due(&over), [WatchAction::CancelCheck, missed]);
+        assert_eq!(watch.next_due(), Time(20_000));
+        assert_eq!(watch.handle_result(n, Ok(()), &over), [], "an answer that comes too late is not heard");
     }
 
     #[test]
-    fn a_question_that_could_not_be_asked_is_neither_a_miss_nor_an_answer() {
+    fn a_check_that_could_not_run_is_neither_miss_nor_success() {
         let mut watch = tcp();
         assert_eq!(round(&mut watch, true, plain), "missed");
-        let now = watch.next();
-        let Some(&Todo::Ask(n)) = watch.due(&at(now.0)).first() else { panic!("it asks") };
-        watch.unasked(n, now);
-        assert_eq!(watch.next(), Time(now.0 + 10_000), "it is asked again when it would be anyway");
+        let now = watch.next_due();
+        let Some(&WatchAction::StartCheck(n)) = watch.handle_due(&at(now.0)).first() else {
+            panic!("it asks")
+        };
+        watch.check_not_run(n, now);
+        assert_eq!(watch.next_due(), Time(now.0 + 10_000), "it is asked again when it would be anyway");
         assert_eq!(round(&mut watch, true, plain), "missed");
         assert_eq!(round(&mut watch, true, plain), "missed sick", "those before and after it count");
     }
@@ -382,7 +418,7 @@ mod tests {
     #[test]
     fn a_starved_service_gets_one_grace_period_per_episode() {
         let mut watch = tcp();
-        let pressed = |moment: &mut Moment<'_>| moment.pressure = &|| PRESSED;
+        let pressed = |moment: &mut StepContext<'_>| moment.pressure = &|| PRESSED;
         let mut heard = Vec::new();
         for bad in [true, true, true, true, true, true, false, true, true, true] {
             heard.push(round(&mut watch, bad, pressed));
@@ -403,46 +439,46 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_missed_while_woodward_did_not_run_is_forgiven_once() {
+    fn a_deadline_that_woodward_handles_late_is_forgiven_once() {
         let mut watch = Watch::new(&health(Check::Watchdog(Duration::from_secs(2))), 0, Time(0));
-        let late = |moment: &mut Moment<'_>| moment.late = true;
-        assert_eq!(watch.next(), Time(7000), "counted from readiness and start_after");
+        let late = |moment: &mut StepContext<'_>| moment.late = true;
+        assert_eq!(watch.next_due(), Time(7000), "counted from readiness and start_after");
         assert_eq!(round(&mut watch, true, late), "missed starved");
         assert_eq!(round(&mut watch, true, late), "missed sick");
-        assert_eq!(watch.alive(&at(12_000)), [Todo::Good]);
+        assert_eq!(watch.alive(&at(12_000)), [WatchAction::Passed]);
         assert_eq!(round(&mut watch, true, late), "missed starved");
     }
 
     #[test]
-    fn a_watchdog_is_moved_by_each_word_of_the_service() {
+    fn each_keep_alive_moves_the_watchdog_deadline() {
         let mut watch = Watch::new(&health(Check::Watchdog(Duration::from_secs(2))), 0, Time(0));
-        assert_eq!(watch.alive(&at(6000)), [Todo::Good]);
-        assert_eq!(watch.next(), Time(8000));
-        watch.watchdog_every(Duration::from_secs(60), &at(7000));
-        assert_eq!(watch.next(), Time(67_000));
+        assert_eq!(watch.alive(&at(6000)), [WatchAction::Passed]);
+        assert_eq!(watch.next_due(), Time(8000));
+        watch.set_watchdog_interval(Duration::from_secs(60), &at(7000));
+        assert_eq!(watch.next_due(), Time(67_000));
         assert_eq!(round(&mut watch, true, plain), "missed sick");
     }
 
     #[test]
-    fn without_a_process_nothing_is_asked_and_nothing_missed() {
+    fn a_service_without_a_process_is_not_checked() {
         for check in [Check::Probe(Probe::Tcp("h:1".to_owned())), Check::Watchdog(Duration::from_secs(10))] {
             let mut watch = Watch::new(&health(check), 0, Time(0));
             assert!(round(&mut watch, true, plain).starts_with("missed"));
-            let before = watch.next();
+            let before = watch.next_due();
             watch.skip(before);
-            assert!(!watch.is_doubtful());
-            assert_eq!(watch.next(), before + Duration::from_secs(10));
+            assert!(!watch.is_failing());
+            assert_eq!(watch.next_due(), before + Duration::from_secs(10));
         }
     }
 
     #[test]
-    fn what_relies_on_a_dead_service_is_not_asked_and_misses_nothing() {
+    fn checks_are_suspended_while_a_dependency_is_down() {
         let mut watch = tcp();
-        let down = |moment: &mut Moment<'_>| moment.down = true;
+        let down = |moment: &mut StepContext<'_>| moment.dependency_down = true;
         assert_eq!(round(&mut watch, true, plain), "missed");
         assert_eq!(round(&mut watch, true, plain), "missed");
         assert_eq!(round(&mut watch, true, down), "suspended");
-        assert!(!watch.is_doubtful());
+        assert!(!watch.is_failing());
         assert_eq!(round(&mut watch, true, down), "", "said once");
         assert_eq!(
             round(&mut watch, true, plain),
@@ -454,28 +490,32 @@ mod tests {
     }
 
     #[test]
-    fn a_question_open_when_the_other_one_died_counts_for_nothing() {
+    fn a_check_in_progress_does_not_count_when_a_dependency_dies() {
         let mut watch = tcp();
         let quiet = at(10_000);
-        let Some(&Todo::Ask(n)) = watch.due(&quiet).first() else { panic!("it asks") };
-        let down = Moment { down: true, ..quiet };
-        assert_eq!(watch.answered(n, Err("refused".to_owned()), &down), [Todo::Suspended]);
+        let Some(&WatchAction::StartCheck(n)) = watch.handle_due(&quiet).first() else { panic!("it asks") };
+        let down = StepContext { dependency_down: true, ..quiet };
+        assert_eq!(watch.handle_result(n, Err("refused".to_owned()), &down), [WatchAction::Suspended]);
     }
 
     #[test]
-    fn a_watchdog_begins_anew_when_what_it_relies_on_is_back() {
+    fn a_watchdog_restarts_its_deadline_when_a_dependency_returns() {
         let mut watch = Watch::new(&health(Check::Watchdog(Duration::from_secs(2))), 0, Time(0));
-        assert_eq!(round(&mut watch, true, |moment| moment.down = true), "suspended");
-        let down = Moment { down: true, ..at(9000) };
-        assert_eq!(watch.alive(&down), [Todo::Good], "it lives, and what it relies on is still away");
+        assert_eq!(round(&mut watch, true, |moment| moment.dependency_down = true), "suspended");
+        let down = StepContext { dependency_down: true, ..at(9000) };
+        assert_eq!(
+            watch.alive(&down),
+            [WatchAction::Passed],
+            "it lives, and what it relies on is still away"
+        );
         assert_eq!(round(&mut watch, true, plain), "resumed");
         assert_eq!(round(&mut watch, true, plain), "missed sick");
     }
 
     #[test]
-    fn a_verdict_waits_for_that_on_what_it_relies_on() {
+    fn the_verdict_is_deferred_while_a_dependency_is_failing() {
         let mut watch = tcp();
-        let doubt = |moment: &mut Moment<'_>| moment.doubt = true;
+        let doubt = |moment: &mut StepContext<'_>| moment.dependency_failing = true;
         for _ in 0..9 {
             assert_eq!(round(&mut watch, true, doubt), "missed");
         }

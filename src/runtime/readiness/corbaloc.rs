@@ -18,7 +18,7 @@ const UNKNOWN_OBJECT: u32 = 0;
 const OBJECT_HERE: u32 = 1;
 const OBJECT_FORWARD: u32 = 2;
 /// The largest reply that is accepted, in bytes.
-const MAX_ANSWER: usize = 64 << 10;
+const MAX_REPLY: usize = 64 << 10;
 
 /// Succeeds if the object of a `corbaloc:` reference can be located at any of its addresses.
 pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
@@ -37,7 +37,7 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
             Ok(OBJECT_HERE | OBJECT_FORWARD) => return Ok(()),
             Ok(UNKNOWN_OBJECT) => why = NotReady::new(format!("{reference}: unknown object")),
             Ok(status) => why = NotReady::new(format!("{reference}: locate status {status}")),
-            Err(e) => why = NotReady::because(reference, &e),
+            Err(e) => why = NotReady::from_io_error(reference, &e),
         }
     }
     Err(why)
@@ -78,8 +78,8 @@ async fn locate(address: &str, key: &[u8]) -> std::io::Result<u32> {
     let mut header = [0; 12];
     stream.read_exact(&mut header).await?;
     let little = header[6] & 1 == 1;
-    let size = number(&header[8..12], little) as usize;
-    if &header[..4] != b"GIOP" || header[7] != LOCATE_REPLY || !(8..=MAX_ANSWER).contains(&size) {
+    let size = read_u32(&header[8..12], little) as usize;
+    if &header[..4] != b"GIOP" || header[7] != LOCATE_REPLY || !(8..=MAX_REPLY).contains(&size) {
         return Err(std::io::Error::new(
             std::io::ErrorKind::InvalidData,
             "the response is not a GIOP LocateReply",
@@ -88,7 +88,7 @@ async fn locate(address: &str, key: &[u8]) -> std::io::Result<u32> {
     // Read only the request ID and the status. The rest is needed only to call the object.
     let mut body = [0; 8];
     stream.read_exact(&mut body).await?;
-    Ok(number(&body[4..], little))
+    Ok(read_u32(&body[4..], little))
 }
 
 /// Encodes a little-endian GIOP 1.0 LocateRequest with request ID 1.
@@ -104,7 +104,7 @@ fn request(key: &[u8]) -> Vec<u8> {
     message
 }
 
-fn number(bytes: &[u8], little: bool) -> u32 {
+fn read_u32(bytes: &[u8], little: bool) -> u32 {
     let bytes = bytes.try_into().unwrap_or([0; 4]);
     if little { u32::from_le_bytes(bytes) } else { u32::from_be_bytes(bytes) }
 }
@@ -123,7 +123,7 @@ mod tests {
             let mut header = [0; 12];
             stream.read_exact(&mut header).await.unwrap();
             assert_eq!(&header[..8], b"GIOP\x01\x00\x01\x03");
-            let mut body = vec![0; number(&header[8..], true) as usize];
+            let mut body = vec![0; read_u32(&header[8..], true) as usize];
             stream.read_exact(&mut body).await.unwrap();
             let status = u32::from(&body[8..] == b"NameService");
             let order = |n: u32| if little { n.to_le_bytes() } else { n.to_be_bytes() };
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_several_addresses_one_suffices_though_another_never_answers() {
+    async fn one_address_is_enough_even_if_another_never_responds() {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, server) = orb(true).await;
         let reference = format!("corbaloc::{},:{address}/NameService", silent.local_addr().unwrap());
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn references_are_read_as_the_naming_service_specification_writes_them() {
+    fn references_are_parsed_as_the_naming_service_specifies() {
         let check = |reference, expected: Option<(&[&str], &[u8])>| {
             let expected = expected.map(|(a, k)| (a.iter().map(|s| s.to_string()).collect(), k.to_vec()));
             assert_eq!(parse(reference), expected, "{reference}");

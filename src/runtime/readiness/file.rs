@@ -24,27 +24,27 @@ const MAX_SEARCHED: u64 = 16 << 20;
 
 /// The tolerance for comparing timestamps. Process start times have a resolution of 10 ms, and file times one
 /// of a kernel tick.
-const GRAIN: Duration = Duration::from_millis(20);
+const TIMESTAMP_TOLERANCE: Duration = Duration::from_millis(20);
 
 /// A lock for each path that is being accessed.
-static LOOKED_AT: Mutex<Option<HashMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>> = Mutex::new(None);
+static PATH_LOCKS: Mutex<Option<HashMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>> = Mutex::new(None);
 
 /// Exclusive access to a path.
-struct Turn(PathBuf, OwnedMutexGuard<()>);
+struct PathGuard(PathBuf, OwnedMutexGuard<()>);
 
-impl Turn {
-    async fn at(path: &Path) -> Turn {
+impl PathGuard {
+    async fn lock(path: &Path) -> PathGuard {
         let turn = {
-            let mut all = LOOKED_AT.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = PATH_LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
             all.get_or_insert_default().entry(path.to_owned()).or_default().clone()
         };
-        Turn(path.to_owned(), turn.lock_owned().await)
+        PathGuard(path.to_owned(), turn.lock_owned().await)
     }
 }
 
-impl Drop for Turn {
+impl Drop for PathGuard {
     fn drop(&mut self) {
-        let mut all = LOOKED_AT.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = PATH_LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
         // If only the map and this guard refer to the lock, no other task is waiting for it.
         if Arc::strong_count(OwnedMutexGuard::mutex(&self.1)) == 2
             && let Some(all) = &mut *all
@@ -56,11 +56,11 @@ impl Drop for Turn {
 
 /// Accesses a path in a blocking thread, one access at a time. An unresponsive file server then ties up one
 /// thread per path, and not the whole pool that also resolves names and reads trees.
-async fn look<T: Send + 'static>(
+async fn access_path<T: Send + 'static>(
     path: &Path,
     at: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let turn = Turn::at(path).await;
+    let turn = PathGuard::lock(path).await;
     tokio::task::spawn_blocking(move || at(&turn.0)).await?
 }
 
@@ -71,27 +71,28 @@ pub(crate) struct FileStamp(Option<(u64, u64, u64, i128, i128)>);
 
 impl FileStamp {
     /// The stamp of a path that does not exist.
-    pub(crate) const NOTHING: FileStamp = FileStamp(None);
+    pub(crate) const MISSING: FileStamp = FileStamp(None);
 
     /// Returns the current stamp of `path`.
-    pub(crate) async fn of(path: &Path) -> FileStamp {
-        FileStamp::from(look(path, |path| std::fs::metadata(path)).await)
+    pub(crate) async fn read(path: &Path) -> FileStamp {
+        FileStamp::from(access_path(path, |path| std::fs::metadata(path)).await)
     }
 
     /// Estimates the stamp that `path` had when the process `pid` started. That is the current stamp if the
     /// file is older than the process, and [`FileStamp::MISSING`] otherwise.
     pub(crate) async fn before(path: &Path, pid: i32) -> FileStamp {
-        let stamp = FileStamp::of(path).await;
+        let stamp = FileStamp::read(path).await;
         let second = sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|ticks| u64::try_from(ticks).ok());
-        let (Some(second), ticks @ 1..) = (second, clock::started(pid)) else { return FileStamp::NOTHING };
+        let (Some(second), ticks @ 1..) = (second, clock::started(pid)) else { return FileStamp::MISSING };
         let age = clock::lasting().since(Time(ticks * 1000 / second));
-        let born = Duration::from_millis(clock::wall()).saturating_sub(age).saturating_sub(GRAIN);
+        let born =
+            Duration::from_millis(clock::wall()).saturating_sub(age).saturating_sub(TIMESTAMP_TOLERANCE);
         FileStamp(stamp.0.filter(|(.., changed)| *changed < born.as_nanos().cast_signed()))
     }
 
     /// Returns the current stamp of `path`, for callers that may block.
     #[cfg(feature = "full")]
-    pub(crate) fn now(path: &Path) -> FileStamp {
+    pub(crate) fn read_blocking(path: &Path) -> FileStamp {
         FileStamp::from(std::fs::metadata(path))
     }
 
@@ -106,8 +107,8 @@ impl FileStamp {
 /// Succeeds if the file at `path` differs from the stamp `before`, and contains the text `contains` if that
 /// is given.
 pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>) -> Result<(), NotReady> {
-    let now = FileStamp::of(path).await;
-    if now == FileStamp::NOTHING {
+    let now = FileStamp::read(path).await;
+    if now == FileStamp::MISSING {
         return Err(NotReady::new(format!("{}: does not exist", path.display())));
     }
     if now == before {
@@ -119,7 +120,7 @@ pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>)
         std::fs::File::open(path)?.take(MAX_SEARCHED).read_to_end(&mut content)?;
         Ok(content)
     };
-    let content = look(path, read).await.map_err(|e| NotReady::because(path.display(), &e))?;
+    let content = access_path(path, read).await.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
     let found = content.windows(text.len().max(1)).any(|w| w == text.as_bytes());
     if found { Ok(()) } else { Err(NotReady::new(format!("{}: does not contain {text:?}", path.display()))) }
 }
@@ -127,8 +128,8 @@ pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>)
 /// Succeeds if the file at `path` was changed at or after `since`, a wall-clock time since the Unix epoch.
 #[cfg(feature = "full")]
 pub(crate) async fn written_since(path: &Path, since: Duration) -> Result<(), NotReady> {
-    let file = look(path, |path| std::fs::metadata(path)).await;
-    let file = file.map_err(|e| NotReady::because(path.display(), &e))?;
+    let file = access_path(path, |path| std::fs::metadata(path)).await;
+    let file = file.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
     let second = u64::try_from(file.ctime()).unwrap_or(0);
     let changed = Duration::new(second, u32::try_from(file.ctime_nsec()).unwrap_or(0));
     if changed >= since {
@@ -143,11 +144,11 @@ const CLOCK_JUMP: Duration = Duration::from_secs(1);
 
 /// The previous observation of a file that must be written regularly.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LastLook(Arc<Mutex<Option<Look>>>);
+pub(crate) struct LastObservation(Arc<Mutex<Option<Observation>>>);
 
 /// The modification time and age of a file at one check.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct Observation {
     /// The file's modification time, since the Unix epoch.
     written: Duration,
     age: Duration,
@@ -156,37 +157,41 @@ struct Look {
     now: Time,
 }
 
-impl Look {
+impl Observation {
     /// Computes the file's age. The first observation trusts the wall clock. Later ones add monotonic time,
     /// so that neither setting the clock nor suspending the host ages the file.
-    fn new(written: Duration, wall: Duration, now: Time, last: Option<Look>) -> Look {
+    fn new(written: Duration, wall: Duration, now: Time, last: Option<Observation>) -> Observation {
         let by_wall = wall.saturating_sub(written);
         let age = match last.map(|last| (last, now.since(last.now))) {
             Some((last, passed)) if last.written == written => last.age + passed,
             Some((last, passed)) if wall.abs_diff(last.wall + passed) > CLOCK_JUMP => by_wall.min(passed),
             _ => by_wall,
         };
-        Look { written, age, wall, now }
+        Observation { written, age, wall, now }
     }
 }
 
 #[cfg(all(test, feature = "full"))]
-impl LastLook {
+impl LastObservation {
     /// Simulates a forward jump of the wall clock since the last observation. The test must backdate the file
     /// by the same amount.
     pub(crate) fn set_forward(&self, by: Duration) {
         let mut last = self.0.lock().unwrap();
-        *last = last.map(|last| Look { written: last.written - by, wall: last.wall - by, ..last });
+        *last = last.map(|last| Observation { written: last.written - by, wall: last.wall - by, ..last });
     }
 }
 
 /// Succeeds if the file at `path` was last written at most `max_age` ago.
-pub(crate) async fn still_fresh(path: &Path, max_age: Duration, last: &LastLook) -> Result<(), NotReady> {
-    let stamp = look(path, |path| std::fs::metadata(path)?.modified()).await;
-    let stamp = stamp.map_err(|e| NotReady::because(path.display(), &e))?;
+pub(crate) async fn still_fresh(
+    path: &Path,
+    max_age: Duration,
+    last: &LastObservation,
+) -> Result<(), NotReady> {
+    let stamp = access_path(path, |path| std::fs::metadata(path)?.modified()).await;
+    let stamp = stamp.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
     let written = stamp.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let mut last = last.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let look = Look::new(written, Duration::from_millis(clock::wall()), clock::now(), *last);
+    let look = Observation::new(written, Duration::from_millis(clock::wall()), clock::now(), *last);
     *last = Some(look);
     if look.age <= max_age {
         return Ok(());
@@ -199,11 +204,11 @@ mod tests {
     use super::*;
 
     async fn fresh(path: &Path, max_age: Duration) -> Result<(), NotReady> {
-        still_fresh(path, max_age, &LastLook::default()).await
+        still_fresh(path, max_age, &LastObservation::default()).await
     }
 
     #[test]
-    fn a_file_that_does_not_answer_leaves_threads_to_others() {
+    fn a_hanging_file_ties_up_only_one_thread() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pipe");
         nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
@@ -215,7 +220,7 @@ mod tests {
         runtime.block_on(async {
             for _ in 0..3 {
                 // The FIFO has no writer, so opening it blocks.
-                let asked = file(&path, FileStamp::NOTHING, Some("up"));
+                let asked = file(&path, FileStamp::MISSING, Some("up"));
                 tokio::time::timeout(Duration::from_millis(20), asked).await.unwrap_err();
             }
             let other = tokio::task::spawn_blocking(|| ());
@@ -226,14 +231,14 @@ mod tests {
 
     #[tokio::test]
     #[allow(clippy::disallowed_methods, reason = "a test starts a program")]
-    async fn a_file_older_than_the_process_was_there_before_it() {
+    async fn a_file_older_than_the_process_counts_as_preexisting() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("up");
         std::fs::write(&path, "").unwrap();
-        let now = FileStamp::of(&path).await;
+        let now = FileStamp::read(&path).await;
         let us = std::process::id().cast_signed();
-        assert_eq!(FileStamp::before(&path, us).await, FileStamp::NOTHING, "written since");
-        tokio::time::sleep(5 * GRAIN).await;
+        assert_eq!(FileStamp::before(&path, us).await, FileStamp::MISSING, "written since");
+        tokio::time::sleep(5 * TIMESTAMP_TOLERANCE).await;
         let mut later = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
         let before = FileStamp::before(&path, later.id().cast_signed()).await;
         later.kill().unwrap();
@@ -242,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_is_fresh_for_its_age() {
+    async fn a_file_is_fresh_until_it_exceeds_max_age() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("beat");
         let hour = Duration::from_secs(3600);
@@ -260,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_makes_no_file_older_or_younger() {
+    fn setting_the_clock_does_not_change_the_age_of_a_file() {
         let seconds = Duration::from_secs;
         let mut last = None;
         // The columns are the file's mtime, the wall clock, the monotonic clock and the expected age.
@@ -274,7 +279,7 @@ mod tests {
             (8232, 4695, 135, 60, "not written again since"),
             (4000, 4700, 140, 700, "a copy that has the time of the original"),
         ] {
-            let look = Look::new(seconds(written), seconds(wall), Time(now * 1000), last);
+            let look = Observation::new(seconds(written), seconds(wall), Time(now * 1000), last);
             assert_eq!(look.age, seconds(age), "{why}");
             last = Some(look);
         }
@@ -286,9 +291,9 @@ mod tests {
         let path = dir.path().join("up");
         let not = |why: &str| Err(NotReady::new(format!("{}: {why}", path.display())));
 
-        assert_eq!(file(&path, FileStamp::NOTHING, None).await, not("does not exist"));
+        assert_eq!(file(&path, FileStamp::MISSING, None).await, not("does not exist"));
         std::fs::write(&path, "old").unwrap();
-        let before = FileStamp::of(&path).await;
+        let before = FileStamp::read(&path).await;
         assert_eq!(file(&path, before, None).await, not("not written since the start"));
         std::fs::write(&path, "serving").unwrap();
         assert_eq!(file(&path, before, None).await, Ok(()));

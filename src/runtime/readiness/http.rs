@@ -27,7 +27,7 @@ pub(crate) async fn http(url: &str, status: Option<u16>) -> Result<(), NotReady>
         let follows =
             |got| matches!(got, 301..=303 | 307 | 308) && status.is_none_or(|wanted| wanted / 100 != 3);
         let (got, location) =
-            get(&target, follows).await.map_err(|error| NotReady::because(&what, &error))?;
+            get(&target, follows).await.map_err(|error| NotReady::from_io_error(&what, &error))?;
         if let Some(next) = location.and_then(|location| target.redirected(&location)) {
             let authority = if next.authority == target.authority { "" } else { &next.authority };
             // The query may contain a token.

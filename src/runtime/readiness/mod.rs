@@ -20,7 +20,7 @@ use crate::plan::Probe;
 use corbaloc::corbaloc;
 #[cfg(feature = "full")]
 pub(crate) use file::written_since;
-pub(crate) use file::{FileStamp, LastLook, file, still_fresh};
+pub(crate) use file::{FileStamp, LastObservation, file, still_fresh};
 use http::http;
 pub(crate) use net::newline;
 use net::{tcp, unix};
@@ -40,18 +40,20 @@ pub(crate) struct NotReady {
     pub(crate) why: String,
     /// Whether woodward lacked a process, a descriptor or memory to run the probe. Such a failure says
     /// nothing about the service.
-    pub(crate) is_unasked: bool,
+    pub(crate) is_inconclusive: bool,
 }
 
 impl NotReady {
     pub(crate) fn new(why: impl Into<String>) -> NotReady {
-        NotReady { why: why.into(), is_unasked: false }
+        NotReady { why: why.into(), is_inconclusive: false }
     }
 
-    fn because(what: impl std::fmt::Display, error: &std::io::Error) -> NotReady {
+    fn from_io_error(what: impl std::fmt::Display, error: &std::io::Error) -> NotReady {
         use std::io::ErrorKind::*;
         match error.kind() {
-            _ if is_lack(error) => NotReady { why: format!("{what}: {error}"), is_unasked: true },
+            _ if is_resource_shortage(error) => {
+                NotReady { why: format!("{what}: {error}"), is_inconclusive: true }
+            }
             ConnectionRefused => NotReady::new(format!("{what}: connection refused")),
             NotFound => NotReady::new(format!("{what}: does not exist")),
             UnexpectedEof => NotReady::new(format!("{what}: closed without a response")),
@@ -70,12 +72,12 @@ pub(crate) fn with_last_result(probe: String, why: Option<&str>) -> String {
 }
 
 /// Returns whether an error means that woodward itself has run out of descriptors or memory.
-pub(crate) fn is_lack(error: &std::io::Error) -> bool {
+pub(crate) fn is_resource_shortage(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS))
 }
 
 /// Runs one attempt of a network probe. Returns `None` for any other kind of probe.
-pub(crate) async fn ask(probe: &Probe) -> Option<Result<(), NotReady>> {
+pub(crate) async fn try_network_probe(probe: &Probe) -> Option<Result<(), NotReady>> {
     Some(match probe {
         Probe::Tcp(address) => tcp(address).await,
         Probe::Unix(path) => unix(path).await,
@@ -87,10 +89,10 @@ pub(crate) async fn ask(probe: &Probe) -> Option<Result<(), NotReady>> {
 
 /// Repeats `attempt` until it succeeds, with the timeout `within` for each. `on_failure` is called whenever
 /// the reason for the failure changes.
-pub(crate) async fn until<F>(
+pub(crate) async fn poll_until_ready<F>(
     within: Duration,
     mut attempt: impl FnMut() -> F,
-    mut tell: impl FnMut(&NotReady),
+    mut on_failure: impl FnMut(&NotReady),
 ) where
     F: Future<Output = Result<(), NotReady>>,
 {
@@ -105,7 +107,7 @@ pub(crate) async fn until<F>(
             Ok(()) => return,
             Err(why) if last.as_ref() == Some(&why) => {}
             Err(why) => {
-                tell(&why);
+                on_failure(&why);
                 last = Some(why);
             }
         }
@@ -120,22 +122,24 @@ mod tests {
     use std::cell::RefCell;
 
     #[test]
-    fn what_the_host_lacks_says_nothing_of_the_service() {
-        let of = |number| NotReady::because("h:1", &std::io::Error::from_raw_os_error(number)).is_unasked;
+    fn a_resource_shortage_makes_an_attempt_inconclusive() {
+        let of = |number| {
+            NotReady::from_io_error("h:1", &std::io::Error::from_raw_os_error(number)).is_inconclusive
+        };
         assert!(of(libc::EMFILE) && of(libc::ENOMEM));
         // EAGAIN means that the backlog of a Unix socket is full.
         assert!(!of(libc::ECONNREFUSED) && !of(libc::EAGAIN));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn is_tried_at_once_then_with_growing_pauses_up_to_a_second() {
+    async fn retry_delays_grow_up_to_one_second() {
         let began = tokio::time::Instant::now();
         let at = RefCell::new(Vec::new());
         let attempt = || async {
             at.borrow_mut().push(began.elapsed().as_millis());
             if at.borrow().len() < 14 { Err(NotReady::new("not yet")) } else { Ok(()) }
         };
-        until(ATTEMPT_TIMEOUT, attempt, |_| {}).await;
+        poll_until_ready(ATTEMPT_TIMEOUT, attempt, |_| {}).await;
         let at = at.into_inner();
         let pauses: Vec<_> = at.windows(2).map(|w| w[1] - w[0]).collect();
         assert_eq!(at[0], 0);
@@ -145,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_attempt_that_hangs_is_given_up_and_tried_again() {
+    async fn an_attempt_that_hangs_times_out_and_is_retried() {
         let attempts = RefCell::new(0);
         let attempt = || async {
             *attempts.borrow_mut() += 1;
@@ -155,12 +159,13 @@ mod tests {
             Ok(())
         };
         let told = RefCell::new(Vec::new());
-        until(Duration::from_secs(3), attempt, |why| told.borrow_mut().push(why.why.clone())).await;
+        poll_until_ready(Duration::from_secs(3), attempt, |why| told.borrow_mut().push(why.why.clone()))
+            .await;
         assert_eq!(told.into_inner(), ["no answer within 3s"]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reason_is_told_once_until_it_changes() {
+    async fn a_repeated_failure_reason_is_reported_once() {
         let reasons = RefCell::new(vec!["b", "b", "a", "a", "a"]);
         let attempt = || async {
             match reasons.borrow_mut().pop() {
@@ -169,7 +174,7 @@ mod tests {
             }
         };
         let told = RefCell::new(Vec::new());
-        until(ATTEMPT_TIMEOUT, attempt, |why| told.borrow_mut().push(why.why.clone())).await;
+        poll_until_ready(ATTEMPT_TIMEOUT, attempt, |why| told.borrow_mut().push(why.why.clone())).await;
         assert_eq!(told.into_inner(), ["a", "b"]);
     }
 }

@@ -13,14 +13,14 @@ use crate::input::hang;
 
 /// Succeeds if a TCP connection to `host:port` is accepted.
 pub(crate) async fn tcp(address: &str) -> Result<(), NotReady> {
-    connect(address).await.map(drop).map_err(|e| NotReady::because(address, &e))
+    connect(address).await.map(drop).map_err(|e| NotReady::from_io_error(address, &e))
 }
 
 /// Connects to `host:port`. If nothing listens on a local port in the ephemeral range, Linux may pick it as
 /// the source port and connect the socket to itself. That counts as a refused connection.
 pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     let stream = dial(address).await?;
-    if is_own(&stream)? {
+    if is_self_connected(&stream)? {
         // Close with a reset, so that no TIME_WAIT entry keeps the service from binding its port.
         setsockopt(&stream, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 })?;
         return Err(io::ErrorKind::ConnectionRefused.into());
@@ -28,7 +28,7 @@ pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-fn is_own(stream: &TcpStream) -> io::Result<bool> {
+fn is_self_connected(stream: &TcpStream) -> io::Result<bool> {
     Ok(stream.local_addr()? == stream.peer_addr()?)
 }
 
@@ -43,7 +43,7 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
 #[cfg(not(feature = "full"))]
 async fn dial(address: &str) -> io::Result<TcpStream> {
     let hosts = || std::fs::read_to_string("/etc/hosts").unwrap_or_default();
-    match address.parse().ok().or_else(|| named(address, &hosts())) {
+    match address.parse().ok().or_else(|| resolve_in_hosts(address, &hosts())) {
         Some(address) => TcpStream::connect::<std::net::SocketAddr>(address).await,
         None => Err(io::Error::other("not an IP address, and no such name in /etc/hosts (small build)")),
     }
@@ -51,7 +51,7 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
 
 /// Resolves `name:port` with the text of a hosts(5) file.
 #[cfg(any(not(feature = "full"), test))]
-fn named(address: &str, hosts: &str) -> Option<std::net::SocketAddr> {
+fn resolve_in_hosts(address: &str, hosts: &str) -> Option<std::net::SocketAddr> {
     let (name, port) = address.rsplit_once(':')?;
     let found = hosts.lines().find_map(|line| {
         let mut words = line.split('#').next()?.split_ascii_whitespace();
@@ -76,7 +76,7 @@ pub(crate) async fn unix(path: &Path) -> Result<(), NotReady> {
         };
         hang::in_background("connect", &[path], connect).await
     };
-    connected.map_err(|e| NotReady::because(path.display(), &e))
+    connected.map_err(|e| NotReady::from_io_error(path.display(), &e))
 }
 
 /// Resolves when a newline has been read. It never resolves if the writer closes without one.
@@ -98,16 +98,16 @@ mod tests {
     use tokio::net::{TcpListener, UnixListener};
 
     #[test]
-    fn names_are_found_in_the_file_of_hosts() {
+    fn names_are_resolved_from_the_hosts_file() {
         let hosts = "# 10.0.0.1 web\n127.0.0.1 localhost\n10.0.0.2 db database # the big one\n";
-        assert_eq!(named("database:5432", hosts), Some(([10, 0, 0, 2], 5432).into()));
-        assert_eq!(named("localhost:1", ""), Some(([127, 0, 0, 1], 1).into()));
-        assert_eq!(named("web:80", hosts), None);
-        assert_eq!(named("db", hosts), None);
+        assert_eq!(resolve_in_hosts("database:5432", hosts), Some(([10, 0, 0, 2], 5432).into()));
+        assert_eq!(resolve_in_hosts("localhost:1", ""), Some(([127, 0, 0, 1], 1).into()));
+        assert_eq!(resolve_in_hosts("web:80", hosts), None);
+        assert_eq!(resolve_in_hosts("db", hosts), None);
     }
 
     #[tokio::test]
-    async fn tcp_is_ready_while_somebody_listens() {
+    async fn tcp_is_ready_only_while_the_port_is_listening() {
         // Test the refusal first, because another test could take the port as soon as it is released.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -118,27 +118,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_reaches_itself_has_reached_nobody() {
+    async fn a_socket_connected_to_itself_is_detected() {
         // A bound socket that connects to its own address reproduces what can happen to a probe by chance.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();
         let own = socket.connect(address).await.unwrap();
-        assert!(is_own(&own).unwrap());
+        assert!(is_self_connected(&own).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let other = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        assert!(!is_own(&other).unwrap());
+        assert!(!is_self_connected(&other).unwrap());
     }
 
     #[tokio::test]
-    async fn unix_is_ready_while_somebody_listens() {
+    async fn unix_is_ready_only_while_the_socket_is_listening() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
         assert_eq!(unix(&path).await, Err(NotReady::new(format!("{}: does not exist", path.display()))));
         let listener = UnixListener::bind(&path).unwrap();
         assert_eq!(unix(&path).await, Ok(()));
         drop(listener);
-        crate::os::tests::closed_everywhere();
+        crate::os::tests::wait_for_pending_execs();
         assert_eq!(unix(&path).await, Err(NotReady::new(format!("{}: connection refused", path.display()))));
     }
 

@@ -33,11 +33,11 @@ struct Cluster {
 }
 
 impl Cluster {
-    async fn of(tree: &str) -> Cluster {
+    async fn start(tree: &str) -> Cluster {
         let dir = tempfile::tempdir().unwrap();
         let (tell, news) = unbounded_channel();
         let tree = tree.replace("${OUT}", &dir.path().join("out").display().to_string());
-        let bed = TestRuntime::of_groups(&tree, Groups::new("h1", tell, [])).await;
+        let bed = TestRuntime::with_groups(&tree, Groups::new("h1", tell, [])).await;
         Cluster { bed, news, dir }
     }
 
@@ -47,7 +47,7 @@ impl Cluster {
         self.bed.handle.activate(&Arc::from("g"), Token { epoch, file });
     }
 
-    async fn hear(&mut self) -> (u64, Happening) {
+    async fn next_report(&mut self) -> (u64, Happening) {
         let news = tokio::time::timeout(Duration::from_secs(60), self.news.recv()).await;
         let news = news.expect("news in time").expect("a running dispatcher");
         assert_eq!(&*news.group, "g");
@@ -65,62 +65,62 @@ fn ended(how: TreeEnd, words: &str) -> Happening {
     Happening::Ended { how, by: None, words: words.to_owned() }
 }
 
-fn is_away(handle: &Handle) -> bool {
+fn is_inactive(handle: &Handle) -> bool {
     handle.view().row("g/a").is_none_or(|row| row.pid.is_none())
 }
 
 #[tokio::test]
-async fn a_group_runs_while_it_is_active_and_its_processes_know_the_token() {
-    let mut cluster = Cluster::of(GROUP).await;
-    assert!(is_away(&cluster.bed.handle), "nothing runs by being in a file");
+async fn an_active_group_runs_and_its_processes_get_the_token() {
+    let mut cluster = Cluster::start(GROUP).await;
+    assert!(is_inactive(&cluster.bed.handle), "nothing runs by being in a file");
     for epoch in [7, 9] {
         cluster.activate(epoch);
-        assert_eq!(cluster.hear().await, (epoch, Happening::Ready));
+        assert_eq!(cluster.next_report().await, (epoch, Happening::Ready));
         let out = cluster.dir.path().join("out");
         let output = |out: &Path| std::fs::read_to_string(out).unwrap_or_default();
         let wanted = format!("hook {epoch} g/a\n{epoch} {epoch} g h1\n");
         cluster.bed.wait("its words", |_| output(&out) == wanted).await;
         std::fs::remove_file(&out).unwrap();
         cluster.bed.handle.deactivate(&Arc::from("g"), epoch, false);
-        assert_eq!(cluster.hear().await, (epoch, ended(TreeEnd::Stopped, "")));
-        cluster.bed.wait("nothing", is_away).await;
+        assert_eq!(cluster.next_report().await, (epoch, ended(TreeEnd::Stopped, "")));
+        cluster.bed.wait("nothing", is_inactive).await;
     }
     // A late request for an activation that has already ended is still answered.
     cluster.bed.handle.deactivate(&Arc::from("g"), 7, false);
-    assert_eq!(cluster.hear().await, (7, ended(TreeEnd::Stopped, "")));
+    assert_eq!(cluster.next_report().await, (7, ended(TreeEnd::Stopped, "")));
     assert_eq!(cluster.bed.stop().await, []);
 }
 
 #[tokio::test]
-async fn a_group_that_gives_up_says_so_with_its_last_words_and_the_daemon_stays() {
-    let mut cluster = Cluster::of(GROUP).await;
+async fn a_group_that_gives_up_reports_why_and_the_daemon_stays() {
+    let mut cluster = Cluster::start(GROUP).await;
     cluster.activate(7);
-    assert_eq!(cluster.hear().await, (7, Happening::Ready));
+    assert_eq!(cluster.next_report().await, (7, Happening::Ready));
     kill(cluster.pid().await);
-    assert_eq!(cluster.hear().await, (7, Happening::Restarted));
+    assert_eq!(cluster.next_report().await, (7, Happening::Restarted));
     let again =
         |handle: &Handle| handle.view().row("g/a").is_some_and(|row| row.restarts == 1) && is_up(handle);
     cluster.bed.wait("the restart", again).await;
     kill(cluster.pid().await);
     let words = "a: killed by SIGKILL, 2 times in 1m";
-    assert_eq!(cluster.hear().await, (7, ended(TreeEnd::Failover, words)));
+    assert_eq!(cluster.next_report().await, (7, ended(TreeEnd::Failover, words)));
     cluster.activate(8);
-    assert_eq!(cluster.hear().await, (8, Happening::Ready));
+    assert_eq!(cluster.next_report().await, (8, Happening::Ready));
     cluster.bed.handle.shut_down(Who::default());
-    assert_eq!(cluster.hear().await, (8, ended(TreeEnd::Stopped, "")));
+    assert_eq!(cluster.next_report().await, (8, ended(TreeEnd::Stopped, "")));
     assert_eq!(cluster.bed.stop().await, []);
 }
 
 #[tokio::test]
-async fn what_dies_because_the_term_is_over_is_not_restarted() {
-    let mut cluster = Cluster::of(GROUP).await;
+async fn a_service_killed_by_lease_expiry_is_not_restarted() {
+    let mut cluster = Cluster::start(GROUP).await;
     cluster.activate(7);
-    assert_eq!(cluster.hear().await, (7, Happening::Ready));
+    assert_eq!(cluster.next_report().await, (7, Happening::Ready));
     // The keeper reports the expiry before it reports the exits that it causes.
     let pid = cluster.pid().await;
     cluster.bed.handle.term_over();
     kill(pid);
-    assert_eq!(cluster.hear().await, (7, ended(TreeEnd::Stopped, "")));
+    assert_eq!(cluster.next_report().await, (7, ended(TreeEnd::Stopped, "")));
     let facts = cluster.bed.handle.record().facts("g");
     let counts = |kind: &str| facts.iter().filter(|fact| fact.kind == kind).count();
     assert_eq!((counts("restart"), counts("limit_exceeded"), counts("started")), (0, 0, 2));
@@ -128,8 +128,8 @@ async fn what_dies_because_the_term_is_over_is_not_restarted() {
 }
 
 #[tokio::test]
-async fn a_person_stops_a_group_where_it_runs_and_wants_it_back() {
-    let mut cluster = Cluster::of(GROUP).await;
+async fn manual_stops_and_starts_of_a_group_are_reported_to_the_cluster() {
+    let mut cluster = Cluster::start(GROUP).await;
     let ana = || Who { by: "ana".to_owned(), text: None };
     let stop = || Verb::Stop { with_dependents: false };
     let ask = |verb, handle: &Handle| {
@@ -138,13 +138,13 @@ async fn a_person_stops_a_group_where_it_runs_and_wants_it_back() {
     };
     assert_eq!(ask(stop(), &cluster.bed.handle).await, Reply::Error(ErrorKind::Noproc));
     cluster.activate(7);
-    assert_eq!(cluster.hear().await, (7, Happening::Ready));
+    assert_eq!(cluster.next_report().await, (7, Happening::Ready));
     assert_eq!(ask(stop(), &cluster.bed.handle).await, Reply::Ok);
     let by_hand = Happening::Ended { how: TreeEnd::Stopped, by: Some(ana()), words: String::new() };
-    assert_eq!(cluster.hear().await, (7, by_hand));
+    assert_eq!(cluster.next_report().await, (7, by_hand));
     assert_eq!(ask(Verb::Start, &cluster.bed.handle).await, Reply::Ok);
-    assert_eq!(cluster.hear().await, (0, Happening::Wanted { by: ana() }));
+    assert_eq!(cluster.next_report().await, (0, Happening::Wanted { by: ana() }));
     cluster.activate(8);
-    assert_eq!(cluster.hear().await, (8, Happening::Ready));
+    assert_eq!(cluster.next_report().await, (8, Happening::Ready));
     cluster.bed.stop().await;
 }

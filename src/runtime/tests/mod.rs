@@ -25,24 +25,24 @@ struct TestRuntime {
 }
 
 impl TestRuntime {
-    async fn of(text: &str) -> TestRuntime {
-        TestRuntime::with(text, false).await
+    async fn start(text: &str) -> TestRuntime {
+        TestRuntime::without_groups(text, false).await
     }
 
     /// Starts a tree with a state log.
-    async fn kept(text: &str) -> TestRuntime {
-        TestRuntime::with(text, true).await
+    async fn with_state_log(text: &str) -> TestRuntime {
+        TestRuntime::without_groups(text, true).await
     }
 
-    async fn of_groups(text: &str, groups: Groups) -> TestRuntime {
-        TestRuntime::made(text, false, groups).await
+    async fn with_groups(text: &str, groups: Groups) -> TestRuntime {
+        TestRuntime::build(text, false, groups).await
     }
 
-    async fn with(text: &str, kept: bool) -> TestRuntime {
-        TestRuntime::made(text, kept, Groups::default()).await
+    async fn without_groups(text: &str, kept: bool) -> TestRuntime {
+        TestRuntime::build(text, kept, Groups::default()).await
     }
 
-    async fn made(text: &str, kept: bool, groups: Groups) -> TestRuntime {
+    async fn build(text: &str, kept: bool, groups: Groups) -> TestRuntime {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("t.toml");
         std::fs::write(&file, text).unwrap();
@@ -105,12 +105,12 @@ fn kill(pid: i32) {
 }
 
 #[tokio::test]
-async fn a_panic_in_a_worker_is_an_event_and_not_the_end() {
-    let bed = TestRuntime::of(SLEEPERS).await;
+async fn a_worker_panic_is_recorded_and_the_service_keeps_running() {
+    let bed = TestRuntime::start(SLEEPERS).await;
     bed.wait("both", is_up).await;
     let before = bed.row("t/a");
     for n in 1..=2 {
-        bed.handle.inbox.post(Input::Fault { path: "t/a".into() });
+        bed.handle.inbox.post(Input::PanicWorker { path: "t/a".into() });
         let told = |handle: &Handle| {
             handle.record().facts("t/a").iter().filter(|fact| fact.is(FactKind::WorkerFailed)).count() == n
         };
@@ -126,12 +126,12 @@ async fn a_panic_in_a_worker_is_an_event_and_not_the_end() {
 }
 
 #[tokio::test]
-async fn a_worker_that_panics_again_and_again_is_given_up_and_its_service_restarted() {
-    let bed = TestRuntime::of(SLEEPERS).await;
+async fn repeated_worker_panics_kill_and_restart_the_service() {
+    let bed = TestRuntime::start(SLEEPERS).await;
     bed.wait("both", is_up).await;
     let before = bed.row("t/a");
     for n in 1..=4 {
-        bed.handle.inbox.post(Input::Fault { path: "t/a".into() });
+        bed.handle.inbox.post(Input::PanicWorker { path: "t/a".into() });
         let told = |handle: &Handle| {
             handle.record().facts("t/a").iter().filter(|fact| fact.is(FactKind::WorkerFailed)).count() == n
         };
@@ -159,7 +159,7 @@ shutdown = "10ms"
 "#,
         socket.display()
     );
-    let bed = TestRuntime::of(&text).await;
+    let bed = TestRuntime::start(&text).await;
     bed.wait("the socket", is_up).await;
     let _caller = std::os::unix::net::UnixStream::connect(&socket).unwrap();
     let told = |handle: &Handle| {
@@ -173,8 +173,8 @@ shutdown = "10ms"
 }
 
 #[tokio::test]
-async fn the_view_of_a_reply_is_published_before_it_is_answered() {
-    let bed = TestRuntime::of(SLEEPERS).await;
+async fn the_view_is_published_before_a_reply_is_sent() {
+    let bed = TestRuntime::start(SLEEPERS).await;
     bed.wait("both", is_up).await;
     for _ in 0..20 {
         let reply = bed.handle.request("t/a", Verb::Stop { with_dependents: false }, Who::default()).await;
@@ -186,9 +186,9 @@ async fn the_view_of_a_reply_is_published_before_it_is_answered() {
 }
 
 #[tokio::test]
-async fn whoever_has_heard_a_fact_sees_what_it_has_made() {
+async fn the_view_catches_up_with_a_received_event() {
     let text = SLEEPERS.replace("[[child]]", "[[child]]\nbackoff = { immediate = 100 }");
-    let bed = TestRuntime::of(&text.replace("id = \"t\"", "id = \"t\"\nintensity = 1000")).await;
+    let bed = TestRuntime::start(&text.replace("id = \"t\"", "id = \"t\"\nintensity = 1000")).await;
     bed.wait("both", is_up).await;
     let mut facts = bed.handle.record().follow_facts();
     for _ in 0..20 {
@@ -199,14 +199,14 @@ async fn whoever_has_heard_a_fact_sees_what_it_has_made() {
                 break fact;
             }
         };
-        bed.handle.caught_up().await;
+        bed.handle.wait_until_view_is_current().await;
         assert_eq!((bed.row("t/a").generation, bed.row("t/a").state), (ready.generation, State::Up));
     }
     bed.stop().await;
 }
 
 #[tokio::test]
-async fn no_secret_of_a_probe_is_told() {
+async fn secrets_in_probes_are_masked_in_events_and_status() {
     let secrets = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(secrets.path(), "REDIS_PASSWORD=hunter2\n").unwrap();
     let keys = r#"
@@ -221,7 +221,7 @@ id = "b"
 command = ["sleep", "1000"]
 ready.exec = ["false", "${env.REDIS_PASSWORD}"]
 "#;
-    let bed = TestRuntime::of(&format!("environment_file = {:?}{keys}", secrets.path())).await;
+    let bed = TestRuntime::start(&format!("environment_file = {:?}{keys}", secrets.path())).await;
     let told = |handle: &Handle, kind| handle.record().facts("t/a").iter().any(|fact| fact.kind == kind);
     bed.wait("the verdict", |handle| told(handle, "ready") && told(handle, "sick")).await;
     let is_asked = |handle: &Handle| handle.view().row("t/b").is_some_and(|row| row.state == State::Starting);
@@ -238,8 +238,8 @@ ready.exec = ["false", "${env.REDIS_PASSWORD}"]
 }
 
 #[tokio::test]
-async fn a_tree_that_a_person_stopped_can_be_started_again() {
-    let bed = TestRuntime::of(SLEEPERS).await;
+async fn a_manually_stopped_tree_can_be_started_again() {
+    let bed = TestRuntime::start(SLEEPERS).await;
     bed.wait("both", is_up).await;
     let reply = bed.handle.request("t", Verb::Stop { with_dependents: false }, Who::default()).await;
     assert_eq!(reply.unwrap(), Reply::Ok);
@@ -251,7 +251,7 @@ async fn a_tree_that_a_person_stopped_can_be_started_again() {
 }
 
 #[tokio::test]
-async fn an_instance_is_made_of_a_template_and_forgotten_with_its_end() {
+async fn an_instance_starts_from_its_template_and_is_removed_on_exit() {
     let text = r#"
 id = "t"
 [[child]]
@@ -262,7 +262,7 @@ id = "w"
 restart = "temporary"
 command = ["sleep", "${arg.time}"]
 "#;
-    let bed = TestRuntime::of(text).await;
+    let bed = TestRuntime::start(text).await;
     bed.wait("the pool", is_up).await;
     let missing = bed.handle.start_instance("t/pool", &[], Who::default()).await.unwrap_err();
     assert!(missing.to_string().starts_with("cannot start an instance of t/pool: "), "{missing}");
@@ -276,8 +276,8 @@ command = ["sleep", "${arg.time}"]
 
 impl TestRuntime {
     /// Makes the dispatcher panic in the middle of a turn.
-    fn poison(&self, path: &str) {
-        self.handle.inbox.post(Input::Poison { path: path.into() });
+    fn inject_panic(&self, path: &str) {
+        self.handle.inbox.post(Input::PanicDispatcher { path: path.into() });
     }
 
     fn failures(handle: &Handle) -> usize {
@@ -289,15 +289,15 @@ impl TestRuntime {
     }
 }
 
-fn crowd(n: usize, keys: &str) -> String {
+fn tree_of_sleepers(n: usize, keys: &str) -> String {
     let child = |n: usize| format!("[[child]]\nid = \"w{n}\"\ncommand = [\"sleep\", \"1000\"]\n{keys}\n");
     let children: String = (0..n).map(child).collect();
     format!("id = \"t\"\nintensity = 5\nperiod = \"1h\"\n{children}")
 }
 
 #[tokio::test]
-async fn a_thousand_workers_survive_a_panic_of_the_kernel() {
-    let bed = TestRuntime::kept(&crowd(1000, "")).await;
+async fn a_thousand_services_survive_a_dispatcher_panic() {
+    let bed = TestRuntime::with_state_log(&tree_of_sleepers(1000, "")).await;
     bed.wait("all", is_up).await;
     let processes = || -> Vec<_> {
         let view = bed.handle.view();
@@ -305,7 +305,7 @@ async fn a_thousand_workers_survive_a_panic_of_the_kernel() {
     };
     let before = processes();
     let version = bed.handle.view().version;
-    bed.poison("t/w7");
+    bed.inject_panic("t/w7");
     bed.wait_for_failures(1).await;
     bed.wait("the view", |handle| handle.view().version > version && is_up(handle)).await;
     assert_eq!(processes(), before);
@@ -318,8 +318,8 @@ async fn a_thousand_workers_survive_a_panic_of_the_kernel() {
 }
 
 #[tokio::test]
-async fn what_came_before_a_panic_in_the_same_turn_is_kept() {
-    let bed = TestRuntime::kept(&crowd(3, "")).await;
+async fn inputs_before_a_panic_in_the_same_turn_take_effect() {
+    let bed = TestRuntime::with_state_log(&tree_of_sleepers(3, "")).await;
     bed.wait("all", is_up).await;
     let handle = bed.handle.clone();
     let who = Who { by: "ada".to_owned(), text: None };
@@ -327,7 +327,7 @@ async fn what_came_before_a_panic_in_the_same_turn_is_kept() {
     let (answer, answered) = oneshot::channel();
     // Nothing is awaited between these two inputs, so one turn handles both.
     handle.inbox.post(Input::Request { path, verb, who, answer });
-    bed.poison("t/w2");
+    bed.inject_panic("t/w2");
     bed.wait_for_failures(1).await;
     bed.wait("the view", |handle| is_up(handle) && handle.view().row("t/w1").unwrap().held.is_some()).await;
     assert_eq!(answered.await.unwrap(), Reply::Ok);
@@ -336,9 +336,9 @@ async fn what_came_before_a_panic_in_the_same_turn_is_kept() {
 }
 
 #[tokio::test]
-async fn words_counts_and_delays_survive_a_panic_of_the_kernel() {
+async fn holds_restart_counts_and_backoffs_survive_a_dispatcher_panic() {
     let keys = "backoff = { immediate = 1, first = \"1h\", max = \"1h\" }";
-    let bed = TestRuntime::kept(&crowd(4, keys)).await;
+    let bed = TestRuntime::with_state_log(&tree_of_sleepers(4, keys)).await;
     bed.wait("all", is_up).await;
     for restarts in 1..=2 {
         kill(bed.row("t/w0").pid.unwrap());
@@ -354,7 +354,7 @@ async fn words_counts_and_delays_survive_a_panic_of_the_kernel() {
     let rows = || bed.handle.view().rows().cloned().collect::<Vec<_>>();
     let before = rows();
     assert_eq!(bed.row("t/w0").state, State::Backoff);
-    bed.poison("t/w3");
+    bed.inject_panic("t/w3");
     bed.wait_for_failures(1).await;
     bed.handle.request("t/w3", Verb::Release, Who::default()).await.unwrap();
     // Timestamps are converted between two clocks, so they can differ slightly.
@@ -367,12 +367,12 @@ async fn words_counts_and_delays_survive_a_panic_of_the_kernel() {
 }
 
 #[tokio::test]
-async fn without_a_journal_a_panic_of_the_kernel_costs_no_process_either() {
-    let bed = TestRuntime::of(&crowd(10, "")).await;
+async fn services_survive_a_dispatcher_panic_without_a_state_log() {
+    let bed = TestRuntime::start(&tree_of_sleepers(10, "")).await;
     bed.wait("all", is_up).await;
     let pids = |bed: &TestRuntime| -> Vec<_> { bed.handle.view().rows().map(|row| row.pid).collect() };
     let before = pids(&bed);
-    bed.poison("t");
+    bed.inject_panic("t");
     bed.wait_for_failures(1).await;
     bed.wait("all again", is_up).await;
     assert_eq!(pids(&bed), before);
@@ -380,7 +380,7 @@ async fn without_a_journal_a_panic_of_the_kernel_costs_no_process_either() {
 }
 
 /// Returns whether the process at `path` has started to ignore SIGTERM.
-fn is_deaf(handle: &Handle, path: &str) -> bool {
+fn ignores_sigterm(handle: &Handle, path: &str) -> bool {
     let pid = handle.view().row(path).and_then(|row| row.pid);
     let status = pid.and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok());
     let ignored =
@@ -390,17 +390,17 @@ fn is_deaf(handle: &Handle, path: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_request_that_waits_is_answered_when_the_kernel_panics() {
-    let tree = crowd(1, "")
+async fn a_pending_request_fails_when_the_dispatcher_panics() {
+    let tree = tree_of_sleepers(1, "")
         .replace("\"sleep\", \"1000\"", "\"sh\", \"-c\", \"trap '' TERM; while :; do sleep 1; done\"");
-    let bed = TestRuntime::kept(&tree).await;
-    bed.wait("it", |handle| is_up(handle) && is_deaf(handle, "t/w0")).await;
+    let bed = TestRuntime::with_state_log(&tree).await;
+    bed.wait("it", |handle| is_up(handle) && ignores_sigterm(handle, "t/w0")).await;
     let handle = bed.handle.clone();
     let asked = tokio::spawn(async move {
         handle.request("t/w0", Verb::Stop { with_dependents: false }, Who::default()).await
     });
     bed.wait("the stop", |handle| handle.view().row("t/w0").unwrap().state == State::Stopping).await;
-    bed.poison("t");
+    bed.inject_panic("t");
     asked.await.unwrap().unwrap_err();
     // The stop is still in progress after the panic.
     bed.handle.kill_all();
@@ -409,12 +409,12 @@ async fn a_request_that_waits_is_answered_when_the_kernel_panics() {
 }
 
 #[tokio::test]
-async fn a_kernel_that_panics_again_and_again_ends_its_daemon() {
-    let mut bed = TestRuntime::kept(&crowd(2, "")).await;
+async fn repeated_dispatcher_panics_stop_the_daemon() {
+    let mut bed = TestRuntime::with_state_log(&tree_of_sleepers(2, "")).await;
     bed.wait("both", is_up).await;
     let pids: Vec<i32> = bed.handle.view().rows().filter_map(|row| row.pid).collect();
     for _ in 0..3 {
-        bed.poison("t");
+        bed.inject_panic("t");
     }
     (&mut bed.ended).await.unwrap_err();
     assert_eq!(TestRuntime::failures(&bed.handle), 3);

@@ -39,7 +39,12 @@ pub(super) fn helper(path: &Arc<str>, plan: &WorkerPlan, command: &[String]) -> 
 
 /// Returns the variables that tell `after_stop` hooks how the generation exited. They are systemd's
 /// `SERVICE_RESULT`, `EXIT_CODE` and `EXIT_STATUS`.
-pub(super) fn result(plan: &WorkerPlan, end: &super::state::Outcome, asked: bool, killed: bool) -> Additions {
+pub(super) fn exit_variables(
+    plan: &WorkerPlan,
+    end: &super::state::Outcome,
+    asked: bool,
+    killed: bool,
+) -> ExtraVariables {
     use super::state::Outcome;
     let (result, code, status) = match end {
         Outcome::Failed(_) => return vec![("SERVICE_RESULT", "resources".to_owned())],
@@ -60,4 +65,4 @@ pub(super) fn result(plan: &WorkerPlan, end: &super::state::Outcome, asked: bool
 }
 
 /// Variables that are added to a process's environment.
-pub(super) type Additions = Vec<(&'static str, String)>;
+pub(super) type ExtraVariables = Vec<(&'static str, String)>;

@@ -20,8 +20,8 @@ use woodward_engine::spec::Status;
 use woodward_engine::{Exit, Time};
 
 use super::WorkerEvent;
-use super::commands::Additions;
-use super::state::{Aim, Outcome, Step, WorkerState};
+use super::commands::ExtraVariables;
+use super::state::{Goal, Outcome, Step, WorkerState};
 use crate::input::hang::{self, Task};
 use crate::os::{SpawnError, clock, held_sockets};
 use crate::plan::sockets::FIRST;
@@ -29,37 +29,37 @@ use crate::plan::sockets::FIRST;
 /// A normal exit within this time of the start is reported to the supervisor if a client is still waiting.
 const MIN_RUN_TIME: Duration = Duration::from_secs(1);
 /// A placeholder that is wide enough for any PID. The new process overwrites it with its own.
-const OWN_PID: &str = "##########";
+const PID_PLACEHOLDER: &str = "##########";
 
 /// The state of a lazy service.
 #[derive(Default)]
 pub(super) struct Lazy {
     /// Whether the start has been reported to the dispatcher.
-    pub(super) told: bool,
+    pub(super) start_reported: bool,
     /// The task that waits for a connection.
-    waits: Option<Waits>,
+    waiter: Option<ConnectionWaiter>,
     /// Whether a client has connected.
-    called: bool,
+    has_client: bool,
     /// When the start of its process began.
     pub(super) since: Time,
 }
 
 /// Waits for the first connection. It holds copies of the sockets, which keep their addresses in use until it
 /// is dropped.
-struct Waits(AbortHandle);
+struct ConnectionWaiter(AbortHandle);
 
-impl Waits {
-    fn at(sockets: Vec<Arc<OwnedFd>>, then: impl FnOnce() + Send + 'static) -> Waits {
+impl ConnectionWaiter {
+    fn spawn(sockets: Vec<Arc<OwnedFd>>, then: impl FnOnce() + Send + 'static) -> ConnectionWaiter {
         let task = tokio::spawn(async move {
             // If the sockets cannot be polled, start the process anyway and let it wait.
             let _ = held_sockets::called(&sockets).await;
             then();
         });
-        Waits(task.abort_handle())
+        ConnectionWaiter(task.abort_handle())
     }
 }
 
-impl Drop for Waits {
+impl Drop for ConnectionWaiter {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -78,14 +78,14 @@ impl WorkerState {
     /// Opens the service's sockets. Returns `None` if a file system has not responded yet; the step is then
     /// repeated when it has.
     fn open_sockets(self: &Arc<WorkerState>) -> Option<Result<Vec<Arc<OwnedFd>>, SpawnError>> {
-        let mut log = self.lock();
-        match log.slow_sockets.take().map(|slow| *slow) {
+        let mut progress = self.lock();
+        match progress.slow_sockets.take().map(|slow| *slow) {
             Some(SlowSockets::Opened(result)) => return Some(result),
             Some(opening) => {
-                log.slow_sockets = Some(Box::new(opening));
+                progress.slow_sockets = Some(Box::new(opening));
                 return None;
             }
-            None => drop(log),
+            None => drop(progress),
         }
         let (os, wanted) = (self.context.os.clone(), self.child.plan.listen.clone());
         let unfinished = match hang::try_now(os.open_sockets_of(self.child.program(true), wanted)) {
@@ -96,7 +96,7 @@ impl WorkerState {
         let task = tokio::spawn(async move {
             let opened = Box::new(SlowSockets::Opened(unfinished.await));
             if let Some(worker) = worker.upgrade() {
-                worker.record(|log| log.slow_sockets = Some(opened));
+                worker.update(|progress| progress.slow_sockets = Some(opened));
             }
         });
         self.lock().slow_sockets = Some(Box::new(SlowSockets::Opening { _task: Task(task.abort_handle()) }));
@@ -105,7 +105,9 @@ impl WorkerState {
 
     /// Returns the descriptors and variables that pass the sockets to the process, or `None` if they are not
     /// open yet.
-    pub(super) fn sockets(self: &Arc<WorkerState>) -> Result<Option<(Descriptors, Additions)>, SpawnError> {
+    pub(super) fn sockets(
+        self: &Arc<WorkerState>,
+    ) -> Result<Option<(Descriptors, ExtraVariables)>, SpawnError> {
         let wanted = &self.child.plan.listen;
         if wanted.is_empty() {
             return Ok(Some(Default::default()));
@@ -115,72 +117,72 @@ impl WorkerState {
         let additions = vec![
             ("LISTEN_FDS", open.len().to_string()),
             ("LISTEN_FDNAMES", names.join(":")),
-            ("LISTEN_PID", OWN_PID.to_owned()),
+            ("LISTEN_PID", PID_PLACEHOLDER.to_owned()),
         ];
         Ok(Some(((FIRST..).zip(open).collect(), additions)))
     }
 
     /// Runs the `Listening` step, which waits for the first connection.
-    pub(super) fn listening(self: &Arc<WorkerState>) -> Option<Step> {
-        let mut log = self.lock();
-        if log.aim > Aim::Run {
-            log.lazy.waits = None;
-            drop(log);
-            return Some(self.ends(Outcome::Ended(Exit::Code(0))));
+    pub(super) fn step_listening(self: &Arc<WorkerState>) -> Option<Step> {
+        let mut progress = self.lock();
+        if progress.goal > Goal::Run {
+            progress.lazy.waiter = None;
+            drop(progress);
+            return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
         }
-        if log.lazy.called {
-            log.lazy.since = clock::now();
-            return Some(Step::Before(0));
+        if progress.lazy.has_client {
+            progress.lazy.since = clock::now();
+            return Some(Step::BeforeStartHook(0));
         }
-        if log.lazy.waits.is_some() {
+        if progress.lazy.waiter.is_some() {
             return None;
         }
-        drop(log);
+        drop(progress);
         let sockets: Vec<_> = match self.sockets().transpose()? {
             Ok((sockets, _)) => sockets.into_iter().map(|(_, socket)| socket).collect(),
-            Err(error) => return Some(self.ends(Outcome::Failed(Box::new((&error).into())))),
+            Err(error) => return Some(self.end_with(Outcome::Failed(Box::new((&error).into())))),
         };
-        let told = std::mem::replace(&mut self.lock().lazy.told, true);
+        let told = std::mem::replace(&mut self.lock().lazy.start_reported, true);
         if !told {
-            self.say(WorkerEvent::Started);
+            self.report(WorkerEvent::Started);
         }
-        self.say(WorkerEvent::Status("listening, starts on the first connection".to_owned()));
+        self.report(WorkerEvent::Status("listening, starts on the first connection".to_owned()));
         let worker = Arc::downgrade(self);
-        let waits = Waits::at(sockets, move || {
+        let waits = ConnectionWaiter::spawn(sockets, move || {
             if let Some(worker) = worker.upgrade() {
-                worker.record(|log| log.lazy.called = log.step == Step::Listening);
+                worker.update(|progress| progress.lazy.has_client = progress.step == Step::Listening);
             }
         });
-        self.lock().lazy.waits = Some(waits);
+        self.lock().lazy.waiter = Some(waits);
         None
     }
 
     /// Resets a lazy service after a normal exit, so that it listens again. Returns `false` if the exit must
     /// be reported instead. Call it only when no process is left.
-    pub(super) fn rests(&self) -> bool {
+    pub(super) fn try_listen_again(&self) -> bool {
         let plan = &self.child.plan;
-        let mut log = self.lock();
-        let normal = match log.outcome {
+        let mut progress = self.lock();
+        let normal = match progress.outcome {
             Some(Outcome::Ended(Exit::Code(code))) => {
                 code == 0 || plan.calm_ends.contains(&Status::Code(code))
             }
             Some(Outcome::Ended(Exit::Signal(signal))) => plan.calm_ends.contains(&Status::Signal(signal)),
             _ => false,
         };
-        if !plan.lazy || !normal || log.aim > Aim::Run {
+        if !plan.lazy || !normal || progress.goal > Goal::Run {
             return false;
         }
-        let at_once = clock::now().since(log.lazy.since) < MIN_RUN_TIME;
-        drop(log);
+        let at_once = clock::now().since(progress.lazy.since) < MIN_RUN_TIME;
+        drop(progress);
         if at_once && held_sockets::is_called(&self.context.os.sockets_if_open(&plan.listen)) {
             return false;
         }
         self.context.os.rest(&self.child.path, self.generation.0);
-        log = self.lock();
-        log.begin_again();
-        log.lazy = Lazy { told: true, ..Lazy::default() };
-        drop(log);
-        self.say(WorkerEvent::Note("rests", "exited normally, listening again".to_owned()));
+        progress = self.lock();
+        progress.reset_for_next_process();
+        progress.lazy = Lazy { start_reported: true, ..Lazy::default() };
+        drop(progress);
+        self.report(WorkerEvent::Note("rests", "exited normally, listening again".to_owned()));
         true
     }
 }
@@ -192,10 +194,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_waits_no_more_leaves_the_address_to_others() {
+    async fn dropping_the_waiter_releases_the_address() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("its address");
-        let waits = Waits::at(vec![Arc::new(listener.into())], || ());
+        let waits = ConnectionWaiter::spawn(vec![Arc::new(listener.into())], || ());
         tokio::time::sleep(Duration::from_millis(10)).await;
         assert!(TcpListener::bind(address).is_err());
         drop(waits);

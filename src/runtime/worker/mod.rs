@@ -42,14 +42,14 @@ use std::time::Duration;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use woodward_engine::Exit;
 
-use super::health::Life;
+use super::health::WatchdogMessage;
 use super::readiness::NotReady;
 use crate::os::SpawnError;
-pub(super) use probing::{ask_once, run_once};
+pub(super) use probing::{probe_once, run_reload_command};
 pub(super) use state::{Child, WorkerContext, WorkerState};
 
 /// The message that tells a worker's actor that its state has changed.
-pub(super) struct Look;
+pub(super) struct Wake;
 
 /// An event that a worker sends to the dispatcher.
 #[derive(Debug)]
@@ -63,15 +63,15 @@ pub(super) enum WorkerEvent {
     /// The generation has exited, and no process is left. This is a final event.
     Ended(Exit),
     /// The worker has a process to start, but the keeper has no capacity for it.
-    NoRoom,
+    KeeperBusy,
     /// A short explanation of the exit that is about to be reported.
-    Cause(String),
+    ExitCause(String),
     /// An event to record, with its kind and text.
     Note(&'static str, String),
     /// A description of how a `MAINPID=` message was handled.
     MainProcess(String),
     /// A description of the processes that remained after an unrequested exit. They are being killed.
-    LeftBehind(String),
+    Leftovers(String),
     /// The readiness probe failed for a different reason than before.
     ProbeFailed,
     /// The text of sd_notify's `STATUS=`. An empty text clears it.
@@ -81,9 +81,9 @@ pub(super) enum WorkerEvent {
     /// The service asked for more time with `EXTEND_TIMEOUT_USEC=`.
     Extended(Duration),
     /// A watchdog message from the service.
-    Life(Life),
+    Watchdog(WatchdogMessage),
     /// The result of health check number n.
-    Answered(u32, Result<(), NotReady>),
+    HealthCheckResult(u32, Result<(), NotReady>),
 }
 
 /// The reason why a start failed. It is the text that follows `cannot start PATH: `.
@@ -121,13 +121,13 @@ impl From<&SpawnError> for StartError {
 pub(super) struct Worker;
 
 impl Actor for Worker {
-    type Msg = Look;
+    type Msg = Wake;
     type State = Arc<WorkerState>;
     type Arguments = Arc<WorkerState>;
 
     async fn pre_start(
         &self,
-        _: ActorRef<Look>,
+        _: ActorRef<Wake>,
         worker: Arc<WorkerState>,
     ) -> Result<Arc<WorkerState>, ActorProcessingErr> {
         Ok(worker)
@@ -135,22 +135,22 @@ impl Actor for Worker {
 
     async fn post_start(
         &self,
-        me: ActorRef<Look>,
+        me: ActorRef<Wake>,
         worker: &mut Arc<WorkerState>,
     ) -> Result<(), ActorProcessingErr> {
-        self.handle(me, Look, worker).await
+        self.handle(me, Wake, worker).await
     }
 
     async fn handle(
         &self,
-        me: ActorRef<Look>,
-        _: Look,
+        me: ActorRef<Wake>,
+        _: Wake,
         worker: &mut Arc<WorkerState>,
     ) -> Result<(), ActorProcessingErr> {
-        worker.look_at_all();
-        worker.prepare().await;
+        worker.clear_dirty();
+        worker.stamp_readiness_file().await;
         worker.advance();
-        if worker.leaves() {
+        if worker.release_actor_if_idle() {
             me.stop(None);
         }
         Ok(())

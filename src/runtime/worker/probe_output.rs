@@ -11,9 +11,9 @@ use tokio::net::unix::pipe;
 
 /// How many bytes from the end of the output are kept. With a final newline, they still fit into one atomic
 /// write to a pipe.
-const KEPT: usize = libc::PIPE_BUF - 1;
+const MAX_OUTPUT: usize = libc::PIPE_BUF - 1;
 /// The number of characters of the last line that become part of the failure reason.
-const QUOTED: usize = 200;
+const MAX_QUOTED_CHARS: usize = 200;
 
 /// The output of one run. Dropping it writes the output to the log, so a probe that timed out is logged too.
 pub(super) struct ProbeOutput {
@@ -58,7 +58,7 @@ impl ProbeOutput {
         self.read_rest();
         let text = String::from_utf8_lossy(&self.bytes);
         let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
-        Some(crate::record::format::printable(line).chars().take(QUOTED).collect())
+        Some(crate::record::format::printable(line).chars().take(MAX_QUOTED_CHARS).collect())
     }
 
     /// Reads what is in the pipe now. The amount is limited, because a leftover process may keep writing.
@@ -72,7 +72,7 @@ impl ProbeOutput {
     }
 
     fn trim(&mut self) {
-        self.bytes.drain(..self.bytes.len().saturating_sub(KEPT));
+        self.bytes.drain(..self.bytes.len().saturating_sub(MAX_OUTPUT));
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use woodward_engine::Exit;
 
-use super::commands::Additions;
+use super::commands::ExtraVariables;
 use super::probe_output::ProbeOutput;
 use super::state::WorkerState;
 use crate::os::{ProcessEvent, SpawnError};
@@ -18,9 +18,9 @@ use crate::record::format;
 use crate::runtime::apply::HOOK_TIMEOUT;
 use crate::runtime::command;
 use crate::runtime::readiness::{
-    self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, is_lack, until,
+    self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, is_resource_shortage, poll_until_ready,
 };
-use crate::runtime::task::OWN;
+use crate::runtime::task::CHECK_PREFIX;
 use crate::values::durations;
 
 /// Starts a task that waits for the readiness condition and reports to the worker. Returns `None` for
@@ -28,7 +28,7 @@ use crate::values::durations;
 ///
 /// `before` is the stamp of the probed file from before the start, if one was taken. `newline` is the pipe of
 /// an `fd` probe.
-pub(super) fn seek(
+pub(super) fn start_readiness_probe(
     worker: &Arc<WorkerState>,
     probe: &Probe,
     before: Option<FileStamp>,
@@ -39,7 +39,7 @@ pub(super) fn seek(
         return None;
     }
     let task = tokio::spawn(async move {
-        let tell = |why: &NotReady| worker.holds_not(&why.why);
+        let tell = |why: &NotReady| worker.mark_not_ready(&why.why);
         match &probe {
             Probe::Notify => {}
             Probe::Fd(_) => match newline {
@@ -59,26 +59,26 @@ pub(super) fn seek(
                     };
                     readiness::file(path, before, contains.as_deref()).await
                 };
-                until(ATTEMPT_TIMEOUT, attempt, tell).await;
+                poll_until_ready(ATTEMPT_TIMEOUT, attempt, tell).await;
             }
-            Probe::Exec(_) => until(COMMAND_TIMEOUT, || ask_once(&worker, &probe), tell).await,
+            Probe::Exec(_) => poll_until_ready(COMMAND_TIMEOUT, || probe_once(&worker, &probe), tell).await,
             Probe::Tcp(_) | Probe::Unix(_) | Probe::Http { .. } | Probe::Corbaloc(_) => {
-                until(ATTEMPT_TIMEOUT, || ask_once(&worker, &probe), tell).await;
+                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(&worker, &probe), tell).await;
             }
         }
-        worker.holds();
+        worker.mark_ready();
     });
     Some(task.abort_handle())
 }
 
 /// Runs one attempt of a probe. It fails for the kinds of probe that cannot be repeated.
-pub(in crate::runtime) async fn ask_once(worker: &Arc<WorkerState>, probe: &Probe) -> Result<(), NotReady> {
+pub(in crate::runtime) async fn probe_once(worker: &Arc<WorkerState>, probe: &Probe) -> Result<(), NotReady> {
     match probe {
-        Probe::Exec(command) if command.first().is_some_and(|name| name.starts_with(OWN)) => {
-            worker.context.tasks.ask(&worker.child.path, &command[0]).await.map_err(NotReady::new)
+        Probe::Exec(command) if command.first().is_some_and(|name| name.starts_with(CHECK_PREFIX)) => {
+            worker.context.tasks.run_check(&worker.child.path, &command[0]).await.map_err(NotReady::new)
         }
         Probe::Exec(command) => run_probe(worker, command).await,
-        _ => match readiness::ask(probe).await {
+        _ => match readiness::try_network_probe(probe).await {
             // Linux accepts connections for a stopped process until its backlog is full.
             Some(Ok(())) if matches!(probe, Probe::Tcp(_) | Probe::Unix(_)) && worker.is_suspended() => {
                 Err(NotReady::new("the process is stopped; only the kernel accepts connections".to_owned()))
@@ -92,7 +92,7 @@ pub(in crate::runtime) async fn ask_once(worker: &Arc<WorkerState>, probe: &Prob
 /// Runs a probe command once. If it fails, the last line of its output becomes part of the reason.
 async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), NotReady> {
     let (mut output, writer) = ProbeOutput::new(worker.log_pipe())
-        .map_err(|error| NotReady { why: format!("cannot create a pipe: {error}"), is_unasked: true })?;
+        .map_err(|error| NotReady { why: format!("cannot create a pipe: {error}"), is_inconclusive: true })?;
     let Err(mut failure) = output.read_until(run(worker, command, Vec::new(), Some(writer))).await else {
         output.discard();
         return Ok(());
@@ -105,21 +105,24 @@ async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), 
 
 /// Runs a reload command. A reload that is requested during another one runs afterwards, because the
 /// configuration may have changed again.
-pub(in crate::runtime) async fn run_once(
+pub(in crate::runtime) async fn run_reload_command(
     worker: &Arc<WorkerState>,
     command: &[String],
-    additions: Additions,
+    additions: ExtraVariables,
 ) -> Result<(), NotReady> {
-    let _turn = worker.reloading().lock().await;
+    let _turn = worker.reload_lock().lock().await;
     if !worker.is_launched() {
         return Err(NotReady::new("the process has exited".to_owned()));
     }
     let name = container::inside(command).first().map_or("", String::as_str);
-    limited(name, run(worker, command, additions, worker.log_pipe())).await
+    with_hook_timeout(name, run(worker, command, additions, worker.log_pipe())).await
 }
 
 /// Fails a reload command that takes longer than [`HOOK_TIMEOUT`].
-async fn limited(name: &str, run: impl Future<Output = Result<(), NotReady>>) -> Result<(), NotReady> {
+async fn with_hook_timeout(
+    name: &str,
+    run: impl Future<Output = Result<(), NotReady>>,
+) -> Result<(), NotReady> {
     tokio::time::timeout(HOOK_TIMEOUT, run).await.unwrap_or_else(|_| {
         let within = durations::show(HOOK_TIMEOUT);
         Err(NotReady::new(format!("{name}: not finished within {within}, killed")))
@@ -130,7 +133,7 @@ async fn limited(name: &str, run: impl Future<Output = Result<(), NotReady>>) ->
 async fn run(
     worker: &Arc<WorkerState>,
     command: &[String],
-    additions: Additions,
+    additions: ExtraVariables,
     output: Option<Arc<OwnedFd>>,
 ) -> Result<(), NotReady> {
     let number = worker.next_helper();
@@ -141,16 +144,16 @@ async fn run(
         let outcome = match event {
             ProcessEvent::Started { .. } | ProcessEvent::Emptied => return,
             ProcessEvent::Failed(error) => {
-                Err(NotReady { is_unasked: is_for_lack(&error), why: error.to_string() })
+                Err(NotReady { is_inconclusive: is_spawn_shortage(&error), why: error.to_string() })
             }
-            ProcessEvent::Exited(status) => Ok(command::exit(status)),
+            ProcessEvent::Exited(status) => Ok(command::to_engine_exit(status)),
         };
         if let Some(tell) = tell.take() {
             // The receiver is gone if the attempt timed out.
             let _ = tell.send(outcome);
         }
     });
-    let _running = Running { worker, number };
+    let _running = KillOnDrop { worker, number };
     match told.await {
         Ok(Ok(Exit::Code(0))) => Ok(()),
         Ok(Ok(exit)) => Err(NotReady::new(format!("{name}: {}", format::exit(exit)))),
@@ -160,17 +163,17 @@ async fn run(
 }
 
 /// Returns whether a process could not be started because the host ran out of a resource.
-fn is_for_lack(error: &SpawnError) -> bool {
-    matches!(error, SpawnError::Step { source, .. } if is_lack(source) || source.kind() == ErrorKind::WouldBlock)
+fn is_spawn_shortage(error: &SpawnError) -> bool {
+    matches!(error, SpawnError::Step { source, .. } if is_resource_shortage(source) || source.kind() == ErrorKind::WouldBlock)
 }
 
 /// Kills a helper process when it is dropped. It has no effect on a helper that has exited.
-struct Running<'a> {
+struct KillOnDrop<'a> {
     worker: &'a Arc<WorkerState>,
     number: u32,
 }
 
-impl Drop for Running<'_> {
+impl Drop for KillOnDrop<'_> {
     fn drop(&mut self) {
         self.worker.kill_helper(self.number);
     }
@@ -181,8 +184,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_reload_command_that_never_ends_has_failed_after_ten_minutes() {
-        let done = limited("nginx", std::future::pending()).await;
+    async fn a_reload_command_times_out_after_ten_minutes() {
+        let done = with_hook_timeout("nginx", std::future::pending()).await;
         assert_eq!(done.expect_err("it never ends").why, "nginx: not finished within 10m, killed");
     }
 }

@@ -16,13 +16,13 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, timeout_at};
 use woodward_engine::cluster::{Answer, Transaction};
 
-use super::gateway::{self, Transacted};
-use super::member::{Lane, Member};
+use super::gateway::{self, TxnResponse};
+use super::member::{Member, Pool};
 use super::{Shared, credentials};
 
 /// Sends a heartbeat and returns the result within two heartbeat intervals.
-pub(super) async fn hedged(shared: &Arc<Shared>, transaction: &Transaction) -> Answer {
-    credentials::look(shared);
+pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction) -> Answer {
+    credentials::check_if_due(shared);
     let now = Instant::now();
     let (patience, until) = (now + shared.beat() / 4, now + shared.beat() * 2);
     let (Some(_), Some(base)) = (shared.common.cluster(), shared.common.base()) else {
@@ -36,13 +36,13 @@ pub(super) async fn hedged(shared: &Arc<Shared>, transaction: &Transaction) -> A
         // Each request has its own task, so that the first response does not cancel the others and close
         // connections that the next heartbeat needs.
         tokio::spawn(async move {
-            let answer = member.ask::<Transacted>(Lane::Beat, gateway::TXN, body, until).await;
+            let answer = member.request::<TxnResponse>(Pool::Heartbeat, gateway::TXN, body, until).await;
             // The receiver is gone if another member has responded first.
             let _ = answers.send(answer);
         });
     };
-    let (good, doubtful): (Vec<_>, Vec<_>) = shared.members.iter().partition(|member| member.is_good());
-    let turn = shared.turn.fetch_add(1, Ordering::Relaxed);
+    let (good, doubtful): (Vec<_>, Vec<_>) = shared.members.iter().partition(|member| member.is_healthy());
+    let turn = shared.heartbeat_rotation.fetch_add(1, Ordering::Relaxed);
     let first = if good.is_empty() { None } else { Some(turn % good.len()) };
     let mut out = 0;
     for member in doubtful.iter().copied().chain(first.map(|at| good[at])) {
@@ -54,13 +54,13 @@ pub(super) async fn hedged(shared: &Arc<Shared>, transaction: &Transaction) -> A
     while out > 0 {
         let bound = if rest.is_empty() { until } else { patience };
         match timeout_at(bound, heard.recv()).await {
-            Ok(Some(Ok(answer))) => return shared.answered(&answer, base),
+            Ok(Some(Ok(answer))) => return shared.interpret_txn_response(&answer, base),
             Ok(Some(Err(_))) => out -= 1,
             Ok(None) => break,
             Err(_) if rest.is_empty() => break,
             Err(_) => {
                 if let Some(at) = first {
-                    good[at].is_slow();
+                    good[at].mark_slow();
                 }
             }
         }

@@ -17,34 +17,34 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{Shared, User};
-use crate::net::renewed::Renewed;
+use crate::net::renewed::Reloadable;
 use crate::net::tls::{Files, Tls, TlsError};
 use crate::settings;
 
 /// The interval at which the files are checked for changes.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The files are checked this soon after a member has failed, because new credentials may fix that.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Credentials {
     pub login: Option<Arc<Login>>,
-    tls: Option<Arc<Renewed<Tls>>>,
+    tls: Option<Arc<Reloadable<Tls>>>,
     /// When the files are checked next. `None` while a check is running, or if there are no files.
-    look_again: Mutex<Option<Instant>>,
+    next_check: Mutex<Option<Instant>>,
 }
 
 /// The etcd user and its password.
 pub(super) struct Login {
     pub name: String,
-    pub password: Arc<Renewed<String>>,
-    logins: Mutex<Logins>,
+    pub password: Arc<Reloadable<String>>,
+    history: Mutex<LoginHistory>,
 }
 
 #[derive(Default)]
-struct Logins {
+struct LoginHistory {
     /// The last password that etcd accepted.
-    taken: Option<Arc<String>>,
+    accepted: Option<Arc<String>>,
     /// The rejected password about which a warning has already been logged.
     refused: Option<Arc<String>>,
 }
@@ -75,30 +75,30 @@ impl Credentials {
         let login = user.map(|User { name, password }| {
             let renewed = password_file.iter().cloned().collect();
             let file = password_file.unwrap_or_default();
-            let password = Renewed::after(password, renewed, warn, move || first_line(&file));
-            Arc::new(Login { name, password, logins: Mutex::default() })
+            let password = Reloadable::with_initial(password, renewed, warn, move || first_line(&file));
+            Arc::new(Login { name, password, history: Mutex::default() })
         });
         let tls =
-            files.map(|files| Renewed::open(files.all(), warn, move || Tls::open(&files))).transpose()?;
+            files.map(|files| Reloadable::open(files.all(), warn, move || Tls::open(&files))).transpose()?;
         let renewable = login.is_some() || tls.is_some();
-        Ok(Credentials { login, tls, look_again: Mutex::new(renewable.then(Instant::now)) })
+        Ok(Credentials { login, tls, next_check: Mutex::new(renewable.then(Instant::now)) })
     }
 
     /// Returns the TLS configuration for members that use https.
     pub(super) fn tls(&self) -> Option<Arc<Tls>> {
-        self.tls.as_ref().map(|tls| tls.used())
+        self.tls.as_ref().map(|tls| tls.current())
     }
 
     /// Brings the next check of the files forward, because a member has failed and the credentials may be the
     /// cause.
-    pub(super) fn doubt(&self) {
-        if let Some(again) = lock(&self.look_again).as_mut() {
+    pub(super) fn check_soon(&self) {
+        if let Some(again) = lock(&self.next_check).as_mut() {
             *again = (*again).min(Instant::now() + RETRY_DELAY);
         }
     }
 
-    fn is_due(&self) -> bool {
-        lock(&self.look_again).take_if(|again| *again <= Instant::now()).is_some()
+    fn claim_due_check(&self) -> bool {
+        lock(&self.next_check).take_if(|again| *again <= Instant::now()).is_some()
     }
 }
 
@@ -111,29 +111,29 @@ fn first_line(file: &Path) -> Result<String, String> {
 impl Login {
     /// Returns the current password from the file, and the last accepted password if it differs.
     pub(super) async fn passwords(&self) -> (Arc<String>, Option<Arc<String>>) {
-        let now = self.password.fresh().await;
-        let before = lock(&self.logins).taken.clone().filter(|before| *before != now);
+        let now = self.password.latest().await;
+        let before = lock(&self.history).accepted.clone().filter(|before| *before != now);
         (now, before)
     }
 
     /// Records that etcd accepted `password`, and warns once if that is not the password in the file.
-    pub(super) fn note(&self, password: Arc<String>) {
-        let now = self.password.used();
-        let mut logins = lock(&self.logins);
+    pub(super) fn record_accepted(&self, password: Arc<String>) {
+        let now = self.password.current();
+        let mut logins = lock(&self.history);
         if password != now && logins.refused.replace(now.clone()) != Some(now) {
             warn("etcd refuses the new password in etcd_password_file; the previous password stays in use");
         }
-        logins.taken = Some(password);
+        logins.accepted = Some(password);
     }
 }
 
 /// Checks for rotated credentials in the background, if a check is due.
-pub(super) fn look(shared: &Arc<Shared>) {
-    if shared.common.credentials.is_due() {
+pub(super) fn check_if_due(shared: &Arc<Shared>) {
+    if shared.common.credentials.claim_due_check() {
         let shared = shared.clone();
         tokio::spawn(async move {
             renew(&shared).await;
-            *lock(&shared.common.credentials.look_again) = Some(Instant::now() + LOOK_INTERVAL);
+            *lock(&shared.common.credentials.next_check) = Some(Instant::now() + CHECK_INTERVAL);
         });
     }
 }
@@ -143,18 +143,18 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
     let Credentials { login, tls, .. } = &shared.common.credentials;
     if let Some(login) = login {
         // A login rereads the file too, but an unreadable file should be reported before a login is needed.
-        login.password.fresh().await;
+        login.password.latest().await;
     }
     let Some(tls) = tls else { return };
     let Some(candidate) = tls.candidate().await else { return };
     let mut asked = JoinSet::new();
     for member in shared.members.iter().filter(|member| member.is_secure()).cloned() {
-        let (new, old, patience) = (candidate.made.clone(), tls.used(), shared.patience());
+        let (new, old, patience) = (candidate.value.clone(), tls.current(), shared.request_timeout());
         asked.spawn(async move {
-            let Err(why) = member.talks_to(&new, patience).await else { return Ok(()) };
+            let Err(why) = member.accepts_certificates(&new, patience).await else { return Ok(()) };
             // A member that also fails with the old certificates is down, which does not count as a
             // rejection.
-            let refuses = member.talks_to(&old, patience).await.is_ok();
+            let refuses = member.accepts_certificates(&old, patience).await.is_ok();
             Err((refuses, format!("{}: {why}", member.name)))
         });
     }

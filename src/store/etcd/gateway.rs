@@ -13,29 +13,29 @@ use crate::store::codec::{self, Prefix};
 /// A restored etcd continues from the revision of its backup. Once an operator has confirmed the restore,
 /// this offset lifts its revisions above all that were seen before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Base {
+pub struct RevisionOffset {
     /// The number that is added to each of etcd's revisions.
     pub add: u64,
     /// etcd's own revision at which the offset was written, or 0 if it never was.
     pub at: u64,
 }
 
-impl Base {
+impl RevisionOffset {
     /// Converts one of etcd's revisions to the revision that the cluster uses.
-    pub fn count(self, own: u64) -> u64 {
+    pub fn to_cluster(self, own: u64) -> u64 {
         own.saturating_add(self.add)
     }
 
     /// Converts a cluster revision to etcd's own. 0, which stands for a missing key, stays 0. Returns `None`
     /// for a revision from before the offset.
-    pub fn own(self, revision: u64) -> Option<u64> {
+    pub fn to_etcd(self, revision: u64) -> Option<u64> {
         if revision == 0 { Some(0) } else { revision.checked_sub(self.add).filter(|own| *own > 0) }
     }
 }
 
 /// The revision offset as it is stored in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
+pub struct StoredOffset {
     /// The number that is added to each of etcd's revisions.
     pub add: u64,
     /// The ID of the etcd cluster that the operator confirmed.
@@ -47,14 +47,14 @@ pub struct Counts {
 ///
 /// A transaction without writes gets a read, because etcd would otherwise answer it without consulting the
 /// other members.
-pub fn transaction(prefix: &Prefix, base: Base, transaction: &Transaction) -> Option<Bytes> {
+pub fn transaction(prefix: &Prefix, base: RevisionOffset, transaction: &Transaction) -> Option<Bytes> {
     encoded_transaction(prefix, base, transaction, codec::value)
 }
 
 /// Like [`transaction`], with `encode` turning the values into text.
 pub fn encoded_transaction(
     prefix: &Prefix,
-    base: Base,
+    base: RevisionOffset,
     transaction: &Transaction,
     encode: impl Fn(&Value) -> String,
 ) -> Option<Bytes> {
@@ -68,7 +68,7 @@ pub fn encoded_transaction(
     };
     let mut compare = vec![is_at(prefix.base(), base.at)];
     for Condition::At(key, revision) in &transaction.conditions {
-        compare.push(is_at(prefix.key(key), base.own(*revision)?));
+        compare.push(is_at(prefix.key(key), base.to_etcd(*revision)?));
     }
     let looked = json!({ "request_range": { "key": base64(prefix.first().as_bytes()) } });
     let mut success: Vec<_> = transaction
@@ -92,7 +92,7 @@ pub fn encoded_transaction(
 
 /// Builds a request that stores a new revision offset, unless the offset has been changed since revision
 /// `at`.
-pub fn count(prefix: &Prefix, counts: Counts, at: u64) -> Bytes {
+pub fn put_offset(prefix: &Prefix, counts: StoredOffset, at: u64) -> Bytes {
     let key = base64(prefix.base().as_bytes());
     let value = serde_json::to_string(&counts).unwrap_or_default();
     json!({
@@ -104,13 +104,13 @@ pub fn count(prefix: &Prefix, counts: Counts, at: u64) -> Bytes {
 }
 
 /// Builds a request that reads the revision offset.
-pub fn counts(prefix: &Prefix) -> Bytes {
+pub fn get_offset(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.base().as_bytes()) }).to_string().into()
 }
 
 /// Builds a request that a member answers by itself, to learn its IDs. Any user with access to the cluster
 /// state may send it.
-pub fn who(prefix: &Prefix) -> Bytes {
+pub fn identify(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.base().as_bytes()), "count_only": true, "serializable": true })
         .to_string()
         .into()
@@ -146,7 +146,7 @@ pub fn login(name: &str, password: &str) -> Bytes {
 }
 
 /// Builds a request that transfers the leadership to `member`.
-pub fn lead(member: u64) -> Bytes {
+pub fn transfer_leadership(member: u64) -> Bytes {
     json!({ "targetID": member.to_string() }).to_string().into()
 }
 
@@ -181,12 +181,12 @@ pub fn is_full(words: &str) -> bool {
 /// state.
 pub fn is_locked(words: &str) -> bool {
     let refusals = ["cannot log in", "permission denied"];
-    refusals.iter().chain(&LOGIN).any(|refusal| words.contains(refusal))
+    refusals.iter().chain(&STALE_LOGIN_MESSAGES).any(|refusal| words.contains(refusal))
 }
 
 /// Gives access to a response's header. A response that returns `None` is exempt from the check of the
 /// cluster ID.
-pub trait Headed {
+pub trait HasHeader {
     fn header(&self) -> Option<&Header>;
 }
 
@@ -199,7 +199,7 @@ macro_rules! answers {
             pub header: Header,
             $($(#[$attribute])* pub $field: $type,)*
         }
-        impl Headed for $name {
+        impl HasHeader for $name {
             fn header(&self) -> Option<&Header> {
                 Some(&self.header)
             }
@@ -209,11 +209,11 @@ macro_rules! answers {
 
 answers! {
     /// The response to a transaction.
-    Transacted { succeeded: bool }
+    TxnResponse { succeeded: bool }
     /// The response to a range request.
-    Ranged { kvs: Vec<Entry> }
+    RangeResponse { kvs: Vec<KeyValue> }
     /// The response to a login.
-    LoggedIn { token: String }
+    LoginResponse { token: String }
     /// The response to a status query.
     Status { #[serde(deserialize_with = "number")] leader: u64 }
     /// One of the responses in a watch stream.
@@ -229,9 +229,9 @@ answers! {
 /// A response whose cluster ID is not checked.
 #[derive(Debug, Default, Deserialize)]
 #[serde(transparent)]
-pub struct Anybody<T>(pub T);
+pub struct Unchecked<T>(pub T);
 
-impl<T> Headed for Anybody<T> {
+impl<T> HasHeader for Unchecked<T> {
     fn header(&self) -> Option<&Header> {
         None
     }
@@ -239,9 +239,9 @@ impl<T> Headed for Anybody<T> {
 
 /// The response to a leadership transfer.
 #[derive(Debug, Deserialize)]
-pub struct Led {}
+pub struct TransferResponse {}
 
-impl Headed for Led {
+impl HasHeader for TransferResponse {
     fn header(&self) -> Option<&Header> {
         None
     }
@@ -250,7 +250,7 @@ impl Headed for Led {
 /// A key with its value and the revision of its last write.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Entry {
+pub struct KeyValue {
     #[serde(deserialize_with = "bytes")]
     pub key: Vec<u8>,
     #[serde(deserialize_with = "bytes")]
@@ -264,14 +264,14 @@ pub struct Entry {
 #[serde(default)]
 pub struct Change {
     #[serde(rename = "type")]
-    pub kind: Kind,
-    pub kv: Entry,
+    pub kind: ChangeKind,
+    pub kv: KeyValue,
 }
 
 /// The type of a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum Kind {
+pub enum ChangeKind {
     #[default]
     Put,
     Delete,
@@ -280,15 +280,15 @@ pub enum Kind {
 /// One line of a watch stream.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Line {
+pub struct WatchLine {
     pub result: Option<Batch>,
-    pub error: Option<Problem>,
+    pub error: Option<ErrorResponse>,
 }
 
 /// An error response from etcd. `code` is a gRPC status code.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Problem {
+pub struct ErrorResponse {
     #[serde(alias = "grpc_code")]
     pub code: u32,
     pub message: String,
@@ -296,16 +296,16 @@ pub struct Problem {
 
 /// The messages with which etcd releases reject an auth token that has expired or predates a change of users
 /// or roles. The last one is for a client without a token after authentication was enabled.
-const LOGIN: [&str; 4] = [
+const STALE_LOGIN_MESSAGES: [&str; 4] = [
     "invalid auth token",
     "revision in header is old",
     "revision of auth store is old",
     "user name is empty",
 ];
 
-impl Problem {
+impl ErrorResponse {
     /// Parses the body of a response whose HTTP status is not success.
-    pub fn read(body: &[u8]) -> Option<Problem> {
+    pub fn parse(body: &[u8]) -> Option<ErrorResponse> {
         // etcd 3.4 sends the same text as both `error` and `message`.
         #[derive(Deserialize)]
         struct ErrorBody {
@@ -315,28 +315,28 @@ impl Problem {
             error: Option<String>,
         }
         let answer: ErrorBody = serde_json::from_slice(body).ok()?;
-        Some(Problem { code: answer.code, message: answer.message.or(answer.error)? })
+        Some(ErrorResponse { code: answer.code, message: answer.message.or(answer.error)? })
     }
 
     /// Returns whether the auth token is stale. The request was not applied, and a new login may help.
-    pub fn is_login(&self) -> bool {
-        self.code == 16 || LOGIN.iter().any(|words| self.message.contains(words))
+    pub fn needs_login(&self) -> bool {
+        self.code == 16 || STALE_LOGIN_MESSAGES.iter().any(|words| self.message.contains(words))
     }
 
     /// Returns whether etcd has authentication disabled.
-    pub fn is_open(&self) -> bool {
+    pub fn is_auth_disabled(&self) -> bool {
         self.message.contains("authentication is not enabled")
     }
 
     /// Returns whether the request was certainly not applied: invalid argument (3), permission denied (7),
     /// quota exceeded (8) or unauthenticated (16).
     pub fn is_definite(&self) -> bool {
-        matches!(self.code, 3 | 7 | 8 | 16) || self.is_login()
+        matches!(self.code, 3 | 7 | 8 | 16) || self.needs_login()
     }
 
     /// Returns whether the error is temporary: deadline exceeded (4), or unavailable (14) because there is no
     /// leader or etcd is stopping.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self.code, 4 | 14)
     }
 
@@ -378,7 +378,7 @@ fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error
     from_base64(&text).ok_or_else(|| serde::de::Error::custom("invalid base64"))
 }
 
-const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 /// Encodes `bytes` as base64 (RFC 4648, section 4).
 pub fn base64(bytes: &[u8]) -> String {
@@ -387,7 +387,7 @@ pub fn base64(bytes: &[u8]) -> String {
         let bits =
             three.iter().fold(0u32, |bits, byte| bits << 8 | u32::from(*byte)) << (8 * (3 - three.len()));
         for place in 0..4 {
-            let letter = LETTERS[(bits >> (18 - 6 * place) & 63) as usize];
+            let letter = BASE64_ALPHABET[(bits >> (18 - 6 * place) & 63) as usize];
             text.push(if place <= three.len() { char::from(letter) } else { '=' });
         }
     }
@@ -399,7 +399,7 @@ fn from_base64(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len() * 3 / 4);
     let (mut bits, mut held) = (0u32, 0);
     for letter in text.bytes() {
-        let six = LETTERS.iter().position(|l| *l == letter)?;
+        let six = BASE64_ALPHABET.iter().position(|l| *l == letter)?;
         bits = bits << 6 | u32::try_from(six).ok()?;
         held += 6;
         if held >= 8 {
@@ -415,7 +415,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_is_that_of_the_rfc() {
+    fn base64_matches_the_rfc_examples() {
         for (plain, text) in [
             ("", ""),
             ("f", "Zg=="),
@@ -433,23 +433,23 @@ mod tests {
     }
 
     #[test]
-    fn a_login_that_is_not_taken_any_more_is_known_by_the_words_of_every_release() {
+    fn a_stale_login_is_recognized_in_every_etcd_release() {
         for body in [
             r#"{"error":"etcdserver: invalid auth token","code":16}"#,
             r#"{"code":3,"message":"etcdserver: revision of auth store is old"}"#,
             r#"{"code":3,"message":"etcdserver: user name is empty"}"#,
         ] {
-            assert!(Problem::read(body.as_bytes()).expect("it is read").is_login(), "{body}");
+            assert!(ErrorResponse::parse(body.as_bytes()).expect("it is read").needs_login(), "{body}");
         }
         let wrong = br#"{"code":3,"message":"etcdserver: duplicate key given in txn request"}"#;
-        assert!(!Problem::read(wrong).expect("it is read").is_login());
+        assert!(!ErrorResponse::parse(wrong).expect("it is read").needs_login());
     }
 
     #[test]
-    fn revisions_count_on_from_where_they_were_let_count() {
-        let base = Base { add: 1000, at: 7 };
-        assert_eq!((base.count(9), base.own(1009), base.own(0)), (1009, Some(9), Some(0)));
-        assert_eq!((base.own(900), base.own(1000)), (None, None), "of before");
+    fn revisions_are_converted_with_the_offset() {
+        let base = RevisionOffset { add: 1000, at: 7 };
+        assert_eq!((base.to_cluster(9), base.to_etcd(1009), base.to_etcd(0)), (1009, Some(9), Some(0)));
+        assert_eq!((base.to_etcd(900), base.to_etcd(1000)), (None, None), "of before");
         let prefix = Prefix::of("c");
         let at = |revision| Transaction {
             conditions: vec![Condition::At(woodward_engine::cluster::Key::Maintenance, revision)],
@@ -462,22 +462,22 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_with_numbers_as_texts_and_defaults_left_out() {
+    fn responses_with_string_numbers_and_omitted_defaults_are_parsed() {
         let line = r#"{"result":{"header":{"cluster_id":"1","member_id":18446744073709551615,"revision":"7"},
             "events":[{"kv":{"key":"YQ==","mod_revision":"7","value":"MQ=="}},{"type":"DELETE","kv":{"key":"Yg=="}}]}}"#;
-        let batch = serde_json::from_str::<Line>(line).expect("it is read").result.expect("a result");
+        let batch = serde_json::from_str::<WatchLine>(line).expect("it is read").result.expect("a result");
         assert_eq!((batch.header.member_id, batch.header.revision), (u64::MAX, 7));
-        assert_eq!((batch.events[0].kind, &batch.events[0].kv.key[..]), (Kind::Put, &b"a"[..]));
-        assert_eq!(batch.events[1].kind, Kind::Delete);
+        assert_eq!((batch.events[0].kind, &batch.events[0].kv.key[..]), (ChangeKind::Put, &b"a"[..]));
+        assert_eq!(batch.events[1].kind, ChangeKind::Delete);
         let full = br#"{"error":"etcdserver: mvcc: database space exceeded","code":8}"#;
-        let problem = Problem::read(full).expect("it is read");
+        let problem = ErrorResponse::parse(full).expect("it is read");
         assert!(
             problem.is_definite() && problem.describe().contains("alarm disarm"),
             "{}",
             problem.describe()
         );
         for odd in [&b"[]"[..], b"<html>", b"", b"{}"] {
-            assert_eq!(Problem::read(odd), None);
+            assert_eq!(ErrorResponse::parse(odd), None);
         }
     }
 }

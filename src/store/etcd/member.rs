@@ -20,7 +20,8 @@ use tokio::time::{Instant, timeout_at};
 use super::Common;
 use super::credentials::Login;
 use super::gateway::{
-    self, Anybody, Headed, Header, LoggedIn, Problem, RANGE, Ranged, STATUS, Status, TXN, is_full,
+    self, ErrorResponse, HasHeader, Header, LoginResponse, RANGE, RangeResponse, STATUS, Status, TXN,
+    Unchecked, is_full,
 };
 use crate::net::http::{self, Connection, Place};
 use crate::net::tls::Tls;
@@ -36,34 +37,34 @@ const MAX_IDLE: usize = 2;
 
 /// The deadlines for the two stages of a request.
 #[derive(Clone, Copy, Debug)]
-struct Times {
-    connected: Instant,
-    answered: Instant,
+struct Deadlines {
+    connect: Instant,
+    response: Instant,
 }
 
-impl Times {
-    fn all(until: Instant) -> Times {
-        Times { connected: until, answered: until }
+impl Deadlines {
+    fn both(until: Instant) -> Deadlines {
+        Deadlines { connect: until, response: until }
     }
 }
 
 /// The kind of a request, which selects the connection pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lane {
+pub(super) enum Pool {
     /// A heartbeat.
-    Beat,
+    Heartbeat,
     /// Any other request to the known etcd cluster.
-    Call,
+    General,
     /// A request to whichever etcd is at the address. It uses a new connection, whose cluster ID is not
     /// checked and which is not reused.
-    Look,
+    OneShot,
 }
 
 /// The reason why a request to a member failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fault {
     /// Whether the member may have applied the request. If false, it certainly did not.
-    pub perhaps: bool,
+    pub maybe_applied: bool,
     /// Whether the member responded with a refusal, as opposed to being unreachable.
     pub refused: bool,
     /// A description of the failure.
@@ -71,22 +72,22 @@ pub(super) struct Fault {
 }
 
 impl Fault {
-    pub(super) fn away(perhaps: bool, why: impl Into<String>) -> Fault {
-        Fault { perhaps, refused: false, why: why.into() }
+    pub(super) fn unreachable(maybe_applied: bool, why: impl Into<String>) -> Fault {
+        Fault { maybe_applied, refused: false, why: why.into() }
     }
 
-    pub(super) fn refused(perhaps: bool, why: impl Into<String>) -> Fault {
-        Fault { perhaps, refused: true, why: why.into() }
+    pub(super) fn refused(maybe_applied: bool, why: impl Into<String>) -> Fault {
+        Fault { maybe_applied, refused: true, why: why.into() }
     }
 
     /// Returns whether this fault is worth logging after `before`. An unreachable member alternates between
     /// several errors, which count as one.
-    pub(super) fn is_news_after(&self, before: Option<&Fault>) -> bool {
+    pub(super) fn differs_from(&self, before: Option<&Fault>) -> bool {
         before.is_none_or(|before| before.refused != self.refused || (self.refused && before.why != self.why))
     }
 
     /// Converts the fault into the error that the caller sees.
-    pub(super) fn error(self, member: &Member) -> StoreError {
+    pub(super) fn into_store_error(self, member: &Member) -> StoreError {
         let (member, why) = (member.name.clone(), self.why);
         if self.refused { StoreError::Refused { member, why } } else { StoreError::Away { member, why } }
     }
@@ -98,32 +99,32 @@ pub(super) struct Member {
     pub name: String,
     place: Place,
     common: Arc<Common>,
-    known: Mutex<Known>,
-    beats: Mutex<Vec<Connection>>,
-    calls: Mutex<Vec<Connection>>,
+    state: Mutex<MemberState>,
+    heartbeat_pool: Mutex<Vec<Connection>>,
+    general_pool: Mutex<Vec<Connection>>,
     /// Whether the host is an IP address, which needs no lookup.
     numeric: bool,
     /// Notified when a name lookup has finished.
-    looked: Notify,
+    lookup_done: Notify,
     /// Held during a login.
-    login: Arc<tokio::sync::Mutex<()>>,
+    login_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct MemberState {
     addresses: Vec<SocketAddr>,
     /// Whether the last attempt to connect failed on all addresses.
     unreachable: bool,
     /// Whether a name lookup is in progress.
-    looking: bool,
+    resolving: bool,
     /// The earliest time for the next lookup.
-    look_again: Option<Instant>,
+    next_lookup: Option<Instant>,
     /// The error of the last lookup, if it failed.
-    no_address: Option<String>,
+    lookup_error: Option<String>,
     token: Option<Arc<str>>,
-    no_login: Option<NoLogin>,
+    refused_login: Option<RefusedLogin>,
     /// Whether the last request was answered in time.
-    good: bool,
+    healthy: bool,
     fault: Option<Fault>,
     id: Option<u64>,
     leads: bool,
@@ -131,14 +132,14 @@ struct Known {
 
 /// A login that etcd refused.
 #[derive(Clone)]
-struct NoLogin {
+struct RefusedLogin {
     why: String,
     /// The earliest time to retry with the same password.
-    again: Instant,
+    retry_at: Instant,
     password: Arc<String>,
 }
 
-impl std::fmt::Debug for NoLogin {
+impl std::fmt::Debug for RefusedLogin {
     /// Omits the password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.why)
@@ -152,32 +153,32 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Member {
     pub(super) fn new(name: String, place: Place, common: Arc<Common>) -> Member {
         let fixed = place.host.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, place.port));
-        let known = Known { addresses: fixed.into_iter().collect(), ..Known::default() };
+        let known = MemberState { addresses: fixed.into_iter().collect(), ..MemberState::default() };
         Member {
             name,
             place,
             common,
-            known: Mutex::new(known),
-            beats: Mutex::default(),
-            calls: Mutex::default(),
+            state: Mutex::new(known),
+            heartbeat_pool: Mutex::default(),
+            general_pool: Mutex::default(),
             numeric: fixed.is_some(),
-            looked: Notify::new(),
-            login: Arc::default(),
+            lookup_done: Notify::new(),
+            login_lock: Arc::default(),
         }
     }
 
     /// Returns whether the last request was answered in time.
-    pub(super) fn is_good(&self) -> bool {
-        lock(&self.known).good
+    pub(super) fn is_healthy(&self) -> bool {
+        lock(&self.state).healthy
     }
 
     /// Marks the member as unhealthy because a request is taking too long.
-    pub(super) fn is_slow(&self) {
-        lock(&self.known).good = false;
+    pub(super) fn mark_slow(&self) {
+        lock(&self.state).healthy = false;
     }
 
     pub(super) fn seat(&self) -> Seat {
-        let known = lock(&self.known);
+        let known = lock(&self.state);
         Seat {
             member: self.name.clone(),
             fault: known.fault.as_ref().map(|fault| fault.why.clone()),
@@ -187,11 +188,11 @@ impl Member {
 
     /// Returns the member's ID, if it has ever responded.
     pub(super) fn id(&self) -> Option<u64> {
-        lock(&self.known).id
+        lock(&self.state).id
     }
 
     pub(super) fn note_leader(&self, leader: u64) {
-        let mut known = lock(&self.known);
+        let mut known = lock(&self.state);
         known.leads = leader != 0 && known.id == Some(leader);
     }
 
@@ -204,23 +205,23 @@ impl Member {
     ///
     /// Some successes do not clear a fault: a full etcd answers everything except writes, and one that
     /// refuses the login still answers status queries.
-    fn note(&self, path: &str, fault: Option<&Fault>) {
+    fn record_result(&self, path: &str, fault: Option<&Fault>) {
         if fault.is_some() {
-            self.common.credentials.doubt();
+            self.common.credentials.check_soon();
         }
-        let mut known = lock(&self.known);
-        known.good = fault.is_none();
+        let mut known = lock(&self.state);
+        known.healthy = fault.is_none();
         let outlasts = |fault: &Fault| match path {
             TXN => false,
             STATUS => fault.refused,
             _ => is_full(&fault.why),
         };
-        if known.good && known.fault.as_ref().is_some_and(outlasts) {
+        if known.healthy && known.fault.as_ref().is_some_and(outlasts) {
             return;
         }
         let before = std::mem::replace(&mut known.fault, fault.cloned());
         match fault {
-            Some(fault) if fault.is_news_after(before.as_ref()) => {
+            Some(fault) if fault.differs_from(before.as_ref()) => {
                 tracing::warn!(member = %self.name, why = %fault.why, "an etcd member cannot be used");
             }
             None if before.is_some() => {
@@ -232,12 +233,13 @@ impl Member {
 
     /// Returns a header with the member's cluster ID and member ID. Some releases show their status only to
     /// administrators, so a refusal falls back to a range request.
-    pub(super) async fn who(self: &Arc<Self>, until: Instant) -> Result<Header, Fault> {
-        let state = self.asked::<Anybody<Status>>(Lane::Look, STATUS, "{}".into(), until).await;
+    pub(super) async fn identify(self: &Arc<Self>, until: Instant) -> Result<Header, Fault> {
+        let state =
+            self.request_with_login::<Unchecked<Status>>(Pool::OneShot, STATUS, "{}".into(), until).await;
         let header = match state {
             Err(fault) if fault.refused => {
-                let who = self.common.who.clone();
-                self.asked::<Anybody<Ranged>>(Lane::Look, RANGE, who, until)
+                let who = self.common.identify_request.clone();
+                self.request_with_login::<Unchecked<RangeResponse>>(Pool::OneShot, RANGE, who, until)
                     .await
                     .map(|answer| answer.0.header)
             }
@@ -247,26 +249,30 @@ impl Member {
             0 => Err(Fault::refused(false, "invalid response: no cluster ID")),
             _ => Ok(header),
         });
-        self.note(STATUS, header.as_ref().err());
+        self.record_result(STATUS, header.as_ref().err());
         if let Ok(header) = &header {
-            lock(&self.known).id = Some(header.member_id);
+            lock(&self.state).id = Some(header.member_id);
         }
         header
     }
 
     /// Checks whether the member accepts a client with these certificates.
-    pub(super) async fn talks_to(self: &Arc<Self>, tls: &Tls, patience: Duration) -> Result<(), String> {
+    pub(super) async fn accepts_certificates(
+        self: &Arc<Self>,
+        tls: &Tls,
+        patience: Duration,
+    ) -> Result<(), String> {
         let until = Instant::now() + patience;
         let asked = async {
-            let mut connection = self.connection_by(Some(tls), until).await?;
-            self.common.count(Lane::Look, STATUS);
+            let mut connection = self.connect_with(Some(tls), until).await?;
+            self.common.count_request(Pool::OneShot, STATUS);
             let response = connection.post(&self.place, STATUS, &[], "{}".into()).await;
             let (head, incoming) = response.map_err(|miss| miss.why)?.into_parts();
             let body = http::whole(incoming).await?;
-            match refusal(head.status, &body) {
+            match classify_error(head.status, &body) {
                 // An error from etcd itself, such as a demand to log in, shows that the certificates were
                 // accepted.
-                Refusal::Fault(fault) if head.status != StatusCode::OK => Err(fault.why),
+                RequestError::Fault(fault) if head.status != StatusCode::OK => Err(fault.why),
                 _ => Ok(()),
             }
         };
@@ -274,117 +280,125 @@ impl Member {
     }
 
     /// Queries the member's status, which includes the leader.
-    pub(super) async fn state(self: &Arc<Self>, until: Instant) -> Result<Status, Fault> {
-        self.asked(Lane::Call, STATUS, "{}".into(), until).await
+    pub(super) async fn status(self: &Arc<Self>, until: Instant) -> Result<Status, Fault> {
+        self.request_with_login(Pool::General, STATUS, "{}".into(), until).await
     }
 
     /// Returns once the member fails to answer even a status query, so that waiting for its response is
     /// pointless.
-    pub(super) async fn gone(self: &Arc<Self>, patience: Duration) {
+    pub(super) async fn wait_until_unresponsive(self: &Arc<Self>, patience: Duration) {
         loop {
             tokio::time::sleep(patience).await;
-            let state =
-                self.asked::<Anybody<Status>>(Lane::Look, STATUS, "{}".into(), Instant::now() + patience);
+            let state = self.request_with_login::<Unchecked<Status>>(
+                Pool::OneShot,
+                STATUS,
+                "{}".into(),
+                Instant::now() + patience,
+            );
             if state.await.is_err_and(|fault| !fault.refused) {
-                return self.is_slow();
+                return self.mark_slow();
             }
         }
     }
 
     /// Sends one request and records the result. Returns no later than `until`.
-    pub(super) async fn ask<T: DeserializeOwned + Headed>(
+    pub(super) async fn request<T: DeserializeOwned + HasHeader>(
         self: &Arc<Self>,
-        lane: Lane,
+        lane: Pool,
         path: &str,
         body: Bytes,
         until: Instant,
     ) -> Result<T, Fault> {
-        let answer = self.asked(lane, path, body, until).await;
-        self.note(path, answer.as_ref().err());
+        let answer = self.request_with_login(lane, path, body, until).await;
+        self.record_result(path, answer.as_ref().err());
         answer
     }
 
     /// Sends one request with the auth token, and logs in again once if the token is stale.
-    async fn asked<T: DeserializeOwned + Headed>(
+    async fn request_with_login<T: DeserializeOwned + HasHeader>(
         self: &Arc<Self>,
-        lane: Lane,
+        lane: Pool,
         path: &str,
         body: Bytes,
         until: Instant,
     ) -> Result<T, Fault> {
         for again in [true, false] {
             let token = self.token(until).await?;
-            match self.told(lane, path, token.as_deref(), body.clone(), Times::all(until)).await {
-                Err(Refusal::Problem(problem)) if again && self.may_log_in(&problem) => {
-                    self.forget(token.as_ref());
+            match self.round_trip(lane, path, token.as_deref(), body.clone(), Deadlines::both(until)).await {
+                Err(RequestError::Etcd(problem)) if again && self.may_log_in(&problem) => {
+                    self.discard_token(token.as_ref());
                 }
-                answer => return answer.map_err(Refusal::fault),
+                answer => return answer.map_err(RequestError::into_fault),
             }
         }
         Err(Fault::refused(false, "it rejects the token that it issued"))
     }
 
     /// Sends one request and reads the whole response.
-    async fn told<T: DeserializeOwned + Headed>(
+    async fn round_trip<T: DeserializeOwned + HasHeader>(
         self: &Arc<Self>,
-        lane: Lane,
+        lane: Pool,
         path: &str,
         token: Option<&str>,
         body: Bytes,
-        times: Times,
-    ) -> Result<T, Refusal> {
-        let until = times.answered;
-        let (mut connection, status, incoming) = self.sent(lane, path, token, body, times).await?;
+        times: Deadlines,
+    ) -> Result<T, RequestError> {
+        let until = times.response;
+        let (mut connection, status, incoming) = self.send(lane, path, token, body, times).await?;
         let body = match timeout_at(until, http::whole(incoming)).await {
             Ok(Ok(body)) => body,
-            Ok(Err(why)) => return Err(Refusal::Fault(Fault::away(true, why))),
-            Err(_) => return Err(Refusal::Fault(Fault::away(true, "the response is incomplete"))),
+            Ok(Err(why)) => return Err(RequestError::Fault(Fault::unreachable(true, why))),
+            Err(_) => {
+                return Err(RequestError::Fault(Fault::unreachable(true, "the response is incomplete")));
+            }
         };
         // The last bytes may arrive before the connection is ready for reuse.
         let free = timeout_at(until, connection.ready()).await.is_ok_and(|ready| ready);
         let answer = if status == StatusCode::OK {
-            let answer: T =
-                serde_json::from_slice(&body).map_err(|error| Refusal::Fault(nonsense(true, &error)))?;
+            let answer: T = serde_json::from_slice(&body)
+                .map_err(|error| RequestError::Fault(invalid_response(true, &error)))?;
             if let Some(header) = answer.header() {
-                self.common.check(header).map_err(|why| Refusal::Fault(Fault::refused(true, why)))?;
-                lock(&self.known).id = Some(header.member_id);
+                self.common
+                    .check_header(header)
+                    .map_err(|why| RequestError::Fault(Fault::refused(true, why)))?;
+                lock(&self.state).id = Some(header.member_id);
             }
             Ok(answer)
         } else {
-            Err(refusal(status, &body))
+            Err(classify_error(status, &body))
         };
         // A connection to a member of another cluster has been dropped by the early return above.
         if free {
-            self.give_back(lane, connection);
+            self.return_to_pool(lane, connection);
         }
         answer
     }
 
     /// Returns whether a new login may fix the error, and a user is configured.
-    fn may_log_in(&self, problem: &Problem) -> bool {
-        self.common.credentials.login.is_some() && problem.is_login()
+    fn may_log_in(&self, problem: &ErrorResponse) -> bool {
+        self.common.credentials.login.is_some() && problem.needs_login()
     }
 
     /// Sends one request on an idle or new connection, and returns when the response head has arrived.
-    async fn sent(
+    async fn send(
         self: &Arc<Self>,
-        lane: Lane,
+        lane: Pool,
         path: &str,
         token: Option<&str>,
         body: Bytes,
-        times: Times,
-    ) -> Result<(Connection, StatusCode, Incoming), Refusal> {
-        let until = times.answered;
-        self.common.count(lane, path);
+        times: Deadlines,
+    ) -> Result<(Connection, StatusCode, Incoming), RequestError> {
+        let until = times.response;
+        self.common.count_request(lane, path);
         // Without this header, a watch on a member that is cut off from the others would stay silent forever.
         let mut headers = vec![("grpc-metadata-hasleader", "true")];
         headers.extend(token.map(|token| ("authorization", token)));
         loop {
-            let idle = self.idle(lane);
+            let idle = self.take_idle(lane);
             let fresh = idle.is_none();
             let mut connection = match idle {
                 Some(connection) => connection,
-                None => self.connected(lane, times.connected).await.map_err(Refusal::Fault)?,
+                None => self.connect_verified(lane, times.connect).await.map_err(RequestError::Fault)?,
             };
             match timeout_at(until, connection.post(&self.place, path, &headers, body.clone())).await {
                 Ok(Ok(response)) => {
@@ -393,8 +407,8 @@ impl Member {
                 }
                 // The connection was closed while it was idle, so try the next one.
                 Ok(Err(miss)) if !miss.sent && !fresh => {}
-                Ok(Err(miss)) => return Err(Refusal::Fault(Fault::away(miss.sent, miss.why))),
-                Err(_) => return Err(Refusal::Fault(Fault::away(true, "the request timed out"))),
+                Ok(Err(miss)) => return Err(RequestError::Fault(Fault::unreachable(miss.sent, miss.why))),
+                Err(_) => return Err(RequestError::Fault(Fault::unreachable(true, "the request timed out"))),
             }
         }
     }
@@ -409,26 +423,26 @@ impl Member {
         let until = Instant::now() + within;
         for again in [true, false] {
             let token = self.token(until).await?;
-            let mut connection = self.connected(Lane::Call, until).await?;
-            self.common.count(Lane::Call, path);
+            let mut connection = self.connect_verified(Pool::General, until).await?;
+            self.common.count_request(Pool::General, path);
             let mut headers = vec![("grpc-metadata-hasleader", "true")];
             headers.extend(token.as_deref().map(|token| ("authorization", token)));
             let response =
                 match timeout_at(until, connection.post(&self.place, path, &headers, body.clone())).await {
                     Ok(Ok(response)) => response,
-                    Ok(Err(miss)) => return Err(Fault::away(miss.sent, miss.why)),
-                    Err(_) => return Err(Fault::away(true, "the request timed out")),
+                    Ok(Err(miss)) => return Err(Fault::unreachable(miss.sent, miss.why)),
+                    Err(_) => return Err(Fault::unreachable(true, "the request timed out")),
                 };
             let (head, incoming) = response.into_parts();
             if head.status == StatusCode::OK {
                 return Ok((connection, incoming));
             }
             let body = timeout_at(until, http::whole(incoming)).await.ok().and_then(Result::ok);
-            match refusal(head.status, &body.unwrap_or_default()) {
-                Refusal::Problem(problem) if again && self.may_log_in(&problem) => {
-                    self.forget(token.as_ref());
+            match classify_error(head.status, &body.unwrap_or_default()) {
+                RequestError::Etcd(problem) if again && self.may_log_in(&problem) => {
+                    self.discard_token(token.as_ref());
                 }
-                refusal => return Err(refusal.fault()),
+                refusal => return Err(refusal.into_fault()),
             }
         }
         Err(Fault::refused(false, "it rejects the token that it issued"))
@@ -438,18 +452,18 @@ impl Member {
     /// outlasts `until` continues in the background, so the next request can use its token.
     async fn token(self: &Arc<Self>, until: Instant) -> Result<Option<Arc<str>>, Fault> {
         let Some(login) = &self.common.credentials.login else { return Ok(None) };
-        let late = || Fault::away(false, "the login timed out");
-        let alone = timeout_at(until, self.login.clone().lock_owned()).await.map_err(|_| late())?;
+        let late = || Fault::unreachable(false, "the login timed out");
+        let alone = timeout_at(until, self.login_lock.clone().lock_owned()).await.map_err(|_| late())?;
         let (token, refused) = {
-            let known = lock(&self.known);
-            (known.token.clone(), known.no_login.clone())
+            let known = lock(&self.state);
+            (known.token.clone(), known.refused_login.clone())
         };
         if let Some(token) = token {
             return Ok((!token.is_empty()).then_some(token));
         }
-        if let Some(NoLogin { why, again, password }) = refused
-            && Instant::now() < again
-            && login.password.fresh().await == password
+        if let Some(RefusedLogin { why, retry_at, password }) = refused
+            && Instant::now() < retry_at
+            && login.password.latest().await == password
         {
             return Err(Fault::refused(false, why));
         }
@@ -465,26 +479,26 @@ impl Member {
     /// request.
     async fn log_in(self: &Arc<Self>, login: &Login, connected: Instant) -> Result<Option<Arc<str>>, Fault> {
         let (mut password, before) = login.passwords().await;
-        let mut answer = self.logged_in(&login.name, &password, connected).await;
+        let mut answer = self.authenticate(&login.name, &password, connected).await;
         if let (Err(Fault { refused: true, .. }), Some(before)) = (&answer, before) {
             // The member has just responded, so it gets the full login timeout.
-            let other = self.logged_in(&login.name, &before, Instant::now() + LOGIN_TIMEOUT).await;
+            let other = self.authenticate(&login.name, &before, Instant::now() + LOGIN_TIMEOUT).await;
             if other.is_ok() {
                 (password, answer) = (before, other);
             }
         }
-        let mut known = lock(&self.known);
+        let mut known = lock(&self.state);
         match &answer {
             Ok(token) => {
-                known.no_login = None;
+                known.refused_login = None;
                 known.token = Some(token.clone().unwrap_or_default());
                 if token.is_some() {
-                    login.note(password);
+                    login.record_accepted(password);
                 }
             }
             Err(fault) if fault.refused => {
-                let again = Instant::now() + RETRY_DELAY;
-                known.no_login = Some(NoLogin { why: fault.why.clone(), again, password });
+                let retry_at = Instant::now() + RETRY_DELAY;
+                known.refused_login = Some(RefusedLogin { why: fault.why.clone(), retry_at, password });
             }
             Err(_) => {}
         }
@@ -492,36 +506,36 @@ impl Member {
     }
 
     /// Sends one login request. Returns `None` if etcd has authentication disabled.
-    async fn logged_in(
+    async fn authenticate(
         self: &Arc<Self>,
         name: &str,
         password: &str,
-        connected: Instant,
+        connect: Instant,
     ) -> Result<Option<Arc<str>>, Fault> {
-        let asked = self.told::<Anybody<LoggedIn>>(
-            Lane::Look,
+        let asked = self.round_trip::<Unchecked<LoginResponse>>(
+            Pool::OneShot,
             "/v3/auth/authenticate",
             None,
             gateway::login(name, password),
-            Times { connected, answered: Instant::now() + LOGIN_TIMEOUT },
+            Deadlines { connect, response: Instant::now() + LOGIN_TIMEOUT },
         );
         match asked.await {
-            Ok(Anybody(LoggedIn { token, .. })) if !token.is_empty() => Ok(Some(token.into())),
+            Ok(Unchecked(LoginResponse { token, .. })) if !token.is_empty() => Ok(Some(token.into())),
             Ok(_) => Err(Fault::refused(false, "the login response contains no token")),
-            Err(Refusal::Problem(problem)) if problem.is_open() => {
+            Err(RequestError::Etcd(problem)) if problem.is_auth_disabled() => {
                 tracing::warn!(member = %self.name, "a login is configured, but etcd has authentication disabled");
                 Ok(None)
             }
             Err(refusal) => {
-                let Fault { refused, why, .. } = refusal.fault();
-                Err(Fault { perhaps: false, refused, why: format!("cannot log in as {name}: {why}") })
+                let Fault { refused, why, .. } = refusal.into_fault();
+                Err(Fault { maybe_applied: false, refused, why: format!("cannot log in as {name}: {why}") })
             }
         }
     }
 
     /// Discards a token that etcd has rejected, unless a newer one has replaced it in the meantime.
-    fn forget(&self, token: Option<&Arc<str>>) {
-        let mut known = lock(&self.known);
+    fn discard_token(&self, token: Option<&Arc<str>>) {
+        let mut known = lock(&self.state);
         if known.token.as_ref().filter(|known| !known.is_empty()) == token {
             known.token = None;
         }
@@ -529,31 +543,31 @@ impl Member {
 
     /// Forces a new login before the next request.
     pub(super) fn forget_login(&self) {
-        lock(&self.known).token = None;
+        lock(&self.state).token = None;
     }
 
     /// Closes the idle connections, because the member now belongs to a new, confirmed etcd cluster.
-    pub(super) fn begin_anew(&self) {
-        lock(&self.beats).clear();
-        lock(&self.calls).clear();
+    pub(super) fn close_idle_connections(&self) {
+        lock(&self.heartbeat_pool).clear();
+        lock(&self.general_pool).clear();
     }
 
-    fn lane(&self, lane: Lane) -> Option<&Mutex<Vec<Connection>>> {
+    fn pool(&self, lane: Pool) -> Option<&Mutex<Vec<Connection>>> {
         match lane {
-            Lane::Beat => Some(&self.beats),
-            Lane::Call => Some(&self.calls),
-            Lane::Look => None,
+            Pool::Heartbeat => Some(&self.heartbeat_pool),
+            Pool::General => Some(&self.general_pool),
+            Pool::OneShot => None,
         }
     }
 
-    fn idle(&self, lane: Lane) -> Option<Connection> {
-        let mut idle = lock(self.lane(lane)?);
+    fn take_idle(&self, lane: Pool) -> Option<Connection> {
+        let mut idle = lock(self.pool(lane)?);
         idle.retain(Connection::is_ready);
         idle.pop()
     }
 
-    fn give_back(&self, lane: Lane, connection: Connection) {
-        let Some(idle) = self.lane(lane) else { return };
+    fn return_to_pool(&self, lane: Pool, connection: Connection) {
+        let Some(idle) = self.pool(lane) else { return };
         let mut idle = lock(idle);
         if idle.len() < MAX_IDLE {
             idle.push(connection);
@@ -561,32 +575,36 @@ impl Member {
     }
 
     /// Opens a new connection, and checks that the member belongs to the expected etcd cluster.
-    async fn connected(self: &Arc<Self>, lane: Lane, until: Instant) -> Result<Connection, Fault> {
-        let mut connection = self.connection(until).await.map_err(|why| Fault::away(false, why))?;
-        if lane == Lane::Look || self.common.cluster().is_none() {
+    async fn connect_verified(self: &Arc<Self>, lane: Pool, until: Instant) -> Result<Connection, Fault> {
+        let mut connection = self.connect(until).await.map_err(|why| Fault::unreachable(false, why))?;
+        if lane == Pool::OneShot || self.common.cluster().is_none() {
             return Ok(connection);
         }
         // The cluster ID is checked before anything is written, because another etcd may now be at this
         // address.
-        self.common.count(Lane::Call, STATUS);
-        let token = lock(&self.known).token.clone().filter(|token| !token.is_empty());
+        self.common.count_request(Pool::General, STATUS);
+        let token = lock(&self.state).token.clone().filter(|token| !token.is_empty());
         let headers: Vec<_> = token.as_deref().map(|token| ("authorization", token)).into_iter().collect();
         let asked = async {
-            for (path, body) in [(STATUS, Bytes::from("{}")), (RANGE, self.common.who.clone())] {
+            for (path, body) in [(STATUS, Bytes::from("{}")), (RANGE, self.common.identify_request.clone())] {
                 let mut response = connection.post(&self.place, path, &headers, body.clone()).await;
                 // Some releases close the connection when they refuse the status query, which may become
                 // apparent only now.
                 if response.is_err() && path == RANGE {
-                    connection = self.connection(until).await.map_err(|why| Fault::away(false, why))?;
+                    connection = self.connect(until).await.map_err(|why| Fault::unreachable(false, why))?;
                     response = connection.post(&self.place, path, &headers, body).await;
                 }
-                let (head, incoming) = response.map_err(|miss| Fault::away(false, miss.why))?.into_parts();
-                let body = http::whole(incoming).await.map_err(|why| Fault::away(false, why))?;
+                let (head, incoming) =
+                    response.map_err(|miss| Fault::unreachable(false, miss.why))?.into_parts();
+                let body = http::whole(incoming).await.map_err(|why| Fault::unreachable(false, why))?;
                 if head.status == StatusCode::OK {
                     // Both responses have a header.
-                    let answer: Ranged =
-                        serde_json::from_slice(&body).map_err(|error| nonsense(false, &error))?;
-                    return self.common.check(&answer.header).map_err(|why| Fault::refused(false, why));
+                    let answer: RangeResponse =
+                        serde_json::from_slice(&body).map_err(|error| invalid_response(false, &error))?;
+                    return self
+                        .common
+                        .check_header(&answer.header)
+                        .map_err(|why| Fault::refused(false, why));
                 }
             }
             // This member answers nothing without a login. The response to the actual request will show its
@@ -595,20 +613,16 @@ impl Member {
         };
         timeout_at(until, asked)
             .await
-            .unwrap_or_else(|_| Err(Fault::away(false, "the request timed out")))?;
+            .unwrap_or_else(|_| Err(Fault::unreachable(false, "the request timed out")))?;
         Ok(connection)
     }
 
-    async fn connection(self: &Arc<Self>, until: Instant) -> Result<Connection, String> {
+    async fn connect(self: &Arc<Self>, until: Instant) -> Result<Connection, String> {
         let tls = self.common.credentials.tls();
-        self.connection_by(tls.as_deref(), until).await
+        self.connect_with(tls.as_deref(), until).await
     }
 
-    async fn connection_by(
-        self: &Arc<Self>,
-        tls: Option<&Tls>,
-        until: Instant,
-    ) -> Result<Connection, String> {
+    async fn connect_with(self: &Arc<Self>, tls: Option<&Tls>, until: Instant) -> Result<Connection, String> {
         let addresses = self.addresses(until).await?;
         let mut why = String::new();
         for (at, address) in addresses.iter().enumerate() {
@@ -616,7 +630,7 @@ impl Member {
             let share = Instant::now() + left / u32::try_from(addresses.len() - at).unwrap_or(1);
             match timeout_at(share, Connection::to(&self.place, *address, tls)).await {
                 Ok(Ok(connection)) => {
-                    let mut known = lock(&self.known);
+                    let mut known = lock(&self.state);
                     known.unreachable = false;
                     if known.addresses == addresses {
                         known.addresses.rotate_left(at);
@@ -627,24 +641,24 @@ impl Member {
                 Err(_) => why = "cannot connect: timed out".to_owned(),
             }
         }
-        lock(&self.known).unreachable = true;
-        self.look_up();
+        lock(&self.state).unreachable = true;
+        self.resolve_if_needed();
         Err(why)
     }
 
     /// Returns the member's known addresses. It waits for the name server only if no address is known.
     async fn addresses(self: &Arc<Self>, until: Instant) -> Result<Vec<SocketAddr>, String> {
         loop {
-            let mut looked = pin!(self.looked.notified());
+            let mut looked = pin!(self.lookup_done.notified());
             looked.as_mut().enable();
-            self.look_up();
+            self.resolve_if_needed();
             {
-                let known = lock(&self.known);
+                let known = lock(&self.state);
                 if !known.addresses.is_empty() {
                     return Ok(known.addresses.clone());
                 }
-                if let Some(why) = &known.no_address
-                    && !known.looking
+                if let Some(why) = &known.lookup_error
+                    && !known.resolving
                 {
                     return Err(why.clone());
                 }
@@ -657,75 +671,81 @@ impl Member {
 
     /// Resolves the host name in the background if no address is known or reachable. Lookups are
     /// rate-limited.
-    fn look_up(self: &Arc<Self>) {
+    fn resolve_if_needed(self: &Arc<Self>) {
         {
-            let mut known = lock(&self.known);
-            let early = known.look_again.is_some_and(|again| Instant::now() < again);
+            let mut known = lock(&self.state);
+            let early = known.next_lookup.is_some_and(|again| Instant::now() < again);
             let useless = known.addresses.is_empty() || known.unreachable;
-            if self.numeric || known.looking || early || !useless {
+            if self.numeric || known.resolving || early || !useless {
                 return;
             }
-            known.looking = true;
+            known.resolving = true;
         }
         let this = self.clone();
         tokio::spawn(async move {
             let found = lookup_host((this.place.host.as_str(), this.place.port)).await;
-            let mut known = lock(&this.known);
+            let mut known = lock(&this.state);
             match found.map(Iterator::collect::<Vec<_>>) {
                 Ok(found) if !found.is_empty() => {
                     known.addresses = found;
-                    known.no_address = None;
+                    known.lookup_error = None;
                 }
                 Ok(_) => {
-                    known.no_address = Some(format!("cannot resolve {}: it has no address", this.place.host))
+                    known.lookup_error =
+                        Some(format!("cannot resolve {}: it has no address", this.place.host))
                 }
-                Err(error) => known.no_address = Some(format!("cannot resolve {}: {error}", this.place.host)),
+                Err(error) => {
+                    known.lookup_error = Some(format!("cannot resolve {}: {error}", this.place.host))
+                }
             }
-            known.looking = false;
-            known.look_again = Some(Instant::now() + RETRY_DELAY);
+            known.resolving = false;
+            known.next_lookup = Some(Instant::now() + RETRY_DELAY);
             drop(known);
-            this.looked.notify_waiters();
+            this.lookup_done.notify_waiters();
         });
     }
 }
 
 /// A failed request: either an error response from etcd, or any other fault.
-enum Refusal {
-    Problem(Problem),
+enum RequestError {
+    Etcd(ErrorResponse),
     Fault(Fault),
 }
 
-impl Refusal {
-    fn fault(self) -> Fault {
+impl RequestError {
+    fn into_fault(self) -> Fault {
         match self {
-            Refusal::Problem(problem) => Fault {
-                perhaps: !problem.is_definite(),
-                refused: !problem.is_passing(),
+            RequestError::Etcd(problem) => Fault {
+                maybe_applied: !problem.is_definite(),
+                refused: !problem.is_transient(),
                 why: problem.describe(),
             },
-            Refusal::Fault(fault) => fault,
+            RequestError::Fault(fault) => fault,
         }
     }
 }
 
-fn nonsense(perhaps: bool, error: &serde_json::Error) -> Fault {
+fn invalid_response(perhaps: bool, error: &serde_json::Error) -> Fault {
     Fault::refused(perhaps, format!("invalid response: {error}"))
 }
 
-fn refusal(status: StatusCode, body: &[u8]) -> Refusal {
-    match Problem::read(body) {
-        Some(problem) if !problem.message.is_empty() => Refusal::Problem(problem),
-        _ if status == StatusCode::NOT_FOUND => Refusal::Fault(Fault::refused(
+fn classify_error(status: StatusCode, body: &[u8]) -> RequestError {
+    match ErrorResponse::parse(body) {
+        Some(problem) if !problem.message.is_empty() => RequestError::Etcd(problem),
+        _ if status == StatusCode::NOT_FOUND => RequestError::Fault(Fault::refused(
             false,
             "it has no /v3 gateway: etcd 3.4 or newer is needed, with --enable-grpc-gateway",
         )),
-        _ => Refusal::Fault(Fault::refused(true, format!("it responds with {status}{}", plain(body)))),
+        _ => RequestError::Fault(Fault::refused(
+            true,
+            format!("it responds with {status}{}", describe_plain_body(body)),
+        )),
     }
 }
 
 /// Formats the first line of a response that is not JSON, with advice if a remedy is known. Such responses
 /// come from etcd's HTTP server or from a proxy in front of it.
-fn plain(body: &[u8]) -> String {
+fn describe_plain_body(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let Some(line) = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('<'))
     else {

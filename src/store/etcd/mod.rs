@@ -42,9 +42,11 @@ use tokio::time::Instant;
 use woodward_engine::cluster::{Answer, Key, Name, Transaction};
 
 use self::credentials::Credentials;
-use self::gateway::{Anybody, Base, Counts, Header, Led, Ranged, Status, Transacted};
+use self::gateway::{
+    Header, RangeResponse, RevisionOffset, Status, StoredOffset, TransferResponse, TxnResponse, Unchecked,
+};
 pub use self::gateway::{is_full, is_locked};
-use self::member::{Lane, Member};
+use self::member::{Member, Pool};
 use super::codec::Prefix;
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
 use crate::net::http::Place;
@@ -133,13 +135,13 @@ struct Shared {
     prefix: Prefix,
     beat: arc_swap::ArcSwap<Duration>,
     /// The index of the member that last answered a request other than a heartbeat.
-    last: AtomicUsize,
+    preferred_member: AtomicUsize,
     /// A counter that rotates heartbeats among the members.
-    turn: AtomicUsize,
+    heartbeat_rotation: AtomicUsize,
     /// Whether a query for etcd's leader is in progress.
-    asking: AtomicBool,
+    finding_leader: AtomicBool,
     /// The Raft term for which the leader is known.
-    led: AtomicU64,
+    leader_term: AtomicU64,
     notes: notes::Notes,
 }
 
@@ -150,13 +152,13 @@ struct Common {
     /// The etcd cluster ID, or 0 until it has been determined.
     cluster: AtomicU64,
     /// The revision offset, once it has been read.
-    base: Mutex<Option<Base>>,
+    base: Mutex<Option<RevisionOffset>>,
     /// The body of a range request whose response shows a member's cluster ID.
-    who: hyper::body::Bytes,
+    identify_request: hyper::body::Bytes,
     /// The highest revision that a transaction of this client has returned.
-    written: AtomicU64,
+    last_written: AtomicU64,
     /// The Raft term in the latest response. A new term may have a new leader.
-    raft: AtomicU64,
+    raft_term: AtomicU64,
     beats: AtomicU64,
     transactions: AtomicU64,
     others: AtomicU64,
@@ -167,17 +169,17 @@ impl Common {
         Some(self.cluster.load(Ordering::Acquire)).filter(|cluster| *cluster != 0)
     }
 
-    fn base(&self) -> Option<Base> {
+    fn base(&self) -> Option<RevisionOffset> {
         *self.base.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn count_from(&self, base: Base) {
+    fn set_base(&self, base: RevisionOffset) {
         *self.base.lock().unwrap_or_else(PoisonError::into_inner) = Some(base);
     }
 
     /// Checks that a response comes from the expected etcd cluster, and records its Raft term.
-    fn check(&self, header: &Header) -> Result<(), String> {
-        self.raft.fetch_max(header.raft_term, Ordering::Relaxed);
+    fn check_header(&self, header: &Header) -> Result<(), String> {
+        self.raft_term.fetch_max(header.raft_term, Ordering::Relaxed);
         match self.cluster() {
             _ if header.cluster_id == 0 => Err("invalid response: no cluster ID".to_owned()),
             Some(cluster) if cluster != header.cluster_id => {
@@ -187,10 +189,10 @@ impl Common {
         }
     }
 
-    fn count(&self, lane: Lane, path: &str) {
+    fn count_request(&self, lane: Pool, path: &str) {
         let counter = match (lane, path) {
-            (Lane::Beat, _) => &self.beats,
-            (Lane::Call, gateway::TXN) => &self.transactions,
+            (Pool::Heartbeat, _) => &self.beats,
+            (Pool::General, gateway::TXN) => &self.transactions,
             _ => &self.others,
         };
         counter.fetch_add(1, Ordering::Relaxed);
@@ -237,9 +239,9 @@ impl Etcd {
             credentials: Credentials::open(user, password_file, certificates)?,
             cluster: AtomicU64::new(0),
             base: Mutex::new(None),
-            who: gateway::who(&Prefix::of(&cluster)),
-            written: AtomicU64::new(0),
-            raft: AtomicU64::new(0),
+            identify_request: gateway::identify(&Prefix::of(&cluster)),
+            last_written: AtomicU64::new(0),
+            raft_term: AtomicU64::new(0),
             beats: AtomicU64::new(0),
             transactions: AtomicU64::new(0),
             others: AtomicU64::new(0),
@@ -251,10 +253,10 @@ impl Etcd {
             common,
             prefix: Prefix::of(&cluster),
             beat: arc_swap::ArcSwap::from_pointee(beat),
-            last: AtomicUsize::new(0),
-            turn: AtomicUsize::new(0),
-            asking: AtomicBool::new(false),
-            led: AtomicU64::new(0),
+            preferred_member: AtomicUsize::new(0),
+            heartbeat_rotation: AtomicUsize::new(0),
+            finding_leader: AtomicBool::new(false),
+            leader_term: AtomicU64::new(0),
             notes: notes::Notes::default(),
         })))
     }
@@ -275,22 +277,22 @@ impl Shared {
 
     /// Returns the timeout for requests other than heartbeats. It is four heartbeat intervals, but never so
     /// short that a slow disk looks like a dead member, or so long that a takeover has to wait for one.
-    fn patience(&self) -> Duration {
+    fn request_timeout(&self) -> Duration {
         (self.beat() * 4).clamp(Duration::from_secs(1), Duration::from_secs(10))
     }
 
     /// Returns all members with their indices: the healthy ones first, and among those the one that answered
     /// last.
-    fn by_merit(&self) -> Vec<(usize, Arc<Member>)> {
-        let last = self.last.load(Ordering::Relaxed);
+    fn members_by_preference(&self) -> Vec<(usize, Arc<Member>)> {
+        let last = self.preferred_member.load(Ordering::Relaxed);
         let mut all: Vec<_> = self.members.iter().cloned().enumerate().collect();
-        all.sort_by_key(|(at, member)| (!member.is_good(), *at != last, *at));
+        all.sort_by_key(|(at, member)| (!member.is_healthy(), *at != last, *at));
         all
     }
 
     /// Determines the etcd cluster ID and the revision offset, unless they are already known.
-    async fn settled(self: &Arc<Self>) -> Result<(), StoreError> {
-        credentials::look(self);
+    async fn ensure_identified(self: &Arc<Self>) -> Result<(), StoreError> {
+        credentials::check_if_due(self);
         if self.common.cluster().is_none() {
             let (cluster, _) = self.majority().await?;
             // If another task has set the ID in the meantime, it has queried the same members.
@@ -300,41 +302,43 @@ impl Shared {
             }
         }
         if self.common.base().is_none() {
-            let answer = self.asked(gateway::counts(&self.prefix)).await?;
-            self.common.count_from(self.base_in(&answer).0);
+            let answer = self.range_from_any(gateway::get_offset(&self.prefix)).await?;
+            self.common.set_base(self.offset_from_response(&answer).0);
         }
         Ok(())
     }
 
     /// Extracts the revision offset from a response, with the ID of the etcd cluster for which it was
     /// confirmed.
-    fn base_in(&self, answer: &Ranged) -> (Base, Option<u64>) {
+    fn offset_from_response(&self, answer: &RangeResponse) -> (RevisionOffset, Option<u64>) {
         let key = self.prefix.base();
         let Some(entry) = answer.kvs.iter().find(|entry| entry.key == key.as_bytes()) else {
-            return (Base::default(), None);
+            return (RevisionOffset::default(), None);
         };
-        match serde_json::from_slice::<Counts>(&entry.value) {
-            Ok(Counts { add, cluster }) => (Base { add, at: entry.mod_revision }, Some(cluster)),
+        match serde_json::from_slice::<StoredOffset>(&entry.value) {
+            Ok(StoredOffset { add, cluster }) => {
+                (RevisionOffset { add, at: entry.mod_revision }, Some(cluster))
+            }
             Err(error) => {
                 tracing::warn!("cannot read {key} in etcd: {error}");
-                (Base { add: 0, at: entry.mod_revision }, None)
+                (RevisionOffset { add: 0, at: entry.mod_revision }, None)
             }
         }
     }
 
     /// Returns the cluster ID that more than half of the members report, and those members.
     async fn majority(self: &Arc<Self>) -> Result<(u64, Vec<Arc<Member>>), StoreError> {
-        let until = Instant::now() + self.patience();
+        let until = Instant::now() + self.request_timeout();
         let mut asked = JoinSet::new();
         for member in self.members.iter().cloned() {
-            asked.spawn(async move { (member.who(until).await, member) });
+            asked.spawn(async move { (member.identify(until).await, member) });
         }
         let mut answers: Vec<(u64, Arc<Member>)> = Vec::new();
         let mut faults = Vec::new();
         while let Some(answer) = asked.join_next().await {
             match answer {
                 Ok((Ok(header), member)) => answers.push((header.cluster_id, member)),
-                Ok((Err(fault), member)) => faults.push(fault.error(&member)),
+                Ok((Err(fault), member)) => faults.push(fault.into_store_error(&member)),
                 Err(_) => {}
             }
             let Some(last) = answers.last().map(|(cluster, _)| *cluster) else { continue };
@@ -367,18 +371,20 @@ impl Shared {
     }
 
     /// Finds etcd's leader in the background, if the Raft term has changed since the leader was last known.
-    fn look_for_leader(self: &Arc<Self>) {
-        let term = self.common.raft.load(Ordering::Relaxed);
-        if term <= self.led.load(Ordering::Relaxed) || self.asking.swap(true, Ordering::AcqRel) {
+    fn refresh_leader(self: &Arc<Self>) {
+        let term = self.common.raft_term.load(Ordering::Relaxed);
+        if term <= self.leader_term.load(Ordering::Relaxed)
+            || self.finding_leader.swap(true, Ordering::AcqRel)
+        {
             return;
         }
         let this = self.clone();
         tokio::spawn(async move {
-            let until = Instant::now() + this.patience();
+            let until = Instant::now() + this.request_timeout();
             let mut asked = JoinSet::new();
             for member in &this.members {
                 let member = member.clone();
-                asked.spawn(async move { member.state(until).await });
+                asked.spawn(async move { member.status(until).await });
             }
             let mut newest = Status::default();
             let mut secret = true;
@@ -395,19 +401,19 @@ impl Shared {
                 for member in &this.members {
                     member.note_leader(newest.leader);
                 }
-                this.led.fetch_max(newest.header.raft_term, Ordering::Relaxed);
+                this.leader_term.fetch_max(newest.header.raft_term, Ordering::Relaxed);
             } else if secret {
                 // All members refuse the status query, so repeating it in this term is pointless.
-                this.led.fetch_max(term, Ordering::Relaxed);
+                this.leader_term.fetch_max(term, Ordering::Relaxed);
             }
-            this.asking.store(false, Ordering::Release);
+            this.finding_leader.store(false, Ordering::Release);
         });
     }
 
     /// Sends a transaction to one member. It tries another member only if the transaction was certainly not
     /// applied.
     async fn commit(self: &Arc<Self>, transaction: &Transaction, note: &serde_json::Value) -> Answer {
-        if self.settled().await.is_err() {
+        if self.ensure_identified().await.is_err() {
             return Answer::Unknown;
         }
         let base = self.common.base().unwrap_or_default();
@@ -415,65 +421,67 @@ impl Shared {
         let Some(body) = gateway::encoded_transaction(&self.prefix, base, transaction, encode) else {
             return Answer::Refused;
         };
-        let until = Instant::now() + self.patience();
-        for (at, member) in self.by_merit() {
+        let until = Instant::now() + self.request_timeout();
+        for (at, member) in self.members_by_preference() {
             let answer = tokio::select! {
                 biased;
-                answer = member.ask::<Transacted>(Lane::Call, gateway::TXN, body.clone(), until) => answer,
+                answer = member.request::<TxnResponse>(Pool::General, gateway::TXN, body.clone(), until) => answer,
                 // The member's host may have just lost power, and a takeover must not wait for the full
                 // timeout.
-                () = member.gone((self.beat() / 2).max(MIN_SILENCE)) => return Answer::Unknown,
+                () = member.wait_until_unresponsive((self.beat() / 2).max(MIN_SILENCE)) => return Answer::Unknown,
             };
             match answer {
                 Ok(answer) => {
-                    self.last.store(at, Ordering::Relaxed);
-                    return self.answered(&answer, base);
+                    self.preferred_member.store(at, Ordering::Relaxed);
+                    return self.interpret_txn_response(&answer, base);
                 }
-                Err(fault) if fault.perhaps => return Answer::Unknown,
+                Err(fault) if fault.maybe_applied => return Answer::Unknown,
                 Err(_) => {}
             }
         }
         Answer::Unknown
     }
 
-    fn answered(self: &Arc<Self>, answer: &Transacted, base: Base) -> Answer {
-        self.look_for_leader();
+    fn interpret_txn_response(self: &Arc<Self>, answer: &TxnResponse, base: RevisionOffset) -> Answer {
+        self.refresh_leader();
         if !answer.succeeded {
             return Answer::Refused;
         }
         let revision = answer.header.revision;
-        self.common.written.fetch_max(revision, Ordering::Relaxed);
-        Answer::Done(base.count(revision))
+        self.common.last_written.fetch_max(revision, Ordering::Relaxed);
+        Answer::Done(base.to_cluster(revision))
     }
 
     /// Sends a range request once the cluster is identified. Reads are safe to repeat, so each member is
     /// tried in turn.
-    async fn range(self: &Arc<Self>, body: hyper::body::Bytes) -> Result<Ranged, StoreError> {
-        self.settled().await?;
-        self.asked(body).await
+    async fn range(self: &Arc<Self>, body: hyper::body::Bytes) -> Result<RangeResponse, StoreError> {
+        self.ensure_identified().await?;
+        self.range_from_any(body).await
     }
 
-    async fn asked(self: &Arc<Self>, body: hyper::body::Bytes) -> Result<Ranged, StoreError> {
+    async fn range_from_any(self: &Arc<Self>, body: hyper::body::Bytes) -> Result<RangeResponse, StoreError> {
         let mut last = None;
-        for (at, member) in self.by_merit() {
-            let until = Instant::now() + self.patience();
-            match member.ask::<Ranged>(Lane::Call, gateway::RANGE, body.clone(), until).await {
+        for (at, member) in self.members_by_preference() {
+            let until = Instant::now() + self.request_timeout();
+            match member.request::<RangeResponse>(Pool::General, gateway::RANGE, body.clone(), until).await {
                 Ok(answer) => {
-                    self.last.store(at, Ordering::Relaxed);
-                    self.look_for_leader();
+                    self.preferred_member.store(at, Ordering::Relaxed);
+                    self.refresh_leader();
                     return Ok(answer);
                 }
-                Err(fault) => last = Some(fault.error(&member)),
+                Err(fault) => last = Some(fault.into_store_error(&member)),
             }
         }
-        Err(last
-            .unwrap_or(StoreError::Away { member: "any member".to_owned(), why: "no member responds".to_owned() }))
+        Err(last.unwrap_or(StoreError::Away {
+            member: "any member".to_owned(),
+            why: "no member responds".to_owned(),
+        }))
     }
 
     async fn read(self: &Arc<Self>) -> Result<Snapshot, StoreError> {
         let answer = match self.range(gateway::range(&self.prefix)).await {
             Ok(answer) => answer,
-            Err(error @ StoreError::Refused { .. }) => match self.replaced().await {
+            Err(error @ StoreError::Refused { .. }) => match self.check_replacement().await {
                 // The replacement has not been confirmed, so none of its contents are valid yet.
                 Some(false) => return Ok(Snapshot::default()),
                 Some(true) => self.range(gateway::range(&self.prefix)).await?,
@@ -481,59 +489,61 @@ impl Shared {
             },
             Err(error) => return Err(error),
         };
-        let (base, _) = self.base_in(&answer);
-        self.common.count_from(base);
+        let (base, _) = self.offset_from_response(&answer);
+        self.common.set_base(base);
         let mut entries = Vec::new();
         for entry in answer.kvs.iter().filter(|entry| entry.key != self.prefix.base().as_bytes()) {
             match self.prefix.read(&entry.key, &entry.value) {
                 Ok((key, value)) => {
-                    self.notes.see(&key, &entry.value);
-                    entries.push((key, base.count(entry.mod_revision), value));
+                    self.notes.update(&key, &entry.value);
+                    entries.push((key, base.to_cluster(entry.mod_revision), value));
                 }
                 Err(nonsense) => tracing::warn!("{nonsense}"),
             }
         }
         entries.sort_by(|one: &(Key, _, _), other| one.0.cmp(&other.0));
-        Ok(Snapshot { revision: base.count(answer.header.revision), entries })
+        Ok(Snapshot { revision: base.to_cluster(answer.header.revision), entries })
     }
 
     /// Returns `None` unless the members now belong to another etcd cluster. Otherwise returns whether an
     /// operator has confirmed the new cluster, and if so switches to it.
-    async fn replaced(self: &Arc<Self>) -> Option<bool> {
+    async fn check_replacement(self: &Arc<Self>) -> Option<bool> {
         let (cluster, members) = self.majority().await.ok()?;
         if Some(cluster) == self.common.cluster() {
             return None;
         }
-        let answer = self.look::<Ranged>(&members, gateway::RANGE, gateway::counts(&self.prefix)).await?;
-        let (base, of) = self.base_in(&answer);
+        let answer = self
+            .request_unchecked::<RangeResponse>(&members, gateway::RANGE, gateway::get_offset(&self.prefix))
+            .await?;
+        let (base, of) = self.offset_from_response(&answer);
         if of != Some(cluster) {
             return Some(false);
         }
-        self.believe(cluster, base);
+        self.adopt_cluster(cluster, base);
         Some(true)
     }
 
-    fn believe(&self, cluster: u64, base: Base) {
+    fn adopt_cluster(&self, cluster: u64, base: RevisionOffset) {
         if self.common.cluster.swap(cluster, Ordering::AcqRel) != cluster {
             tracing::warn!("using the etcd cluster {cluster:x} from now on, as confirmed by an operator");
         }
-        self.common.count_from(base);
-        self.members.iter().for_each(|member| member.begin_anew());
+        self.common.set_base(base);
+        self.members.iter().for_each(|member| member.close_idle_connections());
     }
 
     /// Sends a request to the first of `members` that responds, without checking its cluster ID.
-    async fn look<T: DeserializeOwned + Default>(
+    async fn request_unchecked<T: DeserializeOwned + Default>(
         self: &Arc<Self>,
         members: &[Arc<Member>],
         path: &str,
         body: hyper::body::Bytes,
     ) -> Option<T> {
         for member in members {
-            let until = Instant::now() + self.patience();
-            match member.ask::<Anybody<T>>(Lane::Look, path, body.clone(), until).await {
-                Ok(Anybody(answer)) => return Some(answer),
+            let until = Instant::now() + self.request_timeout();
+            match member.request::<Unchecked<T>>(Pool::OneShot, path, body.clone(), until).await {
+                Ok(Unchecked(answer)) => return Some(answer),
                 // The member may have applied the request, so it must not be sent again.
-                Err(fault) if fault.perhaps => return None,
+                Err(fault) if fault.maybe_applied => return None,
                 Err(_) => {}
             }
         }
@@ -543,27 +553,29 @@ impl Shared {
     /// Makes revisions continue above `beyond`, in whichever etcd cluster the members now belong to.
     async fn raise(self: &Arc<Self>, beyond: u64) -> Option<Answer> {
         let (cluster, members) = self.majority().await.ok()?;
-        let answer = self.look::<Ranged>(&members, gateway::RANGE, gateway::counts(&self.prefix)).await?;
-        let (before, _) = self.base_in(&answer);
+        let answer = self
+            .request_unchecked::<RangeResponse>(&members, gateway::RANGE, gateway::get_offset(&self.prefix))
+            .await?;
+        let (before, _) = self.offset_from_response(&answer);
         let add = beyond.saturating_add(REVISION_GAP).saturating_sub(answer.header.revision).max(before.add);
-        let body = gateway::count(&self.prefix, Counts { add, cluster }, before.at);
-        let done = self.look::<Transacted>(&members, gateway::TXN, body).await?;
+        let body = gateway::put_offset(&self.prefix, StoredOffset { add, cluster }, before.at);
+        let done = self.request_unchecked::<TxnResponse>(&members, gateway::TXN, body).await?;
         if !done.succeeded {
             return Some(Answer::Refused);
         }
-        let base = Base { add, at: done.header.revision };
-        self.believe(cluster, base);
-        Some(Answer::Done(base.count(done.header.revision)))
+        let base = RevisionOffset { add, at: done.header.revision };
+        self.adopt_cluster(cluster, base);
+        Some(Answer::Done(base.to_cluster(done.header.revision)))
     }
 
     async fn lead(self: &Arc<Self>, wanted: &str) -> Result<(), StoreError> {
         let refused = |why: &str| Err(StoreError::Refused { member: wanted.to_owned(), why: why.to_owned() });
-        self.settled().await?;
-        let until = Instant::now() + self.patience();
+        self.ensure_identified().await?;
+        let until = Instant::now() + self.request_timeout();
         let Some(to) = self.members.iter().find(|member| member.name == wanted) else {
             return refused("no such member is configured");
         };
-        let status = to.state(until).await.map_err(|fault| fault.error(to))?;
+        let status = to.status(until).await.map_err(|fault| fault.into_store_error(to))?;
         let id = status.header.member_id;
         if status.leader == id {
             return Ok(());
@@ -571,15 +583,20 @@ impl Shared {
         for member in &self.members {
             if member.id().is_none() {
                 // A member that does not respond cannot be the leader either.
-                let _ = member.state(until).await;
+                let _ = member.status(until).await;
             }
         }
         let Some(leader) = self.members.iter().find(|member| member.id() == Some(status.leader)) else {
             return refused("its leader is not among the configured members");
         };
-        let body = gateway::lead(id);
-        let asked = leader.ask::<Led>(Lane::Call, "/v3/maintenance/transfer-leadership", body, until);
-        asked.await.map_err(|fault| fault.error(leader))?;
+        let body = gateway::transfer_leadership(id);
+        let asked = leader.request::<TransferResponse>(
+            Pool::General,
+            "/v3/maintenance/transfer-leadership",
+            body,
+            until,
+        );
+        asked.await.map_err(|fault| fault.into_store_error(leader))?;
         self.members.iter().for_each(|member| member.note_leader(id));
         Ok(())
     }
@@ -594,7 +611,7 @@ impl Store for Etcd {
         let shared = self.0.clone();
         Box::pin(async move {
             match beat {
-                true => beats::hedged(&shared, &transaction).await,
+                true => beats::send_hedged(&shared, &transaction).await,
                 false => shared.commit(&transaction, &serde_json::Value::Null).await,
             }
         })

@@ -19,7 +19,7 @@ pub(super) struct Notes(Mutex<HashMap<Name, Json>>);
 
 impl Notes {
     /// Records the note of a value that was read from the store.
-    pub(super) fn see(&self, key: &Key, value: &[u8]) {
+    pub(super) fn update(&self, key: &Key, value: &[u8]) {
         let Key::State(group) = key else { return };
         let note = serde_json::from_slice::<Json>(value).ok().and_then(|state| state.get(FIELD).cloned());
         let mut notes = self.0.lock().unwrap_or_else(PoisonError::into_inner);

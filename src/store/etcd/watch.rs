@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use woodward_engine::cluster::{Key, Value};
 
 use super::Shared;
-use super::gateway::{self, Base, Batch, Kind, Line};
+use super::gateway::{self, Batch, ChangeKind, RevisionOffset, WatchLine};
 use super::member::{Fault, Member};
 use crate::store::Watched;
 
@@ -36,9 +36,9 @@ const MAX_LINE: usize = 64 << 20;
 type Changed = (Key, Option<Value>);
 
 /// The reason why a stream has ended.
-enum End {
+enum StreamEnd {
     /// The receiver was dropped.
-    Unwanted,
+    ReceiverClosed,
     /// Changes were missed.
     Lost,
     /// This member has failed.
@@ -50,7 +50,7 @@ enum End {
 pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<Watched>) {
     // A watch always follows a read, which has determined the offset.
     let base = shared.common.base().unwrap_or_default();
-    let Some(mut told) = base.own(after) else {
+    let Some(mut told) = base.to_etcd(after) else {
         // The receiver may have been dropped.
         let _ = news.send(Watched::Lost);
         return;
@@ -60,23 +60,23 @@ pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<W
     let mut answer = String::new();
     loop {
         // The member that has just failed is tried last.
-        let mut members = shared.by_merit();
+        let mut members = shared.members_by_preference();
         members.sort_by_key(|(at, _)| failed == Some(*at));
         let Some((at, member)) = members.into_iter().next() else { return };
         let before = told;
-        let end = if shared.settled().await.is_ok() {
+        let end = if shared.ensure_identified().await.is_ok() {
             follow(&shared, &member, base, &mut told, &news).await
         } else {
-            End::Fault(Fault::away(false, "its cluster ID is unknown"))
+            StreamEnd::Fault(Fault::unreachable(false, "its cluster ID is unknown"))
         };
         match end {
-            End::Unwanted => return,
-            End::Lost => {
+            StreamEnd::ReceiverClosed => return,
+            StreamEnd::Lost => {
                 // The receiver may have been dropped.
                 let _ = news.send(Watched::Lost);
                 return;
             }
-            End::Fault(fault) => {
+            StreamEnd::Fault(fault) => {
                 failed = Some(at);
                 if answer != fault.why {
                     tracing::warn!(member = %member.name, why = %fault.why, "a watch continues on another member");
@@ -97,17 +97,17 @@ pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<W
 async fn follow(
     shared: &Arc<Shared>,
     member: &Arc<Member>,
-    base: Base,
+    base: RevisionOffset,
     told: &mut u64,
     news: &UnboundedSender<Watched>,
-) -> End {
+) -> StreamEnd {
     let lag = (shared.beat() * 2).max(Duration::from_millis(400));
-    let patience = shared.patience();
+    let patience = shared.request_timeout();
     let body = gateway::watch(&shared.prefix, *told + 1);
     // Dropping `_connection` would end the stream.
     let (_connection, mut lines) = match member.stream("/v3/watch", body, patience).await {
         Ok(stream) => stream,
-        Err(fault) => return End::Fault(fault),
+        Err(fault) => return StreamEnd::Fault(fault),
     };
     let mut rest: Vec<u8> = Vec::new();
     let mut split = Vec::new();
@@ -122,19 +122,19 @@ async fn follow(
             // Data that has already arrived is handled before the check for silence.
             biased;
             frame = lines.frame() => frame,
-            () = news.closed() => return End::Unwanted,
+            () = news.closed() => return StreamEnd::ReceiverClosed,
             () = sleep_until(look) => {
                 look = Instant::now() + lag;
                 if owed > *told {
-                    return End::Fault(Fault::away(false, "its watch does not report what changed"));
+                    return StreamEnd::Fault(Fault::unreachable(false, "its watch does not report what changed"));
                 }
-                owed = shared.common.written.load(Ordering::Relaxed);
+                owed = shared.common.last_written.load(Ordering::Relaxed);
                 if heard.max(asked).elapsed() >= patience {
                     asked = Instant::now();
                     match shared.range(gateway::revision(&shared.prefix)).await {
-                        Ok(now) if now.header.revision < *told => return End::Lost,
+                        Ok(now) if now.header.revision < *told => return StreamEnd::Lost,
                         Ok(now) if now.header.revision > *told => {
-                            return End::Fault(Fault::away(false, "its watch is silent although the revision has advanced"));
+                            return StreamEnd::Fault(Fault::unreachable(false, "its watch is silent although the revision has advanced"));
                         }
                         // There is no change, or no member responds, so switching members would not help.
                         Ok(_) | Err(_) => {}
@@ -146,56 +146,64 @@ async fn follow(
         let data = match frame {
             Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
             Some(Err(error)) => {
-                return End::Fault(Fault::away(false, format!("its watch was interrupted: {error}")));
+                return StreamEnd::Fault(Fault::unreachable(
+                    false,
+                    format!("its watch was interrupted: {error}"),
+                ));
             }
-            None => return End::Fault(Fault::away(false, "its watch was closed")),
+            None => return StreamEnd::Fault(Fault::unreachable(false, "its watch was closed")),
         };
         rest.extend_from_slice(&data);
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = rest.drain(..=end).collect();
-            match serde_json::from_slice::<Line>(&line) {
-                Ok(Line { error: Some(problem), .. }) => {
-                    return End::Fault(Fault::refused(false, problem.describe()));
+            match serde_json::from_slice::<WatchLine>(&line) {
+                Ok(WatchLine { error: Some(problem), .. }) => {
+                    return StreamEnd::Fault(Fault::refused(false, problem.describe()));
                 }
-                Ok(Line { result: Some(batch), .. }) => {
-                    if let Some(end) = tell(shared, member, batch, &mut split, (base, &mut *told), news) {
+                Ok(WatchLine { result: Some(batch), .. }) => {
+                    if let Some(end) =
+                        deliver_batch(shared, member, batch, &mut split, (base, &mut *told), news)
+                    {
                         return end;
                     }
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    return End::Fault(Fault::refused(false, format!("invalid watch response: {error}")));
+                    return StreamEnd::Fault(Fault::refused(
+                        false,
+                        format!("invalid watch response: {error}"),
+                    ));
                 }
             }
             heard = Instant::now();
             look = heard + lag;
         }
         if rest.len() > MAX_LINE {
-            return End::Fault(Fault::refused(false, "invalid watch response: unterminated line"));
+            return StreamEnd::Fault(Fault::refused(false, "invalid watch response: unterminated line"));
         }
     }
 }
 
 /// Delivers one batch, a complete revision at a time. `split` collects the changes of a revision that the
 /// server sent in fragments.
-fn tell(
+fn deliver_batch(
     shared: &Shared,
     member: &Member,
     batch: Batch,
     split: &mut Vec<gateway::Change>,
-    (base, told): (Base, &mut u64),
+    (base, told): (RevisionOffset, &mut u64),
     news: &UnboundedSender<Watched>,
-) -> Option<End> {
-    if let Err(why) = shared.common.check(&batch.header) {
-        return Some(End::Fault(Fault::refused(false, why)));
+) -> Option<StreamEnd> {
+    if let Err(why) = shared.common.check_header(&batch.header) {
+        return Some(StreamEnd::Fault(Fault::refused(false, why)));
     }
     if batch.compact_revision > 0 {
-        return Some(End::Lost);
+        return Some(StreamEnd::Lost);
     }
     if batch.canceled {
         member.forget_login();
         let why = if batch.cancel_reason.is_empty() { "no reason given" } else { &batch.cancel_reason };
-        return Some(End::Fault(Fault::refused(false, format!("it cancelled the watch: {why}"))));
+        return Some(StreamEnd::Fault(Fault::refused(false, format!("it cancelled the watch: {why}"))));
     }
     split.extend(batch.events);
     if batch.fragment {
@@ -209,9 +217,9 @@ fn tell(
             continue;
         }
         if change.kv.key == shared.prefix.base().as_bytes() && revision != base.at {
-            return Some(End::Lost);
+            return Some(StreamEnd::Lost);
         }
-        let Some(change) = read(shared, &change) else { continue };
+        let Some(change) = decode_change(shared, &change) else { continue };
         match &mut changed {
             Some((at, changes)) if *at == revision => changes.push(change),
             _ => all.extend(changed.replace((revision, vec![change]))),
@@ -219,8 +227,8 @@ fn tell(
     }
     all.extend(changed);
     for (revision, changes) in all {
-        if news.send(Watched::Changed { revision: base.count(revision), changes }).is_err() {
-            return Some(End::Unwanted);
+        if news.send(Watched::Changed { revision: base.to_cluster(revision), changes }).is_err() {
+            return Some(StreamEnd::ReceiverClosed);
         }
         *told = revision;
     }
@@ -228,14 +236,14 @@ fn tell(
 }
 
 /// Decodes a change. Returns `None` for an unknown key.
-fn read(shared: &Shared, change: &gateway::Change) -> Option<Changed> {
+fn decode_change(shared: &Shared, change: &gateway::Change) -> Option<Changed> {
     let key = shared.prefix.read_key(&String::from_utf8_lossy(&change.kv.key));
-    if change.kind == Kind::Delete {
+    if change.kind == ChangeKind::Delete {
         return Some((key?, None));
     }
     match shared.prefix.read(&change.kv.key, &change.kv.value) {
         Ok((key, value)) => {
-            shared.notes.see(&key, &change.kv.value);
+            shared.notes.update(&key, &change.kv.value);
             Some((key, Some(value)))
         }
         Err(nonsense) => {

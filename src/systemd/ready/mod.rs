@@ -10,9 +10,9 @@
 //! Probes ([`crate::runtime::readiness`]) and health checks ([`crate::runtime::health::watch`]) behave as
 //! they do in a tree. The modules [`probe`] and [`health`] report their results to systemd.
 
-mod ask;
+mod health;
+mod probe;
 mod secrets;
-mod watch;
 
 use std::ffi::OsString;
 use std::io::{Read, Write};
@@ -27,10 +27,10 @@ use tokio::sync::Notify;
 
 use crate::os::sidecar::{self, Manager, Passing, Process, Side, State};
 use crate::plan::{Check, Health, Probe};
-use crate::report::{Code, Failure, say};
+use crate::report::{Code, Failure, print_stderr};
 use crate::runtime::readiness::FileStamp;
 use crate::values::quantities;
-use ask::Asking;
+use probe::Prober;
 
 /// How long `--drain` waits for the last output of a service that has exited.
 ///
@@ -52,7 +52,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    condition: Condition,
+    condition: ReadinessArgs,
     /// Fail if the service is not ready this long after its main process started
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     within: Option<Duration>,
@@ -60,7 +60,7 @@ pub struct Args {
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     settle: Option<Duration>,
     #[command(flatten)]
-    checks: Checks,
+    checks: HealthArgs,
     /// Wait until the last output is forwarded; use in ExecStopPost= together with --log
     #[arg(long, exclusive = true)]
     drain: bool,
@@ -76,7 +76,7 @@ pub struct Args {
 
 #[derive(clap::Args)]
 #[group(multiple = false)]
-struct Kinds {
+struct ProbeArgs {
     /// Ready when this address accepts connections
     #[arg(long, value_name = "HOST:PORT")]
     tcp: Option<String>,
@@ -104,9 +104,9 @@ struct Kinds {
 }
 
 #[derive(clap::Args)]
-struct Condition {
+struct ReadinessArgs {
     #[command(flatten)]
-    kinds: Kinds,
+    kinds: ProbeArgs,
     /// Require this HTTP status
     #[arg(long, value_name = "NUMBER", requires = "http")]
     status: Option<u16>,
@@ -117,7 +117,7 @@ struct Condition {
 
 #[derive(clap::Args)]
 #[group(multiple = false, id = "asked")]
-struct Asked {
+struct HealthProbeArgs {
     /// Check that this address accepts connections
     #[arg(long, value_name = "HOST:PORT")]
     health_tcp: Option<String>,
@@ -142,9 +142,9 @@ struct Asked {
 }
 
 #[derive(clap::Args)]
-struct Checks {
+struct HealthArgs {
     #[command(flatten)]
-    asked: Asked,
+    asked: HealthProbeArgs,
     /// Require this HTTP status in health checks
     #[arg(long, value_name = "NUMBER", requires = "health_http")]
     health_status: Option<u16>,
@@ -165,9 +165,9 @@ struct Checks {
     start_after: Duration,
 }
 
-impl Condition {
+impl ReadinessArgs {
     fn probe(self) -> Option<Probe> {
-        let Kinds { tcp, unix, http, exec, file, corbaloc, log, fd } = self.kinds;
+        let ProbeArgs { tcp, unix, http, exec, file, corbaloc, log, fd } = self.kinds;
         let (status, contains) = (self.status, self.contains);
         tcp.map(Probe::Tcp)
             .or(unix.map(Probe::Unix))
@@ -180,9 +180,9 @@ impl Condition {
     }
 }
 
-impl Checks {
+impl HealthArgs {
     fn health(self) -> Option<Health> {
-        let Asked {
+        let HealthProbeArgs {
             health_tcp,
             health_unix,
             health_http,
@@ -217,19 +217,19 @@ pub fn run(args: Args) -> ExitCode {
     }
     let Args { condition, within, settle, checks, command, secret, .. } = args;
     let (probe, health) = (condition.probe(), checks.health());
-    let secrets = secrets::of(probe.as_ref(), health.as_ref(), &secret);
+    let secrets = secrets::collect(probe.as_ref(), health.as_ref(), &secret);
     let settle = settle.unwrap_or_default();
     let outcome = if command.is_empty() {
-        behind(probe, within, settle, health, secrets)
+        run_after_start(probe, within, settle, health, secrets)
     } else {
-        around(probe, within, settle, health, secrets, &command)
+        run_command(probe, within, settle, health, secrets, &command)
     };
     crate::report::end(outcome.map(|()| Code::Done))
 }
 
 /// Waits for readiness from `ExecStartPost=`. With a health check, leaves a sidecar process behind that runs
 /// it.
-fn behind(
+fn run_after_start(
     probe: Option<Probe>,
     within: Option<Duration>,
     settle: Duration,
@@ -242,8 +242,9 @@ fn behind(
             "give a condition such as --tcp HOST:PORT or --log TEXT -- COMMAND; see woodward ready --help",
         ));
     }
-    let main = ask::main_process().map_err(|why| Failure::new(Code::Failed, why))?;
-    let asking = Asking { probe, before: None, within, settle, main, manager: Manager::find(), secrets };
+    let main = probe::main_process().map_err(|why| Failure::new(Code::Failed, why))?;
+    let asking =
+        Prober { probe, file_before_start: None, within, settle, main, manager: Manager::find(), secrets };
     let Some(health) = health else {
         return runtime()?.block_on(asking.until_ready(None)).map_err(|why| Failure::new(Code::Failed, why));
     };
@@ -266,12 +267,12 @@ fn behind(
             drop(told);
             runtime()?.block_on(async {
                 if let Err(why) = asking.until_ready(None).await {
-                    say(why);
+                    print_stderr(why);
                     return;
                 }
                 // The write fails if the waiting process has been killed in the meantime.
                 if std::fs::File::from(tell).write(&[1]).is_ok() {
-                    watch::watch(&asking, &health).await;
+                    health::run_health_checks(&asking, &health).await;
                 }
             });
             std::process::exit(0);
@@ -280,7 +281,7 @@ fn behind(
 }
 
 /// Forks a sidecar and executes `command`, for `ExecStart=`. Returns only on an error.
-fn around(
+fn run_command(
     probe: Option<Probe>,
     within: Option<Duration>,
     settle: Duration,
@@ -288,15 +289,16 @@ fn around(
     secrets: Vec<String>,
     command: &[OsString],
 ) -> Result<(), Failure> {
-    let before = match &probe {
-        Some(Probe::File { path, .. }) => Some(FileStamp::now(path)),
+    let file_before_start = match &probe {
+        Some(Probe::File { path, .. }) => Some(FileStamp::read_blocking(path)),
         _ => None,
     };
     let main = Process::own().map_err(|error| cannot("inspect its own process", &error))?;
     let manager = Manager::find();
-    let asking = Asking { probe, before, within, settle, main: Some(main), manager, secrets };
-    let taps = Taps::of(asking.probe.as_ref()).map_err(|error| cannot("create a pipe", &error))?;
-    let meeting = taps.pass_on_output(&asking).then(sidecar::meet).flatten();
+    let asking = Prober { probe, file_before_start, within, settle, main: Some(main), manager, secrets };
+    let taps =
+        ProbePipes::for_probe(asking.probe.as_ref()).map_err(|error| cannot("create a pipe", &error))?;
+    let meeting = taps.forwards_output(&asking).then(sidecar::meet).flatten();
     let mut keep = asking.descriptors();
     keep.extend(taps.descriptors());
     keep.extend(meeting.as_ref().map(AsRawFd::as_raw_fd));
@@ -320,20 +322,20 @@ fn around(
             std::process::exit(sidecar::CANNOT_EXECUTE.into());
         }
         Side::Aside => {
-            beside(asking, taps, meeting, health);
+            run_sidecar(asking, taps, meeting, health);
             std::process::exit(0);
         }
     }
 }
 
 /// Runs the sidecar of a command: forwards its output, reports readiness and runs the health checks.
-fn beside(asking: Asking, taps: Taps, meeting: Option<UnixListener>, health: Option<Health>) {
+fn run_sidecar(asking: Prober, taps: ProbePipes, meeting: Option<UnixListener>, health: Option<Health>) {
     let Ok(runtime) = runtime() else { return };
     let (told, over) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (states, newline) = taps.tapped(&asking, &told, &over);
+    let (states, newline) = taps.start_reading(&asking, &told, &over);
     runtime.block_on(async {
         if let Some(meeting) = meeting.and_then(|meeting| tokio::net::UnixListener::from_std(meeting).ok()) {
-            tokio::spawn(answer(meeting, states.clone()));
+            tokio::spawn(serve_drain_requests(meeting, states.clone()));
         }
         if let Some(pipe) = newline
             && let Ok(pipe) = tokio::net::unix::pipe::Receiver::from_owned_fd(pipe)
@@ -346,10 +348,10 @@ fn beside(asking: Asking, taps: Taps, meeting: Option<UnixListener>, health: Opt
         }
         // systemd itself reports a failed start or a timeout.
         if asking.until_ready(Some(&told)).await.is_ok() {
-            asking.tell("READY=1\nSTATUS=");
-            asking.understood();
+            asking.notify("READY=1\nSTATUS=");
+            asking.wait_for_delivery();
             if let Some(health) = &health {
-                watch::watch(&asking, health).await;
+                health::run_health_checks(&asking, health).await;
             }
         }
         // Keep forwarding output until all writers have closed their pipes.
@@ -360,7 +362,7 @@ fn beside(asking: Asking, taps: Taps, meeting: Option<UnixListener>, health: Opt
 }
 
 /// Serves `--drain` clients. Each connection is closed once all output written so far has been forwarded.
-async fn answer(meeting: tokio::net::UnixListener, states: Arc<[Arc<State>]>) {
+async fn serve_drain_requests(meeting: tokio::net::UnixListener, states: Arc<[Arc<State>]>) {
     loop {
         let Ok((stream, _)) = meeting.accept().await else { return };
         let states = states.clone();
@@ -374,16 +376,16 @@ async fn answer(meeting: tokio::net::UnixListener, states: Arc<[Arc<State>]>) {
 }
 
 /// Pipes that replace some of the command's file descriptors, so that the sidecar can read what it writes.
-struct Taps {
+struct ProbePipes {
     /// The write ends, each with the descriptor number that it gets in the command.
     writers: Vec<(OwnedFd, RawFd)>,
     /// The read ends, each with the descriptor number that it replaces.
     readers: Vec<(OwnedFd, RawFd)>,
 }
 
-impl Taps {
-    fn of(probe: Option<&Probe>) -> std::io::Result<Taps> {
-        let mut taps = Taps { writers: Vec::new(), readers: Vec::new() };
+impl ProbePipes {
+    fn for_probe(probe: Option<&Probe>) -> std::io::Result<ProbePipes> {
+        let mut taps = ProbePipes { writers: Vec::new(), readers: Vec::new() };
         match probe {
             Some(Probe::Log(_)) => {
                 // If standard output and standard error are the same file, use one pipe for both to preserve
@@ -409,7 +411,7 @@ impl Taps {
     }
 
     /// Returns whether the command's output passes through the sidecar.
-    fn pass_on_output(&self, asking: &Asking) -> bool {
+    fn forwards_output(&self, asking: &Prober) -> bool {
         matches!(asking.probe, Some(Probe::Log(_)))
     }
 
@@ -422,11 +424,11 @@ impl Taps {
     ///
     /// `found` is notified when the text of a `--log` probe appears, and `closed` when a pipe has no writers
     /// left.
-    fn tapped(
+    fn start_reading(
         self,
-        asking: &Asking,
-        told: &Arc<Notify>,
-        over: &Arc<Notify>,
+        asking: &Prober,
+        found: &Arc<Notify>,
+        closed: &Arc<Notify>,
     ) -> (Arc<[Arc<State>]>, Option<OwnedFd>) {
         drop(self.writers);
         let Some(Probe::Log(text)) = &asking.probe else {
@@ -435,11 +437,11 @@ impl Taps {
         let started = self.readers.into_iter().filter_map(|(reader, to)| {
             let main = asking.main.as_ref().map_or(0, Process::pid);
             let passing = Passing::new(reader, to, main).ok()?;
-            let (state, told, over) = (passing.state(), told.clone(), over.clone());
-            let mut lines = ask::Lines::containing(text);
+            let (state, told, over) = (passing.state(), found.clone(), closed.clone());
+            let mut lines = probe::TextScanner::containing(text);
             let thread = std::thread::Builder::new().name("passing".to_owned()).spawn(move || {
                 passing.run(|piece| {
-                    if lines.look(piece) {
+                    if lines.scan(piece) {
                         told.notify_one();
                     }
                 });
@@ -452,7 +454,7 @@ impl Taps {
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    crate::os::runtime::lasting().map_err(|error| cannot("start the async runtime", &error))
+    crate::os::runtime::long_lived().map_err(|error| cannot("start the async runtime", &error))
 }
 
 fn cannot(what: &str, error: &std::io::Error) -> Failure {

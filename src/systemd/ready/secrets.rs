@@ -8,12 +8,12 @@ use crate::tree::is_secret_name;
 
 /// Returns the secrets in the arguments of a readiness probe and a health check. `named` lists additional
 /// secret variables.
-pub(super) fn of(probe: Option<&Probe>, health: Option<&Health>, named: &[String]) -> Vec<String> {
+pub(super) fn collect(probe: Option<&Probe>, health: Option<&Health>, named: &[String]) -> Vec<String> {
     let checked = health.and_then(|health| match &health.check {
         Check::Probe(probe) => Some(probe),
         Check::Fresh { .. } | Check::Watchdog(_) => None,
     });
-    let words: Vec<&str> = [probe, checked].into_iter().flatten().flat_map(words).collect();
+    let words: Vec<&str> = [probe, checked].into_iter().flatten().flat_map(probe_arguments).collect();
     let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
     let variables = variables.filter(|(name, _)| is_secret_name(name) || named.contains(name));
@@ -23,7 +23,7 @@ pub(super) fn of(probe: Option<&Probe>, health: Option<&Health>, named: &[String
     secrets
 }
 
-fn words(probe: &Probe) -> Vec<&str> {
+fn probe_arguments(probe: &Probe) -> Vec<&str> {
     match probe {
         Probe::Exec(command) => command.iter().map(String::as_str).collect(),
         Probe::Http { url: word, .. } | Probe::Tcp(word) | Probe::Log(word) | Probe::Corbaloc(word) => {

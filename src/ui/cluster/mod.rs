@@ -6,20 +6,20 @@ use crate::control::cluster::condition::{ClusterReport, is_retired};
 use crate::control::cluster::sheet::{self, Away, Node, Part, Seen, Sheet, Word};
 use crate::record::condition::Condition;
 use crate::store::etcd::{is_full, is_locked};
-use crate::values::durations::{lasted, tenths};
+use crate::values::durations::{compact, tenths};
 
 /// The layout of a row: the start of the second column, the end of the third, and the start of the last.
-const SECOND: usize = 18;
-const THIRD: usize = 45;
-const LAST: usize = 48;
+const SECOND_COLUMN_START: usize = 18;
+const THIRD_COLUMN_END: usize = 45;
+const LAST_COLUMN_START: usize = 48;
 
 /// Renders the status page. Every line ends with a newline and fits in 80 columns.
 pub fn page(report: &ClusterReport, style: Style) -> String {
     let sheet = &report.sheet;
-    let mut out = head(report, style);
+    let mut out = header(report, style);
     let heading = |first: &str, second: &str, third: &str, last: &str| {
-        let left = format!("{first}{}{second}", blanks(SECOND.saturating_sub(width(first))));
-        let gap = THIRD.saturating_sub(width(&left) + width(third));
+        let left = format!("{first}{}{second}", blanks(SECOND_COLUMN_START.saturating_sub(width(first))));
+        let gap = THIRD_COLUMN_END.saturating_sub(width(&left) + width(third));
         style.paint(Colour::Dim, format!("{left}{}{third}   {last}", blanks(gap)).trim_end()) + "\n"
     };
     out.push_str(&heading("node", "", "last heartbeat", "groups"));
@@ -39,11 +39,11 @@ pub fn page(report: &ClusterReport, style: Style) -> String {
         out.push_str("no tree has a [failover] table\n");
     }
     out.push_str(&footer(sheet));
-    style.text(&out)
+    style.for_locale(&out)
 }
 
 /// Renders the summary, which begins like `cluster woodward on gas01: degraded, 2 of 3 groups up`.
-fn head(report: &ClusterReport, style: Style) -> String {
+fn header(report: &ClusterReport, style: Style) -> String {
     let sheet = &report.sheet;
     let is_unwell = |part: &Part| sheet.is_up(part) && report.verdict(part).condition != Condition::Healthy;
     let up = sheet.groups.iter().filter(|part| sheet.is_up(part)).count();
@@ -52,7 +52,9 @@ fn head(report: &ClusterReport, style: Style) -> String {
     let dead = sheet.nodes.iter().any(|node| matches!(node.state, Seen::Silent | Seen::Fenced));
     let (word, colour) = match () {
         () if sheet.engine.is_some() && sheet.term.is_none() => ("no quorum", Colour::BoldRed),
-        () if sheet.term.is_none() => (trouble(sheet).unwrap_or("this node has no lease"), Colour::BoldRed),
+        () if sheet.term.is_none() => {
+            (no_lease_reason(sheet).unwrap_or("this node has no lease"), Colour::BoldRed)
+        }
         () if sheet.pause.is_some() => ("paused", Colour::Cyan),
         () if sheet.maintenance.is_some() => ("maintenance", Colour::Cyan),
         () if up < all || sheet.groups.iter().any(is_unwell) => ("degraded", Colour::Yellow),
@@ -70,7 +72,7 @@ fn head(report: &ClusterReport, style: Style) -> String {
             Some(left) => format!(
                 "paused by {} for {} more: services keep running without etcd, and {nothing}",
                 requester(word),
-                lasted(left)
+                compact(left)
             ),
             None => format!("maintenance by {}: {nothing}", requester(word)),
         });
@@ -97,7 +99,7 @@ fn head(report: &ClusterReport, style: Style) -> String {
 }
 
 /// Returns a short reason why this node has no lease, or `None` if the reason is unknown.
-fn trouble(sheet: &Sheet) -> Option<&'static str> {
+fn no_lease_reason(sheet: &Sheet) -> Option<&'static str> {
     let faults: Vec<&str> = sheet.store.iter().filter_map(|member| member.fault.as_deref()).collect();
     Some(match sheet.absence? {
         Away::NoStore | Away::Joins if faults.iter().any(|fault| is_full(fault)) => "etcd is full",
@@ -214,7 +216,7 @@ fn member_line(member: &sheet::Member, style: Style) -> String {
 fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     let (sheet, verdict) = (&report.sheet, report.verdict(part));
     let phase = part.phase.as_deref();
-    let trouble = not_at_work(sheet, part);
+    let trouble = why_not_running(sheet, part);
     let mark = match verdict.condition {
         Condition::Healthy => dot(style),
         Condition::Starting => "~",
@@ -244,7 +246,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     }
     let time = match part.since {
         0 => "-".to_owned(),
-        since => lasted(sheet.at.saturating_sub(since)),
+        since => compact(sheet.at.saturating_sub(since)),
     };
     let node = part.node.as_deref().unwrap_or("-");
     let mut out = row(style.paint(colour, mark), [&part.group, node, &time, &why.join("; ")]);
@@ -259,7 +261,8 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     }
     for candidate in &part.candidates {
         let Some(avoided) = &candidate.avoided else { continue };
-        let text = format!("will not retry {} for {}: {}", candidate.node, lasted(avoided.left), avoided.why);
+        let text =
+            format!("will not retry {} for {}: {}", candidate.node, compact(avoided.left), avoided.why);
         for line in wrap(&text, WIDTH - 4) {
             out.push_str(&format!("    {line}\n"));
         }
@@ -269,7 +272,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
 
 /// Returns a clause that explains why a group is not running although it has a node, or `None` if it is
 /// running as far as this node knows.
-pub fn not_at_work(sheet: &Sheet, part: &Part) -> Option<String> {
+pub fn why_not_running(sheet: &Sheet, part: &Part) -> Option<String> {
     let name = part.node.as_deref()?;
     if let Some(waits) = &part.waits {
         return Some(format!("{waits}; power off {name}, then run woodward cluster confirm {name}"));
@@ -288,16 +291,17 @@ pub fn not_at_work(sheet: &Sheet, part: &Part) -> Option<String> {
 
 /// Renders one table row. The last column wraps onto further lines.
 fn row(mark: String, [first, second, third, last]: [&str; 4]) -> String {
-    let left = format!("{first}{}{second}", blanks(SECOND.saturating_sub(2 + width(first)).max(1)));
-    let gap = THIRD.saturating_sub(2 + width(&left) + width(third)).max(1);
+    let left =
+        format!("{first}{}{second}", blanks(SECOND_COLUMN_START.saturating_sub(2 + width(first)).max(1)));
+    let gap = THIRD_COLUMN_END.saturating_sub(2 + width(&left) + width(third)).max(1);
     let front = format!("{left}{}{third}   ", blanks(gap));
     // If long names reach into the last column, its text begins on the next line.
-    let below = 2 + width(&front) > LAST;
-    let lines = wrap(last, WIDTH - LAST);
+    let below = 2 + width(&front) > LAST_COLUMN_START;
+    let lines = wrap(last, WIDTH - LAST_COLUMN_START);
     let beside = if below { "" } else { lines.first().map_or("", String::as_str) };
     let mut out = format!("{mark} {front}{beside}").trim_end().to_owned() + "\n";
     for line in lines.iter().skip(usize::from(!below)) {
-        out.push_str(&format!("{}{line}\n", blanks(LAST)));
+        out.push_str(&format!("{}{line}\n", blanks(LAST_COLUMN_START)));
     }
     out
 }

@@ -1,8 +1,8 @@
-use super::super::samples::{NOW, night, node, part};
+use super::super::samples::{NOW, degraded_cluster, node, part};
 use super::*;
 use crate::control::cluster::sheet::{Probe, Wish};
 
-fn fits(page: &str) {
+fn assert_fits_width(page: &str) {
     let wide: Vec<&str> = page.lines().filter(|line| width(line) > WIDTH).collect();
     assert!(wide.is_empty(), "{wide:#?}");
 }
@@ -12,9 +12,9 @@ fn page(sheet: &Sheet, style: Style) -> String {
 }
 
 #[test]
-fn at_three_in_the_morning() {
-    let page = page(&night(), Style::plain(true));
-    fits(&page);
+fn status_shows_a_dead_node_and_a_group_that_cannot_run() {
+    let page = page(&degraded_cluster(), Style::plain(true));
+    assert_fits_width(&page);
     insta::assert_snapshot!(page, @r#"
     cluster woodward on gas02: degraded, 1 of 3 groups up
     lease: 2.3s left unless a heartbeat renews it (term 9)
@@ -45,14 +45,14 @@ fn at_three_in_the_morning() {
 }
 
 #[test]
-fn a_quiet_day() {
-    let mut sheet = night();
+fn status_of_a_healthy_cluster() {
+    let mut sheet = degraded_cluster();
     sheet.nodes =
         vec![node("gas01", Seen::Alive, Some(220), &["acs"]), node("gas02", Seen::Alive, None, &[])];
     sheet.store.iter_mut().for_each(|member| member.fault = None);
     sheet.groups = vec![part("acs", Some("gas01"), 480, Some("active"), 273_600_000, "it had no owner")];
     let page = page(&sheet, Style::plain(false));
-    fits(&page);
+    assert_fits_width(&page);
     insta::assert_snapshot!(page, @r#"
     cluster woodward on gas02: running, 1 of 1 group up
     lease: 2.3s left unless a heartbeat renews it (term 9)
@@ -73,8 +73,8 @@ fn a_quiet_day() {
 }
 
 #[test]
-fn wishes_probes_and_maintenance() {
-    let mut sheet = night();
+fn status_shows_move_requests_probes_and_maintenance() {
+    let mut sheet = degraded_cluster();
     sheet.maintenance = Some(Word { by: "ben".to_owned(), text: None });
     sheet.term = None;
     sheet.store.clear();
@@ -90,7 +90,7 @@ fn wishes_probes_and_maintenance() {
     assert_eq!(NOW - acs.since, 4000);
     sheet.groups = vec![acs, long];
     let page = page(&sheet, Style::plain(true));
-    fits(&page);
+    assert_fits_width(&page);
     insta::assert_snapshot!(page, @r#"
     cluster woodward on gas02: this node has no lease, 0 of 2 groups up
     maintenance by ben: automatic starts, moves and takeovers are suspended
@@ -116,8 +116,8 @@ fn wishes_probes_and_maintenance() {
 }
 
 #[test]
-fn an_etcd_that_refuses_a_login_is_no_lack_of_quorum() {
-    let mut sheet = night();
+fn a_refused_login_is_not_reported_as_lost_quorum() {
+    let mut sheet = degraded_cluster();
     (sheet.term, sheet.absence) = (None, Some(Away::NoStore));
     for fault in [
         "cannot log in as woodward: etcd reports: authentication failed, invalid user ID or password",
@@ -126,15 +126,15 @@ fn an_etcd_that_refuses_a_login_is_no_lack_of_quorum() {
     ] {
         sheet.store.iter_mut().for_each(|member| member.fault = Some(fault.to_owned()));
         let page = page(&sheet, Style::plain(true));
-        fits(&page);
+        assert_fits_width(&page);
         assert!(page.starts_with("cluster woodward on gas02: etcd refuses this node, "), "{page}");
         assert!(page.contains("this node joins as soon as etcd accepts its login"), "{page}");
     }
 }
 
 #[test]
-fn a_tree_that_no_node_has_any_more_is_not_missed() {
-    let mut sheet = night();
+fn a_group_whose_tree_was_removed_everywhere_is_not_counted() {
+    let mut sheet = degraded_cluster();
     sheet.nodes = vec![node("gas02", Seen::Alive, None, &["acs"])];
     let old =
         part("old", None, 530, None, 600_000, "no node is able to run it: gas01: is not in the cluster");

@@ -12,18 +12,18 @@ use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
 use crate::record::condition::{Condition, Conditions, Count, STOPPED_BY, Status};
 use crate::record::format::{self, is_within, leaf, span};
 use crate::runtime::view::{Held, Kind, Row, State};
-use crate::values::durations::{lasted, remaining};
+use crate::values::durations::{compact, remaining};
 
 /// The position at which the `pid` column ends.
-const PID: usize = 35;
+const PID_END: usize = 35;
 /// The width of the `for` column.
 const FOR: usize = 8;
 /// The width of the `restarts` column.
 const RESTARTS: usize = 10;
 /// The distance from the end of the `pid` column to the start of the reason.
-const TO_REASON: usize = FOR + RESTARTS + 2;
+const REASON_OFFSET: usize = FOR + RESTARTS + 2;
 /// The position at which the strategy of a supervisor starts.
-const STRATEGY: usize = 17;
+const STRATEGY_START: usize = 17;
 /// Under a supervisor with more children than this, the healthy ones are summarized in one line.
 const MAX_CHILDREN_SHOWN: usize = 8;
 
@@ -40,7 +40,7 @@ pub struct Page<'a> {
     pub daemon: &'a str,
     /// If no daemon is running, the number of processes that are still alive. The rows are then the last
     /// known state.
-    pub left: Option<usize>,
+    pub leftover_processes: Option<usize>,
     /// The width of the terminal, at least 40.
     pub columns: usize,
     /// The current time, in milliseconds since the Unix epoch.
@@ -48,9 +48,9 @@ pub struct Page<'a> {
     /// The UTC offset, in seconds.
     pub zone: i32,
     /// Whether to list healthy children even in large groups.
-    pub all: bool,
+    pub show_all: bool,
     /// Whether there are other trees, in which case only full paths are sure to be unique.
-    pub others: bool,
+    pub has_other_trees: bool,
     /// The colors and characters that the output supports.
     pub style: Style,
 }
@@ -72,7 +72,7 @@ pub fn page(page: &Page<'_>) -> String {
         if !out.is_empty() {
             out.push('\n');
         }
-        page.tree(tree, &mut out);
+        page.write_tree(tree, &mut out);
         rest = others;
     }
     if let Some(footer) = page.footer() {
@@ -123,12 +123,12 @@ pub fn reason(row: &Row, now: u64, zone: i32) -> String {
     let mut parts: Vec<String> = Vec::new();
     match row.state {
         State::Parked => match left() {
-            Some(left) => parts.push(with(&format!("parked, retry in {}", remaining(left)), told)),
-            None => parts.push(with("parked", told)),
+            Some(left) => parts.push(join_with_colon(&format!("parked, retry in {}", remaining(left)), told)),
+            None => parts.push(join_with_colon("parked", told)),
         },
         State::Backoff => match left() {
-            Some(left) => parts.push(with(&format!("restart in {}", remaining(left)), told)),
-            None => parts.push(with("restart pending", told)),
+            Some(left) => parts.push(join_with_colon(&format!("restart in {}", remaining(left)), told)),
+            None => parts.push(join_with_colon("restart pending", told)),
         },
         State::Starting | State::Stopping => {
             let doing = if row.state == State::Starting { "starting" } else { "stopping" };
@@ -142,11 +142,11 @@ pub fn reason(row: &Row, now: u64, zone: i32) -> String {
             };
             let what =
                 if row.state == State::Starting { row.waits_for.as_deref().unwrap_or(told) } else { told };
-            parts.push(with(&doing, what));
+            parts.push(join_with_colon(&doing, what));
         }
         State::Waiting => parts.push(match &row.waits_for {
             Some(path) => format!("waiting for {}", leaf(path)),
-            None => with("waiting for its turn", told),
+            None => join_with_colon("waiting for its turn", told),
         }),
         State::Stopped if row.manual && !told.starts_with(STOPPED_BY) => {
             parts.push("manual start only".to_owned())
@@ -174,7 +174,7 @@ pub fn reason(row: &Row, now: u64, zone: i32) -> String {
 }
 
 /// Like [`explain`], but never empty: `stopped by ana`, `restart in 2s: exit 1`, `up`.
-pub fn how(status: Status<'_>, now: u64, zone: i32) -> String {
+pub fn describe_state(status: Status<'_>, now: u64, zone: i32) -> String {
     let why = explain(status, now, zone);
     match status.row.state {
         _ if status.verdict.condition == Condition::Unknown => "unknown".to_owned(),
@@ -198,7 +198,7 @@ pub fn held_by(held: &Held, zone: i32) -> String {
 }
 
 /// Returns whether a reason only repeats the state.
-fn repeats(reason: &str, state: State) -> bool {
+fn repeats_state(reason: &str, state: State) -> bool {
     matches!(
         (state, reason),
         (State::Starting, "starting")
@@ -207,12 +207,12 @@ fn repeats(reason: &str, state: State) -> bool {
     )
 }
 
-fn with(doing: &str, what: &str) -> String {
+fn join_with_colon(doing: &str, what: &str) -> String {
     if what.is_empty() || what == doing { doing.to_owned() } else { format!("{doing}: {what}") }
 }
 
 /// Returns the symbol for a row and its color.
-pub fn marked(status: Status<'_>, style: Style) -> (&'static str, Colour) {
+pub fn styled_mark(status: Status<'_>, style: Style) -> (&'static str, Colour) {
     let (unicode, ascii, colour) = mark(status);
     (if style.unicode { unicode } else { ascii }, colour)
 }
@@ -232,7 +232,7 @@ fn mark(Status { row, verdict }: Status<'_>) -> (&'static str, &'static str, Col
 }
 
 /// One row of the table, before it is laid out.
-struct Entry {
+struct TableRow {
     depth: usize,
     mark: (&'static str, &'static str, Colour),
     name: String,
@@ -248,13 +248,13 @@ impl Page<'_> {
         Status { row, verdict: self.conditions.get(row) }
     }
 
-    fn tree(&self, rows: &[Row], out: &mut String) {
+    fn write_tree(&self, rows: &[Row], out: &mut String) {
         let top = &rows[0];
         let verdict = self.conditions.get(top);
-        let (word, count) = (verdict.condition.name(), Count::of(rows));
+        let (word, count) = (verdict.condition.name(), Count::for_rows(rows));
         let host = if self.host.is_empty() { String::new() } else { format!(" on {}", self.host) };
         let head = |word: &str| {
-            let summary = match self.left {
+            let summary = match self.leftover_processes {
                 None if verdict.condition == Condition::Healthy => format!("running, {count} ({word})"),
                 None => format!("{word}, {count}"),
                 Some(0) => format!("not running ({word}), no processes left"),
@@ -264,10 +264,10 @@ impl Page<'_> {
             format!("{}{host}: {summary}", top.path)
         };
         let (left, shown) = (head(word), head(&self.style.paint(colour(verdict.condition), word)));
-        let since =
-            format::from_rfc3339(&top.since).filter(|_| top.state == State::Up && self.left.is_none());
+        let since = format::from_rfc3339(&top.since)
+            .filter(|_| top.state == State::Up && self.leftover_processes.is_none());
         let right = match since {
-            Some(since) => format!("up {}, {}", lasted(self.now.saturating_sub(since)), self.daemon),
+            Some(since) => format!("up {}, {}", compact(self.now.saturating_sub(since)), self.daemon),
             None => self.daemon.to_owned(),
         };
         let used = width(&left) + width(&right);
@@ -278,25 +278,26 @@ impl Page<'_> {
             out.push_str(&format!("{shown}\n  {right}\n"));
         }
         let why = explain(self.status(top), self.now, self.zone);
-        if !repeats(&why, top.state) {
-            for line in wrap(&self.style.text(&why), self.columns - 2) {
+        if !repeats_state(&why, top.state) {
+            for line in wrap(&self.style.for_locale(&why), self.columns - 2) {
                 out.push_str(&format!("  {line}\n"));
             }
         }
         let mut entries = Vec::new();
-        self.children(rows, 0, &mut entries);
+        self.add_child_rows(rows, 0, &mut entries);
         let pid_end = self.pid_end(&entries);
-        let beside = self.columns.saturating_sub(pid_end + TO_REASON + 1);
+        let beside = self.columns.saturating_sub(pid_end + REASON_OFFSET + 1);
         if entries.iter().any(|entry| !entry.restarts.is_empty()) {
             let columns = format!("{:>pid_end$}{:>FOR$}{:>RESTARTS$}", "pid", "for", "restarts");
             out.push_str(&self.style.paint(Colour::Dim, &columns));
             out.push('\n');
         }
         for entry in &entries {
-            let reason = self.style.text(&entry.reason);
+            let reason = self.style.for_locale(&entry.reason);
             if self.columns < WIDTH && (beside == 0 || width(&reason) > beside) {
                 self.lay_out(entry, pid_end, &[], out);
-                let front = format!("{}   ", format!("{} ", self.style.line()).repeat(entry.depth + 1));
+                let front =
+                    format!("{}   ", format!("{} ", self.style.vertical_line()).repeat(entry.depth + 1));
                 let room = self.columns.saturating_sub(width(&front) + 1).max(20);
                 for line in wrap(&reason, room) {
                     out.push_str(&format!("{front}{line}\n"));
@@ -309,18 +310,18 @@ impl Page<'_> {
 
     /// Returns the furthest that the pid column can end if a row is to fit on one line.
     fn max_pid_end(&self) -> usize {
-        PID.min(self.columns.saturating_sub(FOR + RESTARTS + 1))
+        PID_END.min(self.columns.saturating_sub(FOR + RESTARTS + 1))
     }
 
     /// Returns where the pid column ends. In a narrow terminal it follows the longest name, to leave space for the reasons.
-    fn pid_end(&self, entries: &[Entry]) -> usize {
+    fn pid_end(&self, entries: &[TableRow]) -> usize {
         if self.columns >= WIDTH {
-            return PID;
+            return PID_END;
         }
-        let needed = |entry: &Entry| {
+        let needed = |entry: &TableRow| {
             let label = 2 * entry.depth + 2 + width(&entry.name);
             match &entry.strategy {
-                Some(strategy) => STRATEGY.max(label + 1) + width(strategy),
+                Some(strategy) => STRATEGY_START.max(label + 1) + width(strategy),
                 None => label + 2 + width(&entry.pid),
             }
         };
@@ -329,7 +330,7 @@ impl Page<'_> {
 
     /// Appends table rows for all descendants of `rows[0]`. In a large group, the healthy children share one
     /// row.
-    fn children(&self, rows: &[Row], depth: usize, entries: &mut Vec<Entry>) {
+    fn add_child_rows(&self, rows: &[Row], depth: usize, entries: &mut Vec<TableRow>) {
         let mut subtrees = Vec::new();
         let mut rest = &rows[1..];
         while let Some(top) = rest.first() {
@@ -338,17 +339,17 @@ impl Page<'_> {
             subtrees.push(subtree);
             rest = others;
         }
-        let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.all;
+        let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.show_all;
         let quiet = |subtree: &[Row]| {
             subtree.iter().all(|row| {
                 row.held.is_none() && (row.manual || self.conditions.get(row).condition == Condition::Healthy)
             })
         };
         if crowd && subtrees.iter().any(|subtree| quiet(subtree)) {
-            entries.push(Entry {
+            entries.push(TableRow {
                 depth,
                 mark: ("●", "*", Colour::Green),
-                name: Count::of(rows).to_string(),
+                name: Count::for_rows(rows).to_string(),
                 strategy: None,
                 pid: String::new(),
                 lasted: String::new(),
@@ -360,22 +361,22 @@ impl Page<'_> {
             if crowd && quiet(subtree) {
                 continue;
             }
-            entries.push(self.entry(&subtree[0], depth));
-            self.children(subtree, depth + 1, entries);
+            entries.push(self.table_row(&subtree[0], depth));
+            self.add_child_rows(subtree, depth + 1, entries);
         }
     }
 
-    fn entry(&self, row: &Row, depth: usize) -> Entry {
+    fn table_row(&self, row: &Row, depth: usize) -> TableRow {
         let supervisor = row.kind == Kind::Supervisor;
         let since = format::from_rfc3339(&row.since);
         let name = leaf(&row.path).to_owned();
         let mut reason = explain(self.status(row), self.now, self.zone);
         let mut strategy = row.strategy.clone().filter(|_| supervisor);
-        let begin = STRATEGY.max(2 * depth + 3 + width(&name));
+        let begin = STRATEGY_START.max(2 * depth + 3 + width(&name));
         if let Some(long) = strategy.take_if(|strategy| begin + width(strategy) > self.max_pid_end()) {
-            reason = with(&long, &reason);
+            reason = join_with_colon(&long, &reason);
         }
-        Entry {
+        TableRow {
             depth,
             mark: mark(self.status(row)),
             name,
@@ -385,22 +386,22 @@ impl Page<'_> {
                 None if supervisor => String::new(),
                 None => "-".to_owned(),
             },
-            lasted: since.map(|since| lasted(self.now.saturating_sub(since))).unwrap_or_default(),
+            lasted: since.map(|since| compact(self.now.saturating_sub(since))).unwrap_or_default(),
             restarts: row.restarts.to_string(),
             reason,
         }
     }
 
-    fn lay_out(&self, entry: &Entry, pid_end: usize, reason: &[String], out: &mut String) {
+    fn lay_out(&self, entry: &TableRow, pid_end: usize, reason: &[String], out: &mut String) {
         let style = self.style;
-        let lines = format!("{} ", style.line()).repeat(entry.depth);
+        let lines = format!("{} ", style.vertical_line()).repeat(entry.depth);
         let (unicode, ascii, colour) = entry.mark;
         let mark = if style.unicode { unicode } else { ascii };
         let mut label = format!("{lines}{mark} {}", entry.name);
         let mut reason = reason.to_vec();
         if let Some(strategy) = &entry.strategy {
             let padded =
-                format!("{label}{} {strategy}", blanks((STRATEGY - 1).saturating_sub(width(&label))));
+                format!("{label}{} {strategy}", blanks((STRATEGY_START - 1).saturating_sub(width(&label))));
             if width(&padded) <= pid_end {
                 label = padded;
             }
@@ -421,12 +422,12 @@ impl Page<'_> {
             None => {
                 out.push_str(&painted(&label));
                 let pid = pid_end.saturating_sub(width(&lines) + 1);
-                format!("{lines}{}{:>pid$}{columns}", style.line(), entry.pid)
+                format!("{lines}{}{:>pid$}{columns}", style.vertical_line(), entry.pid)
             }
         };
         let more = reason.split_off(reason.len().min(1));
         if let Some(text) = reason.first() {
-            line.push_str(&blanks((pid_end + TO_REASON).saturating_sub(width(&line)).max(1)));
+            line.push_str(&blanks((pid_end + REASON_OFFSET).saturating_sub(width(&line)).max(1)));
             line.push_str(text);
         }
         match room {
@@ -437,19 +438,20 @@ impl Page<'_> {
             }
         }
         for text in more {
-            let front = format!("{lines}{}", style.line());
+            let front = format!("{lines}{}", style.vertical_line());
             out.push_str(&format!(
                 "{front}{}{text}\n",
-                blanks((pid_end + TO_REASON).saturating_sub(width(&front)))
+                blanks((pid_end + REASON_OFFSET).saturating_sub(width(&front)))
             ));
         }
     }
 
     /// Suggests the `why` and `logs` commands to run, if any child needs attention.
     fn footer(&self) -> Option<String> {
-        let short = Short::of(self.rows);
-        let name =
-            |row: &'_ Row| if self.others { row.path.clone() } else { short.name(&row.path).to_owned() };
+        let short = PathShortener::new(self.rows);
+        let name = |row: &'_ Row| {
+            if self.has_other_trees { row.path.clone() } else { short.shorten(&row.path).to_owned() }
+        };
         // A running supervisor is not the cause, and neither is a child that is only waiting or was stopped
         // with its tree.
         let rank = |row: &&Row| {
@@ -469,7 +471,7 @@ impl Page<'_> {
         };
         let worst = self.rows.iter().rev().filter(needs_attention).max_by_key(rank)?;
         let why = format!("why: woodward why {}", name(worst));
-        if self.left.is_some() {
+        if self.leftover_processes.is_some() {
             return Some(format!("{why}\n"));
         }
         let speaking = self
@@ -485,21 +487,21 @@ impl Page<'_> {
 }
 
 /// Shortens paths to their last component where that is unique.
-struct Short<'a> {
+struct PathShortener<'a> {
     leaves: HashMap<&'a str, u32>,
 }
 
-impl<'a> Short<'a> {
-    fn of(rows: &'a [Row]) -> Short<'a> {
+impl<'a> PathShortener<'a> {
+    fn new(rows: &'a [Row]) -> PathShortener<'a> {
         let mut leaves = HashMap::new();
         for row in rows {
             *leaves.entry(leaf(&row.path)).or_insert(0) += 1;
         }
-        Short { leaves }
+        PathShortener { leaves }
     }
 
     /// Returns the last component of `path` if it is unique, and otherwise the whole path.
-    fn name<'b>(&self, path: &'b str) -> &'b str {
+    fn shorten<'b>(&self, path: &'b str) -> &'b str {
         match self.leaves.get(leaf(path)) {
             Some(1) => leaf(path),
             _ => path,

@@ -41,7 +41,7 @@ fn supervisor(path: &str, strategy: &str, seconds: u64) -> Row {
 const DAYS: u64 = 3 * 86_400 + 4 * 3600;
 
 /// Returns the rows of the example tree that most tests use.
-fn drawn() -> Vec<Row> {
+fn example_rows() -> Vec<Row> {
     let text = |text: &str| Some(text.to_owned());
     let mut rows = vec![
         supervisor("acs", "one_for_one", DAYS),
@@ -91,18 +91,18 @@ fn drawn() -> Vec<Row> {
     rows
 }
 
-fn render(rows: &[Row], all: bool, style: Style) -> String {
+fn render(rows: &[Row], show_all: bool, style: Style) -> String {
     let text = page(&Page {
         rows,
         conditions: &conditions(rows),
         host: "gas01",
         daemon: "woodward 0.1",
-        left: None,
+        leftover_processes: None,
         columns: WIDTH,
         now: NOW,
         zone: 0,
-        all,
-        others: false,
+        show_all,
+        has_other_trees: false,
         style,
     });
     for line in text.lines() {
@@ -112,8 +112,8 @@ fn render(rows: &[Row], all: bool, style: Style) -> String {
 }
 
 #[test]
-fn the_page_is_as_drawn() {
-    insta::assert_snapshot!(render(&drawn(), false, Style::plain(true)), @r#"
+fn the_example_page_matches_its_snapshot() {
+    insta::assert_snapshot!(render(&example_rows(), false, Style::plain(true)), @r#"
     acs on gas01: degraded, 35 of 38 up                      up 3d 4h, woodward 0.1
                                     pid     for  restarts
     ● naming                       4211   3d 4h         0
@@ -135,8 +135,8 @@ fn the_page_is_as_drawn() {
 }
 
 #[test]
-fn ascii_where_the_locale_is_not_utf8() {
-    let text = render(&drawn(), false, Style::plain(false));
+fn the_page_is_ascii_in_a_non_utf8_locale() {
+    let text = render(&example_rows(), false, Style::plain(false));
     assert!(text.is_ascii(), "{text}");
     insta::assert_snapshot!(text.lines().take(10).collect::<Vec<_>>().join("\n"), @r#"
     acs on gas01: degraded, 35 of 38 up                      up 3d 4h, woodward 0.1
@@ -153,14 +153,14 @@ fn ascii_where_the_locale_is_not_utf8() {
 }
 
 #[test]
-fn all_shows_all() {
-    let text = render(&drawn(), true, Style::plain(true));
+fn the_all_option_lists_every_child() {
+    let text = render(&example_rows(), true, Style::plain(true));
     assert!(text.contains("● c31"), "{text}");
     assert!(!text.contains("31 of 32"), "{text}");
 }
 
 #[test]
-fn colours_change_no_column() {
+fn colours_do_not_change_the_layout() {
     let coloured = render_coloured();
     let mut plain = String::new();
     let mut skip = false;
@@ -172,34 +172,34 @@ fn colours_change_no_column() {
             _ => plain.push(letter),
         }
     }
-    assert_eq!(plain, render(&drawn(), false, Style::plain(true)));
+    assert_eq!(plain, render(&example_rows(), false, Style::plain(true)));
     assert_ne!(coloured, plain);
 }
 
 fn conditions(rows: &[Row]) -> Conditions {
-    Conditions::of(rows.iter().map(std::borrow::Cow::Borrowed), NOW)
+    Conditions::compute(rows.iter().map(std::borrow::Cow::Borrowed), NOW)
 }
 
 fn render_coloured() -> String {
     let style = Style { unicode: true, colour: true };
-    let rows = drawn();
+    let rows = example_rows();
     page(&Page {
         rows: &rows,
         conditions: &conditions(&rows),
         host: "gas01",
         daemon: "woodward 0.1",
-        left: None,
+        leftover_processes: None,
         columns: WIDTH,
         now: NOW,
         zone: 0,
-        all: false,
-        others: false,
+        show_all: false,
+        has_other_trees: false,
         style,
     })
 }
 
 #[test]
-fn a_quiet_crowd_is_one_line() {
+fn a_large_healthy_group_is_summarized_in_one_line() {
     let mut rows = vec![supervisor("t", "one_for_one", DAYS)];
     rows.extend((0..40).map(|n| service(&format!("t/w{n}"), State::Up, 100 + n, 60)));
     insta::assert_snapshot!(render(&rows, false, Style::plain(true)), @r#"
@@ -209,7 +209,7 @@ fn a_quiet_crowd_is_one_line() {
 }
 
 #[test]
-fn what_is_too_long_goes_on_below() {
+fn long_names_and_reasons_continue_on_the_next_line() {
     let long = "an-identifier-as-long-as-they-come-in-observatories";
     let rows = vec![
         supervisor("t", "one_for_one", DAYS),
@@ -239,7 +239,7 @@ fn what_is_too_long_goes_on_below() {
 }
 
 #[test]
-fn the_head_says_what_the_tree_is() {
+fn the_heading_shows_the_condition_of_the_tree() {
     let check = |top: State, child: State, expected: &str| {
         let rows =
             vec![Row { state: top, ..supervisor("t", "one_for_one", DAYS) }, service("t/a", child, 0, 60)];
@@ -257,7 +257,7 @@ fn the_head_says_what_the_tree_is() {
 }
 
 #[test]
-fn a_reason_is_one_clause() {
+fn each_state_has_a_one_clause_reason() {
     let check = |row: Row, expected: &str| assert_eq!(reason(&row, NOW, 3600), expected);
     let told = |row: Row, text: &str| Row { reason: Some(text.to_owned()), ..row };
     let next = |row: Row, ms: u64| Row { next: Some(format::rfc3339(NOW + ms)), ..row };
@@ -277,7 +277,7 @@ fn a_reason_is_one_clause() {
 }
 
 #[test]
-fn ten_thousand_rows_fit_one_page() {
+fn a_page_with_ten_thousand_rows_is_rendered() {
     let mut rows = vec![supervisor("t", "one_for_one", DAYS)];
     for group in 0..100 {
         rows.push(supervisor(&format!("t/g{group}"), "one_for_one", 60));
@@ -287,7 +287,7 @@ fn ten_thousand_rows_fit_one_page() {
 }
 
 #[test]
-fn in_a_narrow_terminal_reasons_stand_below() {
+fn in_a_narrow_terminal_reasons_go_below_their_rows() {
     let rows = [
         supervisor("t", "one_for_one", DAYS),
         Row {
@@ -300,12 +300,12 @@ fn in_a_narrow_terminal_reasons_stand_below() {
         conditions: &conditions(&rows),
         host: "gas01",
         daemon: "woodward 0.1",
-        left: None,
+        leftover_processes: None,
         columns: 56,
         now: NOW,
         zone: 0,
-        all: false,
-        others: false,
+        show_all: false,
+        has_other_trees: false,
         style: Style::plain(true),
     });
     assert!(text.lines().all(|line| width(line) <= 56), "{text}");
@@ -335,12 +335,12 @@ fn the_page_adapts_to_the_width_of_the_terminal() {
             conditions: &conditions(&rows),
             host: "gas01",
             daemon: "woodward 0.1",
-            left: None,
+            leftover_processes: None,
             columns,
             now: NOW,
             zone: 0,
-            all: false,
-            others: false,
+            show_all: false,
+            has_other_trees: false,
             style: Style::plain(true),
         });
         assert!(text.lines().all(|line| width(line) <= columns), "{text}");

@@ -7,7 +7,7 @@ use crate::record::format::{self, about, leaf, parent};
 use crate::record::kinds::FactKind;
 use crate::report::{Code, Failure};
 use crate::runtime::view::{Row, State};
-use crate::ui::detail::shown;
+use crate::ui::detail::printable_line;
 use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
 use std::collections::HashMap;
@@ -22,9 +22,9 @@ pub(crate) struct ProgressPrinter {
     wait: bool,
     style: Style,
     /// The child whose line is still unfinished.
-    open: Option<String>,
+    open_line: Option<String>,
     /// For each child, the operation in progress and its start time in milliseconds since the Unix epoch.
-    doing: HashMap<String, (&'static str, u64)>,
+    in_progress: HashMap<String, (&'static str, u64)>,
     /// The PID of each child's main process, from its `started` event.
     pids: HashMap<String, u64>,
     /// The outcomes received, with `None` for success. An apply has one outcome per tree.
@@ -33,9 +33,18 @@ pub(crate) struct ProgressPrinter {
 
 impl ProgressPrinter {
     pub(crate) fn new(verb: &'static str, path: &str, wait: bool, style: Style) -> ProgressPrinter {
-        let (doing, pids) = (HashMap::new(), HashMap::new());
+        let (in_progress, pids) = (HashMap::new(), HashMap::new());
         let outcomes = Vec::new();
-        ProgressPrinter { verb, path: path.to_owned(), wait, style, open: None, doing, pids, outcomes }
+        ProgressPrinter {
+            verb,
+            path: path.to_owned(),
+            wait,
+            style,
+            open_line: None,
+            in_progress,
+            pids,
+            outcomes,
+        }
     }
 
     /// Returns the text to print for `step`.
@@ -51,23 +60,23 @@ impl ProgressPrinter {
                 }
             }
             Step::Forecast(_) => String::new(),
-            Step::Fact(fact) => self.fact(fact),
+            Step::Fact(fact) => self.format_event(fact),
             Step::Outcome { path, row, problem, lines } => {
-                let mut out = self.close();
-                let indent = blanks(width(self.name(path)) + 2);
+                let mut out = self.close_line();
+                let indent = blanks(width(self.short_name(path)) + 2);
                 for line in lines {
-                    out.push_str(&format!("{indent}| {}\n", shown(&line.text, self.style)));
+                    out.push_str(&format!("{indent}| {}\n", printable_line(&line.text, self.style)));
                 }
                 out.push_str(&self.summary(path, row.as_deref(), problem.as_ref(), now));
                 self.outcomes.push(problem.clone());
-                self.style.text(&out)
+                self.style.for_locale(&out)
             }
         }
     }
 
     /// Returns the overall result. Several failures are merged into one, with the exit code and hint of the
     /// first.
-    pub(crate) fn end(self) -> Result<(), Failure> {
+    pub(crate) fn finish(self) -> Result<(), Failure> {
         if self.outcomes.is_empty() {
             let error = format!("cannot get the result of {}: lost the connection to the daemon", self.verb);
             return Err(Failure::new(Code::TryAgain, error).hint("check the result with woodward status"));
@@ -79,15 +88,15 @@ impl ProgressPrinter {
     }
 
     /// Returns `path` relative to the parent of the requested path.
-    fn name<'a>(&self, path: &'a str) -> &'a str {
+    fn short_name<'a>(&self, path: &'a str) -> &'a str {
         let above = parent(&self.path).unwrap_or_default();
         path.strip_prefix(above).map_or(path, |rest| rest.trim_start_matches('/'))
     }
 
-    fn fact(&mut self, fact: &FactLine) -> String {
+    fn format_event(&mut self, fact: &FactLine) -> String {
         let told = match fact.kind() {
-            FactKind::Starting => return self.begin(fact, "starting"),
-            FactKind::Asked | FactKind::Stopping => return self.begin(fact, "stopping"),
+            FactKind::Starting => return self.begin_line(fact, "starting"),
+            FactKind::Asked | FactKind::Stopping => return self.begin_line(fact, "stopping"),
             FactKind::Started => {
                 if let Some(pid) = fact.number("pid") {
                     self.pids.insert(fact.path.clone(), pid);
@@ -96,21 +105,23 @@ impl ProgressPrinter {
             }
             FactKind::Ready => {
                 let pid = self.pids.get(&fact.path).map(|pid| format!(", pid {pid}")).unwrap_or_default();
-                format!("up{}{pid}", self.after(fact))
+                format!("up{}{pid}", self.take_duration(fact))
             }
             FactKind::Applied if fact.flag("pending") => fact.text.clone(),
-            FactKind::Done => format!("done{}", self.after(fact)),
+            FactKind::Done => format!("done{}", self.take_duration(fact)),
             FactKind::Declined => "declined to start".to_owned(),
             FactKind::StartFailed => {
-                format!("failed{}: {}", self.after(fact), fact.outcome())
+                format!("failed{}: {}", self.take_duration(fact), fact.outcome())
             }
             // The start failed, and the `start_failed` event that follows has more detail.
-            FactKind::Ended if self.doing.get(&fact.path).is_some_and(|(doing, _)| *doing == "starting") => {
+            FactKind::Ended
+                if self.in_progress.get(&fact.path).is_some_and(|(doing, _)| *doing == "starting") =>
+            {
                 return String::new();
             }
             FactKind::Ended if fact.flag("asked") => {
                 let how = fact.end().map(|how| format!(": {how}")).unwrap_or_default();
-                format!("stopped{}{how}", self.after(fact))
+                format!("stopped{}{how}", self.take_duration(fact))
             }
             FactKind::Ended
             | FactKind::Killed
@@ -120,34 +131,39 @@ impl ProgressPrinter {
             | FactKind::Reloaded => fact.text.clone(),
             _ => return String::new(),
         };
-        let goes_on = self.open.as_deref() == Some(fact.path.as_str());
+        let goes_on = self.open_line.as_deref() == Some(fact.path.as_str());
         if goes_on {
-            self.open = None;
-            return self.style.text(&format!(" {told}\n"));
+            self.open_line = None;
+            return self.style.for_locale(&format!(" {told}\n"));
         }
-        self.style.text(&format!("{}{}  {told}\n", self.close(), self.name(&fact.path)))
+        self.style.for_locale(&format!("{}{}  {told}\n", self.close_line(), self.short_name(&fact.path)))
     }
 
     /// Begins a line for the operation, unless the child is already known to be performing it.
-    fn begin(&mut self, fact: &FactLine, doing: &'static str) -> String {
-        if self.doing.get(&fact.path).is_some_and(|(known, _)| *known == doing) {
+    fn begin_line(&mut self, fact: &FactLine, doing: &'static str) -> String {
+        if self.in_progress.get(&fact.path).is_some_and(|(known, _)| *known == doing) {
             return String::new();
         }
-        self.doing.insert(fact.path.clone(), (doing, fact.at));
-        let out = format!("{}{}  {doing} {}", self.close(), self.name(&fact.path), self.style.dots());
-        self.open = Some(fact.path.clone());
+        self.in_progress.insert(fact.path.clone(), (doing, fact.at));
+        let out = format!(
+            "{}{}  {doing} {}",
+            self.close_line(),
+            self.short_name(&fact.path),
+            self.style.ellipsis()
+        );
+        self.open_line = Some(fact.path.clone());
         out
     }
 
     /// Returns the newline that ends the unfinished line, if there is one.
-    pub(crate) fn close(&mut self) -> String {
-        if self.open.take().is_some() { "\n".to_owned() } else { String::new() }
+    pub(crate) fn close_line(&mut self) -> String {
+        if self.open_line.take().is_some() { "\n".to_owned() } else { String::new() }
     }
 
     /// Marks the child's operation as finished and returns ` after <duration>`. Returns an empty string if no
     /// operation was in progress.
-    fn after(&mut self, fact: &FactLine) -> String {
-        match self.doing.remove(&fact.path) {
+    fn take_duration(&mut self, fact: &FactLine) -> String {
+        match self.in_progress.remove(&fact.path) {
             Some((_, began)) => {
                 let time = std::time::Duration::from_millis(fact.at.saturating_sub(began));
                 format!(" after {}", about(time))

@@ -62,18 +62,18 @@ fn outcome(row: Row, problem: Option<Problem>, lines: &[&str]) -> Step {
     }
 }
 
-fn tell(verb: &'static str, path: &str, steps: &[Step]) -> (String, Result<(), Failure>) {
+fn print_steps(verb: &'static str, path: &str, steps: &[Step]) -> (String, Result<(), Failure>) {
     let mut printer = ProgressPrinter::new(verb, path, true, Style::plain(true));
     let text = steps.iter().map(|step| printer.step(step, NOW)).collect();
-    (text, printer.end())
+    (text, printer.finish())
 }
 
 #[test]
-fn a_failed_start_says_why_and_its_last_lines() {
+fn a_failed_start_prints_the_reason_and_last_log_lines() {
     let failed = "start failed: exit 42 before it was ready";
     let problem = Problem::new(1, "cannot start acs/manager: exit 42 before it was ready");
     let row = Row { next: Some(format::rfc3339(NOW + 400)), ..row("acs/manager", State::Backoff, None) };
-    let (text, end) = tell(
+    let (text, end) = print_steps(
         "start",
         "acs/manager",
         &[
@@ -92,12 +92,12 @@ fn a_failed_start_says_why_and_its_last_lines() {
 }
 
 #[test]
-fn a_restart_says_who_goes_along() {
+fn a_restart_lists_the_siblings_that_also_restart() {
     let path = "acs/logging/channel";
     let logger = "acs/logging/logger";
     let asked = |step: Step| with(step, "asked", json!(true));
     let plan = Step::Plan { path: path.into(), goes_along: vec![logger.into()], stays_up: Vec::new() };
-    let (text, end) = tell(
+    let (text, end) = print_steps(
         "restart",
         path,
         &[
@@ -127,9 +127,9 @@ fn a_restart_says_who_goes_along() {
 }
 
 #[test]
-fn a_stop_says_who_stays_up() {
+fn a_stop_lists_the_dependents_that_keep_running() {
     let stays_up = vec!["acs/manager".to_owned(), "acs/logging".to_owned()];
-    let (text, _) = tell(
+    let (text, _) = print_steps(
         "stop",
         "acs/naming",
         &[
@@ -147,8 +147,8 @@ fn a_stop_says_who_stays_up() {
 }
 
 #[test]
-fn children_that_start_together_have_lines_of_their_own() {
-    let (text, _) = tell(
+fn children_that_start_together_get_separate_lines() {
+    let (text, _) = print_steps(
         "start",
         "t/g",
         &[
@@ -172,20 +172,20 @@ fn children_that_start_together_have_lines_of_their_own() {
 }
 
 #[test]
-fn a_daemon_that_goes_away_is_no_success() {
-    let (_, end) = tell("stop", "t/a", &[fact(0, "t/a", "asked", "")]);
+fn losing_the_daemon_is_reported_as_a_failure() {
+    let (_, end) = print_steps("stop", "t/a", &[fact(0, "t/a", "asked", "")]);
     assert_eq!(end.unwrap_err().code, Code::TryAgain);
 }
 
 #[test]
-fn of_several_trees_each_failure_counts_whichever_ends_last() {
+fn failures_of_all_trees_are_reported_even_if_the_last_succeeds() {
     let not_up = |path: &str| Problem::new(1, format!("applied, but not up: {path}")).hint("woodward why it");
     let steps = [
         outcome(row("a", State::Up, None), Some(not_up("a/x")), &[]),
         outcome(row("b", State::Up, None), Some(not_up("b/y")), &[]),
         outcome(row("c", State::Up, None), None, &[]),
     ];
-    let (_, end) = tell("apply", "a", &steps);
+    let (_, end) = print_steps("apply", "a", &steps);
     let failure = Failure::new(Code::Failed, "applied, but not up: a/x\napplied, but not up: b/y");
     assert_eq!(end, Err(failure.hint("woodward why it")));
 }

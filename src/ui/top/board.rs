@@ -10,7 +10,7 @@ use crate::runtime::view::{Kind, Row};
 
 /// A child with its condition and resource usage.
 #[derive(Clone, Debug)]
-pub struct Child {
+pub struct ChildRow {
     pub row: Row,
     pub verdict: Verdict,
     /// The CPU usage in percent of one CPU, or `None` if it is not known yet.
@@ -19,14 +19,14 @@ pub struct Child {
     pub memory: Option<u64>,
 }
 
-impl Child {
+impl ChildRow {
     pub fn status(&self) -> Status<'_> {
         Status { row: &self.row, verdict: &self.verdict }
     }
 
     /// Returns the same child after its daemon has stopped answering.
-    pub fn into_unknown(self) -> Child {
-        Child { verdict: Verdict::unknown(), ..self }
+    pub fn into_unknown(self) -> ChildRow {
+        ChildRow { verdict: Verdict::unknown(), ..self }
     }
 }
 
@@ -44,7 +44,7 @@ pub enum Sort {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action {
     /// The command: `start`, `stop`, `restart` or `why`.
-    pub verb: &'static str,
+    pub command: &'static str,
     /// The path of the child.
     pub path: String,
 }
@@ -53,29 +53,29 @@ pub struct Action {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Keys move the selection and choose commands.
-    Choosing,
+    Browsing,
     /// Keys are typed into a search (`false`) or a filter (`true`).
     Typing(bool),
     /// The action is waiting for confirmation with `y`.
-    Asking(Action),
+    Confirming(Action),
     /// A multi-line text is shown, scrolled to this line.
     Reading(usize),
     /// The user has quit.
-    Over,
+    Quit,
 }
 
 pub struct Board {
     pub unicode: bool,
-    pub children: Vec<Child>,
+    pub children: Vec<ChildRow>,
     /// The error of a daemon that does not respond, in which case its rows are out of date.
-    pub away: Option<String>,
+    pub daemon_error: Option<String>,
     pub sort: Sort,
     pub mode: Mode,
     /// The text typed for the current search or filter.
     pub typed: String,
     pub filter: String,
     /// The message in the bottom line, or the lines shown in [`Mode::Reading`].
-    pub told: Vec<String>,
+    pub message: Vec<String>,
     selected: Option<String>,
     folded: BTreeSet<String>,
 }
@@ -85,51 +85,51 @@ impl Board {
         Board {
             unicode,
             children: Vec::new(),
-            away: None,
+            daemon_error: None,
             sort: Sort::Tree,
-            mode: Mode::Choosing,
+            mode: Mode::Browsing,
             typed: String::new(),
             filter: String::new(),
-            told: Vec::new(),
+            message: Vec::new(),
             selected: None,
             folded: BTreeSet::new(),
         }
     }
 
-    pub fn is_over(&self) -> bool {
-        self.mode == Mode::Over
+    pub fn should_quit(&self) -> bool {
+        self.mode == Mode::Quit
     }
 
     /// Replaces the children with the result of a poll. If `away` has the error of a daemon that did not
     /// respond, the missing trees are kept with an unknown condition.
-    pub fn look(&mut self, mut found: Vec<Child>, away: Option<String>) {
+    pub fn update(&mut self, mut found: Vec<ChildRow>, away: Option<String>) {
         if away.is_some() {
-            let tree = |child: &Child| child.row.path.split('/').next().map(str::to_owned);
+            let tree = |child: &ChildRow| child.row.path.split('/').next().map(str::to_owned);
             let answered: BTreeSet<_> = found.iter().map(tree).collect();
             found.extend(
                 self.children
                     .drain(..)
                     .filter(|child| !answered.contains(&tree(child)))
-                    .map(Child::into_unknown),
+                    .map(ChildRow::into_unknown),
             );
         }
-        (self.children, self.away) = (found, away);
+        (self.children, self.daemon_error) = (found, away);
     }
 
     /// Shows the result of an action. Several lines are shown in place of the table.
-    pub fn tell(&mut self, told: Vec<String>) {
+    pub fn show_message(&mut self, told: Vec<String>) {
         if told.len() > 1 {
             self.mode = Mode::Reading(0);
         }
-        self.told = told;
+        self.message = told;
     }
 
     /// Returns the visible children in display order.
-    pub fn shown(&self) -> Vec<&Child> {
+    pub fn visible_children(&self) -> Vec<&ChildRow> {
         let folded = |path: &str| self.folded.iter().any(|above| above != path && is_within(path, above));
-        let wanted = |child: &&Child| self.filter.is_empty() || child.row.path.contains(&self.filter);
-        let mut shown: Vec<&Child> = self.children.iter().filter(wanted).collect();
-        let by = |shown: &mut Vec<&Child>, value: fn(&Child) -> f64| {
+        let wanted = |child: &&ChildRow| self.filter.is_empty() || child.row.path.contains(&self.filter);
+        let mut shown: Vec<&ChildRow> = self.children.iter().filter(wanted).collect();
+        let by = |shown: &mut Vec<&ChildRow>, value: fn(&ChildRow) -> f64| {
             shown.retain(|child| child.row.kind != Kind::Supervisor);
             shown.sort_by(|a, b| value(b).total_cmp(&value(a)));
         };
@@ -143,7 +143,7 @@ impl Board {
     }
 
     /// Returns a child's label: its indented ID in the tree view, and otherwise its full path.
-    pub fn name(&self, child: &Child) -> String {
+    pub fn label(&self, child: &ChildRow) -> String {
         let path = &child.row.path;
         if self.sort != Sort::Tree || !self.filter.is_empty() {
             return path.clone();
@@ -154,16 +154,19 @@ impl Board {
     }
 
     /// Returns the index of the selected child among the visible ones.
-    pub fn at(&self) -> usize {
+    pub fn selected_index(&self) -> usize {
         let selected = self.selected.as_deref();
-        self.shown().iter().position(|child| Some(child.row.path.as_str()) == selected).unwrap_or(0)
+        self.visible_children()
+            .iter()
+            .position(|child| Some(child.row.path.as_str()) == selected)
+            .unwrap_or(0)
     }
 
     /// Handles a key press, and returns the action to perform, if any. In raw mode Ctrl-C arrives as a key,
     /// so it is handled here and quits.
-    pub fn key(&mut self, key: KeyEvent) -> Option<Action> {
+    pub fn handle_key(&mut self, key: KeyEvent) -> Option<Action> {
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
-            self.mode = Mode::Over;
+            self.mode = Mode::Quit;
             return None;
         }
         self.press(key.code)
@@ -171,31 +174,33 @@ impl Board {
 
     fn press(&mut self, key: KeyCode) -> Option<Action> {
         match self.mode.clone() {
-            Mode::Choosing => return self.choose(key),
-            Mode::Typing(filters) => self.write(key, filters),
-            Mode::Asking(action) => {
-                self.mode = Mode::Choosing;
-                self.told.clear();
+            Mode::Browsing => return self.handle_browsing_key(key),
+            Mode::Typing(filters) => self.handle_typing_key(key, filters),
+            Mode::Confirming(action) => {
+                self.mode = Mode::Browsing;
+                self.message.clear();
                 return (key == KeyCode::Char('y')).then_some(action);
             }
             Mode::Reading(from) => {
                 self.mode = match key {
-                    KeyCode::Down | KeyCode::PageDown => Mode::Reading((from + 1).min(self.told.len() - 1)),
+                    KeyCode::Down | KeyCode::PageDown => {
+                        Mode::Reading((from + 1).min(self.message.len() - 1))
+                    }
                     KeyCode::Up | KeyCode::PageUp => Mode::Reading(from.saturating_sub(1)),
                     _ => {
-                        self.told.clear();
-                        Mode::Choosing
+                        self.message.clear();
+                        Mode::Browsing
                     }
                 };
             }
-            Mode::Over => {}
+            Mode::Quit => {}
         }
         None
     }
 
-    fn choose(&mut self, key: KeyCode) -> Option<Action> {
-        self.told.clear();
-        let (last, at) = (self.shown().len().saturating_sub(1), self.at());
+    fn handle_browsing_key(&mut self, key: KeyCode) -> Option<Action> {
+        self.message.clear();
+        let (last, at) = (self.visible_children().len().saturating_sub(1), self.selected_index());
         let to = match key {
             KeyCode::Up | KeyCode::Char('k') => at.saturating_sub(1),
             KeyCode::Down | KeyCode::Char('j') => at + 1,
@@ -205,17 +210,17 @@ impl Board {
             KeyCode::End => last,
             _ => at,
         };
-        self.selected = self.shown().get(to.min(last)).map(|child| child.row.path.clone());
+        self.selected = self.visible_children().get(to.min(last)).map(|child| child.row.path.clone());
         let path = self.selected.clone();
-        let ask = |verb| path.clone().map(|path| Mode::Asking(Action { verb, path }));
+        let ask = |command| path.clone().map(|path| Mode::Confirming(Action { command, path }));
         let asked = match key {
-            KeyCode::Char('q') | KeyCode::F(10) | KeyCode::Esc => Some(Mode::Over),
+            KeyCode::Char('q') | KeyCode::F(10) | KeyCode::Esc => Some(Mode::Quit),
             KeyCode::Char('/') | KeyCode::F(3) => Some(Mode::Typing(false)),
             KeyCode::Char('\\') | KeyCode::F(4) => Some(Mode::Typing(true)),
             KeyCode::Char('s') => ask("start"),
             KeyCode::Char('x') | KeyCode::F(9) => ask("stop"),
             KeyCode::Char('r') => ask("restart"),
-            KeyCode::Enter => return path.map(|path| Action { verb: "why", path }),
+            KeyCode::Enter => return path.map(|path| Action { command: "why", path }),
             _ => None,
         };
         self.sort = match key {
@@ -245,22 +250,22 @@ impl Board {
         None
     }
 
-    fn write(&mut self, key: KeyCode, filters: bool) {
+    fn handle_typing_key(&mut self, key: KeyCode, filters: bool) {
         match key {
             KeyCode::Char(letter) => self.typed.push(letter),
             KeyCode::Backspace => drop(self.typed.pop()),
             KeyCode::Esc => {
                 self.typed.clear();
-                self.mode = Mode::Choosing;
+                self.mode = Mode::Browsing;
             }
-            KeyCode::Enter => self.mode = Mode::Choosing,
+            KeyCode::Enter => self.mode = Mode::Browsing,
             _ => {}
         }
         if filters {
             self.filter.clone_from(&self.typed);
         } else if !self.typed.is_empty() {
             let found = self
-                .shown()
+                .visible_children()
                 .iter()
                 .find(|child| child.row.path.contains(&self.typed))
                 .map(|c| c.row.path.clone());
@@ -275,7 +280,7 @@ mod tests {
     use crate::control::offline::blank;
 
     fn board() -> Board {
-        let child = |path: &str, kind, cpu| Child {
+        let child = |path: &str, kind, cpu| ChildRow {
             row: Row { kind, ..blank(path) },
             verdict: Verdict::unknown(),
             cpu: Some(cpu),
@@ -288,12 +293,12 @@ mod tests {
             child("t/g/a", Kind::Service, 1.0),
             child("t/b", Kind::Service, 9.0),
         ];
-        board.look(found, None);
+        board.update(found, None);
         board
     }
 
     fn paths(board: &Board) -> Vec<&str> {
-        board.shown().iter().map(|child| child.row.path.as_str()).collect()
+        board.visible_children().iter().map(|child| child.row.path.as_str()).collect()
     }
 
     #[test]
@@ -311,36 +316,36 @@ mod tests {
     }
 
     #[test]
-    fn trees_of_a_daemon_that_hangs_stay_beside_those_of_others() {
+    fn trees_of_a_hung_daemon_stay_visible() {
         let mut board = board();
-        let other = Child { row: blank("other/a"), verdict: Verdict::unknown(), cpu: None, memory: None };
-        board.look(vec![other.clone()], Some("silent".to_owned()));
+        let other = ChildRow { row: blank("other/a"), verdict: Verdict::unknown(), cpu: None, memory: None };
+        board.update(vec![other.clone()], Some("silent".to_owned()));
         assert_eq!(paths(&board), ["other/a", "t", "t/g", "t/g/a", "t/b"]);
-        board.look(vec![other], None);
+        board.update(vec![other], None);
         assert_eq!(paths(&board), ["other/a"]);
     }
 
     #[test]
-    fn nothing_is_done_that_was_not_confirmed() {
+    fn an_action_requires_confirmation() {
         let mut board = board();
         board.press(KeyCode::End);
-        let action = Action { verb: "restart", path: "t/b".to_owned() };
+        let action = Action { command: "restart", path: "t/b".to_owned() };
         assert_eq!(board.press(KeyCode::Char('r')), None);
-        assert_eq!(board.mode, Mode::Asking(action.clone()));
+        assert_eq!(board.mode, Mode::Confirming(action.clone()));
         assert_eq!(board.press(KeyCode::Char('n')), None);
         board.press(KeyCode::Char('r'));
         assert_eq!(board.press(KeyCode::Char('y')), Some(action));
         board.press(KeyCode::Char('q'));
-        assert!(board.is_over());
+        assert!(board.should_quit());
     }
 
     #[test]
-    fn ctrl_c_ends_it_whatever_keys_mean_just_then() {
+    fn ctrl_c_quits_in_every_mode() {
         for before in [KeyCode::End, KeyCode::Char('/'), KeyCode::Char('r')] {
             let mut board = board();
             board.press(before);
-            assert_eq!(board.key(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL)), None);
-            assert!(board.is_over(), "{before:?}");
+            assert_eq!(board.handle_key(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL)), None);
+            assert!(board.should_quit(), "{before:?}");
         }
     }
 }

@@ -9,8 +9,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use super::board::Child;
-use super::{Place, REFRESH_INTERVAL};
+use super::board::ChildRow;
+use super::{DaemonLocator, REFRESH_INTERVAL};
 use crate::control::client;
 use crate::control::message::Problem;
 use crate::control::offline;
@@ -20,120 +20,128 @@ use crate::record::condition::{Report, Status};
 use crate::report::Code;
 
 /// A daemon's status and usage, and the time of the response in microseconds.
-type Answer = Result<(Report, Vec<ChildUsage>, u64), Problem>;
+type PollResult = Result<(Report, Vec<ChildUsage>, u64), Problem>;
 
-pub struct Daemons<'p> {
-    place: &'p Place,
+pub struct DaemonPoller<'p> {
+    locator: &'p DaemonLocator,
     runtime: Runtime,
     /// The state of each daemon, by socket.
-    all: BTreeMap<PathBuf, Daemon>,
+    by_socket: BTreeMap<PathBuf, DaemonState>,
     /// The previous CPU time of each path and generation, and when it was sampled. Both are in microseconds.
-    before: HashMap<(String, u64), (u64, u64)>,
+    cpu_samples: HashMap<(String, u64), (u64, u64)>,
     /// The trees that gave up and whose daemon has exited, with the trees that were running when the history was read.
-    failed: Option<(Vec<String>, Vec<Child>)>,
+    failed: Option<(Vec<String>, Vec<ChildRow>)>,
 }
 
 #[derive(Default)]
-struct Daemon {
+struct DaemonState {
     /// The query that the daemon has not answered yet.
-    asked: Option<JoinHandle<Answer>>,
+    pending_query: Option<JoinHandle<PollResult>>,
     /// The children from its last response.
-    children: Vec<Child>,
+    children: Vec<ChildRow>,
     /// The error of its last query, if that failed.
     problem: Option<Problem>,
 }
 
-impl<'p> Daemons<'p> {
-    pub fn new(place: &'p Place) -> io::Result<Daemons<'p>> {
+impl<'p> DaemonPoller<'p> {
+    pub fn new(locator: &'p DaemonLocator) -> io::Result<DaemonPoller<'p>> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        Ok(Daemons { place, runtime, all: BTreeMap::new(), before: HashMap::new(), failed: None })
+        Ok(DaemonPoller {
+            locator,
+            runtime,
+            by_socket: BTreeMap::new(),
+            cpu_samples: HashMap::new(),
+            failed: None,
+        })
     }
 
     /// Polls the daemons. Returns all known children with their usage, and the error of a daemon that does
     /// not respond.
-    pub fn look(&mut self) -> (Vec<Child>, Option<String>) {
-        let sockets = self.place.sockets();
-        self.all.retain(|socket, _| sockets.contains(socket));
-        let Daemons { runtime, all, before, .. } = self;
+    pub fn poll(&mut self) -> (Vec<ChildRow>, Option<String>) {
+        let sockets = self.locator.sockets();
+        self.by_socket.retain(|socket, _| sockets.contains(socket));
+        let DaemonPoller { runtime, by_socket, cpu_samples, .. } = self;
         runtime.block_on(async {
             let (now, until) = (Instant::now(), Instant::now() + REFRESH_INTERVAL);
             let mut asked = Vec::new();
             for socket in &sockets {
-                let daemon = all.entry(socket.clone()).or_default();
+                let daemon = by_socket.entry(socket.clone()).or_default();
                 // Do not wait again for a daemon that has still not answered the previous query.
-                asked.push((socket, if daemon.asked.is_some() { now } else { until }));
-                daemon.asked.get_or_insert_with(|| tokio::spawn(ask(socket.clone())));
+                asked.push((socket, if daemon.pending_query.is_some() { now } else { until }));
+                daemon.pending_query.get_or_insert_with(|| tokio::spawn(query_daemon(socket.clone())));
             }
             for (socket, until) in asked {
-                let Some(daemon) = all.get_mut(socket) else { continue };
-                let Some(task) = &mut daemon.asked else { continue };
+                let Some(daemon) = by_socket.get_mut(socket) else { continue };
+                let Some(task) = &mut daemon.pending_query else { continue };
                 let Ok(answer) = timeout_at(until, task).await else { continue };
-                daemon.asked = None;
+                daemon.pending_query = None;
                 match answer {
-                    Ok(Ok(answer)) => (daemon.children, daemon.problem) = (children(answer, before), None),
+                    Ok(Ok(answer)) => {
+                        (daemon.children, daemon.problem) = (child_rows(answer, cpu_samples), None)
+                    }
                     Ok(Err(problem)) => daemon.problem = Some(problem),
                     Err(_) => {}
                 }
             }
         });
-        self.known(&sockets)
+        self.merge_results(&sockets)
     }
 
-    fn known(&mut self, sockets: &[PathBuf]) -> (Vec<Child>, Option<String>) {
-        let daemons = || sockets.iter().filter_map(|socket| self.all.get(socket));
+    fn merge_results(&mut self, sockets: &[PathBuf]) -> (Vec<ChildRow>, Option<String>) {
+        let daemons = || sockets.iter().filter_map(|socket| self.by_socket.get(socket));
         let is_silent = |problem: &&Problem| problem.code == Code::TryAgain.number();
         let problems = || daemons().filter_map(|daemon| daemon.problem.as_ref());
         // Hide the children of a daemon that has exited, but keep those of one that is only unresponsive.
         let there =
             daemons().filter(|daemon| daemon.problem.as_ref().is_none_or(|problem| is_silent(&problem)));
-        let shown = |daemon: &Daemon| -> Vec<Child> {
+        let shown = |daemon: &DaemonState| -> Vec<ChildRow> {
             let children = daemon.children.iter().cloned();
             if daemon.problem.is_some() {
-                children.map(Child::into_unknown).collect()
+                children.map(ChildRow::into_unknown).collect()
             } else {
                 children.collect()
             }
         };
-        let mut found: Vec<Child> = there.flat_map(shown).collect();
+        let mut found: Vec<ChildRow> = there.flat_map(shown).collect();
         let mut away = problems().find(is_silent).map(|problem| problem.error.clone());
         if found.is_empty() && away.is_none() {
             away = problems().next().map(|problem| problem.error.clone());
             if sockets.is_empty() {
-                away = self.place.client().err().map(|problem| problem.error);
+                away = self.locator.client().err().map(|problem| problem.error);
             }
         }
         let known: HashSet<(&str, u64)> =
             found.iter().map(|child| (&*child.row.path, child.row.generation)).collect();
-        self.before.retain(|(path, generation), _| known.contains(&(&**path, *generation)));
+        self.cpu_samples.retain(|(path, generation), _| known.contains(&(&**path, *generation)));
         found.extend(self.failed_trees(&found));
         (found, away)
     }
 
     /// Returns the rows of the trees that gave up. The history is only read again when a tree comes or goes.
-    fn failed_trees(&mut self, found: &[Child]) -> Vec<Child> {
+    fn failed_trees(&mut self, found: &[ChildRow]) -> Vec<ChildRow> {
         let roots = found.iter().filter(|child| !child.row.path.contains('/'));
         let running: Vec<String> = roots.map(|root| root.row.path.clone()).collect();
         self.failed.take_if(|(before, _)| *before != running);
-        let Place { socket, host } = self.place;
+        let DaemonLocator { socket, host } = self.locator;
         let (_, failed) = self.failed.get_or_insert_with(|| {
             let report = offline::failed(&offline::not_running(host, None, socket.is_some(), &running));
-            (running, children((report, Vec::new(), 0), &mut HashMap::new()))
+            (running, child_rows((report, Vec::new(), 0), &mut HashMap::new()))
         });
         failed.clone()
     }
 }
 
-async fn ask(socket: PathBuf) -> Answer {
+async fn query_daemon(socket: PathBuf) -> PollResult {
     let rows = client::ask(Method::GET, &socket, "/v1/status").await?;
     // An older daemon has no usage endpoint.
     let usage = client::ask(Method::GET, &socket, "/v1/usage").await.unwrap_or_default();
     Ok((rows, usage, clock::now().0 * 1000))
 }
 
-fn children(
+fn child_rows(
     (report, usage, now): (Report, Vec<ChildUsage>, u64),
     before: &mut HashMap<(String, u64), (u64, u64)>,
-) -> Vec<Child> {
+) -> Vec<ChildRow> {
     let mut usage: HashMap<String, ChildUsage> =
         usage.into_iter().map(|usage| (usage.path.clone(), usage)).collect();
     let child = |Status { row, verdict }: Status<'_>| {
@@ -142,7 +150,7 @@ fn children(
             let (last, at) = before.insert((row.path.clone(), row.generation), (time, now))?;
             Some(time.saturating_sub(last) as f64 * 100.0 / now.saturating_sub(at).max(1) as f64)
         });
-        Child { row: row.clone(), verdict: verdict.clone(), cpu, memory: used.memory }
+        ChildRow { row: row.clone(), verdict: verdict.clone(), cpu, memory: used.memory }
     };
     report.iter().map(child).collect()
 }
@@ -157,7 +165,7 @@ mod tests {
     use crate::control::places::Host;
 
     #[test]
-    fn a_daemon_that_hangs_holds_up_no_other() {
+    fn a_hung_daemon_does_not_delay_the_others() {
         let dir = tempfile::tempdir().unwrap();
         let _hangs = UnixListener::bind(dir.path().join("a.sock")).unwrap();
         let answers = UnixListener::bind(dir.path().join("b.sock")).unwrap();
@@ -171,11 +179,11 @@ mod tests {
         });
         let runtime = vec![dir.path().to_owned()];
         let host = Host { uid: 0, runtime, named: true, others: Vec::new(), state: None };
-        let place = Place { socket: None, host };
-        let mut daemons = Daemons::new(&place).unwrap();
+        let place = DaemonLocator { socket: None, host };
+        let mut daemons = DaemonPoller::new(&place).unwrap();
         let mut seen = HashSet::new();
         while seen.len() < 3 {
-            let (found, away) = daemons.look();
+            let (found, away) = daemons.poll();
             assert_eq!(away, None, "the other one was waited for");
             seen.extend(found.into_iter().map(|child| child.row.path));
         }

@@ -26,8 +26,8 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use ratatui::crossterm::event::{self, Event, KeyEventKind};
 
-use self::board::{Action, Board, Child, Mode};
-use self::daemons::Daemons;
+use self::board::{Action, Board, ChildRow, Mode};
+use self::daemons::DaemonPoller;
 use super::style::Style;
 use crate::control::client::{Client, encode};
 use crate::control::message::{Problem, Step};
@@ -42,12 +42,12 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where to find the daemons. The settings are read only once, because their warnings would corrupt the
 /// screen.
-struct Place {
+struct DaemonLocator {
     socket: Option<PathBuf>,
     host: Host,
 }
 
-impl Place {
+impl DaemonLocator {
     fn sockets(&self) -> Vec<PathBuf> {
         self.socket.clone().map_or_else(|| self.host.sockets(), |socket| vec![socket])
     }
@@ -58,25 +58,25 @@ impl Place {
 }
 
 /// A message to the UI thread.
-enum News {
+enum Update {
     Terminal(std::io::Result<Event>),
     /// The children of all daemons that responded, and the error for those that did not.
-    Children(Vec<Child>, Option<String>),
+    Children(Vec<ChildRow>, Option<String>),
     /// The result of an action, as lines of text.
     Outcome(Vec<String>),
 }
 
 pub(crate) fn top(target: &Target) -> Result<Code, Failure> {
-    let place = Place { socket: target.socket(), host: target::host() };
+    let place = DaemonLocator { socket: target.socket(), host: target::host() };
     // Fail before taking over the terminal if there is no daemon, so that the error stays readable.
     place.client()?;
     let mut terminal = ratatui::try_init().map_err(|error| {
         Failure::new(Code::Failed, format!("cannot use this terminal: {error}"))
             .hint("woodward status --watch")
     })?;
-    end_with_terminal();
-    let mut board = Board::new(Style::here().unicode);
-    let outcome = watch(&Arc::new(place), &mut board, &mut terminal);
+    exit_when_terminal_closes();
+    let mut board = Board::new(Style::for_stdout().unicode);
+    let outcome = run_event_loop(&Arc::new(place), &mut board, &mut terminal);
     ratatui::restore();
     outcome.map(|()| Code::Done)
 }
@@ -85,7 +85,7 @@ pub(crate) fn top(target: &Target) -> Result<Code, Failure> {
 ///
 /// SIGHUP normally does that, but it may be ignored by inheritance. `crossterm` would then retry reading
 /// forever and use a whole CPU.
-fn end_with_terminal() {
+fn exit_when_terminal_closes() {
     let input = std::io::stdin();
     // Choose the terminal in the same way as `crossterm`.
     let terminal = match input.is_terminal() {
@@ -101,8 +101,8 @@ fn end_with_terminal() {
     });
 }
 
-fn watch(
-    place: &Arc<Place>,
+fn run_event_loop(
+    place: &Arc<DaemonLocator>,
     board: &mut Board,
     terminal: &mut ratatui::DefaultTerminal,
 ) -> Result<(), Failure> {
@@ -112,38 +112,41 @@ fn watch(
     let (look_now, wanted) = channel();
     std::thread::spawn({
         let news = news.clone();
-        move || while news.send(News::Terminal(event::read())).is_ok() {}
+        move || while news.send(Update::Terminal(event::read())).is_ok() {}
     });
     std::thread::spawn({
         let (place, news) = (place.clone(), news.clone());
-        move || look(&place, &news, &wanted)
+        move || poll_daemons(&place, &news, &wanted)
     });
     let mut outcomes = VecDeque::new();
-    while !board.is_over() {
+    while !board.should_quit() {
         // Hold back the result while the user is typing, confirming or reading.
-        if board.mode == Mode::Choosing
+        if board.mode == Mode::Browsing
             && let Some(told) = outcomes.pop_front()
         {
-            board.tell(told);
+            board.show_message(told);
         }
         terminal.draw(|frame| draw::draw(frame, board)).map_err(cannot)?;
         match receiver.recv_timeout(REFRESH_INTERVAL) {
-            Ok(News::Terminal(event)) => {
+            Ok(Update::Terminal(event)) => {
                 if let Event::Key(key) = event.map_err(cannot)?
                     && key.kind != KeyEventKind::Release
-                    && let Some(action) = board.key(key)
+                    && let Some(action) = board.handle_key(key)
                 {
-                    board.tell(vec![format!("{} {}: waiting for the daemon", action.verb, action.path)]);
+                    board.show_message(vec![format!(
+                        "{} {}: waiting for the daemon",
+                        action.command, action.path
+                    )]);
                     let (place, news, look_now) = (place.clone(), news.clone(), look_now.clone());
                     std::thread::spawn(move || {
                         // The receivers are gone once the user has quit.
-                        let _ = news.send(News::Outcome(carry_out(&place, &action)));
+                        let _ = news.send(Update::Outcome(perform(&place, &action)));
                         let _ = look_now.send(());
                     });
                 }
             }
-            Ok(News::Children(children, away)) => board.look(children, away),
-            Ok(News::Outcome(told)) => outcomes.push_back(told),
+            Ok(Update::Children(children, away)) => board.update(children, away),
+            Ok(Update::Outcome(told)) => outcomes.push_back(told),
             // Redraw anyway, to update the durations.
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {}
         }
@@ -152,14 +155,14 @@ fn watch(
 }
 
 /// Polls the daemons at every refresh interval, and immediately when `wanted` receives a message.
-fn look(place: &Place, news: &Sender<News>, wanted: &Receiver<()>) {
-    let mut daemons = match Daemons::new(place) {
+fn poll_daemons(place: &DaemonLocator, news: &Sender<Update>, wanted: &Receiver<()>) {
+    let mut daemons = match DaemonPoller::new(place) {
         Ok(daemons) => daemons,
-        Err(error) => return drop(news.send(News::Terminal(Err(error)))),
+        Err(error) => return drop(news.send(Update::Terminal(Err(error)))),
     };
     loop {
-        let (found, away) = daemons.look();
-        if news.send(News::Children(found, away)).is_err()
+        let (found, away) = daemons.poll();
+        if news.send(Update::Children(found, away)).is_err()
             || wanted.recv_timeout(REFRESH_INTERVAL) == Err(RecvTimeoutError::Disconnected)
         {
             return;
@@ -168,16 +171,16 @@ fn look(place: &Place, news: &Sender<News>, wanted: &Receiver<()>) {
 }
 
 /// Performs an action and returns its result. That is one line, except for `why`.
-fn carry_out(place: &Place, action: &Action) -> Vec<String> {
+fn perform(place: &DaemonLocator, action: &Action) -> Vec<String> {
     let answer = || -> Result<Vec<String>, Failure> {
         let client = place.client()?;
         let (endpoint, path) = client.locate(&action.path)?;
-        if action.verb == "why" {
+        if action.command == "why" {
             let zone = clock::zone(clock::wall());
             let why: Why = client.get(endpoint, &format!("/v1/why?path={}&zone={zone}", encode(&path)))?;
             return Ok(why.text().lines().map(str::to_owned).collect());
         }
-        let uri = format!("/v1/{}?path={}&no_wait=true", action.verb, encode(&path));
+        let uri = format!("/v1/{}?path={}&no_wait=true", action.command, encode(&path));
         let mut refused = None;
         client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
             let step: Step =
@@ -187,7 +190,7 @@ fn carry_out(place: &Place, action: &Action) -> Vec<String> {
             }
             Ok(())
         })?;
-        Ok(vec![refused.unwrap_or_else(|| format!("{path}: {} requested", action.verb))])
+        Ok(vec![refused.unwrap_or_else(|| format!("{path}: {} requested", action.command))])
     };
     answer().unwrap_or_else(|failure| vec![failure.message])
 }

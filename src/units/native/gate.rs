@@ -15,16 +15,16 @@
 use woodward_engine::account::Terms;
 use woodward_engine::spec::{Backoff, Exhausted, InitialStart, Limit, Restart, Strategy, Supervisor};
 
-use super::layout::{At, Layout, Place, What};
+use super::layout::{Layout, Node, NodeIndex, NodeKind};
 use crate::units::{Options, Scope, Section, Unit, escape};
 
 /// The signal that kills an anchor when its supervisor gives up. No other exit uses it.
 pub const GAVE_UP: &str = "SIGUSR1";
 
 /// Adds the admission check to a child's unit.
-pub fn of_child(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit) {
-    let Some((parent, supervisor)) = layout.above(at) else { return };
-    let above = &layout.places[parent];
+pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
+    let Some((parent, supervisor)) = layout.supervisor_of(at) else { return };
+    let above = &layout.nodes[parent];
     let rule = "the unit does not start while its supervisor is down, and logs the reason";
     unit.set(Section::Unit, "Requisite", above.unit.clone(), "", rule);
     let terms = terms(layout, at, supervisor);
@@ -39,7 +39,7 @@ pub fn of_child(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit)
 }
 
 /// Adds the lines that an anchor needs when its supervisor gives up.
-pub fn of_anchor(place: &Place<'_>, supervisor: &Supervisor, options: &Options, unit: &mut Unit) {
+pub fn of_anchor(place: &Node<'_>, supervisor: &Supervisor, options: &Options, unit: &mut Unit) {
     let mut words = Vec::new();
     words.extend((supervisor.strategy == Strategy::SimpleOneForOne).then(|| "pool".to_owned()));
     let reboots = supervisor.exhausted == Exhausted::Reboot && options.scope == Scope::System;
@@ -48,7 +48,13 @@ pub fn of_anchor(place: &Place<'_>, supervisor: &Supervisor, options: &Options, 
     let command = verb("close", place, &words.join(" "), options);
     let rule = "when the supervisor gives up, its remaining children stop in reverse order";
     unit.set(Section::Service, "ExecStopPost", command, "exhausted", rule);
-    unit.set(Section::Service, "TimeoutStopSec", "infinity", "", "the supervisor waits for its children, each of which has its own stop timeout");
+    unit.set(
+        Section::Service,
+        "TimeoutStopSec",
+        "infinity",
+        "",
+        "the supervisor waits for its children, each of which has its own stop timeout",
+    );
     if place.parent.is_none() || supervisor.exhausted == Exhausted::Park {
         let rule = "a supervisor that gave up stays down until an operator starts it";
         unit.set(Section::Service, "RestartPreventExitStatus", GAVE_UP, "exhausted", rule);
@@ -57,36 +63,36 @@ pub fn of_anchor(place: &Place<'_>, supervisor: &Supervisor, options: &Options, 
 
 /// Formats the command line `woodward units COMMAND STATE WORDS`, where `STATE` is this supervisor's state
 /// directory.
-pub fn verb(verb: &str, supervisor: &Place<'_>, words: &str, options: &Options) -> String {
+pub fn verb(verb: &str, supervisor: &Node<'_>, words: &str, options: &Options) -> String {
     let prefix = if options.scope == Scope::System { "+" } else { "" };
     let program = options.program.display().to_string();
     let command = escape::command(prefix, &[&*program, "units", verb]);
-    format!("{command} {} {words}", supervisor.state()).trim_end().to_owned()
+    format!("{command} {} {words}", supervisor.state_dir()).trim_end().to_owned()
 }
 
-fn terms(layout: &Layout<'_>, at: At, supervisor: &Supervisor) -> Terms {
-    let place = &layout.places[at];
-    let counts = place.limit().is_none() && !place.is(Restart::Temporary);
+fn terms(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor) -> Terms {
+    let place = &layout.nodes[at];
+    let counts = place.limit().is_none() && !place.has_restart_type(Restart::Temporary);
     Terms {
         intensity: counts.then_some((supervisor.intensity, supervisor.period)),
         backoff: backoff(place).filter(|_| !layout.is_template(at)).cloned(),
         limit: place.limit().cloned(),
-        retries: matches!(place.what, What::Supervisor(below) if below.initial_start == InitialStart::Retry),
+        retries: matches!(place.kind, NodeKind::Supervisor(below) if below.initial_start == InitialStart::Retry),
     }
 }
 
 /// Returns a child's backoff, or `None` if it has no delay or is never restarted.
-pub fn backoff<'p>(place: &Place<'p>) -> Option<&'p Backoff> {
+pub fn backoff<'p>(place: &Node<'p>) -> Option<&'p Backoff> {
     let child = place.child.filter(|child| child.restart != Restart::Temporary)?;
     child.backoff.as_ref().filter(|backoff| !backoff.first.min(backoff.max).is_zero())
 }
 
-impl Place<'_> {
+impl Node<'_> {
     /// Returns the worker's own restart limit, if it has one.
     pub fn limit(&self) -> Option<&Limit> {
-        match self.what {
-            What::Worker(worker) | What::Template(worker) => worker.limit.as_ref(),
-            What::Supervisor(_) => None,
+        match self.kind {
+            NodeKind::Worker(worker) | NodeKind::Template(worker) => worker.limit.as_ref(),
+            NodeKind::Supervisor(_) => None,
         }
     }
 }

@@ -17,20 +17,20 @@ use crate::units::Options;
 use crate::units::names::Names;
 
 /// The index of a node in a [`Layout`].
-pub type At = usize;
+pub type NodeIndex = usize;
 
 /// A flattened tree.
 pub struct Layout<'p> {
     /// The nodes in start order, the root first.
-    pub places: Vec<Place<'p>>,
+    pub nodes: Vec<Node<'p>>,
     /// The timeout for stopping the whole tree.
-    pub deadline: Option<Duration>,
+    pub shutdown_timeout: Option<Duration>,
     /// Whether a cluster decides on which host the tree runs.
-    pub is_group: bool,
+    pub is_clustered: bool,
 }
 
 /// A child of the tree, or its root.
-pub struct Place<'p> {
+pub struct Node<'p> {
     /// The path from the root.
     pub path: String,
     /// The name of the node's unit without its type suffix.
@@ -38,22 +38,22 @@ pub struct Place<'p> {
     /// The full name of the node's unit.
     pub unit: String,
     /// The node's supervisor, or `None` for the root.
-    pub parent: Option<At>,
+    pub parent: Option<NodeIndex>,
     /// All supervisors above the node, the root first.
-    pub ancestors: Vec<At>,
+    pub ancestors: Vec<NodeIndex>,
     /// The node's position among its siblings.
-    pub nth: usize,
+    pub position: usize,
     /// The siblings that the node depends on, directly or indirectly, in list order. Empty unless the
     /// supervisor has `order = "dependencies"`.
-    needs: Vec<At>,
+    needs: Vec<NodeIndex>,
     /// The node's direct children.
-    pub children: Vec<At>,
+    pub children: Vec<NodeIndex>,
     /// The indices of the node and all its descendants.
-    pub range: Range<At>,
+    pub subtree: Range<NodeIndex>,
     /// The child specification in the node's supervisor, or `None` for the root.
     pub child: Option<&'p Child>,
     /// The kind of node, with its specification.
-    pub what: What<'p>,
+    pub kind: NodeKind<'p>,
     /// A supervisor's description from the tree file.
     pub description: Option<&'p str>,
     /// Whether the node's sockets are started instead of its service, which then starts on demand.
@@ -62,7 +62,7 @@ pub struct Place<'p> {
 
 /// The kind of a node.
 #[derive(Clone, Copy)]
-pub enum What<'p> {
+pub enum NodeKind<'p> {
     /// A supervisor, whose unit is an anchor.
     Supervisor(&'p Supervisor),
     /// A worker, whose unit is a service.
@@ -73,21 +73,21 @@ pub enum What<'p> {
 
 impl<'p> Layout<'p> {
     /// Flattens a tree.
-    pub fn of(plan: &'p Plan, options: &Options) -> Layout<'p> {
+    pub fn new(plan: &'p Plan, options: &Options) -> Layout<'p> {
         let mut layout = Layout {
-            places: Vec::with_capacity(plan.workers.len() + plan.supervisors.len()),
-            deadline: plan.tree.shutdown,
-            is_group: plan.failover.is_some() || plan.pacemaker.is_some(),
+            nodes: Vec::with_capacity(plan.workers.len() + plan.supervisors.len()),
+            shutdown_timeout: plan.tree.shutdown,
+            is_clustered: plan.failover.is_some() || plan.pacemaker.is_some(),
         };
-        let what = What::Supervisor(&plan.tree.root);
+        let what = NodeKind::Supervisor(&plan.tree.root);
         let names = Names::of(plan, &options.prefix);
         layout.add(&names, None, plan.tree.id.to_string(), None, what);
         let described: HashMap<&str, &str> = (plan.supervisors.iter())
             .filter_map(|supervisor| Some((supervisor.path.as_str(), supervisor.description.as_deref()?)))
             .collect();
-        for place in &mut layout.places {
+        for place in &mut layout.nodes {
             place.description = described.get(place.path.as_str()).copied();
-            if let What::Worker(worker) = place.what {
+            if let NodeKind::Worker(worker) = place.kind {
                 place.lazy = plan.workers.get(worker.key.0 as usize).is_some_and(|worker| worker.lazy);
             }
         }
@@ -97,102 +97,102 @@ impl<'p> Layout<'p> {
     fn add(
         &mut self,
         names: &Names,
-        parent: Option<At>,
+        parent: Option<NodeIndex>,
         path: String,
         child: Option<&'p Child>,
-        what: What<'p>,
-    ) -> At {
-        let at = self.places.len();
+        kind: NodeKind<'p>,
+    ) -> NodeIndex {
+        let at = self.nodes.len();
         let stem = names.stem(&path);
-        let ending = if matches!(what, What::Template(_)) { "@.service" } else { ".service" };
-        let mut ancestors = parent.map(|parent| self.places[parent].ancestors.clone()).unwrap_or_default();
+        let ending = if matches!(kind, NodeKind::Template(_)) { "@.service" } else { ".service" };
+        let mut ancestors = parent.map(|parent| self.nodes[parent].ancestors.clone()).unwrap_or_default();
         ancestors.extend(parent);
-        self.places.push(Place {
+        self.nodes.push(Node {
             unit: format!("{stem}{ending}"),
             path,
             stem,
             parent,
             ancestors,
-            nth: 0,
+            position: 0,
             needs: Vec::new(),
             children: Vec::new(),
-            range: at..at + 1,
+            subtree: at..at + 1,
             child,
-            what,
+            kind,
             description: None,
             lazy: false,
         });
-        if let What::Supervisor(supervisor) = what {
+        if let NodeKind::Supervisor(supervisor) = kind {
             for child in children(supervisor) {
-                let path = format!("{}/{}", self.places[at].path, child.id);
+                let path = format!("{}/{}", self.nodes[at].path, child.id);
                 let what = match &child.kind {
-                    Kind::Supervisor(below) => What::Supervisor(below),
+                    Kind::Supervisor(below) => NodeKind::Supervisor(below),
                     Kind::Worker(worker) if matches!(supervisor.children, Children::Template(_)) => {
-                        What::Template(worker)
+                        NodeKind::Template(worker)
                     }
-                    Kind::Worker(worker) => What::Worker(worker),
+                    Kind::Worker(worker) => NodeKind::Worker(worker),
                 };
                 let child = self.add(names, Some(at), path, Some(child), what);
-                self.places[child].nth = self.places[at].children.len();
-                self.places[at].children.push(child);
+                self.nodes[child].position = self.nodes[at].children.len();
+                self.nodes[at].children.push(child);
             }
             if supervisor.order == Order::Dependencies {
-                self.find_needs(at);
+                self.resolve_dependencies(at);
             }
         }
-        self.places[at].range.end = self.places.len();
+        self.nodes[at].subtree.end = self.nodes.len();
         at
     }
 
     /// Returns the index and specification of a node's supervisor.
-    pub fn above(&self, at: At) -> Option<(At, &'p Supervisor)> {
-        let parent = self.places[at].parent?;
-        match self.places[parent].what {
-            What::Supervisor(supervisor) => Some((parent, supervisor)),
-            What::Worker(_) | What::Template(_) => None,
+    pub fn supervisor_of(&self, at: NodeIndex) -> Option<(NodeIndex, &'p Supervisor)> {
+        let parent = self.nodes[at].parent?;
+        match self.nodes[parent].kind {
+            NodeKind::Supervisor(supervisor) => Some((parent, supervisor)),
+            NodeKind::Worker(_) | NodeKind::Template(_) => None,
         }
     }
 
     /// Returns a supervisor's strategy, or `None` for a worker.
-    pub fn strategy(&self, at: At) -> Option<Strategy> {
-        match self.places[at].what {
-            What::Supervisor(supervisor) => Some(supervisor.strategy),
-            What::Worker(_) | What::Template(_) => None,
+    pub fn strategy(&self, at: NodeIndex) -> Option<Strategy> {
+        match self.nodes[at].kind {
+            NodeKind::Supervisor(supervisor) => Some(supervisor.strategy),
+            NodeKind::Worker(_) | NodeKind::Template(_) => None,
         }
     }
 
     /// Returns whether a node's unit is a template.
-    pub fn is_template(&self, at: At) -> bool {
-        matches!(self.places[at].what, What::Template(_))
+    pub fn is_template(&self, at: NodeIndex) -> bool {
+        matches!(self.nodes[at].kind, NodeKind::Template(_))
     }
 
     /// Returns the unit names of these nodes, separated by spaces.
-    pub fn units(&self, places: impl IntoIterator<Item = At>) -> String {
+    pub fn unit_names(&self, places: impl IntoIterator<Item = NodeIndex>) -> String {
         let mut text = String::new();
         for at in places {
             if !text.is_empty() {
                 text.push(' ');
             }
-            text.push_str(&self.places[at].unit);
+            text.push_str(&self.nodes[at].unit);
         }
         text
     }
 
     /// Returns the siblings that start before a node: all earlier ones or, with `order = "dependencies"`,
     /// those that it depends on.
-    pub fn elders(&self, at: At) -> Vec<At> {
-        let Some((parent, supervisor)) = self.above(at) else { return Vec::new() };
-        let siblings = &self.places[parent].children;
+    pub fn predecessors(&self, at: NodeIndex) -> Vec<NodeIndex> {
+        let Some((parent, supervisor)) = self.supervisor_of(at) else { return Vec::new() };
+        let siblings = &self.nodes[parent].children;
         match supervisor.order {
-            Order::Listed => siblings[..self.places[at].nth].to_vec(),
-            Order::Dependencies => self.places[at].needs.clone(),
+            Order::Listed => siblings[..self.nodes[at].position].to_vec(),
+            Order::Dependencies => self.nodes[at].needs.clone(),
         }
     }
 
     /// Computes the direct and indirect dependencies of each of a supervisor's children.
-    fn find_needs(&mut self, supervisor: At) {
-        let siblings = self.places[supervisor].children.clone();
-        let child = |at: At| self.places[at].child;
+    fn resolve_dependencies(&mut self, supervisor: NodeIndex) {
+        let siblings = self.nodes[supervisor].children.clone();
+        let child = |at: NodeIndex| self.nodes[at].child;
         let nth: HashMap<&str, usize> =
             (siblings.iter().enumerate()).filter_map(|(nth, &at)| Some((&*child(at)?.id, nth))).collect();
         let after: Vec<Vec<usize>> = (siblings.iter())
@@ -208,57 +208,57 @@ impl<'p> Layout<'p> {
                 }
             }
             let needs = siblings.iter().zip(needed).filter(|(_, needed)| *needed).map(|(&at, _)| at);
-            self.places[at].needs = needs.collect();
+            self.nodes[at].needs = needs.collect();
         }
     }
 
     /// Returns the siblings whose crash restarts this node under the supervisor's strategy. A temporary
     /// sibling never causes a restart.
-    pub fn drags(&self, at: At) -> Vec<At> {
-        let Some((parent, supervisor)) = self.above(at) else { return Vec::new() };
+    pub fn restarted_by(&self, at: NodeIndex) -> Vec<NodeIndex> {
+        let Some((parent, supervisor)) = self.supervisor_of(at) else { return Vec::new() };
         let mut group = match supervisor.strategy {
             Strategy::OneForOne | Strategy::SimpleOneForOne => Vec::new(),
-            Strategy::RestForOne => self.elders(at),
-            Strategy::OneForAll => self.places[parent].children.clone(),
+            Strategy::RestForOne => self.predecessors(at),
+            Strategy::OneForAll => self.nodes[parent].children.clone(),
         };
-        group.retain(|&sibling| sibling != at && !self.places[sibling].is(Restart::Temporary));
+        group.retain(|&sibling| sibling != at && !self.nodes[sibling].has_restart_type(Restart::Temporary));
         group
     }
 }
 
 impl Layout<'_> {
     /// Returns the siblings that this node's crash restarts. This is the inverse of [`Layout::restarted_by`].
-    pub fn dragged(&self, at: At) -> Vec<At> {
-        let Some((parent, supervisor)) = self.above(at) else { return Vec::new() };
-        if self.places[at].is(Restart::Temporary) {
+    pub fn also_restarts(&self, at: NodeIndex) -> Vec<NodeIndex> {
+        let Some((parent, supervisor)) = self.supervisor_of(at) else { return Vec::new() };
+        if self.nodes[at].has_restart_type(Restart::Temporary) {
             return Vec::new();
         }
-        let siblings = self.places[parent].children.iter().copied().filter(|&sibling| sibling != at);
-        let nth = self.places[at].nth;
+        let siblings = self.nodes[parent].children.iter().copied().filter(|&sibling| sibling != at);
+        let nth = self.nodes[at].position;
         match (supervisor.strategy, supervisor.order) {
             (Strategy::OneForOne | Strategy::SimpleOneForOne, _) => Vec::new(),
             (Strategy::OneForAll, _) => siblings.collect(),
             (Strategy::RestForOne, Order::Listed) => {
-                siblings.filter(|&sibling| self.places[sibling].nth > nth).collect()
+                siblings.filter(|&sibling| self.nodes[sibling].position > nth).collect()
             }
             (Strategy::RestForOne, Order::Dependencies) => {
-                siblings.filter(|&sibling| self.places[sibling].needs.contains(&at)).collect()
+                siblings.filter(|&sibling| self.nodes[sibling].needs.contains(&at)).collect()
             }
         }
     }
 }
 
-impl Place<'_> {
+impl Node<'_> {
     /// Returns whether the node is started only manually, and not by its supervisor.
     pub fn is_manual(&self) -> bool {
-        match self.what {
-            What::Supervisor(supervisor) => supervisor.manual,
-            What::Worker(worker) | What::Template(worker) => worker.manual,
+        match self.kind {
+            NodeKind::Supervisor(supervisor) => supervisor.manual,
+            NodeKind::Worker(worker) | NodeKind::Template(worker) => worker.manual,
         }
     }
 
     /// Returns whether the node has this restart type. The root has none.
-    pub fn is(&self, restart: Restart) -> bool {
+    pub fn has_restart_type(&self, restart: Restart) -> bool {
         self.child.is_some_and(|child| child.restart == restart)
     }
 
@@ -269,19 +269,19 @@ impl Place<'_> {
 
     /// Returns the name of a supervisor's state directory. Backslashes become `+`, because each kind of value
     /// would escape them differently.
-    pub fn mark(&self) -> String {
+    pub fn state_dir_name(&self) -> String {
         self.stem.replace('\\', "+")
     }
 
     /// Returns the path of a supervisor's state directory, for a value that expands specifiers. systemd
     /// removes the directory when the anchor stops, which resets the restart budget.
-    pub fn state(&self) -> String {
-        format!("%t/{}", self.state_below_run())
+    pub fn state_dir(&self) -> String {
+        format!("%t/{}", self.relative_state_dir())
     }
 
     /// Returns the state directory relative to the runtime directory, for `RuntimeDirectory=`.
-    pub fn state_below_run(&self) -> String {
-        format!("woodward-units/{}", self.mark())
+    pub fn relative_state_dir(&self) -> String {
+        format!("woodward-units/{}", self.state_dir_name())
     }
 }
 

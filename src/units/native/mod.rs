@@ -17,12 +17,12 @@
 //!
 //! The `service` and `readiness` modules write what a service runs and when it is ready.
 
-mod boot;
-mod deviates;
-mod ends;
+mod common;
+mod deviations;
+mod exits;
+mod first_start;
 pub mod gate;
 mod layout;
-mod line;
 mod order;
 pub mod spelled;
 mod strategy;
@@ -31,49 +31,55 @@ mod supervisor;
 mod tests;
 mod worker;
 
-pub use boot::UP;
+pub use first_start::UP;
 
 use super::{Error, Options, Rendering, Unit, sockets, template};
 use crate::plan::Plan;
-use layout::{At, Layout, What};
+use layout::{Layout, NodeIndex, NodeKind};
 
 /// Renders a tree as native units.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
-    let layout = Layout::of(plan, options);
+    let layout = Layout::new(plan, options);
     let mut rendering = Rendering::default();
-    for at in 0..layout.places.len() {
-        place(plan, options, &layout, at, &mut rendering);
+    for at in 0..layout.nodes.len() {
+        render_node(plan, options, &layout, at, &mut rendering);
     }
     Ok(rendering)
 }
 
 /// Renders the unit of one node, followed by its targets or sockets.
-fn place(plan: &Plan, options: &Options, layout: &Layout<'_>, at: At, rendering: &mut Rendering) {
-    let place = &layout.places[at];
-    let (mut unit, beside) = match place.what {
-        What::Supervisor(supervisor) => {
+fn render_node(
+    plan: &Plan,
+    options: &Options,
+    layout: &Layout<'_>,
+    at: NodeIndex,
+    rendering: &mut Rendering,
+) {
+    let place = &layout.nodes[at];
+    let (mut unit, beside) = match place.kind {
+        NodeKind::Supervisor(supervisor) => {
             let anchor = supervisor::anchor(layout, at, supervisor, options);
             (anchor, order::targets(layout, at, options))
         }
-        What::Worker(worker) | What::Template(worker) => {
+        NodeKind::Worker(worker) | NodeKind::Template(worker) => {
             let mut unit = Unit::new(place.unit.clone(), place.path.clone());
             let (Some(child), Some(described)) = (place.child, plan.workers.get(worker.key.0 as usize))
             else {
                 return;
             };
-            let pool = matches!(place.what, What::Template(_));
+            let pool = matches!(place.kind, NodeKind::Template(_));
             let template = pool.then(|| template::argument(described, &mut rendering.deviations));
             let described = template.as_ref().unwrap_or(described);
             let lazily = sockets::restarted(described, child);
-            worker::lines(&lazily, worker, &mut unit);
+            worker::add_lines(&lazily, worker, &mut unit);
             super::service::lines(&mut unit, described, child, options, &mut rendering.deviations);
             super::readiness::lines(&mut unit, described, child, options, &mut rendering.deviations);
-            super::readiness::relies(&mut unit, described, &layout.units(order::relied(layout, at)));
+            super::readiness::relies(&mut unit, described, &layout.unit_names(order::relied_on(layout, at)));
             template::fill(&mut unit);
-            let root = &layout.places[0].unit;
+            let root = &layout.nodes[0].unit;
             let beside = sockets::units(&mut unit, described, root, options, &mut rendering.deviations);
             if let (true, Some(parent)) = (described.lazy, place.parent) {
-                let parent = &layout.places[parent].unit;
+                let parent = &layout.nodes[parent].unit;
                 for anchor in rendering.units.iter_mut().filter(|unit| unit.name == *parent) {
                     sockets::want(anchor, &beside);
                 }
@@ -81,12 +87,12 @@ fn place(plan: &Plan, options: &Options, layout: &Layout<'_>, at: At, rendering:
             (unit, beside)
         }
     };
-    rendering.deviations.extend(deviates::of(layout, at, options));
-    order::lines(layout, at, &mut unit);
+    rendering.deviations.extend(deviations::of_node(layout, at, options));
+    order::add_lines(layout, at, &mut unit);
     gate::of_child(layout, at, options, &mut unit);
-    strategy::lines(layout, at, &mut unit);
-    ends::lines(layout, at, options, &mut unit);
-    boot::lines(layout, at, options, &mut unit);
+    strategy::add_lines(layout, at, &mut unit);
+    exits::add_lines(layout, at, options, &mut unit);
+    first_start::add_lines(layout, at, options, &mut unit);
     rendering.units.push(unit);
     rendering.units.extend(beside);
 }

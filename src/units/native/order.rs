@@ -17,27 +17,27 @@
 
 use woodward_engine::spec::{Order, Strategy};
 
-use super::layout::{At, Layout, What};
-use super::line;
+use super::common;
+use super::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::{Options, Section, Unit};
 
 /// The number of children in one row of a long list.
-const ROW: usize = 32;
+const ROW_LENGTH: usize = 32;
 /// The most descendants that a supervisor can have without getting its own target.
-const BELOW: usize = 8;
+const MAX_LISTED_DESCENDANTS: usize = 8;
 
 /// Adds a node's `After=` and `Before=` lines.
-pub fn lines(layout: &Layout<'_>, at: At, unit: &mut Unit) {
-    let place = &layout.places[at];
+pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
+    let place = &layout.nodes[at];
     let mut before = Vec::new();
     for &step in place.ancestors.iter().chain([&at]) {
-        before.extend(elders(layout, step));
+        before.extend(predecessor_units(layout, step));
         if step != at {
-            before.push(layout.places[step].unit.clone());
+            before.push(layout.nodes[step].unit.clone());
         }
     }
     if !before.is_empty() {
-        let (key, rule) = match layout.above(at).map(|(_, supervisor)| supervisor.order) {
+        let (key, rule) = match layout.supervisor_of(at).map(|(_, supervisor)| supervisor.order) {
             Some(Order::Dependencies) => {
                 ("after", "starts after its own direct and indirect dependencies and those of its supervisor")
             }
@@ -46,23 +46,23 @@ pub fn lines(layout: &Layout<'_>, at: At, unit: &mut Unit) {
         unit.set(Section::Unit, "After", before.join(" "), key, rule);
     }
     if layout.is_template(at) {
-        let later = later(layout, at);
+        let later = successors(layout, at);
         if !later.is_empty() {
             let rule =
                 "instance names are not known in advance, so each instance lists the units that follow it";
-            unit.set(Section::Unit, "Before", layout.units(later), "", rule);
+            unit.set(Section::Unit, "Before", layout.unit_names(later), "", rule);
         }
     }
 }
 
 /// Returns a supervisor's ordering targets.
-pub fn targets(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Unit> {
-    let place = &layout.places[at];
-    let What::Supervisor(supervisor) = place.what else { return Vec::new() };
+pub fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Unit> {
+    let place = &layout.nodes[at];
+    let NodeKind::Supervisor(supervisor) = place.kind else { return Vec::new() };
     let mut units = Vec::new();
     let mut above = place.ancestors.clone();
     above.push(at);
-    let rows: Vec<&[At]> = rows(layout, at).collect();
+    let rows: Vec<&[NodeIndex]> = rows(layout, at).collect();
     for (n, row) in rows.iter().enumerate().take(rows.len().saturating_sub(1)) {
         let Some(&first) = row.first() else { continue };
         let Some(&next) = rows[n + 1].first() else { continue };
@@ -73,15 +73,15 @@ pub fn targets(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Unit> {
             "marks that a part of the list has started",
             options,
         );
-        let mut behind = elders(layout, first);
-        behind.extend(row.iter().flat_map(|&child| whole(layout, child)));
+        let mut behind = predecessor_units(layout, first);
+        behind.extend(row.iter().flat_map(|&child| subtree_units(layout, child)));
         let rule = "a long list of children is split into groups; this target is reached after its group and the previous one";
         unit.set(Section::Unit, "After", behind.join(" "), "", rule);
-        let mut drags = layout.drags(next);
+        let mut drags = layout.restarted_by(next);
         if supervisor.strategy == Strategy::OneForAll {
             drags.push(next);
         }
-        part_of(layout, &above, &drags, &mut unit);
+        add_part_of(layout, &above, &drags, &mut unit);
         units.push(unit);
     }
     if !has_target(layout, at) {
@@ -97,83 +97,83 @@ pub fn targets(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Unit> {
     match rows.split_last() {
         Some((last, before)) if supervisor.order == Order::Listed => {
             behind.extend((0..before.len()).map(|n| row_name(layout, at, n)));
-            behind.extend(last.iter().flat_map(|&child| whole(layout, child)));
+            behind.extend(last.iter().flat_map(|&child| subtree_units(layout, child)));
         }
-        _ => behind.extend(place.children.iter().flat_map(|&child| whole(layout, child))),
+        _ => behind.extend(place.children.iter().flat_map(|&child| subtree_units(layout, child))),
     }
     unit.set(Section::Unit, "After", behind.join(" "), "", "starts after everything below the supervisor");
-    part_of(layout, &above, &[], &mut unit);
+    add_part_of(layout, &above, &[], &mut unit);
     units.push(unit);
     units
 }
 
-fn target(layout: &Layout<'_>, at: At, name: &str, text: &str, options: &Options) -> Unit {
-    let path = &layout.places[at].path;
+fn target(layout: &Layout<'_>, at: NodeIndex, name: &str, text: &str, options: &Options) -> Unit {
+    let path = &layout.nodes[at].path;
     let mut unit = Unit::new(name, path.clone());
-    line::description(&mut unit, &format!("{path}: {text}"), options);
+    common::add_description(&mut unit, &format!("{path}: {text}"), options);
     unit
 }
 
-fn part_of(layout: &Layout<'_>, above: &[At], drags: &[At], unit: &mut Unit) {
+fn add_part_of(layout: &Layout<'_>, above: &[NodeIndex], drags: &[NodeIndex], unit: &mut Unit) {
     let rule = "this target stops and restarts with the units that it orders, so that the order also applies to restarts";
-    unit.set(Section::Unit, "PartOf", layout.units(above.iter().copied()), "", rule);
+    unit.set(Section::Unit, "PartOf", layout.unit_names(above.iter().copied()), "", rule);
     if !drags.is_empty() {
-        unit.set(Section::Unit, "PartOf", layout.units(drags.iter().copied()), "strategy", rule);
+        unit.set(Section::Unit, "PartOf", layout.unit_names(drags.iter().copied()), "strategy", rule);
     }
 }
 
 /// Returns the shortest list of units that orders a node after its predecessors.
-fn elders(layout: &Layout<'_>, at: At) -> Vec<String> {
-    let Some((parent, supervisor)) = layout.above(at) else { return Vec::new() };
+fn predecessor_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
+    let Some((parent, supervisor)) = layout.supervisor_of(at) else { return Vec::new() };
     if supervisor.order == Order::Dependencies {
-        return layout.elders(at).into_iter().flat_map(|elder| whole(layout, elder)).collect();
+        return layout.predecessors(at).into_iter().flat_map(|elder| subtree_units(layout, elder)).collect();
     }
-    let siblings = &layout.places[parent].children;
-    let nth = layout.places[at].nth;
-    let row = nth / ROW;
+    let siblings = &layout.nodes[parent].children;
+    let nth = layout.nodes[at].position;
+    let row = nth / ROW_LENGTH;
     let before = (row > 0).then(|| row_name(layout, parent, row - 1));
-    let named = siblings[row * ROW..nth].iter().flat_map(|&elder| whole(layout, elder));
+    let named = siblings[row * ROW_LENGTH..nth].iter().flat_map(|&elder| subtree_units(layout, elder));
     before.into_iter().chain(named).collect()
 }
 
 /// Returns whether a supervisor has a target. The root and large subtrees do.
-fn has_target(layout: &Layout<'_>, at: At) -> bool {
-    layout.places[at].parent.is_none() || layout.places[at].range.len() > BELOW + 1
+fn has_target(layout: &Layout<'_>, at: NodeIndex) -> bool {
+    layout.nodes[at].parent.is_none() || layout.nodes[at].subtree.len() > MAX_LISTED_DESCENDANTS + 1
 }
 
 /// Returns the units that represent a node and its descendants. Templates are left out, because they cannot
 /// be named in a dependency.
-fn whole(layout: &Layout<'_>, at: At) -> Vec<String> {
-    let place = &layout.places[at];
-    match place.what {
-        What::Supervisor(_) if has_target(layout, at) => {
+fn subtree_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
+    let place = &layout.nodes[at];
+    match place.kind {
+        NodeKind::Supervisor(_) if has_target(layout, at) => {
             vec![place.unit.clone(), format!("{}.target", place.stem)]
         }
-        What::Supervisor(_) => {
-            let below = place.children.iter().flat_map(|&child| whole(layout, child));
+        NodeKind::Supervisor(_) => {
+            let below = place.children.iter().flat_map(|&child| subtree_units(layout, child));
             std::iter::once(place.unit.clone()).chain(below).collect()
         }
-        What::Worker(_) => vec![place.unit.clone()],
-        What::Template(_) => Vec::new(),
+        NodeKind::Worker(_) => vec![place.unit.clone()],
+        NodeKind::Template(_) => Vec::new(),
     }
 }
 
 /// Splits a supervisor's children into rows. With `order = "dependencies"` there is only one row.
-fn rows<'l>(layout: &'l Layout<'_>, at: At) -> impl Iterator<Item = &'l [At]> {
-    let children = &layout.places[at].children;
-    let listed = matches!(layout.places[at].what, What::Supervisor(s) if s.order == Order::Listed);
-    children.chunks(if listed { ROW } else { children.len().max(1) })
+fn rows<'l>(layout: &'l Layout<'_>, at: NodeIndex) -> impl Iterator<Item = &'l [NodeIndex]> {
+    let children = &layout.nodes[at].children;
+    let listed = matches!(layout.nodes[at].kind, NodeKind::Supervisor(s) if s.order == Order::Listed);
+    children.chunks(if listed { ROW_LENGTH } else { children.len().max(1) })
 }
 
-fn row_name(layout: &Layout<'_>, at: At, n: usize) -> String {
-    format!("{}-row{}.target", layout.places[at].stem, n + 1)
+fn row_name(layout: &Layout<'_>, at: NodeIndex, n: usize) -> String {
+    format!("{}-row{}.target", layout.nodes[at].stem, n + 1)
 }
 
 /// Returns the names of a supervisor's targets, separated by spaces.
-pub fn names(layout: &Layout<'_>, at: At) -> String {
+pub fn target_names(layout: &Layout<'_>, at: NodeIndex) -> String {
     let rows = rows(layout, at).count();
     let rows = (0..rows.saturating_sub(1)).map(|n| row_name(layout, at, n));
-    let own = has_target(layout, at).then(|| format!("{}.target", layout.places[at].stem));
+    let own = has_target(layout, at).then(|| format!("{}.target", layout.nodes[at].stem));
     rows.chain(own).collect::<Vec<_>>().join(" ")
 }
 
@@ -181,29 +181,29 @@ pub fn names(layout: &Layout<'_>, at: At) -> String {
 ///
 /// They are all workers in the predecessors of the node and of its ancestors. Under listed order,
 /// predecessors count only with `rest_for_one` and `one_for_all`.
-pub fn relied(layout: &Layout<'_>, at: At) -> Vec<At> {
+pub fn relied_on(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
     let mut found = Vec::new();
-    for &step in layout.places[at].ancestors.iter().chain([&at]) {
-        let relies = layout.above(step).is_some_and(|(_, above)| match above.order {
+    for &step in layout.nodes[at].ancestors.iter().chain([&at]) {
+        let relies = layout.supervisor_of(step).is_some_and(|(_, above)| match above.order {
             Order::Dependencies => true,
             Order::Listed => matches!(above.strategy, Strategy::RestForOne | Strategy::OneForAll),
         });
-        for elder in layout.elders(step).into_iter().filter(|_| relies) {
-            found.extend(layout.places[elder].range.clone());
+        for elder in layout.predecessors(step).into_iter().filter(|_| relies) {
+            found.extend(layout.nodes[elder].subtree.clone());
         }
     }
-    found.retain(|&at| matches!(layout.places[at].what, What::Worker(_)));
+    found.retain(|&at| matches!(layout.nodes[at].kind, NodeKind::Worker(_)));
     found
 }
 
 /// Returns the nodes that start after one of this node's ancestors, except templates.
-fn later(layout: &Layout<'_>, at: At) -> Vec<At> {
+fn successors(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
     let mut found = Vec::new();
-    for &step in &layout.places[at].ancestors {
-        let Some((parent, _)) = layout.above(step) else { continue };
-        for &sibling in &layout.places[parent].children {
-            if layout.elders(sibling).contains(&step) {
-                found.extend(layout.places[sibling].range.clone());
+    for &step in &layout.nodes[at].ancestors {
+        let Some((parent, _)) = layout.supervisor_of(step) else { continue };
+        for &sibling in &layout.nodes[parent].children {
+            if layout.predecessors(sibling).contains(&step) {
+                found.extend(layout.nodes[sibling].subtree.clone());
             }
         }
     }

@@ -27,7 +27,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
     };
     let mut lines = Vec::new();
     for line in text.lines() {
-        let Some((verb, state, words)) = asked(line) else {
+        let Some((verb, state, words)) = parse_units_call(line) else {
             // `PrivateMounts=yes` accompanies other sandbox settings and adds nothing to import.
             lines.push(if line == "PrivateMounts=yes" { String::new() } else { line.to_owned() });
             continue;
@@ -39,7 +39,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                 let terms = words.split_once(' ').map(|(_, terms)| Terms::from_str(terms));
                 let terms = terms.and_then(Result::ok).unwrap_or_default();
                 if let Some((most, period)) = terms.intensity {
-                    helper(&above, "meter", above_path, command(&format!("{state} {most} {period}")));
+                    helper(&above, "meter", above_path, helper_service(&format!("{state} {most} {period}")));
                 }
                 if let Some(limit) = &terms.limit {
                     let escalates = limit.exhausted != Exhausted::Park;
@@ -48,10 +48,10 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                     } else {
                         String::new()
                     };
-                    let counts = command(&format!("{state} {} {}", limit.intensity, limit.period));
+                    let counts = helper_service(&format!("{state} {} {}", limit.intensity, limit.period));
                     helper(stem, "meter", path, then + &counts);
                     if let Some(after) = limit.retry_after {
-                        helper(stem, "retry", path, command(&after.as_secs_f64().to_string()));
+                        helper(stem, "retry", path, helper_service(&after.as_secs_f64().to_string()));
                     }
                 }
                 if let Some(backoff) = &terms.backoff {
@@ -61,13 +61,13 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                     let (immediate, jitter) = (backoff.immediate, backoff.jitter_percent);
                     let name = escape::word(name);
                     let waits = format!("{name} {immediate} {first} {factor} {max} {reset} {jitter}");
-                    helper(stem, "delay", path, command(&waits));
+                    helper(stem, "delay", path, helper_service(&waits));
                 }
                 String::new()
             }
             "up" => format!("ExecStartPost=/bin/true {UP}"),
             "ended" => {
-                helper(&above, "abort", above_path, command(""));
+                helper(&above, "abort", above_path, helper_service(""));
                 let all = if words.contains("with=") { "for s in others; " } else { "" };
                 format!(
                     "ExecStopPost=/bin/sh -c {}",
@@ -77,7 +77,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
             "close" => {
                 let retry = words.split(' ').find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
                 if let Some(time) = retry.and_then(|time| time.parse::<f64>().ok()) {
-                    helper(stem, "retry", path, command(&(time / 1000.0).to_string()));
+                    helper(stem, "retry", path, helper_service(&(time / 1000.0).to_string()));
                 }
                 String::new()
             }
@@ -89,7 +89,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
 }
 
 /// Splits a line that calls `woodward units` into the command, the state directory and the other arguments.
-fn asked(line: &str) -> Option<(&str, &str, &str)> {
+fn parse_units_call(line: &str) -> Option<(&str, &str, &str)> {
     let (key, value) = line.split_once('=')?;
     let (_, words) = value.split_once(" units ").filter(|_| key.starts_with("Exec"))?;
     let (verb, rest) = words.split_once(' ')?;
@@ -97,6 +97,6 @@ fn asked(line: &str) -> Option<(&str, &str, &str)> {
     state.starts_with("%t/woodward-units/").then_some((verb, state, rest))
 }
 
-fn command(words: &str) -> String {
+fn helper_service(words: &str) -> String {
     format!("[Service]\nExecStart=/bin/true {words}\n")
 }

@@ -10,27 +10,27 @@
 //!
 //! The root anchor and its target are `PartOf=` each other, so stopping or restarting either affects both.
 
-use super::layout::{At, Layout, Place};
+use super::layout::{Layout, Node, NodeIndex};
 use crate::units::{Section, Unit};
 
 /// Adds a node's `PartOf=` lines.
-pub fn lines(layout: &Layout<'_>, at: At, unit: &mut Unit) {
-    let place = &layout.places[at];
-    let drags = layout.drags(at);
+pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
+    let place = &layout.nodes[at];
+    let drags = layout.restarted_by(at);
     if place.parent.is_none() {
         let target = format!("{}.target", place.stem);
         unit.set(Section::Unit, "PartOf", target, "", "stopping the target stops the tree");
         return;
     }
-    part_of(layout, place, &drags, unit);
+    add_part_of(layout, place, &drags, unit);
 }
 
-fn part_of(layout: &Layout<'_>, place: &Place<'_>, drags: &[At], unit: &mut Unit) {
-    let above = layout.units(place.ancestors.iter().copied());
+fn add_part_of(layout: &Layout<'_>, place: &Node<'_>, drags: &[NodeIndex], unit: &mut Unit) {
+    let above = layout.unit_names(place.ancestors.iter().copied());
     let rule = "a child stops and restarts with every supervisor above it";
     unit.set(Section::Unit, "PartOf", above, "", rule);
     if !drags.is_empty() {
-        let siblings = layout.units(drags.iter().copied());
+        let siblings = layout.unit_names(drags.iter().copied());
         unit.set(
             Section::Unit,
             "PartOf",

@@ -6,31 +6,31 @@
 
 use woodward_engine::spec::{Restart, Supervisor};
 
-use super::layout::{At, Layout};
-use super::{gate, line, worker};
+use super::layout::{Layout, NodeIndex};
+use super::{common, gate, worker};
 use crate::units::{Options, Scope, Section, Unit, slices};
 
 /// The system calls that `sleep` needs.
-const SLEEPS: &str = "@default @basic-io @file-system @signal @io-event madvise mprotect mremap";
+const SLEEP_SYSCALLS: &str = "@default @basic-io @file-system @signal @io-event madvise mprotect mremap";
 
 /// Builds a supervisor's anchor. Other modules add the order, strategy and admission lines that come from its
 /// parent.
-pub fn anchor(layout: &Layout<'_>, at: At, supervisor: &Supervisor, options: &Options) -> Unit {
-    let place = &layout.places[at];
+pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, options: &Options) -> Unit {
+    let place = &layout.nodes[at];
     let mut unit = Unit::new(place.unit.clone(), place.path.clone());
-    line::description(&mut unit, place.description.unwrap_or(&place.path), options);
-    let wanted: Vec<At> = place
+    common::add_description(&mut unit, place.description.unwrap_or(&place.path), options);
+    let wanted: Vec<NodeIndex> = place
         .children
         .iter()
         .copied()
-        .filter(|&child| !layout.is_template(child) && !layout.places[child].lazy)
-        .filter(|&child| !layout.places[child].is_manual())
+        .filter(|&child| !layout.is_template(child) && !layout.nodes[child].lazy)
+        .filter(|&child| !layout.nodes[child].is_manual())
         .collect();
     if !wanted.is_empty() {
-        let children = layout.units(wanted);
+        let children = layout.unit_names(wanted);
         unit.set(Section::Unit, "Wants", children, "", "a supervisor starts all its children");
     }
-    let targets = super::order::names(layout, at);
+    let targets = super::order::target_names(layout, at);
     if !targets.is_empty() {
         let rule = "the targets that order the children stay active as long as the supervisor does";
         unit.set(Section::Unit, "Wants", targets, "", rule);
@@ -51,7 +51,7 @@ pub fn anchor(layout: &Layout<'_>, at: At, supervisor: &Supervisor, options: &Op
     unit.set(
         Section::Service,
         "RuntimeDirectory",
-        place.state_below_run(),
+        place.relative_state_dir(),
         "intensity",
         "stores the restart count, which is discarded when the supervisor stops",
     );
@@ -63,13 +63,19 @@ pub fn anchor(layout: &Layout<'_>, at: At, supervisor: &Supervisor, options: &Op
             ("NoNewPrivileges", "yes"),
             ("CapabilityBoundingSet", ""),
             ("SystemCallArchitectures", "native"),
-            ("SystemCallFilter", SLEEPS),
+            ("SystemCallFilter", SLEEP_SYSCALLS),
             ("SystemCallErrorNumber", "EPERM"),
         ] {
-            unit.set(Section::Service, key, value, "", "hardening: the placeholder process only sleeps, so it needs no privileges");
+            unit.set(
+                Section::Service,
+                key,
+                value,
+                "",
+                "hardening: the placeholder process only sleeps, so it needs no privileges",
+            );
         }
     }
-    worker::restart(place.child.map_or(Restart::Permanent, |child| child.restart), &mut unit);
+    worker::add_restart_lines(place.child.map_or(Restart::Permanent, |child| child.restart), &mut unit);
     gate::of_anchor(place, supervisor, options, &mut unit);
     if place.parent.is_none() {
         let target = match options.scope {

@@ -47,7 +47,7 @@ fn words(units: &[Unit], name: &str, section: Section, key: &str) -> Vec<String>
 }
 
 #[test]
-fn part_of_is_the_strategy() {
+fn the_strategy_is_expressed_with_part_of() {
     let check = |strategy: &str, of_b: &[&str]| {
         let units = abc(strategy, "");
         assert_eq!(words(&units, "t-b.service", Section::Unit, "PartOf"), of_b, "{strategy}");
@@ -58,14 +58,14 @@ fn part_of_is_the_strategy() {
 }
 
 #[test]
-fn everybody_starts_behind_all_elders() {
+fn each_child_starts_after_all_earlier_siblings() {
     let units = abc("one_for_one", "");
     let behind = words(&units, "t-c.service", Section::Unit, "After");
     assert_eq!(behind, ["t-a.service", "t-b.service", "t.service"]);
 }
 
 #[test]
-fn restart_types_are_those_of_systemd_but_for_its_clean_signals() {
+fn restart_types_map_to_systemd_and_clean_signals_are_forced() {
     let check = |restart: &str, line: &str, forced: bool| {
         let units = units(&child("a", &format!("restart = \"{restart}\"")), 252);
         assert_eq!(words(&units, "t-a.service", Section::Service, "Restart"), [line], "{restart}");
@@ -78,14 +78,14 @@ fn restart_types_are_those_of_systemd_but_for_its_clean_signals() {
 }
 
 #[test]
-fn nobody_restarts_with_a_temporary_child() {
+fn a_temporary_child_does_not_restart_its_siblings() {
     let b = child("b", "restart = \"temporary\"");
     let units = units(&format!("strategy = \"one_for_all\"\n{}{b}", child("a", "")), 252);
     assert_eq!(words(&units, "t-a.service", Section::Unit, "PartOf"), ["t.service"]);
 }
 
 #[test]
-fn own_start_limits_are_off_everywhere() {
+fn systemd_start_limits_are_disabled_in_every_service() {
     for unit in abc("rest_for_one", "").iter().filter(|unit| unit.name.ends_with(".service")) {
         let limit: Vec<&str> = unit.values(Section::Unit, "StartLimitIntervalSec").collect();
         assert_eq!(limit, ["0"], "{}", unit.name);
@@ -93,7 +93,7 @@ fn own_start_limits_are_off_everywhere() {
 }
 
 #[test]
-fn a_start_is_asked_for_with_what_the_tree_says_of_restarts() {
+fn the_admission_command_carries_the_restart_settings() {
     let check = |keys: &str, words: &str| {
         let units = units(&child("a", keys), 252);
         let unit = units.iter().find(|unit| unit.name == "t-a.service").unwrap();
@@ -115,7 +115,7 @@ fn each_service_and_supervisor_has_one_file_and_the_tree_a_target() {
 }
 
 /// Renders a complete tree file in auto mode.
-fn chosen(text: &str) -> Rendering {
+fn render_auto(text: &str) -> Rendering {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("t.toml");
     std::fs::write(&file, text).unwrap();
@@ -124,23 +124,23 @@ fn chosen(text: &str) -> Rendering {
 }
 
 #[test]
-fn a_tree_of_a_cluster_is_no_tree_of_plain_units_whatever_giving_up_means() {
+fn a_failover_group_is_supervised_regardless_of_exhausted() {
     for exhausted in ["failover", "exit", "park", "reboot"] {
         let group = "[failover]\nnodes = [\"a\", \"b\"]";
         let text = format!("id = \"t\"\nexhausted = \"{exhausted}\"\n{group}\n{}", child("a", ""));
-        let rendering = chosen(&text);
+        let rendering = render_auto(&text);
         assert_eq!(rendering.choices[0].mode, Mode::Supervised, "{exhausted}");
         assert_eq!(rendering.units.len(), 1, "{exhausted}");
     }
 }
 
 #[test]
-fn no_socket_is_lost_to_another_of_the_same_name() {
+fn colliding_socket_unit_names_make_the_tree_supervised() {
     let listen = |name: &str, port: u16| format!("{{ stream = \"127.0.0.1:{port}\", name = \"{name}\" }}");
     let web = child("web", &format!("listen = [{}, {}]", listen("http", 8001), listen("admin", 8002)));
     let check = |other: &str, mode: Mode| {
         let other = child(other, &format!("listen = [{}]", listen("x", 8003)));
-        let rendering = chosen(&format!("id = \"t\"\n{web}{other}"));
+        let rendering = render_auto(&format!("id = \"t\"\n{web}{other}"));
         assert_eq!(rendering.choices[0].mode, mode, "{:?}", rendering.choices);
     };
     check("web-admin", Mode::Supervised);
@@ -148,10 +148,10 @@ fn no_socket_is_lost_to_another_of_the_same_name() {
 }
 
 #[test]
-fn a_description_of_several_lines_is_one_line_of_a_unit() {
+fn a_multiline_description_becomes_one_line() {
     let head = "id = \"t\"\ndescription = \"\"\"\nAll of\nthe site.\n\"\"\"";
     for group in ["", "[failover]\nnodes = [\"a\", \"b\"]"] {
-        let rendering = chosen(&format!("{head}\n{group}\n{}", child("a", "")));
+        let rendering = render_auto(&format!("{head}\n{group}\n{}", child("a", "")));
         let found: Vec<&str> = rendering.units[0].values(Section::Unit, "Description").collect();
         assert_eq!(found, ["All of the site."], "{group}");
     }

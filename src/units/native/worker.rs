@@ -14,12 +14,12 @@ use crate::units::{Section, Unit};
 use crate::values::quantities;
 
 /// The signals that systemd treats as a clean exit: SIGHUP, SIGINT, SIGPIPE and SIGTERM.
-pub const CLEAN: [i32; 4] = [1, 2, 13, 15];
+pub const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];
 const SIGKILL: i32 = 9;
 
 /// Adds the lines that decide when a worker restarts.
-pub fn lines(child: &Child, worker: &Worker, unit: &mut Unit) {
-    restart(child.restart, unit);
+pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
+    add_restart_lines(child.restart, unit);
     if worker.oneshot {
         unit.set(
             Section::Service,
@@ -34,10 +34,10 @@ pub fn lines(child: &Child, worker: &Worker, unit: &mut Unit) {
         Shutdown::BrutalKill => SIGKILL,
         Shutdown::Time(_) | Shutdown::Infinity => ends.stop_signal,
     };
-    let strange = (!worker.oneshot && !CLEAN.contains(&asked)).then_some(Status::Signal(asked));
+    let strange = (!worker.oneshot && !CLEAN_SIGNALS.contains(&asked)).then_some(Status::Signal(asked));
     let mut success = ends.success.clone();
     success.extend(strange.filter(|status| !ends.success.contains(status)));
-    let clean = CLEAN.iter().copied().filter(|_| !worker.oneshot).map(Status::Signal);
+    let clean = CLEAN_SIGNALS.iter().copied().filter(|_| !worker.oneshot).map(Status::Signal);
     let mut force: Vec<Status> = match child.restart {
         Restart::Transient => clean.chain(strange).filter(|status| !ends.success.contains(status)).collect(),
         Restart::Permanent | Restart::Temporary => Vec::new(),
@@ -66,7 +66,7 @@ pub fn lines(child: &Child, worker: &Worker, unit: &mut Unit) {
     ];
     for (key, statuses, tree_key, rule) in lists {
         if !statuses.is_empty() {
-            let value: Vec<String> = statuses.iter().map(|status| written(*status)).collect();
+            let value: Vec<String> = statuses.iter().map(|status| format_status(*status)).collect();
             unit.set(Section::Service, key, value.join(" "), tree_key, rule);
         }
     }
@@ -74,7 +74,7 @@ pub fn lines(child: &Child, worker: &Worker, unit: &mut Unit) {
 
 /// Adds the lines for a restart type. `RestartSec=` is 0 so that siblings stop at once; the admission command
 /// waits for the backoff.
-pub fn restart(restart: Restart, unit: &mut Unit) {
+pub fn add_restart_lines(restart: Restart, unit: &mut Unit) {
     let (value, rule) = match restart {
         Restart::Permanent => ("always", "a permanent child is restarted after every exit"),
         Restart::Transient => ("on-failure", "a transient child is restarted unless it exited normally"),
@@ -82,7 +82,13 @@ pub fn restart(restart: Restart, unit: &mut Unit) {
     };
     unit.set(Section::Service, "Restart", value, "restart", rule);
     if restart != Restart::Temporary {
-        unit.set(Section::Service, "RestartSec", "0", "", "systemd begins the restart at once; any backoff is applied by the ExecCondition= command");
+        unit.set(
+            Section::Service,
+            "RestartSec",
+            "0",
+            "",
+            "systemd begins the restart at once; any backoff is applied by the ExecCondition= command",
+        );
     }
     unit.set(
         Section::Unit,
@@ -94,7 +100,7 @@ pub fn restart(restart: Restart, unit: &mut Unit) {
 }
 
 /// Formats an exit status in systemd's syntax: a number or a signal name.
-pub fn written(status: Status) -> String {
+pub fn format_status(status: Status) -> String {
     match status {
         Status::Code(code) => code.to_string(),
         Status::Signal(number) if (quantities::SIGRTMIN..=64).contains(&number) => {

@@ -38,7 +38,7 @@ impl Exclusion {
     }
 
     /// Returns whether the two units, or their companions, conflict.
-    pub fn holds(&self, one: usize, other: usize) -> bool {
+    pub fn are_exclusive(&self, one: usize, other: usize) -> bool {
         let theirs = &self.companions[other];
         one != other
             && !self.conflicts.is_empty()

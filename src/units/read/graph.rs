@@ -24,9 +24,9 @@ pub struct UnitGraph {
     /// The host and manager that load the units.
     pub host: Host,
     files: BTreeSet<String>,
-    places: HashMap<String, usize>,
+    index_by_name: HashMap<String, usize>,
     /// For each unit, the indices of the edges that lead to it.
-    naming: Vec<Vec<usize>>,
+    incoming: Vec<Vec<usize>>,
     after: Vec<BTreeMap<usize, Option<usize>>>,
 }
 
@@ -129,8 +129,8 @@ impl UnitGraph {
             edges: Vec::new(),
             host: Host::default(),
             files: search_path.names().map(str::to_owned).collect(),
-            places: HashMap::new(),
-            naming: Vec::new(),
+            index_by_name: HashMap::new(),
+            incoming: Vec::new(),
             after: Vec::new(),
         };
         asked.iter().for_each(|name| graph.add(search_path, name, true));
@@ -140,23 +140,24 @@ impl UnitGraph {
             .for_each(|name| graph.add(search_path, name, false));
         let mut next = 0;
         while next < graph.units.len() {
-            let names: Vec<String> = graph.named(next).into_iter().map(|(_, name, _)| name).collect();
+            let names: Vec<String> =
+                graph.dependencies_of(next).into_iter().map(|(_, name, _)| name).collect();
             names.iter().for_each(|name| graph.add(search_path, name, false));
             next += 1;
         }
-        graph.aliases();
+        graph.add_aliases();
         graph.edges = (0..graph.units.len()).flat_map(|at| graph.edges_of(at)).collect();
-        graph.naming = vec![Vec::new(); graph.units.len()];
+        graph.incoming = vec![Vec::new(); graph.units.len()];
         for (index, edge) in graph.edges.iter().enumerate() {
-            edge.to.into_iter().for_each(|to| graph.naming[to].push(index));
+            edge.to.into_iter().for_each(|to| graph.incoming[to].push(index));
         }
-        graph.order();
+        graph.compute_order();
         graph
     }
 
     /// Returns the index of a unit, given its name or an alias.
     pub fn find(&self, name: &str) -> Option<usize> {
-        self.places.get(name).copied()
+        self.index_by_name.get(name).copied()
     }
 
     /// Returns whether a unit file with this name exists, even if it is not in the graph, as is usual for
@@ -185,7 +186,7 @@ impl UnitGraph {
 
     /// Returns the dependencies on this unit that are declared with one of these keys.
     pub fn naming<'s>(&'s self, to: usize, keys: &'s [&str]) -> impl Iterator<Item = &'s Edge> {
-        let all = self.naming.get(to).into_iter().flatten().filter_map(|index| self.edges.get(*index));
+        let all = self.incoming.get(to).into_iter().flatten().filter_map(|index| self.edges.get(*index));
         all.filter(move |edge| edge.to == Some(to) && keys.contains(&edge.key))
     }
 
@@ -225,19 +226,19 @@ impl UnitGraph {
     }
 
     fn add(&mut self, search_path: &SearchPath, name: &str, asked: bool) {
-        if self.places.contains_key(name) {
+        if self.index_by_name.contains_key(name) {
             return;
         }
         let Some(loaded) = search_path.load(name) else { return };
-        if let Some(there) = self.places.get(&loaded.name.full) {
+        if let Some(there) = self.index_by_name.get(&loaded.name.full) {
             let there = *there;
-            self.places.insert(name.to_owned(), there);
+            self.index_by_name.insert(name.to_owned(), there);
             return;
         }
         let at = self.units.len();
         let names = [name.to_owned(), loaded.name.full.clone()].into_iter().chain(loaded.aliases.clone());
         names.for_each(|name| {
-            self.places.entry(name).or_insert(at);
+            self.index_by_name.entry(name).or_insert(at);
         });
         let service =
             (loaded.name.kind == "service" && !loaded.masked).then(|| Service::of(&loaded, self.release));
@@ -245,19 +246,19 @@ impl UnitGraph {
     }
 
     /// Registers the `Alias=` names of the requested units, unless another unit already has the name.
-    fn aliases(&mut self) {
+    fn add_aliases(&mut self) {
         for at in (0..self.units.len()).filter(|at| self.units[*at].asked) {
             let loaded = &self.units[at].loaded;
             let names = loaded.all("Install", "Alias").flat_map(|a| a.value.split_whitespace());
             let names: Vec<String> = names.map(|name| loaded.name.expand(name).0).collect();
             for name in names {
-                self.places.entry(name).or_insert(at);
+                self.index_by_name.entry(name).or_insert(at);
             }
         }
     }
 
     /// Returns the key, the unit name and the location of each of a unit's dependencies.
-    fn named(&self, at: usize) -> Vec<(&'static str, String, Mention)> {
+    fn dependencies_of(&self, at: usize) -> Vec<(&'static str, String, Mention)> {
         let loaded = &self.units[at].loaded;
         let written = DEPENDENCIES.iter().flat_map(|key| {
             let units = loaded.units(key).into_iter();
@@ -268,13 +269,13 @@ impl UnitGraph {
     }
 
     fn edges_of(&self, from: usize) -> Vec<Edge> {
-        let named = self.named(from).into_iter();
+        let named = self.dependencies_of(from).into_iter();
         named.map(|(key, name, at)| Edge { from, key, to: self.find(&name), name, at }).collect()
     }
 
     /// Computes the ordering from `After=`, `Before=` and systemd's implicit rules: a target starts after the
     /// units that it pulls in, and a service after its socket.
-    fn order(&mut self) {
+    fn compute_order(&mut self) {
         self.after = vec![BTreeMap::new(); self.units.len()];
         for (index, edge) in self.edges.iter().enumerate() {
             let Some(to) = edge.to else { continue };
@@ -325,7 +326,7 @@ impl UnitGraph {
             // Of two mutually exclusive units, one is always being stopped, and stops run first.
             let elders = |at: usize| {
                 let elders = self.after[at].keys().copied();
-                elders.filter(|elder| !exclusion.holds(at, *elder)).collect::<Vec<_>>()
+                elders.filter(|elder| !exclusion.are_exclusive(at, *elder)).collect::<Vec<_>>()
             };
             if state[start] == 0 {
                 state[start] = 1;
@@ -349,7 +350,8 @@ impl UnitGraph {
                         let least =
                             circle.iter().enumerate().min_by_key(|(_, at)| **at).map_or(0, |(n, _)| n);
                         circle.rotate_left(least);
-                        let meet = |at: &usize| !circle.iter().any(|other| exclusion.holds(*at, *other));
+                        let meet =
+                            |at: &usize| !circle.iter().any(|other| exclusion.are_exclusive(*at, *other));
                         if circle.iter().all(meet) {
                             found.insert(circle);
                         }

@@ -19,7 +19,7 @@ pub struct Host {
 }
 
 /// The specifier values that are the same for every system manager.
-const SYSTEM: &[(char, &str)] = &[
+const SYSTEM_SPECIFIERS: &[(char, &str)] = &[
     ('t', "/run"),
     ('S', "/var/lib"),
     ('C', "/var/cache"),
@@ -42,7 +42,7 @@ pub const OF_ONE_HOST: &str = "aABmMoqvwW";
 
 impl Default for Host {
     fn default() -> Host {
-        let specifiers = SYSTEM.iter().map(|(c, value)| (*c, (*value).to_owned())).collect();
+        let specifiers = SYSTEM_SPECIFIERS.iter().map(|(c, value)| (*c, (*value).to_owned())).collect();
         // This is systemd's default locale.
         let locale = vec![("LANG".to_owned(), "C.UTF-8".to_owned())];
         Host { program: "/usr/bin/woodward".to_owned(), specifiers, locale }
@@ -60,7 +60,7 @@ impl Host {
                 Percent::Known => out.push_str(&loaded.name.expand(written).0),
                 Percent::Escaped => out.push('%'),
                 Percent::Unknown(_) => out.push_str(written),
-                Percent::Host(c) => out.push_str(&self.of(loaded, c)?),
+                Percent::Host(c) => out.push_str(&self.specifier_value(loaded, c)?),
             }
             at = range.end;
         }
@@ -68,7 +68,7 @@ impl Host {
         Ok(out)
     }
 
-    fn of(&self, loaded: &Loaded, specifier: char) -> Result<String, String> {
+    fn specifier_value(&self, loaded: &Loaded, specifier: char) -> Result<String, String> {
         let file = loaded.files.first().filter(|file| file.starts_with('/'));
         let found = match specifier {
             'y' => file.cloned(),
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn specifiers_of_the_host_are_filled_in_once_and_one_by_one() {
+    fn host_specifiers_are_expanded_without_recursion() {
         let files = vec!["/etc/systemd/system/a@.service".to_owned()];
         let loaded = Loaded { name: Name::of("a@x.service"), files, ..Loaded::default() };
         let mut host = Host::default();

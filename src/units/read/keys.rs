@@ -13,18 +13,18 @@ use crate::values::nearest;
 
 /// The table's entry for one key.
 #[derive(Clone, Copy, Debug)]
-struct Key {
+struct KeyInfo {
     /// The release that introduced the key, or 0 if the manual does not say.
     since: u32,
     /// Whether every line with this key counts, and not only the last.
-    adds_up: bool,
+    cumulative: bool,
     /// The value type: `boolean`, `time`, `signal`, `mode`, `number`, `path`, or empty for any other.
     kind: &'static str,
 }
 
 /// The keys, by the group that the table lists them in.
-static GROUPS: LazyLock<HashMap<&'static str, HashMap<&'static str, Key>>> = LazyLock::new(|| {
-    let mut groups: HashMap<&str, HashMap<&str, Key>> = HashMap::new();
+static GROUPS: LazyLock<HashMap<&'static str, HashMap<&'static str, KeyInfo>>> = LazyLock::new(|| {
+    let mut groups: HashMap<&str, HashMap<&str, KeyInfo>> = HashMap::new();
     let mut group = "";
     for word in TABLE.lines().filter(|line| !line.starts_with('#')).flat_map(str::split_whitespace) {
         if let Some(name) = word.strip_suffix(':') {
@@ -34,7 +34,7 @@ static GROUPS: LazyLock<HashMap<&'static str, HashMap<&'static str, Key>>> = Laz
         let (word, kind) = word.split_once('=').unwrap_or((word, ""));
         let (key, release) = word.split_once(':').unwrap_or((word, "0"));
         let name = key.strip_suffix('+').unwrap_or(key);
-        let what = Key { since: release.parse().unwrap_or(0), adds_up: name != key, kind };
+        let what = KeyInfo { since: release.parse().unwrap_or(0), cumulative: name != key, kind };
         groups.entry(group).or_default().insert(name, what);
     }
     groups
@@ -43,7 +43,7 @@ static GROUPS: LazyLock<HashMap<&'static str, HashMap<&'static str, Key>>> = Laz
 const TABLE: &str = include_str!("keys.txt");
 
 /// Each unit type suffix, with its own section and the key groups that the section accepts.
-const KINDS: &[(&str, &str, &[&str])] = &[
+const UNIT_TYPES: &[(&str, &str, &[&str])] = &[
     ("service", "Service", &["Service", "exec", "kill", "cgroup"]),
     ("socket", "Socket", &["Socket", "exec", "kill", "cgroup"]),
     ("mount", "Mount", &["Mount", "exec", "kill", "cgroup"]),
@@ -59,7 +59,7 @@ const KINDS: &[(&str, &str, &[&str])] = &[
 
 /// Returns whether `ending` is a unit type, such as `service` or `target`.
 pub fn is_kind(ending: &str) -> bool {
-    KINDS.iter().any(|(kind, ..)| *kind == ending)
+    UNIT_TYPES.iter().any(|(kind, ..)| *kind == ending)
 }
 
 /// Returns the release that introduced a key, or `None` if no known release has it.
@@ -69,7 +69,7 @@ pub fn since(section: &str, key: &str) -> Option<Release> {
 
 /// Returns whether every line with this key counts, and not only the last.
 pub fn adds_up(section: &str, key: &str) -> bool {
-    find(section, key).is_none_or(|key| key.adds_up)
+    find(section, key).is_none_or(|key| key.cumulative)
 }
 
 /// Returns a key's value type: `boolean`, `time`, `signal`, `mode`, `number`, `path`, or empty for any other.
@@ -77,13 +77,13 @@ pub fn kind(section: &str, key: &str) -> &'static str {
     find(section, key).map_or("", |key| key.kind)
 }
 
-fn find(section: &str, key: &str) -> Option<Key> {
+fn find(section: &str, key: &str) -> Option<KeyInfo> {
     groups(section).iter().find_map(|group| GROUPS.get(group)?.get(key)).copied()
 }
 
 /// Returns the sections that systemd reads in a unit of this type.
 pub fn sections(kind: &str) -> Vec<&'static str> {
-    let own = KINDS.iter().find(|(ending, ..)| *ending == kind).map(|(_, section, _)| *section);
+    let own = UNIT_TYPES.iter().find(|(ending, ..)| *ending == kind).map(|(_, section, _)| *section);
     ["Unit"].into_iter().chain(own.filter(|own| !groups(own).is_empty())).chain(["Install"]).collect()
 }
 
@@ -91,7 +91,7 @@ fn groups(section: &str) -> &'static [&'static str] {
     match section {
         "Unit" => &["Unit"],
         "Install" => &["Install"],
-        _ => KINDS.iter().find(|(_, name, _)| *name == section).map_or(&[], |(.., groups)| groups),
+        _ => UNIT_TYPES.iter().find(|(_, name, _)| *name == section).map_or(&[], |(.., groups)| groups),
     }
 }
 
@@ -127,7 +127,7 @@ pub fn wrong(kind: &str, assignment: &Assignment, release: Release) -> Option<Wr
         Some(since) if since <= release => None,
         Some(since) => Some(Wrong::Younger(since)),
         None => {
-            let elsewhere = sections(kind).into_iter().find(|other| since_in(other, key, release));
+            let elsewhere = sections(kind).into_iter().find(|other| is_known_in(other, key, release));
             Some(
                 elsewhere
                     .map_or_else(|| Wrong::Unknown(nearest(key, known(section, release))), Wrong::Elsewhere),
@@ -136,7 +136,7 @@ pub fn wrong(kind: &str, assignment: &Assignment, release: Release) -> Option<Wr
     }
 }
 
-fn since_in(section: &str, key: &str, release: Release) -> bool {
+fn is_known_in(section: &str, key: &str, release: Release) -> bool {
     since(section, key).is_some_and(|since| since <= release)
 }
 
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_known_in_its_section_from_its_release_on() {
+    fn a_key_is_accepted_only_in_its_section_and_since_its_release() {
         check("service", "Service", "ExecStart", 252, None);
         check("service", "Service", "LimitNOFILE", 252, None);
         check("slice", "Slice", "MemoryMax", 252, None);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_lists_add_up_and_others_replace_one_another() {
+    fn list_keys_are_cumulative_and_other_keys_are_not() {
         for key in ["ReadWritePaths", "SystemCallFilter", "Environment", "ExecStartPre", "RuntimeDirectory"] {
             assert!(adds_up("Service", key), "{key}");
         }

@@ -147,7 +147,7 @@ impl SearchPath {
 
     fn drop_ins(&self, unit: &Loaded) -> Vec<(String, &[u8])> {
         let names = std::iter::once(&unit.name.full).chain(&unit.aliases);
-        let mut owners: Vec<String> = names.flat_map(|name| owners(&Name::of(name))).collect();
+        let mut owners: Vec<String> = names.flat_map(|name| drop_in_owners(&Name::of(name))).collect();
         owners.push(unit.name.kind.clone());
         let mut found: BTreeMap<&str, (String, &Entry)> = BTreeMap::new();
         for owner in owners {
@@ -210,7 +210,7 @@ fn file_name(path: &str) -> &str {
 
 /// Returns the names whose drop-ins apply to a unit, most specific first: `a-b@i.service`, `a-.service`,
 /// `a-b@.service`.
-fn owners(name: &Name) -> Vec<String> {
+fn drop_in_owners(name: &Name) -> Vec<String> {
     let mut found = vec![name.full.clone()];
     let stem = name.full.rsplit_once('.').map_or(&*name.full, |(stem, _)| stem);
     let stem = stem.split_once('@').map_or(stem, |(prefix, _)| prefix);
@@ -303,7 +303,7 @@ impl Loaded {
                 key if key.starts_with("Exec") && !matches!(key, "ExecPaths" | "ExecSearchPath") => {
                     quoting::commands(&assignment.value).1
                 }
-                "Environment" => environment(&assignment.value),
+                "Environment" => environment_problems(&assignment.value),
                 _ => Vec::new(),
             };
             let diagnostic = problems.into_iter().map(|problem| {
@@ -316,7 +316,7 @@ impl Loaded {
     }
 }
 
-fn environment(value: &str) -> Vec<Problem> {
+fn environment_problems(value: &str) -> Vec<Problem> {
     let (words, mut problems) = quoting::split(value, Escapes::C);
     problems.extend(words.iter().filter_map(|word| quoting::variable(word).err()));
     problems
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn drop_ins_are_read_by_file_name_and_the_more_special_one_counts() {
+    fn drop_ins_are_sorted_by_name_and_the_most_specific_wins() {
         let search_path = search_path(&[
             ("etc/x-a.service", "[Service]\nEnvironment=A=0"),
             ("etc/x-a.service.d/10-y.conf", ""),
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn instances_come_from_templates_aliases_from_links() {
+    fn templates_aliases_masks_and_links_are_resolved() {
         let search_path = search_path(&[
             ("lib/t@.service", "[Unit]\nAfter=%i.service"),
             ("lib/t@.service.d/1.conf", ""),
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_value_takes_back_but_no_dependency() {
+    fn an_empty_value_resets_a_key_but_not_a_dependency() {
         let search_path = search_path(&[
             ("lib/a.service", "[Unit]\nAfter=b.service\nAfter=\n[Service]\nExecStart=/bin/a\nUser=u\nUser="),
             ("etc/a.service.d/x.conf", "[Service]\nExecStart=\nExecStart=/bin/b c"),

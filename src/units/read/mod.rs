@@ -60,7 +60,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_rendered_is_read_back(
+        fn a_rendered_unit_is_read_back_unchanged(
             argv in vec(word(), 0..5),
             variables in vec(word(), 0..3),
             text in "[a-z%é\"' ]{1,20}",

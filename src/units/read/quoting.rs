@@ -65,7 +65,7 @@ impl Command {
 pub fn split(value: &str, escapes: Escapes) -> (Vec<Word>, Vec<Problem>) {
     let mut splitter = Splitter { value, at: 0, escapes, problems: Vec::new() };
     let mut words = Vec::new();
-    while let Some(word) = splitter.word() {
+    while let Some(word) = splitter.next_word() {
         words.push(word);
     }
     (words, splitter.problems)
@@ -76,27 +76,27 @@ pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
     let mut splitter = Splitter { value, at: 0, escapes: Escapes::C, problems: Vec::new() };
     let (mut commands, mut current): (Vec<Command>, Option<Command>) = (Vec::new(), None);
     loop {
-        splitter.blanks();
-        if splitter.lone(";") && current.is_some() {
+        splitter.skip_whitespace();
+        if splitter.next_word_is(";") && current.is_some() {
             splitter.at += 1;
             commands.extend(current.take());
             continue;
         }
         let start = splitter.at;
-        if splitter.lone("\\;") && current.is_some() {
+        if splitter.next_word_is("\\;") && current.is_some() {
             splitter.at += 2;
             let word = Word { text: ";".to_owned(), range: start..start + 2 };
             current.get_or_insert_default().argv.push(word);
             continue;
         }
-        let Some(word) = splitter.word() else { break };
+        let Some(word) = splitter.next_word() else { break };
         match &mut current {
             Some(command) => {
                 command.range.end = word.range.end;
                 // After `@` the first argument is the name under which the program runs.
                 command.argv.push(word);
             }
-            None => current = Some(first(word, &mut splitter.problems)),
+            None => current = Some(parse_first_word(word, &mut splitter.problems)),
         }
     }
     commands.extend(current);
@@ -108,7 +108,7 @@ pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
 }
 
 /// Parses the first word of a command into its prefixes and its program.
-fn first(word: Word, problems: &mut Vec<Problem>) -> Command {
+fn parse_first_word(word: Word, problems: &mut Vec<Problem>) -> Command {
     let program = word.text.trim_start_matches(|c| "-@:+!|".contains(c));
     let prefix = word.text[..word.text.len() - program.len()].to_owned();
     let program = program.to_owned();
@@ -231,20 +231,20 @@ struct Splitter<'v> {
 }
 
 impl Splitter<'_> {
-    fn blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         let rest = &self.value[self.at..];
         self.at += rest.len() - rest.trim_start_matches(BLANKS).len();
     }
 
     /// Returns whether the next word is exactly `text`.
-    fn lone(&self, text: &str) -> bool {
+    fn next_word_is(&self, text: &str) -> bool {
         self.value[self.at..]
             .strip_prefix(text)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(BLANKS))
     }
 
-    fn word(&mut self) -> Option<Word> {
-        self.blanks();
+    fn next_word(&mut self) -> Option<Word> {
+        self.skip_whitespace();
         let start = self.at;
         if start == self.value.len() {
             return None;
@@ -254,7 +254,7 @@ impl Splitter<'_> {
         while let Some(c) = self.value[self.at..].chars().next() {
             match c {
                 '\\' if self.escapes == Escapes::C => {
-                    self.escape(&mut text)?;
+                    self.read_escape(&mut text)?;
                     continue;
                 }
                 '\'' | '"' if quote.is_none() => quote = Some((c, self.at)),
@@ -272,7 +272,7 @@ impl Splitter<'_> {
     }
 
     /// Reads a C-style escape. An unknown escape is kept unchanged.
-    fn escape(&mut self, text: &mut Vec<u8>) -> Option<()> {
+    fn read_escape(&mut self, text: &mut Vec<u8>) -> Option<()> {
         let rest = &self.value[self.at + 1..];
         let number = |digits: usize, radix: u32, skip: usize| {
             let digits = rest.get(skip..skip + digits)?;
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_units_keep_their_backslashes() {
+    fn unit_names_keep_their_backslashes() {
         let (words, problems) = split(r"a\x2db.service c.service", Escapes::Keep);
         assert_eq!(
             words.iter().map(|word| &*word.text).collect::<Vec<_>>(),
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dollar_is_taken_as_systemd_takes_it() {
+    fn dollar_signs_are_classified_as_systemd_does() {
         let check = |text: &str, expected: &[Dollar]| {
             let got: Vec<Dollar> = dollars(text).into_iter().map(|(_, dollar)| dollar).collect();
             assert_eq!(got, expected, "{text}");
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn an_argument_is_filled_in_as_systemd_does() {
+    fn arguments_are_expanded_as_systemd_does() {
         let value = |name: &str| -> Result<Option<String>, ()> {
             let text = match name {
                 "OPTS" => r#"-a "b c" 'd "e"' f\ g"#,

@@ -30,7 +30,7 @@ pub enum Percent {
 }
 
 /// The other specifiers that systemd 252 knows, which depend on the host.
-const HOSTS: &str = "abBACdDEfgGhHIJkKlLmMoqrRsSTtuUvVwWyYc";
+const HOST_SPECIFIERS: &str = "abBACdDEfgGhHIJkKlLmMoqrRsSTtuUvVwWyYc";
 
 impl Name {
     /// Splits a unit name into its parts.
@@ -84,7 +84,7 @@ impl Name {
             let what = match (&known, c) {
                 (_, '%') => Percent::Escaped,
                 (Some(_), _) => Percent::Known,
-                (None, c) if HOSTS.contains(c) => Percent::Host(c),
+                (None, c) if HOST_SPECIFIERS.contains(c) => Percent::Host(c),
                 (None, c) => Percent::Unknown(c),
             };
             found.push((percent..at, what));
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_parts_and_fills_in_specifiers() {
+    fn a_name_is_split_and_its_specifiers_are_expanded() {
         let check = |name: &str, text: &str, expected: &str| {
             assert_eq!(Name::of(name).expand(text).0, expected, "{name} {text}");
         };

@@ -36,7 +36,7 @@ pub struct Assignment {
     /// The line and column of the key, from 1.
     pub key_at: (u32, u32),
     /// The byte offset, line and column at which each physical line's part of the value begins.
-    pieces: Vec<(usize, u32, u32)>,
+    segments: Vec<(usize, u32, u32)>,
 }
 
 /// The result of parsing a unit file.
@@ -52,10 +52,10 @@ pub struct Parsed {
 
 /// A line joined with its continuation lines, and the source position of each part.
 #[derive(Default)]
-struct Logical {
+struct LogicalLine {
     text: String,
-    pieces: Vec<(usize, u32, u32)>,
-    valid: bool,
+    segments: Vec<(usize, u32, u32)>,
+    is_utf8: bool,
 }
 
 impl File {
@@ -123,17 +123,17 @@ impl Assignment {
             key: key.to_owned(),
             value: value.to_owned(),
             key_at: (1, 1),
-            pieces: vec![(0, 1, u32::try_from(key.chars().count()).unwrap_or(0) + 2)],
+            segments: vec![(0, 1, u32::try_from(key.chars().count()).unwrap_or(0) + 2)],
         }
     }
 
     fn line_and_column(&self, at: usize) -> (u32, u32) {
-        place(&self.value, &self.pieces, at)
+        source_position(&self.value, &self.segments, at)
     }
 }
 
 /// Returns the line and column of the byte at offset `at`.
-fn place(text: &str, pieces: &[(usize, u32, u32)], at: usize) -> (u32, u32) {
+fn source_position(text: &str, pieces: &[(usize, u32, u32)], at: usize) -> (u32, u32) {
     let index = pieces.partition_point(|(from, ..)| *from <= at).max(1) - 1;
     let (from, line, column) = pieces.get(index).copied().unwrap_or((0, 1, 1));
     let before = text.get(from..at.min(text.len())).map_or(0, |text| text.chars().count());
@@ -147,17 +147,18 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
     let lines: Vec<String> = raw.iter().map(|line| String::from_utf8_lossy(line).into_owned()).collect();
     let file = Arc::new(File { name: name.to_owned(), lines });
     let mut parser = Parser { file: file.clone(), section: None, ignored: false, out: Parsed::default() };
-    let mut pending: Option<Logical> = None;
+    let mut pending: Option<LogicalLine> = None;
     for (index, line) in file.lines.iter().enumerate() {
         let trimmed = line.trim_start_matches(BLANKS);
         if trimmed.starts_with(['#', ';']) {
             continue;
         }
-        let mut logical = pending.take().unwrap_or_else(|| Logical { valid: true, ..Logical::default() });
-        logical.valid &= std::str::from_utf8(raw[index]).is_ok();
+        let mut logical =
+            pending.take().unwrap_or_else(|| LogicalLine { is_utf8: true, ..LogicalLine::default() });
+        logical.is_utf8 &= std::str::from_utf8(raw[index]).is_ok();
         let number = u32::try_from(index + 1).unwrap_or(u32::MAX);
         let column = line.chars().count() - trimmed.chars().count() + 1;
-        logical.pieces.push((logical.text.len(), number, u32::try_from(column).unwrap_or(u32::MAX)));
+        logical.segments.push((logical.text.len(), number, u32::try_from(column).unwrap_or(u32::MAX)));
         let text = trimmed.strip_suffix('\r').unwrap_or(trimmed);
         logical.text.push_str(text);
         let escaped = logical.text.chars().fold(false, |escaped, c| !escaped && c == '\\');
@@ -168,15 +169,15 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
             continue;
         }
         if text.trim_end_matches(BLANKS).ends_with('\\') {
-            parser.blank_behind_backslash(&logical);
+            parser.warn_space_after_backslash(&logical);
         }
-        parser.line(&logical);
+        parser.parse_line(&logical);
         if parser.out.refused {
             return parser.out;
         }
     }
     if let Some(logical) = pending {
-        parser.line(&logical);
+        parser.parse_line(&logical);
     }
     parser.out
 }
@@ -190,21 +191,27 @@ struct Parser {
 }
 
 impl Parser {
-    fn line(&mut self, logical: &Logical) {
+    fn parse_line(&mut self, logical: &LogicalLine) {
         let start = logical.text.len() - logical.text.trim_start_matches(BLANKS).len();
         let text = logical.text.trim_matches(BLANKS);
         if text.is_empty() {
             return;
         }
-        if !logical.valid {
-            return self.say(Severity::Warning, logical, start, text, "a line that is not UTF-8 is ignored");
+        if !logical.is_utf8 {
+            return self.report(
+                Severity::Warning,
+                logical,
+                start,
+                text,
+                "a line that is not UTF-8 is ignored",
+            );
         }
         if text.starts_with(".include ") {
-            return self.refuse(logical, start, text, "`.include` is no longer supported");
+            return self.reject_file(logical, start, text, "`.include` is no longer supported");
         }
         if let Some(header) = text.strip_prefix('[') {
             let Some(section) = header.strip_suffix(']') else {
-                return self.refuse(
+                return self.reject_file(
                     logical,
                     start,
                     text,
@@ -219,16 +226,22 @@ impl Parser {
             return;
         }
         let Some(section) = self.section.clone() else {
-            return self.say(Severity::Warning, logical, start, text, "a line outside a section is ignored");
+            return self.report(
+                Severity::Warning,
+                logical,
+                start,
+                text,
+                "a line outside a section is ignored",
+            );
         };
         let Some((key, value)) = text.split_once('=') else {
             let message = "a line without `=` is ignored";
-            return self.say(Severity::Warning, logical, start, text, message);
+            return self.report(Severity::Warning, logical, start, text, message);
         };
         let value_start = start + key.len() + 1 + (value.len() - value.trim_start_matches(BLANKS).len());
         let key = key.trim_end_matches(BLANKS);
         if key.is_empty() {
-            return self.say(
+            return self.report(
                 Severity::Warning,
                 logical,
                 start,
@@ -237,32 +250,32 @@ impl Parser {
             );
         }
         let value = value.trim_matches(BLANKS);
-        let (line, column) = place(&logical.text, &logical.pieces, value_start);
-        let later = logical.pieces.iter().filter(|(from, ..)| *from > value_start);
+        let (line, column) = source_position(&logical.text, &logical.segments, value_start);
+        let later = logical.segments.iter().filter(|(from, ..)| *from > value_start);
         let later = later.map(|(from, line, column)| (from - value_start, *line, *column));
         self.out.assignments.push(Assignment {
             file: self.file.clone(),
             section,
             key: key.to_owned(),
             value: value.to_owned(),
-            key_at: place(&logical.text, &logical.pieces, start),
-            pieces: std::iter::once((0, line, column)).chain(later).collect(),
+            key_at: source_position(&logical.text, &logical.segments, start),
+            segments: std::iter::once((0, line, column)).chain(later).collect(),
         });
     }
 
-    fn blank_behind_backslash(&mut self, logical: &Logical) {
+    fn warn_space_after_backslash(&mut self, logical: &LogicalLine) {
         let text = logical.text.trim_end_matches(BLANKS);
         let message = "a backslash followed by whitespace does not continue the line";
-        self.say(Severity::Warning, logical, text.len() - 1, "\\", message);
+        self.report(Severity::Warning, logical, text.len() - 1, "\\", message);
     }
 
-    fn refuse(&mut self, logical: &Logical, start: usize, text: &str, message: &str) {
+    fn reject_file(&mut self, logical: &LogicalLine, start: usize, text: &str, message: &str) {
         self.out.refused = true;
-        self.say(Severity::Error, logical, start, text, message);
+        self.report(Severity::Error, logical, start, text, message);
     }
 
-    fn say(&mut self, severity: Severity, logical: &Logical, start: usize, text: &str, message: &str) {
-        let (line, column) = place(&logical.text, &logical.pieces, start);
+    fn report(&mut self, severity: Severity, logical: &LogicalLine, start: usize, text: &str, message: &str) {
+        let (line, column) = source_position(&logical.text, &logical.segments, start);
         let diagnostic = self.file.diagnostic(severity, line, column, text.chars().count(), message);
         self.out.diagnostics.push(diagnostic);
     }
@@ -287,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_read_as_systemd_reads_it() {
+    fn lines_are_parsed_as_systemd_parses_them() {
         check("[Unit]\nA=b\n", &[("Unit", "A", "b")]);
         check("  [Unit]  \n  A =  b c\t \n", &[("Unit", "A", "b c")]);
         check("[Unit]\n# A=1\n ; A=2\nA=#3\n\n", &[("Unit", "A", "#3")]);
@@ -297,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_continuation_goes_over_comments_and_ends_at_an_empty_line() {
+    fn a_continuation_skips_comments_and_ends_at_an_empty_line() {
         check("[S]\nA=b\\\n  c\nB=d", &[("S", "A", "b c"), ("S", "B", "d")]);
         check("[S]\nA=b \\\n# no\n ; no \\\nc\nB=d", &[("S", "A", "b  c"), ("S", "B", "d")]);
         check("[S]\nA=b\\\n\nB=d", &[("S", "A", "b"), ("S", "B", "d")]);
@@ -307,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn every_character_knows_its_line_and_column() {
+    fn every_character_of_a_value_has_its_line_and_column() {
         let parsed = check("[S]\n A = one \\\n#\n  two\\\nthree", &[("S", "A", "one  two three")]);
         let a = &parsed.assignments[0];
         let at = |offset| {
@@ -319,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_systemd_ignores_is_said_with_its_place() {
+    fn ignored_lines_are_reported_with_their_position() {
         expect(
             "A=b\n[Unit]\nword\n=x\n",
             "a.service:1:1: warning: a line outside a section is ignored\n 1 | A=b\n   | ^^^\n\

@@ -20,7 +20,7 @@ pub fn boolean(text: &str) -> Option<bool> {
 }
 
 /// The time units and their lengths in microseconds. Longer names come before their prefixes.
-const UNITS: &[(&str, u64)] = &[
+const TIME_UNITS: &[(&str, u64)] = &[
     ("seconds", 1_000_000),
     ("second", 1_000_000),
     ("sec", 1_000_000),
@@ -66,9 +66,9 @@ pub fn span(text: &str) -> Option<Duration> {
     while !rest.is_empty() {
         let (thousandths, behind) = number(rest)?;
         let behind = behind.trim_start();
-        let unit = UNITS.iter().find(|(unit, _)| behind.starts_with(unit));
+        let unit = TIME_UNITS.iter().find(|(unit, _)| behind.starts_with(unit));
         let (length, factor) = unit.map_or((0, 1_000_000), |(unit, factor)| (unit.len(), *factor));
-        total += thousandths * u128::from(factor) / FRACTION;
+        total += thousandths * u128::from(factor) / SCALE;
         let behind = &behind[length..];
         if unit.is_none() && !behind.is_empty() && !behind.starts_with(|c: char| c.is_ascii_digit()) {
             return None;
@@ -79,7 +79,7 @@ pub fn span(text: &str) -> Option<Duration> {
 }
 
 /// The shorthands for recurring calendar events.
-const MOMENTS: &[&str] =
+const CALENDAR_SHORTHANDS: &[&str] =
     &["minutely", "hourly", "daily", "weekly", "monthly", "quarterly", "semiannually", "yearly", "annually"];
 
 /// The days of the week. Each may be abbreviated to three letters.
@@ -95,7 +95,8 @@ pub fn is_calendar(text: &str) -> bool {
     }
     let word = |word: &str| word.to_ascii_lowercase();
     if let [one] = words[..]
-        && (MOMENTS.contains(&&*word(one)) || one.strip_prefix('@').is_some_and(|n| n.parse::<u64>().is_ok()))
+        && (CALENDAR_SHORTHANDS.contains(&&*word(one))
+            || one.strip_prefix('@').is_some_and(|n| n.parse::<u64>().is_ok()))
     {
         return true;
     }
@@ -124,7 +125,7 @@ pub fn is_calendar(text: &str) -> bool {
 }
 
 /// The fixed-point scale of parsed numbers.
-const FRACTION: u128 = 1_000_000_000;
+const SCALE: u128 = 1_000_000_000;
 
 /// Parses a leading decimal number. Returns it multiplied by [`SCALE`], and the rest of the text.
 fn number(text: &str) -> Option<(u128, &str)> {
@@ -133,7 +134,7 @@ fn number(text: &str) -> Option<(u128, &str)> {
     let mut value = match whole {
         0 if !text.starts_with('.') => return None,
         0 => 0,
-        _ => text[..whole].parse::<u64>().ok().map(|n| u128::from(n) * FRACTION)?,
+        _ => text[..whole].parse::<u64>().ok().map(|n| u128::from(n) * SCALE)?,
     };
     let mut rest = &text[whole..];
     if let Some(fraction) = rest.strip_prefix('.') {
@@ -165,7 +166,7 @@ pub fn size(text: &str) -> Option<u64> {
         "E" => 60,
         _ => return None,
     };
-    u64::try_from((value << shift) / FRACTION).ok()
+    u64::try_from((value << shift) / SCALE).ok()
 }
 
 /// Parses a signal, such as `SIGTERM`, `TERM`, `15` or `RTMIN+3`.
@@ -225,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_of_time_are_systemds() {
+    fn time_spans_are_parsed_as_systemd_does() {
         let check = |text, expected: Option<u64>| {
             assert_eq!(span(text), expected.map(Duration::from_micros), "{text}");
         };
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_calendar_has_days_a_date_a_time_and_a_zone() {
+    fn calendar_events_are_recognized_by_their_shape() {
         for text in [
             "daily",
             "Mon",
@@ -268,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_booleans_signals_and_statuses() {
+    fn sizes_booleans_signals_and_statuses_are_parsed() {
         assert_eq!(size("512M"), Some(512 << 20));
         assert_eq!(size("1.5G"), Some(3 << 29));
         assert_eq!(size("12"), Some(12));

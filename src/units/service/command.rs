@@ -20,7 +20,7 @@ use std::time::Duration;
 use woodward_engine::spec::{Kind, Shutdown};
 
 use super::Writer;
-use super::streams::own_log;
+use super::streams::log_in_own_directory;
 use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Reload, Stdin, background};
 use crate::units::{Deviation, Scope, escape, names, readiness};
@@ -32,14 +32,14 @@ const SCRIPT_PATH: &str = "PATH=/usr/sbin:/usr/bin:/sbin:/bin";
 const SHELL: &str = "/bin/sh";
 
 impl Writer<'_> {
-    pub(super) fn command(&mut self) {
+    pub(super) fn add_commands(&mut self) {
         let plan = self.plan;
-        self.directories();
+        self.add_directories();
         if plan.stdin == Stdin::Open {
-            self.pipe();
+            self.add_stdin_pipe();
         }
         for hook in &plan.before_start {
-            let line = self.line("", hook);
+            let line = self.hook_command_line("", hook);
             self.set(
                 "ExecStartPre",
                 line,
@@ -47,16 +47,18 @@ impl Writer<'_> {
                 "Runs before the start. If it fails, the start fails.",
             );
         }
-        if let Some((rest, key)) = self.script() {
+        if let Some((rest, key)) = self.wrapper_script() {
             let script = [SHELL.to_owned(), "-c".to_owned(), rest];
-            let line = self.main(&script);
+            let line = self.main_command_line(&script);
             self.set("ExecStart", line, key, "A shell wrapper that replaces itself with the command.");
         } else {
-            let line = self.main(&self.plain(&self.held(&plan.command)).unwrap_or_default());
+            let line = self.main_command_line(
+                &self.without_shell(&self.with_stop_timeout(&plan.command)).unwrap_or_default(),
+            );
             self.set("ExecStart", line, "command", "The program and its arguments, unchanged.");
         }
         for hook in &plan.after_ready {
-            let line = self.line("", hook);
+            let line = self.hook_command_line("", hook);
             self.set(
                 "ExecStartPost",
                 line,
@@ -65,7 +67,7 @@ impl Writer<'_> {
             );
         }
         for hook in &plan.after_stop {
-            let line = self.line("-", hook);
+            let line = self.hook_command_line("-", hook);
             self.set(
                 "ExecStopPost",
                 line,
@@ -74,21 +76,21 @@ impl Writer<'_> {
             );
         }
         if plan.command_on_restart.is_some() {
-            let script = format!("{SCRIPT_PATH}; : > {}", self.mark());
+            let script = format!("{SCRIPT_PATH}; : > {}", self.started_marker());
             let prefix = if self.options.scope == Scope::User { "-" } else { "-+" };
-            let line = prefix.to_owned() + &self.literal(&[SHELL.to_owned(), "-c".to_owned(), script]);
+            let line = prefix.to_owned() + &self.escape_command(&[SHELL.to_owned(), "-c".to_owned(), script]);
             let rule = "Records that the service has started in this run of the tree, so the next start is a restart.";
             self.set("ExecStopPost", line, "command_on_restart", rule);
         }
         if let Some(reload) = &plan.reload {
             match reload {
                 Reload::Signal(number) => {
-                    let name = signal(*number);
+                    let name = systemd_signal_name(*number);
                     let line = format!("/bin/kill -s {} $MAINPID", name.strip_prefix("SIG").unwrap_or(&name));
                     self.set("ExecReload", line, "reload.signal", "Sends this signal to the main process.");
                 }
                 Reload::Command(command) => {
-                    let line = self.line("", command);
+                    let line = self.hook_command_line("", command);
                     self.set("ExecReload", line, "reload.command", "The service's reload command.");
                 }
             }
@@ -96,15 +98,15 @@ impl Writer<'_> {
     }
 
     /// Adds the lines that control how the service is stopped.
-    pub(super) fn stop(&mut self) {
+    pub(super) fn add_stop(&mut self) {
         let (stop, shutdown) = (&self.plan.stop, self.child.shutdown);
         let brutal = shutdown == Shutdown::BrutalKill;
         if let Some(command) = stop.command.as_ref().filter(|_| !brutal) {
-            let limit = self.deadline().map(|time| {
+            let limit = self.wrapper_stop_timeout().map(|time| {
                 ["timeout".to_owned(), "--signal=KILL".to_owned(), time.as_secs_f64().to_string()]
             });
             let command: Vec<String> = limit.into_iter().flatten().chain(command.iter().cloned()).collect();
-            let line = self.line("-", &command);
+            let line = self.hook_command_line("-", &command);
             self.set(
                 "ExecStop",
                 line,
@@ -113,7 +115,7 @@ impl Writer<'_> {
             );
             let text =
                 "the `shutdown` timeout applies once to `stop.command` and again to the stop signal after it";
-            self.deviates(Deviation::TimePerCommand, text);
+            self.add_deviation(Deviation::TimePerCommand, text);
         }
         let (kill, rule) = match stop.kill {
             KillMode::Mixed => (
@@ -126,29 +128,22 @@ impl Writer<'_> {
         self.set("KillMode", kill, "stop.kill", rule);
         if stop.kill == KillMode::Group {
             let text = "with `stop.kill = \"group\"`, processes left after a crash get the stop signal and timeout instead of being killed at once";
-            self.deviates(Deviation::LeftoversAsked, text);
+            self.add_deviation(Deviation::LeftoversAsked, text);
         }
         if self.plan.oneshot && background::instead(&self.plan.command).is_some() {
             let text = "`command`: it leaves background processes, which woodward kills and systemd does not";
-            self.deviates(Deviation::BackgroundLives, text);
+            self.add_deviation(Deviation::BackgroundLives, text);
         }
         if brutal {
-            self.set(
-                "KillSignal",
-                "SIGKILL",
-                "shutdown",
-                "With brutal_kill, the service is killed at once.",
-            );
+            self.set("KillSignal", "SIGKILL", "shutdown", "With brutal_kill, the service is killed at once.");
         } else if stop.signal != 15 {
-            self.set("KillSignal", signal(stop.signal), "stop.signal", "The stop signal.");
+            self.set("KillSignal", systemd_signal_name(stop.signal), "stop.signal", "The stop signal.");
         }
         let rule = "The service is killed if it is still running this long after the stop signal.";
         let (time, rule) = match shutdown {
             Shutdown::Infinity => ("infinity".to_owned(), rule),
-            Shutdown::Time(time) if !self.stands_for_another() || time >= TIDYING => {
-                (escape::time(time), rule)
-            }
-            Shutdown::BrutalKill if !self.stands_for_another() => ("5s".to_owned(), rule),
+            Shutdown::Time(time) if !self.is_wrapper() || time >= TIDYING => (escape::time(time), rule),
+            Shutdown::BrutalKill if !self.is_wrapper() => ("5s".to_owned(), rule),
             _ => (
                 escape::time(TIDYING),
                 "Longer than `shutdown`, to leave time for cleaning up the container or unit after it stops.",
@@ -163,13 +158,13 @@ impl Writer<'_> {
 
     /// Returns whether the service is a container or another unit. Its main process is then a woodward
     /// wrapper, and a woodward command cleans up after it.
-    fn stands_for_another(&self) -> bool {
+    fn is_wrapper(&self) -> bool {
         self.plan.container.is_some() || self.plan.unit.is_some()
     }
 
     /// Returns the stop timeout that a wrapper must enforce itself. systemd has one timeout for both the stop
     /// and the cleanup, and the cleanup needs [`TIDYING`].
-    fn deadline(&self) -> Option<Duration> {
+    fn wrapper_stop_timeout(&self) -> Option<Duration> {
         let Shutdown::Time(time) = self.child.shutdown else { return None };
         let sick = match &self.child.kind {
             Kind::Worker(worker) => worker.shutdown_if_sick,
@@ -182,48 +177,48 @@ impl Writer<'_> {
             Some(Shutdown::BrutalKill) | None => time,
         };
         let is_named = self.plan.stop.signal < SIGRTMIN;
-        (self.stands_for_another() && time < TIDYING && is_named).then_some(time)
+        (self.is_wrapper() && time < TIDYING && is_named).then_some(time)
     }
 
     /// Adds the stop signal and timeout to a wrapper's command, if it must enforce the timeout itself.
-    fn held(&self, command: &[String]) -> Vec<String> {
+    fn with_stop_timeout(&self, command: &[String]) -> Vec<String> {
         let mut command = command.to_vec();
-        if let Some(time) = self.deadline() {
+        if let Some(time) = self.wrapper_stop_timeout() {
             let asked = Some(self.plan.stop.signal).filter(|number| *number != nix::libc::SIGTERM);
-            let asked = asked.map(|number| format!("--stop-signal={}", signal(number)));
+            let asked = asked.map(|number| format!("--stop-signal={}", systemd_signal_name(number)));
             command.splice(2..2, asked.into_iter().chain([format!("--shutdown={}", escape::time(time))]));
         }
         command
     }
 
     /// Formats the main command, wrapped in `woodward ready` if the readiness probe needs that.
-    fn main(&self, command: &[String]) -> String {
-        self.literal(&readiness::wrap(self.plan, self.child, self.options, command))
+    fn main_command_line(&self, command: &[String]) -> String {
+        self.escape_command(&readiness::wrap(self.plan, self.child, self.options, command))
     }
 
     /// Formats a hook's command line. It goes through a shell if systemd cannot express its program or its
     /// environment.
-    fn line(&mut self, prefix: &str, command: &[String]) -> String {
-        let odd = self.odd_variables();
-        match self.plain(command) {
-            Some(command) if odd.is_empty() => prefix.to_owned() + &self.literal(&command),
+    fn hook_command_line(&mut self, prefix: &str, command: &[String]) -> String {
+        let odd = self.variables_needing_env();
+        match self.without_shell(command) {
+            Some(command) if odd.is_empty() => prefix.to_owned() + &self.escape_command(&command),
             _ => {
-                let script = self.exec(command);
-                prefix.to_owned() + &self.literal(&[SHELL.to_owned(), "-c".to_owned(), script])
+                let script = self.exec_statement(command);
+                prefix.to_owned() + &self.escape_command(&[SHELL.to_owned(), "-c".to_owned(), script])
             }
         }
     }
 
-    fn literal(&self, command: &[String]) -> String {
+    fn escape_command(&self, command: &[String]) -> String {
         escape::command("", command)
     }
 
     /// Returns the command if systemd accepts its program, with `/usr/bin/env` in front if `PATH` is known
     /// only at run time.
-    fn plain(&self, command: &[String]) -> Option<Vec<String>> {
+    fn without_shell(&self, command: &[String]) -> Option<Vec<String>> {
         let program = command.first()?;
         if escape::is_program(program) {
-            let path = !program.contains('/') && self.searches_by_env();
+            let path = !program.contains('/') && self.needs_env_lookup();
             let env = path.then(|| "/usr/bin/env".to_owned());
             return Some(env.into_iter().chain(command.iter().cloned()).collect());
         }
@@ -232,7 +227,7 @@ impl Writer<'_> {
 
     /// Returns the shell script for the main process, if it needs one, and the tree key that makes it
     /// necessary.
-    fn script(&self) -> Option<(String, &'static str)> {
+    fn wrapper_script(&self) -> Option<(String, &'static str)> {
         let plan = self.plan;
         let mut steps = Vec::new();
         let mut key = "command";
@@ -240,24 +235,31 @@ impl Writer<'_> {
             steps.push(format!("exec <>{}; unset RUNTIME_DIRECTORY", self.pipe_file()));
             key = "stdin";
         }
-        if let Some(file) = own_log(plan) {
+        if let Some(file) = log_in_own_directory(plan) {
             steps.push(format!("exec >>{} 2>&1", escape::shell(&file.display().to_string())));
             key = "output.file";
         }
         if let Some(again) = &plan.command_on_restart {
-            steps.push(format!("[ -e {} ] && {}", self.mark(), self.exec(&self.held(again))));
+            steps.push(format!(
+                "[ -e {} ] && {}",
+                self.started_marker(),
+                self.exec_statement(&self.with_stop_timeout(again))
+            ));
             key = "command_on_restart";
         }
-        if steps.is_empty() && self.odd_variables().is_empty() && self.plain(&plan.command).is_some() {
+        if steps.is_empty()
+            && self.variables_needing_env().is_empty()
+            && self.without_shell(&plan.command).is_some()
+        {
             return None;
         }
-        steps.push(self.exec(&self.held(&plan.command)));
+        steps.push(self.exec_statement(&self.with_stop_timeout(&plan.command)));
         Some((steps.join("; "), key))
     }
 
     /// Returns the `exec` statement with which a shell replaces itself by the command.
-    fn exec(&self, command: &[String]) -> String {
-        let odd = self.odd_variables();
+    fn exec_statement(&self, command: &[String]) -> String {
+        let odd = self.variables_needing_env();
         let program = command.first().map_or("", String::as_str);
         // Not every shell's `exec` accepts `--`.
         if odd.is_empty() && !program.starts_with('-') {
@@ -272,7 +274,7 @@ impl Writer<'_> {
 
     /// Adds the command that creates `directories` before each start. The `+` prefix runs it with full
     /// privileges, outside the sandbox.
-    fn directories(&mut self) {
+    fn add_directories(&mut self) {
         let plan = self.plan;
         if plan.directories.is_empty() {
             return;
@@ -288,7 +290,7 @@ impl Writer<'_> {
         words.push("--".to_owned());
         words.extend(plan.directories.iter().map(|directory| directory.display().to_string()));
         let prefix = if self.options.scope == Scope::User { "" } else { "+" };
-        let line = prefix.to_owned() + &self.literal(&words);
+        let line = prefix.to_owned() + &self.escape_command(&words);
         self.set(
             "ExecStartPre",
             line,
@@ -298,7 +300,7 @@ impl Writer<'_> {
     }
 
     /// Adds the lines that create the pipe for `stdin = "open"`.
-    fn pipe(&mut self) {
+    fn add_stdin_pipe(&mut self) {
         let directory = escape::directory(&self.pipe_directory());
         self.set(
             "RuntimeDirectory",
@@ -308,7 +310,7 @@ impl Writer<'_> {
         );
         let file = self.pipe_file();
         let script = format!("{SCRIPT_PATH}; [ -p {file} ] || mkfifo -m 600 {file}");
-        let line = self.literal(&[SHELL.to_owned(), "-c".to_owned(), script]);
+        let line = self.escape_command(&[SHELL.to_owned(), "-c".to_owned(), script]);
         self.set("ExecStartPre", line, "stdin", "A pipe that stays open and receives no data.");
     }
 
@@ -318,19 +320,19 @@ impl Writer<'_> {
 
     /// Returns the path of the standard input pipe, quoted for a script.
     fn pipe_file(&self) -> String {
-        self.at_run_time(&format!("/{}/pipe", self.pipe_directory()))
+        self.runtime_path(&format!("/{}/pipe", self.pipe_directory()))
     }
 
     /// Returns the path of the file that marks the service as already started in this run of the tree, quoted
     /// for a script.
-    fn mark(&self) -> String {
+    fn started_marker(&self) -> String {
         let tree = self.plan.path.split('/').next().unwrap_or_default();
         let root = names::stem(&self.options.prefix, tree).replace('\\', "+");
-        self.at_run_time(&format!("/woodward-units/{root}/started-{}", self.stem()))
+        self.runtime_path(&format!("/woodward-units/{root}/started-{}", self.stem()))
     }
 
     /// Returns a path below the runtime directory (/run or `$XDG_RUNTIME_DIR`), quoted for a script.
-    fn at_run_time(&self, file: &str) -> String {
+    fn runtime_path(&self, file: &str) -> String {
         match self.options.scope {
             Scope::System => escape::shell(&format!("/run{file}")),
             Scope::User => format!("\"$XDG_RUNTIME_DIR\"{}", escape::shell(file)),
@@ -339,11 +341,11 @@ impl Writer<'_> {
 }
 
 /// Returns whether `path` is inside, or above, one of the directories that are created before each start.
-pub(super) fn is_made(directories: &[std::path::PathBuf], path: &Path) -> bool {
+pub(super) fn overlaps_directories(directories: &[std::path::PathBuf], path: &Path) -> bool {
     directories.iter().any(|made| path.starts_with(made) || made.starts_with(path))
 }
 
 /// Returns a signal's name in systemd's syntax.
-fn signal(number: i32) -> String {
+fn systemd_signal_name(number: i32) -> String {
     if number >= SIGRTMIN { format!("SIGRTMIN+{}", number - SIGRTMIN) } else { signal_name(number) }
 }

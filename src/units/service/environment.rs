@@ -18,11 +18,11 @@ pub fn holds_secrets(unit: &Unit) -> bool {
 }
 
 impl Writer<'_> {
-    pub(super) fn environment(&mut self) {
+    pub(super) fn add_environment(&mut self) {
         let plan = self.plan;
         let own = escape::word(&format!("WOODWARD_PATH={}", plan.path));
         self.set("Environment", own, "", "Gives the service its path in the tree.");
-        let files = reads_files(plan);
+        let files = systemd_reads_files(plan);
         for (name, value) in plan.environment.iter().filter(|(name, value)| escape::is_variable(name, value))
         {
             let secret = plan.secret_names.contains(name);
@@ -43,11 +43,11 @@ impl Writer<'_> {
             let table = plan.environment.iter().any(|(name, _)| !plan.secret_names.contains(name));
             for file in plan.environment_files.iter().filter(|file| !file.there && table) {
                 let text = format!("values in {} will override `environment`", file.path.display());
-                self.deviates(Deviation::FileWins, text);
+                self.add_deviation(Deviation::FileWins, text);
             }
         } else if !plan.secret_names.is_empty() {
             let names = plan.secret_names.join(", ");
-            self.deviates(
+            self.add_deviation(
                 Deviation::SecretInUnit,
                 format!("{names}: systemd would read the file differently"),
             );
@@ -64,7 +64,10 @@ impl Writer<'_> {
                     self.set("UnsetEnvironment", names.join(" "), "pass_environment", rule);
                 }
                 let text = "systemd still sets its own variables: INVOCATION_ID, JOURNAL_STREAM, ...";
-                self.deviates(Deviation::OwnVariables, format!("despite `pass_environment = false`, {text}"));
+                self.add_deviation(
+                    Deviation::OwnVariables,
+                    format!("despite `pass_environment = false`, {text}"),
+                );
             }
             Passes::Names(names) => {
                 let fitting = names.iter().map(String::as_str).filter(|name| escape::is_variable(name, ""));
@@ -74,35 +77,39 @@ impl Writer<'_> {
                     self.set("PassEnvironment", fitting, "pass_environment", rule);
                 }
                 let text = "systemd also passes PATH, LANG and its own variables";
-                self.deviates(Deviation::OwnVariables, format!("besides the variables in `pass_environment`, {text}"));
+                self.add_deviation(
+                    Deviation::OwnVariables,
+                    format!("besides the variables in `pass_environment`, {text}"),
+                );
             }
         }
         if let Some(path) = plan.environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path) {
             let directories = escape::colons(path);
-            if !directories.is_empty() && !self.searches_by_env() {
+            if !directories.is_empty() && !self.needs_env_lookup() {
                 let rule = "Programs without a slash are searched for in the service's PATH.";
                 self.set("ExecSearchPath", directories, "environment", rule);
             }
         }
         if mentions_generation(plan) {
             let text = "WOODWARD_GENERATION is not set; use INVOCATION_ID to distinguish starts";
-            self.deviates(Deviation::NoGeneration, text);
+            self.add_deviation(Deviation::NoGeneration, text);
         }
     }
 
     /// Returns whether `PATH` is known only at run time, so that programs must be looked up with `env`.
-    pub(super) fn searches_by_env(&self) -> bool {
+    pub(super) fn needs_env_lookup(&self) -> bool {
         let plan = self.plan;
         let known = plan.environment.iter().any(|(name, _)| name == "PATH");
         let secret = plan.secret_names.iter().any(|name| name == "PATH");
-        reads_files(plan) && (secret || (!known && plan.environment_files.iter().any(|file| !file.there)))
+        systemd_reads_files(plan)
+            && (secret || (!known && plan.environment_files.iter().any(|file| !file.there)))
     }
 
     /// Returns the variables that must be set with `env`, because systemd rejects them or would let a file
     /// override them.
-    pub(super) fn odd_variables(&self) -> Vec<(&str, &str)> {
+    pub(super) fn variables_needing_env(&self) -> Vec<(&str, &str)> {
         let plan = self.plan;
-        let files = reads_files(plan);
+        let files = systemd_reads_files(plan);
         let odd = |(name, value): &(&str, &str)| {
             let lost =
                 |name: &str| plan.environment_files.iter().any(|f| f.overridden.iter().any(|o| o == name));
@@ -113,7 +120,7 @@ impl Writer<'_> {
 }
 
 /// Returns whether the service has environment files and systemd can read all of them correctly.
-fn reads_files(plan: &WorkerPlan) -> bool {
+fn systemd_reads_files(plan: &WorkerPlan) -> bool {
     !plan.environment_files.is_empty() && plan.environment_files.iter().all(|file| file.plain)
 }
 

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use super::Writer;
-use super::command::is_made;
+use super::command::overlaps_directories;
 use crate::plan::Resource;
 use crate::units::{Scope, escape};
 
 impl Writer<'_> {
-    pub(super) fn identity(&mut self) {
+    pub(super) fn add_identity(&mut self) {
         let identity = &self.plan.identity;
-        if let Some(user) = identity.user.as_ref().filter(|_| !self.not_for_users("user")) {
+        if let Some(user) = identity.user.as_ref().filter(|_| !self.omit_in_user_scope("user")) {
             self.set(
                 "User",
                 escape::specifiers(user),
@@ -18,22 +18,22 @@ impl Writer<'_> {
                 "The user that the service runs as, with that user's groups.",
             );
         }
-        if let Some(group) = identity.group.as_ref().filter(|_| !self.not_for_users("group")) {
+        if let Some(group) = identity.group.as_ref().filter(|_| !self.omit_in_user_scope("group")) {
             self.set("Group", escape::specifiers(group), "group", "Replaces the user's primary group.");
         }
         let groups = &identity.supplementary_groups;
-        if !groups.is_empty() && !self.not_for_users("supplementary_groups") {
+        if !groups.is_empty() && !self.omit_in_user_scope("supplementary_groups") {
             let words = escape::words(groups.iter().map(String::as_str));
             self.set("SupplementaryGroups", words, "supplementary_groups", "Supplementary groups.");
         }
         if let Some(umask) = identity.umask {
             self.set("UMask", format!("{umask:04o}"), "umask", "The file mode creation mask.");
         }
-        if let Some(nice) = identity.nice.filter(|nice| *nice >= 0 || !self.not_for_users("nice")) {
+        if let Some(nice) = identity.nice.filter(|nice| *nice >= 0 || !self.omit_in_user_scope("nice")) {
             self.set("Nice", nice.to_string(), "nice", "Scheduling priority.");
         }
         let oom = identity.oom_score_adjust;
-        if let Some(oom) = oom.filter(|oom| *oom >= 0 || !self.not_for_users("oom_score_adjust")) {
+        if let Some(oom) = oom.filter(|oom| *oom >= 0 || !self.omit_in_user_scope("oom_score_adjust")) {
             self.set(
                 "OOMScoreAdjust",
                 oom.to_string(),
@@ -45,11 +45,16 @@ impl Writer<'_> {
             let one =
                 |number: u64| if number == u64::MAX { "infinity".to_owned() } else { number.to_string() };
             let value = if soft == hard { one(*soft) } else { format!("{}:{}", one(*soft), one(*hard)) };
-            self.set(limit(*resource), value, "limits", "A resource limit (see setrlimit(2)), as one value or as SOFT:HARD.");
+            self.set(
+                rlimit_key(*resource),
+                value,
+                "limits",
+                "A resource limit (see setrlimit(2)), as one value or as SOFT:HARD.",
+            );
         }
         if let Some(directory) = &self.plan.working_directory {
             let value = self.absolute(directory);
-            let made = is_made(&self.plan.directories, directory);
+            let made = overlaps_directories(&self.plan.directories, directory);
             let (may_miss, rule) = if made {
                 ("-", "The directory may be missing until ExecStartPre= creates it.")
             } else {
@@ -71,7 +76,7 @@ impl Writer<'_> {
     }
 }
 
-fn limit(resource: Resource) -> &'static str {
+fn rlimit_key(resource: Resource) -> &'static str {
     match resource {
         Resource::As => "LimitAS",
         Resource::Core => "LimitCORE",

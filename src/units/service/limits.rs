@@ -27,7 +27,7 @@ const STRICT: &[(&str, &str, &str)] = &[
 /// Further restrictions that systemd can add safely. They forbid nothing that a service without capabilities,
 /// mounts or new privileges could do. A service that generates code at run time, or reads all of `/proc`,
 /// still works.
-const BESIDE: &[(&str, &str, &str)] = &[
+const STRICT_EXTRAS: &[(&str, &str, &str)] = &[
     ("PrivateMounts", "yes", "The service's mounts are not visible to other processes."),
     ("ProtectHostname", "yes", "The service cannot change the hostname."),
     ("ProtectProc", "invisible", "Processes of other users are hidden."),
@@ -48,7 +48,7 @@ const BESIDE: &[(&str, &str, &str)] = &[
 ];
 
 impl Writer<'_> {
-    pub(super) fn resources(&mut self) {
+    pub(super) fn add_resources(&mut self) {
         if self.plan.container.is_some() {
             let rule = "The container runtime creates a cgroup below the unit's cgroup.";
             self.set("Delegate", "yes", "container", rule);
@@ -92,7 +92,7 @@ impl Writer<'_> {
         self.set("IgnoreSIGPIPE", "no", "", "SIGPIPE has its default action, as for any other program.");
     }
 
-    pub(super) fn sandbox(&mut self) {
+    pub(super) fn add_sandbox(&mut self) {
         let sandbox = &self.plan.sandbox;
         if sandbox.no_new_privileges {
             let rule = "Programs that the service executes cannot gain privileges.";
@@ -100,7 +100,7 @@ impl Writer<'_> {
         }
         if let Some(numbers) = &sandbox.capabilities
             && !(self.options.scope == Scope::User && numbers.is_empty() && sandbox.no_new_privileges)
-            && !self.not_for_users("capabilities")
+            && !self.omit_in_user_scope("capabilities")
         {
             let known = numbers.iter().filter_map(|number| CAPABILITIES.get(usize::from(*number)));
             let names = known.copied().collect::<Vec<_>>().join(" ");
@@ -124,7 +124,7 @@ impl Writer<'_> {
                 self.set(key, *value, "harden", rule);
             }
             if self.options.scope == Scope::System {
-                for (key, value, rule) in BESIDE {
+                for (key, value, rule) in STRICT_EXTRAS {
                     self.set(key, *value, "harden", rule);
                 }
             }

@@ -54,14 +54,14 @@ pub fn lines(
     deviations: &mut Vec<Deviates>,
 ) {
     let mut writer = Writer { unit, plan, child, options, deviations };
-    writer.about();
-    writer.command();
-    writer.stop();
-    writer.identity();
-    writer.environment();
-    writer.streams();
-    writer.resources();
-    writer.sandbox();
+    writer.add_description();
+    writer.add_commands();
+    writer.add_stop();
+    writer.add_identity();
+    writer.add_environment();
+    writer.add_streams();
+    writer.add_resources();
+    writer.add_sandbox();
 }
 
 impl Writer<'_> {
@@ -75,17 +75,17 @@ impl Writer<'_> {
         self.unit.set(Section::Service, key, value, tree_key, rule);
     }
 
-    fn deviates(&mut self, deviation: Deviation, text: impl Into<String>) {
+    fn add_deviation(&mut self, deviation: Deviation, text: impl Into<String>) {
         let path = self.plan.path.clone();
         self.deviations.push(Deviates { deviation, path, text: text.into() });
     }
 
     /// Returns `true` if the key must be omitted because a user manager cannot apply it, and records the
     /// deviation.
-    fn not_for_users(&mut self, key: &str) -> bool {
+    fn omit_in_user_scope(&mut self, key: &str) -> bool {
         let user = self.options.scope == Scope::User;
         if user {
-            self.deviates(
+            self.add_deviation(
                 Deviation::UserManager,
                 format!("`{key}` is omitted: a user's systemd instance lacks the privileges"),
             );
@@ -99,7 +99,7 @@ impl Writer<'_> {
         name.strip_suffix(".service").unwrap_or(name).trim_end_matches('@')
     }
 
-    fn about(&mut self) {
+    fn add_description(&mut self) {
         let plan = self.plan;
         let text =
             plan.description.as_ref().map_or_else(|| plan.path.clone(), |d| format!("{}: {d}", plan.path));

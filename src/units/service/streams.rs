@@ -12,7 +12,7 @@ pub(in crate::units) const NO_RATE_LIMIT: &str = "1us";
 
 /// Returns the log file if it is in one of the service's `directories`. systemd would try to open it before
 /// that directory exists.
-pub(super) fn own_log(plan: &WorkerPlan) -> Option<&PathBuf> {
+pub(super) fn log_in_own_directory(plan: &WorkerPlan) -> Option<&PathBuf> {
     match &plan.output {
         Output::File { file, .. } if plan.directories.iter().any(|directory| file.starts_with(directory)) => {
             Some(file)
@@ -22,7 +22,7 @@ pub(super) fn own_log(plan: &WorkerPlan) -> Option<&PathBuf> {
 }
 
 impl Writer<'_> {
-    pub(super) fn streams(&mut self) {
+    pub(super) fn add_streams(&mut self) {
         let plan = self.plan;
         match plan.stdin {
             Stdin::Null => {
@@ -31,7 +31,10 @@ impl Writer<'_> {
             Stdin::Open => {}
             Stdin::Inherit => {
                 self.set("StandardInput", "null", "stdin", "A unit has no standard input to inherit.");
-                self.deviates(Deviation::Inherit, "`stdin = \"inherit\"` has no effect; standard input is /dev/null");
+                self.add_deviation(
+                    Deviation::Inherit,
+                    "`stdin = \"inherit\"` has no effect; standard input is /dev/null",
+                );
             }
         }
         match &plan.output {
@@ -40,13 +43,16 @@ impl Writer<'_> {
             }
             Output::Inherit => {
                 self.set("StandardOutput", "journal", "output", "A unit has no standard output to inherit.");
-                self.deviates(Deviation::Inherit, "`output = \"inherit\"` has no effect; output goes to the journal");
+                self.add_deviation(
+                    Deviation::Inherit,
+                    "`output = \"inherit\"` has no effect; output goes to the journal",
+                );
             }
             Output::Null => {
                 self.set("StandardOutput", "null", "output", "Output is discarded.");
             }
             Output::File { file, max_size, .. } => {
-                if own_log(plan).is_none() {
+                if log_in_own_directory(plan).is_none() {
                     let file = escape::specifiers(&file.display().to_string());
                     self.set(
                         "StandardOutput",
@@ -57,11 +63,11 @@ impl Writer<'_> {
                 }
                 if plan.log_file != LogFile::default() {
                     let text = format!("{}: the file is created with systemd's defaults", file.display());
-                    self.deviates(Deviation::LogFile, text);
+                    self.add_deviation(Deviation::LogFile, text);
                 }
                 if max_size.is_some() {
                     let text = format!("{} is not rotated; use logrotate with copytruncate", file.display());
-                    self.deviates(Deviation::LogRotation, text);
+                    self.add_deviation(Deviation::LogRotation, text);
                 }
             }
         }
@@ -74,7 +80,7 @@ impl Writer<'_> {
                     "Standard error is a separate stream, distinguished by _STREAM_ID.",
                 );
             }
-            (true, Output::File { file, .. }) if own_log(plan).is_none() => {
+            (true, Output::File { file, .. }) if log_in_own_directory(plan).is_none() => {
                 let file = escape::specifiers(&file.display().to_string());
                 self.set(
                     "StandardError",
@@ -109,7 +115,12 @@ impl Writer<'_> {
         );
         match plan.log_rate_limit {
             None => {
-                self.set("LogRateLimitIntervalSec", NO_RATE_LIMIT, "log_rate_limit", "The interval is so short that journald's rate limit never drops a line.");
+                self.set(
+                    "LogRateLimitIntervalSec",
+                    NO_RATE_LIMIT,
+                    "log_rate_limit",
+                    "The interval is so short that journald's rate limit never drops a line.",
+                );
             }
             Some(rate) => {
                 let rule = "Lines above this limit are dropped and counted.";
@@ -120,7 +131,7 @@ impl Writer<'_> {
                     Output::Null => return,
                     _ => "journald raises the limit when it has plenty of free disk space",
                 };
-                self.deviates(Deviation::LogRate, format!("`log_rate_limit`: {text}"));
+                self.add_deviation(Deviation::LogRate, format!("`log_rate_limit`: {text}"));
             }
         }
     }

@@ -7,10 +7,10 @@ use crate::units::{self, Mode, Options};
 
 /// The keys that do not affect how a unit runs. `apply_first` only orders the steps of `woodward apply`, and
 /// the others are resolved when the tree is planned.
-const PLANNED: &[&str] = &["each", "only", "enabled", "apply_first"];
+const KEYS_WITHOUT_UNIT_LINES: &[&str] = &["each", "only", "enabled", "apply_first"];
 
 /// A sample use of each key, with any other keys that it needs. Dotted names are keys inside a table.
-const WRITTEN: &[(&str, &str)] = &[
+const SAMPLES: &[(&str, &str)] = &[
     ("id", "id = \"other\""),
     ("description", "description = \"words\""),
     ("kind", "kind = \"oneshot\""),
@@ -166,8 +166,8 @@ fn rendered(own: &str) -> String {
 }
 
 /// Returns the sample for `key` with only that key removed.
-fn without(key: &str, own: &str) -> String {
-    let written = |k: &str| WRITTEN.iter().find(|(known, _)| *known == k).map(|(_, text)| *text);
+fn sample_without(key: &str, own: &str) -> String {
+    let written = |k: &str| SAMPLES.iter().find(|(known, _)| *known == k).map(|(_, text)| *text);
     let instead = match key {
         "significant" => "restart = \"transient\"",
         "runtime_max" => "kind = \"oneshot\"",
@@ -191,15 +191,15 @@ fn without(key: &str, own: &str) -> String {
     instead.to_owned()
 }
 
-fn names(table: &[keys::Key], prefix: &str, all: &mut BTreeSet<String>) {
+fn collect_key_names(table: &[keys::Key], prefix: &str, all: &mut BTreeSet<String>) {
     for key in table.iter().filter(|key| key.support == keys::Support::Yes) {
         let name = format!("{prefix}{}", key.name);
         match key.kind {
             keys::Kind::Table(inner) | keys::Kind::Tables(inner) | keys::Kind::TableOrTables(inner) => {
-                inner.iter().for_each(|table| names(table, &format!("{name}."), all));
+                inner.iter().for_each(|table| collect_key_names(table, &format!("{name}."), all));
             }
             keys::Kind::ChoiceOrTable(_, inner) => {
-                inner.iter().for_each(|table| names(table, &format!("{name}."), all));
+                inner.iter().for_each(|table| collect_key_names(table, &format!("{name}."), all));
                 all.insert(name);
             }
             _ => drop(all.insert(name)),
@@ -210,12 +210,14 @@ fn names(table: &[keys::Key], prefix: &str, all: &mut BTreeSet<String>) {
 #[test]
 fn every_key_of_a_worker_has_a_line_or_a_deviation() {
     let mut all = BTreeSet::new();
-    keys::AT_WORKER.iter().for_each(|table| names(table, "", &mut all));
+    keys::AT_WORKER.iter().for_each(|table| collect_key_names(table, "", &mut all));
     let mut silent = Vec::new();
-    for name in all.iter().filter(|name| !PLANNED.contains(&name.as_str())) {
-        match WRITTEN.iter().find(|(known, _)| known == name) {
+    for name in all.iter().filter(|name| !KEYS_WITHOUT_UNIT_LINES.contains(&name.as_str())) {
+        match SAMPLES.iter().find(|(known, _)| known == name) {
             None => silent.push(format!("{name}: this test does not know it")),
-            Some((_, own)) if rendered(own) == rendered(&without(name, own)) => silent.push(name.clone()),
+            Some((_, own)) if rendered(own) == rendered(&sample_without(name, own)) => {
+                silent.push(name.clone())
+            }
             Some(_) => {}
         }
     }
@@ -223,7 +225,7 @@ fn every_key_of_a_worker_has_a_line_or_a_deviation() {
 }
 
 #[test]
-fn what_removes_a_container_has_its_time_however_short_the_shutdown_is() {
+fn container_cleanup_gets_its_time_even_with_a_short_shutdown() {
     let check = |shutdown: &str, time: &str, called: &str| {
         let unit = rendered(&format!(
             "container = {{ image = \"x\", engine = \"podman\" }}\nshutdown = {shutdown:?}"

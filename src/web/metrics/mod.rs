@@ -16,7 +16,7 @@ use hyper::Method;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::is_refusal;
+use super::is_unsupported;
 use crate::control::client::{self, Answers, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::{Part, Seen};
@@ -26,7 +26,7 @@ use crate::record::condition::{Report, Status};
 use crate::record::format::from_rfc3339;
 use crate::record::tally::Restarted;
 use crate::record::view::{Health, Kind, Row, State};
-use write::{Page, Type};
+use write::{MetricType, MetricsWriter};
 
 /// The HTTP content type of the output of [`text`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -46,7 +46,7 @@ pub struct Told {
 impl Told {
     /// Returns whether the daemon at `endpoint` answered.
     #[cfg(feature = "web")]
-    pub(super) fn has(&self, endpoint: &Endpoint) -> bool {
+    pub(super) fn has_answer_from(&self, endpoint: &Endpoint) -> bool {
         self.all.iter().any(|answer| answer.daemon == endpoint.daemon)
     }
 }
@@ -65,8 +65,8 @@ pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Problem> {
     Ok(DaemonAnswer {
         daemon: endpoint.daemon.clone(),
         report: client::ask(Method::GET, &endpoint.socket, "/v1/status").await?,
-        usage: optional(endpoint, "/v1/usage").await?.unwrap_or_default(),
-        cluster: optional(endpoint, "/v1/cluster").await?,
+        usage: query_optional(endpoint, "/v1/usage").await?.unwrap_or_default(),
+        cluster: query_optional(endpoint, "/v1/cluster").await?,
     })
 }
 
@@ -92,10 +92,10 @@ pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
 }
 
 /// Queries an endpoint that not every daemon supports.
-async fn optional<T: DeserializeOwned>(endpoint: &Endpoint, uri: &str) -> Result<Option<T>, Problem> {
+async fn query_optional<T: DeserializeOwned>(endpoint: &Endpoint, uri: &str) -> Result<Option<T>, Problem> {
     match client::ask(Method::GET, &endpoint.socket, uri).await {
         Ok(found) => Ok(Some(found)),
-        Err(problem) if is_refusal(&problem) => Ok(None),
+        Err(problem) if is_unsupported(&problem) => Ok(None),
         Err(problem) => Err(problem),
     }
 }
@@ -107,17 +107,17 @@ pub fn text(told: &Told) -> String {
 
 /// Like [`text`], and also reports the conditions of the `absent` trees, which no daemon answers for.
 pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report) -> String {
-    let mut page = Page::default();
-    page.family("woodward_up", Type::Gauge, "1 if at least one daemon responds.");
+    let mut page = MetricsWriter::default();
+    page.family("woodward_up", MetricType::Gauge, "1 if at least one daemon responds.");
     page.sample("", &[], u8::from(!all.is_empty()).into());
     page.family(
         "woodward_silent",
-        Type::Gauge,
+        MetricType::Gauge,
         "Number of daemons that do not respond. Their trees are not reported.",
     );
     let missing = silent.as_ref().map_or(0, |silent| silent.error.lines().count());
     page.sample("", &[], missing as f64);
-    page.family("woodward_daemon", Type::Info, "Information about the daemon that runs a tree.");
+    page.family("woodward_daemon", MetricType::Info, "Information about the daemon that runs a tree.");
     for told in all {
         for tree in &told.daemon.trees {
             page.sample("_info", &[("tree", tree), ("version", &told.daemon.woodward)], 1.0);
@@ -125,7 +125,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report) -> 
     }
     page.family(
         "woodward_daemon_start_time_seconds",
-        Type::Gauge,
+        MetricType::Gauge,
         "Start time of the daemon that runs a tree.",
     );
     for told in all {
@@ -134,7 +134,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report) -> 
     }
     page.family(
         "woodward_followers_dropped",
-        Type::Counter,
+        MetricType::Counter,
         "Events and log lines dropped because a client read too slowly.",
     );
     for told in all {
@@ -142,11 +142,11 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report) -> 
             page.sample("_total", &[("tree", tree)], told.daemon.dropped as f64);
         }
     }
-    conditions(&mut page, all, absent);
-    rows(&mut page, all);
-    usage(&mut page, all);
-    cluster(&mut page, all);
-    page.end()
+    write_conditions(&mut page, all, absent);
+    write_status(&mut page, all);
+    write_usage(&mut page, all);
+    write_cluster(&mut page, all);
+    page.finish()
 }
 
 /// Returns the `tree` and `path` labels, followed by `more`.
@@ -155,27 +155,35 @@ fn labels<'a>(path: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a s
     [("tree", tree), ("path", path)].into_iter().chain(more.iter().copied()).collect()
 }
 
-fn conditions(page: &mut Page, all: &[DaemonAnswer], absent: &Report) {
+fn write_conditions(page: &mut MetricsWriter, all: &[DaemonAnswer], absent: &Report) {
     let statuses = || all.iter().map(|told| &told.report).chain([absent]).flat_map(Report::iter);
-    page.family("woodward_condition", Type::Gauge, "1 for the condition that a service or supervisor is in.");
+    page.family(
+        "woodward_condition",
+        MetricType::Gauge,
+        "1 for the condition that a service or supervisor is in.",
+    );
     for Status { row, verdict } in statuses() {
         page.sample("", &labels(&row.path, &[("condition", verdict.condition.name())]), 1.0);
     }
     let counts = || statuses().filter_map(|status| Some((status.row, status.verdict.services?)));
-    page.family("woodward_services", Type::Gauge, "Services below a supervisor that are supposed to run.");
+    page.family(
+        "woodward_services",
+        MetricType::Gauge,
+        "Services below a supervisor that are supposed to run.",
+    );
     counts().for_each(|(row, count)| page.sample("", &labels(&row.path, &[]), count.total as f64));
     page.family(
         "woodward_services_up",
-        Type::Gauge,
+        MetricType::Gauge,
         "Services below a supervisor that are up or have completed.",
     );
     counts().for_each(|(row, count)| page.sample("", &labels(&row.path, &[]), count.up as f64));
 }
 
-fn rows(page: &mut Page, all: &[DaemonAnswer]) {
+fn write_status(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let rows = || all.iter().flat_map(|told| &told.report.rows);
     let mut gauge = |name, about, value: &dyn Fn(&Row) -> Option<f64>| {
-        page.family(name, Type::Gauge, about);
+        page.family(name, MetricType::Gauge, about);
         for row in rows() {
             if let Some(value) = value(row) {
                 page.sample("", &labels(&row.path, &[]), value);
@@ -197,13 +205,13 @@ fn rows(page: &mut Page, all: &[DaemonAnswer]) {
     gauge("woodward_restarts_in_period", "Restarts that currently count toward the restart limit.", &|row| {
         row.limit.map(|limit| limit.used.into())
     });
-    page.family("woodward_state", Type::Gauge, "1 for the state that a service or supervisor is in.");
+    page.family("woodward_state", MetricType::Gauge, "1 for the state that a service or supervisor is in.");
     for row in rows() {
-        page.sample("", &labels(&row.path, &[("state", state(row.state))]), 1.0);
+        page.sample("", &labels(&row.path, &[("state", state_label(row.state))]), 1.0);
     }
     page.family(
         "woodward_child_health_checks",
-        Type::Counter,
+        MetricType::Counter,
         "Health checks of a running service, by result.",
     );
     for row in rows() {
@@ -213,13 +221,13 @@ fn rows(page: &mut Page, all: &[DaemonAnswer]) {
         page.sample("_total", &labels(&row.path, &[("result", "good")]), good.into());
         page.sample("_total", &labels(&row.path, &[("result", "missed")]), asked.saturating_sub(good).into());
     }
-    page.family("woodward_child_dropped_lines", Type::Counter, "Lines of output that were dropped.");
+    page.family("woodward_child_dropped_lines", MetricType::Counter, "Lines of output that were dropped.");
     for row in rows().filter(|row| row.kind != Kind::Supervisor) {
         page.sample("_total", &labels(&row.path, &[]), row.dropped_lines as f64);
     }
 }
 
-fn state(state: State) -> &'static str {
+fn state_label(state: State) -> &'static str {
     match state {
         State::Waiting => "waiting",
         State::Starting => "starting",
@@ -232,9 +240,9 @@ fn state(state: State) -> &'static str {
     }
 }
 
-fn usage(page: &mut Page, all: &[DaemonAnswer]) {
+fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let children = || all.iter().flat_map(|told| &told.usage);
-    page.family("woodward_restarts", Type::Counter, "Restarts since the daemon started, by reason.");
+    page.family("woodward_restarts", MetricType::Counter, "Restarts since the daemon started, by reason.");
     for child in children() {
         // Report the common reasons from 0, because `increase()` misses a counter that first appears with the
         // value 1.
@@ -244,7 +252,7 @@ fn usage(page: &mut Page, all: &[DaemonAnswer]) {
             page.sample("_total", &labels(&child.path, &[("reason", why.name())]), times as f64);
         }
     }
-    let mut family = |name, kind: Type, about, value: &dyn Fn(&ChildUsage) -> Option<f64>| {
+    let mut family = |name, kind: MetricType, about, value: &dyn Fn(&ChildUsage) -> Option<f64>| {
         page.family(name, kind, about);
         for child in children() {
             if let Some(value) = value(child) {
@@ -254,7 +262,7 @@ fn usage(page: &mut Page, all: &[DaemonAnswer]) {
     };
     let seconds = |us: u64| us as f64 / 1e6;
     let bytes = |bytes: u64| bytes as f64;
-    let (counter, gauge) = (Type::Counter, Type::Gauge);
+    let (counter, gauge) = (MetricType::Counter, MetricType::Gauge);
     family(
         "woodward_child_readiness_seconds",
         gauge,
@@ -265,7 +273,9 @@ fn usage(page: &mut Page, all: &[DaemonAnswer]) {
         child.used.as_ref()?.cpu_us.map(seconds)
     });
     family("woodward_child_cpu_limit", gauge, "CPU limit, in CPUs.", &|child| child.used.as_ref()?.cpu_max);
-    family("woodward_child_memory_bytes", gauge, "Memory used by a running service.", &|child| child.used.as_ref()?.memory.map(bytes));
+    family("woodward_child_memory_bytes", gauge, "Memory used by a running service.", &|child| {
+        child.used.as_ref()?.memory.map(bytes)
+    });
     family("woodward_child_memory_limit_bytes", gauge, "Memory limit.", &|child| {
         child.used.as_ref()?.memory_max.map(bytes)
     });
@@ -290,11 +300,11 @@ fn usage(page: &mut Page, all: &[DaemonAnswer]) {
 
 /// Writes the cluster metrics. They come from the cluster state, so all nodes report the same values except
 /// for their own lease.
-fn cluster(page: &mut Page, all: &[DaemonAnswer]) {
+fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let Some(report) = all.iter().find_map(|told| told.cluster.as_ref()) else { return };
     let sheet = &report.sheet;
     let cluster = ("cluster", sheet.cluster.as_str());
-    page.family("woodward_cluster_term", Type::Gauge, "Number of the current lease term of a node.");
+    page.family("woodward_cluster_term", MetricType::Gauge, "Number of the current lease term of a node.");
     for node in &sheet.nodes {
         if let Some(term) = node.term {
             page.sample("", &[cluster, ("node", &node.name)], term as f64);
@@ -302,23 +312,23 @@ fn cluster(page: &mut Page, all: &[DaemonAnswer]) {
     }
     page.family(
         "woodward_cluster_term_left_seconds",
-        Type::Gauge,
+        MetricType::Gauge,
         "Time left on the lease of this node. At 0 it may not run failover groups.",
     );
     let left = sheet.term.map_or(0, |term| term.left);
     page.sample("", &[cluster, ("node", &sheet.node)], left as f64 / 1000.0);
-    page.family("woodward_cluster_node_up", Type::Gauge, "1 if heartbeats from a node are arriving.");
+    page.family("woodward_cluster_node_up", MetricType::Gauge, "1 if heartbeats from a node are arriving.");
     for node in &sheet.nodes {
         let alive = u8::from(node.state == Seen::Alive);
         page.sample("", &[cluster, ("node", &node.name)], alive.into());
     }
-    page.family("woodward_cluster_group_up", Type::Gauge, "1 if a failover group is up on some node.");
+    page.family("woodward_cluster_group_up", MetricType::Gauge, "1 if a failover group is up on some node.");
     for part in &sheet.groups {
         page.sample("", &[cluster, ("group", &part.group)], u8::from(sheet.is_up(part)).into());
     }
     page.family(
         "woodward_cluster_group_condition",
-        Type::Gauge,
+        MetricType::Gauge,
         "1 for the condition that a failover group is in.",
     );
     for part in &sheet.groups {
@@ -327,18 +337,22 @@ fn cluster(page: &mut Page, all: &[DaemonAnswer]) {
     }
     page.family(
         "woodward_cluster_group_epoch",
-        Type::Gauge,
+        MetricType::Gauge,
         "Fencing token of a failover group, on the node that runs it.",
     );
     let owned = |part: &'_ Part| part.node.clone().map(|node| (part.group.clone(), node, part.epoch));
     for (group, node, epoch) in sheet.groups.iter().filter_map(owned) {
         page.sample("", &[cluster, ("group", &group), ("node", &node)], epoch as f64);
     }
-    page.family("woodward_cluster_store_up", Type::Gauge, "1 if an etcd member is usable.");
+    page.family("woodward_cluster_store_up", MetricType::Gauge, "1 if an etcd member is usable.");
     for member in &sheet.store {
         page.sample("", &[cluster, ("member", &member.member)], u8::from(member.fault.is_none()).into());
     }
-    page.family("woodward_cluster_maintenance", Type::Gauge, "1 if the cluster is in maintenance mode.");
+    page.family(
+        "woodward_cluster_maintenance",
+        MetricType::Gauge,
+        "1 if the cluster is in maintenance mode.",
+    );
     page.sample("", &[cluster], u8::from(sheet.maintenance.is_some()).into());
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn told(path: &str) -> Told {
+fn responses(path: &str) -> Told {
     let row = serde_json::json!({
         "path": path, "kind": "service", "state": "parked", "pid": null, "generation": 3, "restarts": 2,
         "since": "2026-11-21T00:00:00.000Z", "reason": null, "held": null, "next": null, "exit": null,
@@ -28,8 +28,8 @@ fn told(path: &str) -> Told {
 }
 
 #[test]
-fn each_child_has_its_state_restarts_and_use() {
-    let text = text(&told("t/a"));
+fn each_child_has_state_restart_and_usage_metrics() {
+    let text = text(&responses("t/a"));
     for line in [
         "# TYPE woodward_restarts counter",
         "woodward_up 1",
@@ -54,13 +54,13 @@ fn each_child_has_its_state_restarts_and_use() {
 }
 
 #[test]
-fn text_of_users_stays_within_its_label() {
-    let text = text(&told("t/a\"} 1\nb\\"));
+fn label_values_are_escaped() {
+    let text = text(&responses("t/a\"} 1\nb\\"));
     assert!(text.contains(r#"woodward_child_up{tree="t",path="t/a\"} 1\nb\\"} 0"#), "{text}");
 }
 
 #[test]
-fn no_daemon_is_a_figure_too() {
+fn without_a_daemon_woodward_up_is_zero() {
     assert_eq!(
         text(&Told::default()),
         "# TYPE woodward_up gauge\n# HELP woodward_up 1 if at least one daemon responds.\nwoodward_up 0\n\

@@ -4,38 +4,38 @@ use std::fmt::Write;
 
 /// The types of metric families that woodward uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Type {
+pub(super) enum MetricType {
     Gauge,
     Counter,
     Info,
 }
 
-impl Type {
+impl MetricType {
     /// Returns the suffix of the sample names for this type.
     pub(super) fn suffix(self) -> &'static str {
         match self {
-            Type::Gauge => "",
-            Type::Counter => "_total",
-            Type::Info => "_info",
+            MetricType::Gauge => "",
+            MetricType::Counter => "_total",
+            MetricType::Info => "_info",
         }
     }
 }
 
 /// Builds the metrics text. A family without samples is omitted.
 #[derive(Debug, Default)]
-pub(super) struct Page {
+pub(super) struct MetricsWriter {
     text: String,
     name: &'static str,
     head: String,
 }
 
-impl Page {
+impl MetricsWriter {
     /// Starts a metric family. The following samples belong to it.
-    pub(super) fn family(&mut self, name: &'static str, kind: Type, about: &str) {
+    pub(super) fn family(&mut self, name: &'static str, kind: MetricType, about: &str) {
         let kind = match kind {
-            Type::Gauge => "gauge",
-            Type::Counter => "counter",
-            Type::Info => "info",
+            MetricType::Gauge => "gauge",
+            MetricType::Counter => "counter",
+            MetricType::Info => "info",
         };
         self.name = name;
         self.head = format!("# TYPE {name} {kind}\n");
@@ -60,7 +60,7 @@ impl Page {
     }
 
     /// Returns the finished text.
-    pub(super) fn end(self) -> String {
+    pub(super) fn finish(self) -> String {
         self.text + "# EOF\n"
     }
 }

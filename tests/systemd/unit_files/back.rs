@@ -53,11 +53,11 @@ pub fn plan_of(text: &str) -> Plan {
 
 /// Renders a plan as native units and reads them back.
 fn graph(plan: &Plan) -> UnitGraph {
-    asked(plan, None)
+    graph_requesting(plan, None)
 }
 
 /// Like [`graph`], but requests only `unit` if it is given.
-fn asked(plan: &Plan, unit: Option<&str>) -> UnitGraph {
+fn graph_requesting(plan: &Plan, unit: Option<&str>) -> UnitGraph {
     let rendering = units::generate(plan, &options()).expect("every tree can be rendered");
     let mut search_path = SearchPath::default();
     let (directory, beside) = (search_path.directory("units"), search_path.directory(""));
@@ -73,15 +73,15 @@ fn asked(plan: &Plan, unit: Option<&str>) -> UnitGraph {
 }
 
 /// Describes the parts of a plan that units can express, as text for comparison.
-fn meaning(plan: &Plan) -> String {
+fn describe_plan(plan: &Plan) -> String {
     let mut out = String::new();
-    supervisor(plan, &plan.tree.id, &plan.tree.root, &mut out);
+    describe_supervisor(plan, &plan.tree.id, &plan.tree.root, &mut out);
     // Ignore `/usr/bin/env`, which either the tree or the generated unit may add to look up a program in
     // `PATH`.
     out.replace("[\"/usr/bin/env\", ", "[")
 }
 
-fn supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut String) {
+fn describe_supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut String) {
     let list = children(spec);
     let names: Vec<&str> = list.iter().map(|child| &*child.id).collect();
     // A child that is never restarted, or has its own restart limit, does not count toward the supervisor's.
@@ -107,15 +107,15 @@ fn supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut String) {
     // Only a worker can fail its first start.
     let fails = list.iter().any(|child| matches!(child.kind, Kind::Worker(_)));
     writeln!(out, "  {:?}", fails.then_some(spec.initial_start)).expect("text");
-    list.iter().for_each(|below| child(plan, &format!("{path}/{}", below.id), below, out));
+    list.iter().for_each(|below| describe_child(plan, &format!("{path}/{}", below.id), below, out));
 }
 
-fn child(plan: &Plan, path: &str, spec: &Child, out: &mut String) {
+fn describe_child(plan: &Plan, path: &str, spec: &Child, out: &mut String) {
     let backoff = spec.backoff.as_ref().filter(|_| spec.restart != Restart::Temporary);
     writeln!(out, "{path}: {:?}, {:?} significant, {backoff:?}", spec.restart, spec.significant)
         .expect("text");
     let worker = match &spec.kind {
-        Kind::Supervisor(below) => return supervisor(plan, path, below, out),
+        Kind::Supervisor(below) => return describe_supervisor(plan, path, below, out),
         Kind::Worker(worker) => worker,
     };
     let shutdown = if let Shutdown::Time(time) = spec.shutdown {
@@ -162,7 +162,7 @@ fn differences(name: &str, plan: &Plan) -> Option<String> {
     let found: Vec<String> = found.map(|finding| finding.to_string()).collect();
     let imported = import::import(&graph, None).expect("there are services");
     let left = imported.left.iter().map(|left| format!("left: {}: {}={}", left.unit, left.key, left.value));
-    let (before, after) = (meaning(plan), meaning(&plan_of(&imported.text)));
+    let (before, after) = (describe_plan(plan), describe_plan(&plan_of(&imported.text)));
     let pairs = before.lines().zip(after.lines()).filter(|(a, b)| a != b);
     let lines = pairs.take(3).map(|(a, b)| format!("- {a}\n+ {b}"));
     let all: Vec<String> = found.into_iter().chain(left).chain(lines).collect();
@@ -170,7 +170,7 @@ fn differences(name: &str, plan: &Plan) -> Option<String> {
 }
 
 #[test]
-fn the_trees_of_this_house_come_back_from_their_units() {
+fn the_example_trees_survive_a_round_trip_through_units() {
     for name in ["minimal.toml", "acs.toml", "acs-real.toml", "grid.toml", "integral.toml"] {
         let plan = plan(&repository("supervisors").join(name));
         if let Some(differences) = differences(name, &plan) {
@@ -180,17 +180,17 @@ fn the_trees_of_this_house_come_back_from_their_units() {
 }
 
 #[test]
-fn the_unit_of_a_tree_is_enough_to_get_it_back() {
+fn importing_only_the_root_unit_gives_the_whole_tree() {
     let worker = |id: &str| format!("[[child.child]]\nid = {id:?}\ncommand = \"/bin/sleep 1\"\n");
     let plan = plan_of(&format!("id = \"t\"\n[[child]]\nid = \"s\"\n{}{}", worker("a"), worker("b")));
-    let tree = |unit| import::import(&asked(&plan, unit), None).expect("a tree").text;
+    let tree = |unit| import::import(&graph_requesting(&plan, unit), None).expect("a tree").text;
     for unit in ["t.service", "t.target"] {
         assert_eq!(tree(Some(unit)), tree(None), "{unit}");
     }
 }
 
 #[test]
-fn random_trees_come_back_from_their_units() {
+fn random_trees_survive_a_round_trip_through_units() {
     let mut wrong = Vec::new();
     for seed in 1..=200 {
         let id = format!("t{seed}");

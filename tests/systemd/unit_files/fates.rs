@@ -259,7 +259,7 @@ fn wait(bed: &mut Bed, condition: &str) -> bool {
 const IS: &str = "is() { [ $(systemctl show -P ActiveState $1) = $2 ]; }";
 
 #[test]
-fn what_lint_foretells_happens() {
+fn the_effects_that_lint_predicts_really_happen() {
     let mut bed = Bed::up();
     bed.sh(IS);
     let mut wrong = Vec::new();
@@ -287,7 +287,7 @@ fn what_lint_foretells_happens() {
 /// For each kind of dependency, with and without a restart delay, checks that a crash has the effect that the
 /// importer predicts.
 #[test]
-fn a_crash_restarts_whom_the_units_say() {
+fn a_crash_restarts_the_units_that_import_predicts() {
     let mut bed = Bed::up();
     bed.sh(IS);
     let mut wrong = Vec::new();
@@ -333,7 +333,7 @@ fn a_crash_restarts_whom_the_units_say() {
 }
 
 #[test]
-fn values_are_what_systemd_reads() {
+fn parsed_values_match_what_systemctl_shows() {
     let stock = Path::new(super::STOCK);
     let search_path = super::search_path(stock);
     let names: Vec<String> =

@@ -60,7 +60,7 @@ fn every_unit_of_this_machine_is_read_without_an_error() {
 }
 
 #[test]
-fn what_is_found_in_the_units_of_this_machine_is_true() {
+fn lint_has_no_false_findings_in_the_units_of_this_machine() {
     let search_path = search_path(Path::new(STOCK));
     let names: Vec<String> = search_path.units(0).map(str::to_owned).collect();
     let found = lint(&UnitGraph::new(&search_path, &names, Release(252)));
@@ -84,7 +84,7 @@ fn what_is_found_in_the_units_of_this_machine_is_true() {
 }
 
 #[test]
-fn every_pitfall_is_explained() {
+fn every_pitfall_is_documented() {
     let text =
         fs::read_to_string(crate::support::bed::repository("docs/reference/unit-lints.md")).expect("read");
     let row = |p: &lint::Pitfall| format!("| `{}` | {} | {} |", p.name, p.level, p.means);

@@ -11,7 +11,7 @@ use crate::support::bed::{program, repository};
 use crate::support::wait;
 
 /// Each service, with the services that must be ready before it starts and must stop after it.
-const PARTS: [(&str, &[&str]); 14] = [
+const SERVICES: [(&str, &[&str]); 14] = [
     ("naming", &[]),
     ("interface-repository", &["naming"]),
     ("notify", &["naming"]),
@@ -39,7 +39,7 @@ impl Acs {
             "{} is missing: examples/mini-acs/install builds it",
             container.display()
         );
-        let mut bed = Bed::seeing(&[&repository("")]);
+        let mut bed = Bed::with_mounts(&[&repository("")]);
         let mut generate = Command::new(program());
         generate.args(["units", "generate", "--mode", mode, "--program", "/usr/bin/woodward"]);
         generate.args(["--env", "ACS_TMP=/run/acs"]).arg(repository("supervisors/acs.toml"));
@@ -59,7 +59,7 @@ impl Acs {
 
     /// Returns a property of each service's unit.
     fn properties(&mut self, name: &str) -> BTreeMap<&'static str, String> {
-        let units = PARTS.map(|(part, _)| unit(part)).join(" ");
+        let units = SERVICES.map(|(part, _)| unit(part)).join(" ");
         // `grep` drops the blank lines between units, but keeps empty values.
         let output = self.0.sh(&format!("systemctl show -p {name} {units} | grep ="));
         let values: Vec<String> = output
@@ -67,8 +67,8 @@ impl Acs {
             .filter_map(|line| line.split_once('='))
             .map(|(_, value)| value.to_owned())
             .collect();
-        assert_eq!(values.len(), PARTS.len(), "{output}");
-        PARTS.iter().map(|(part, _)| *part).zip(values).collect()
+        assert_eq!(values.len(), SERVICES.len(), "{output}");
+        SERVICES.iter().map(|(part, _)| *part).zip(values).collect()
     }
 
     fn times(&mut self, name: &str) -> BTreeMap<&'static str, u64> {
@@ -79,9 +79,9 @@ impl Acs {
     /// Waits until all services are active and no jobs are left.
     fn wait_until_up(&mut self) {
         self.wait("everything to be up", |bed| {
-            let units = PARTS.map(|(part, _)| unit(part)).join(" ");
+            let units = SERVICES.map(|(part, _)| unit(part)).join(" ");
             let up = bed.sh(&format!("systemctl is-active {units} | grep -cx active"));
-            up == PARTS.len().to_string() && bed.sh("systemctl list-jobs --no-legend").is_empty()
+            up == SERVICES.len().to_string() && bed.sh("systemctl list-jobs --no-legend").is_empty()
         });
     }
 
@@ -96,7 +96,7 @@ impl Acs {
         });
         self.wait_until_up();
         let now = self.properties("InvocationID");
-        PARTS.iter().map(|(part, _)| *part).filter(|part| now[part] != before[part]).collect()
+        SERVICES.iter().map(|(part, _)| *part).filter(|part| now[part] != before[part]).collect()
     }
 
     /// Returns the number of containers that are logged in at the manager.
@@ -134,14 +134,14 @@ fn the_mini_acs_runs_as_native_units() {
     acs.wait_until_up();
     let (started, ready) =
         (acs.times("ExecMainStartTimestampMonotonic"), acs.times("ActiveEnterTimestampMonotonic"));
-    for (part, before) in PARTS {
+    for (part, before) in SERVICES {
         for other in before {
             assert!(ready[other] <= started[part], "{part} was started before {other} was ready");
         }
     }
     acs.wait_until_all_have_logged_in();
 
-    for (part, _) in PARTS {
+    for (part, _) in SERVICES {
         let expected = if part == "logging/channel" { vec![part, "logging/logger"] } else { vec![part] };
         assert_eq!(acs.restarted_by_kill_of(part), expected, "{part} was killed");
     }
@@ -150,7 +150,7 @@ fn the_mini_acs_runs_as_native_units() {
     acs.0.sh("systemctl stop acs.service");
     let (asked, gone) =
         (acs.times("ActiveExitTimestampMonotonic"), acs.times("InactiveEnterTimestampMonotonic"));
-    for (part, before) in PARTS {
+    for (part, before) in SERVICES {
         for other in before {
             assert!(gone[part] <= asked[other], "{other} was asked to stop before {part} was gone");
         }
@@ -177,7 +177,7 @@ fn the_mini_acs_runs_as_one_supervised_unit() {
     acs.0.sh("systemctl start acs.service");
     acs.wait("woodward to be up", |bed| bed.sh("woodward is-up > /dev/null && echo up") == "up");
     let before = generations(&mut acs.0);
-    assert!(PARTS.iter().all(|(part, _)| before.contains_key(*part)), "{before:?}");
+    assert!(SERVICES.iter().all(|(part, _)| before.contains_key(*part)), "{before:?}");
     acs.wait_until_all_have_logged_in();
 
     let unit_before = acs.0.sh("systemctl show -P MainPID acs.service");

@@ -12,7 +12,7 @@ use crate::support::bed::{program, repository};
 use crate::support::wait;
 
 /// The line that marks the end of a script's output.
-const MARK: &str = "@end@";
+const END_MARKER: &str = "@end@";
 
 /// A systemd with `woodward` in `/usr/bin` and the test service in `/opt/proof`. Dropping it shuts everything
 /// down.
@@ -27,11 +27,11 @@ pub struct Bed {
 impl Bed {
     /// Boots this host's systemd, or the one in the root directory `$UNITS_ROOT`.
     pub fn up() -> Bed {
-        Bed::seeing(&[])
+        Bed::with_mounts(&[])
     }
 
     /// Like [`Bed::up`], but also mounts these host directories at the same paths.
-    pub fn seeing(directories: &[&Path]) -> Bed {
+    pub fn with_mounts(directories: &[&Path]) -> Bed {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("proof-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let dir =
@@ -101,14 +101,14 @@ impl Bed {
 
     /// Runs a script and returns its standard output and standard error.
     pub fn sh(&mut self, script: &str) -> String {
-        writeln!(self.input, "{script}\necho; echo {MARK}").expect("the shell listens");
+        writeln!(self.input, "{script}\necho; echo {END_MARKER}").expect("the shell listens");
         let mut output = String::new();
         loop {
             let line = self
                 .output
                 .recv_timeout(wait::long_timeout())
                 .unwrap_or_else(|_| panic!("no end of: {script}\n{output}"));
-            if line == MARK {
+            if line == END_MARKER {
                 return output.trim().to_owned();
             }
             output += &line;

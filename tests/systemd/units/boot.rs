@@ -26,7 +26,7 @@ const BAD: &str = "echo start >>/proof/starts; exit 1";
 const STARTS: &str = "wc -l </proof/starts";
 
 #[test]
-fn a_failed_first_start_takes_back_what_has_started() {
+fn a_failed_first_start_stops_the_services_already_started() {
     let (a, b) = (child("child", "a", GOOD, ""), child("child", "b", BAD, ""));
     let c = child("child", "c", "touch /proof/c; exec sleep infinity", "");
     let mut bed =
@@ -36,7 +36,7 @@ fn a_failed_first_start_takes_back_what_has_started() {
 }
 
 #[test]
-fn a_failed_first_start_below_is_one_of_all_that_start_with_it() {
+fn a_nested_failed_first_start_also_fails_the_parent() {
     let below = child("child.child", "b", BAD, "");
     let s = format!("[[child]]\nid = \"s\"\ninitial_start = \"fail\"\nintensity = 5\n{below}");
     let tree = format!(
@@ -49,7 +49,7 @@ fn a_failed_first_start_below_is_one_of_all_that_start_with_it() {
 }
 
 #[test]
-fn a_failed_restart_is_counted_and_not_taken_back() {
+fn a_failed_restart_is_counted_and_does_not_stop_siblings() {
     // The service succeeds at its first start, fails the next two, and then succeeds again.
     let b = "n=$(cat /proof/n 2>/dev/null || echo 0); echo $((n+1)) >/proof/n; \
              case $n in 1|2) exit 1;; esac; systemd-notify --ready; exec sleep infinity";

@@ -25,7 +25,7 @@ unit     = "own.service"
 "#;
 
 /// Installs a container runtime that takes longer to remove a container than the container has to stop.
-const SLOW: &str = r#"
+const SLOW_RUNTIME_SETUP: &str = r#"
 mkdir -p /srv/root/bin && cp /bin/busybox /srv/root/bin && ln -s busybox /srv/root/bin/sh
 cat >/usr/local/bin/runc <<END
 #!/bin/sh
@@ -42,21 +42,21 @@ systemctl daemon-reload
 "#;
 
 #[test]
-fn nothing_is_left_of_a_container_that_had_no_time_to_stop() {
+fn a_container_with_a_short_stop_timeout_is_removed_completely() {
     let bed = Systemd::with(TREE, |_, _| {});
-    bed.sh(SLOW);
+    bed.sh(SLOW_RUNTIME_SETUP);
     bed.sh(
         "woodward units install /etc/woodward/trees/t.toml --mode native --now && systemctl start t.target",
     );
     for (child, result) in [("short", "signal"), ("brutal", "success")] {
-        assert!(bed.holds(&format!("runc list -q | grep -qx t.{child}")), "{}", bed.journal_of("t*"));
+        assert!(bed.succeeds(&format!("runc list -q | grep -qx t.{child}")), "{}", bed.journal_of("t*"));
         bed.sh(&format!("systemctl stop t-{child}"));
         assert_eq!(bed.sh(&format!("systemctl show -P Result t-{child}")), result);
-        assert!(!bed.holds(&format!("runc list -q | grep -qx t.{child}")), "{}", bed.journal_of("t*"));
+        assert!(!bed.succeeds(&format!("runc list -q | grep -qx t.{child}")), "{}", bed.journal_of("t*"));
         bed.sh(&format!("systemctl start t-{child}"));
     }
     let journal = bed.journal_of("t*");
     assert!(!journal.contains("left by an earlier start"), "{journal}");
     bed.sh("systemctl stop t-unit");
-    assert!(!bed.holds("systemctl -q is-active own"));
+    assert!(!bed.succeeds("systemctl -q is-active own"));
 }

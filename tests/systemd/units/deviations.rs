@@ -10,16 +10,21 @@ use super::bed::Bed;
 use crate::support::bed::repository;
 
 /// Starts the units of the tree `t`, after checking that the deviation is reported at `path`.
-fn shown(deviation: Deviation, path: &str, tree: &str) -> Bed {
+fn start_with_deviation(deviation: Deviation, path: &str, tree: &str) -> Bed {
     let mut bed = Bed::up();
-    let units = named(deviation, path, tree, super::options());
+    let units = render_with_deviation(deviation, path, tree, super::options());
     bed.load(&units);
     bed.sh("systemctl start t.service");
     bed
 }
 
 /// Checks that the deviation is reported at `path`, and returns the names and texts of the units.
-fn named(deviation: Deviation, path: &str, tree: &str, options: Options) -> Vec<(String, String)> {
+fn render_with_deviation(
+    deviation: Deviation,
+    path: &str,
+    tree: &str,
+    options: Options,
+) -> Vec<(String, String)> {
     let rendering = super::render_with(&super::plan("t", tree), &options);
     let named = rendering.deviations.iter().any(|d| d.deviation == deviation && d.path == path);
     assert!(named, "{deviation} is not named at {path}: {:?}", rendering.deviations);
@@ -58,7 +63,7 @@ const RUNS: &str = "systemctl -q is-active t-a";
 #[test]
 fn deviation_stop_takes_along() {
     let tree = format!("id = \"t\"\nstrategy = \"rest_for_one\"\n{}{}", sleeper("a", ""), sleeper("b", ""));
-    let mut bed = shown(Deviation::StopTakesAlong, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::StopTakesAlong, "t/a", &tree);
     bed.wait("systemctl -q is-active t-b");
     bed.sh("systemctl stop t-a");
     bed.wait("! systemctl -q is-active t-b");
@@ -66,7 +71,8 @@ fn deviation_stop_takes_along() {
 
 #[test]
 fn deviation_stop_does_not_last() {
-    let mut bed = shown(Deviation::StopDoesNotLast, "t", &format!("id = \"t\"\n{}", sleeper("a", "")));
+    let mut bed =
+        start_with_deviation(Deviation::StopDoesNotLast, "t", &format!("id = \"t\"\n{}", sleeper("a", "")));
     bed.sh("systemctl stop t-a");
     bed.wait(STOPPED);
     bed.sh("systemctl restart t");
@@ -76,7 +82,7 @@ fn deviation_stop_does_not_last() {
 #[test]
 fn deviation_start_reaches_below() {
     let tree = format!("id = \"t\"\n{}", sleeper("a", "restart = \"temporary\""));
-    let mut bed = shown(Deviation::StartReachesBelow, "t", &tree);
+    let mut bed = start_with_deviation(Deviation::StartReachesBelow, "t", &tree);
     bed.wait(RUNS);
     bed.sh("systemctl kill -s KILL t-a");
     bed.wait(STOPPED);
@@ -89,8 +95,11 @@ fn deviation_start_reaches_below() {
 #[test]
 fn deviation_parking_does_not_last() {
     let limit = "limit = { intensity = 0, period = \"1h\", exhausted = \"park\" }";
-    let mut bed =
-        shown(Deviation::ParkingDoesNotLast, "t/a", &format!("id = \"t\"\n{}", sleeper("a", limit)));
+    let mut bed = start_with_deviation(
+        Deviation::ParkingDoesNotLast,
+        "t/a",
+        &format!("id = \"t\"\n{}", sleeper("a", limit)),
+    );
     bed.wait(RUNS);
     bed.sh("systemctl kill -s KILL t-a");
     bed.wait("systemctl -q is-failed t-a");
@@ -102,7 +111,7 @@ fn deviation_parking_does_not_last() {
 fn deviation_parking_restarts_the_group() {
     let limit = "limit = { intensity = 0, period = \"1h\", exhausted = \"park\" }";
     let tree = format!("id = \"t\"\nstrategy = \"one_for_all\"\n{}{}", sleeper("a", limit), sleeper("b", ""));
-    let mut bed = shown(Deviation::ParkingRestartsTheGroup, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::ParkingRestartsTheGroup, "t/a", &tree);
     bed.wait("systemctl -q is-active t-b");
     let before = bed.sh("systemctl show -P InvocationID t-b");
     bed.sh("systemctl kill -s KILL t-a");
@@ -115,7 +124,7 @@ fn deviation_parking_is_no_end() {
     let keys = "restart = \"transient\"\nsignificant = true\nlimit = { intensity = 0, period = \"1h\", exhausted = \"park\" }";
     let (a, b) = (sleeper("a", keys), sleeper("b", ""));
     let tree = format!("id = \"t\"\nauto_shutdown = \"any_significant\"\n{a}{b}");
-    let mut bed = shown(Deviation::ParkingIsNoEnd, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::ParkingIsNoEnd, "t/a", &tree);
     bed.wait("systemctl -q is-active t-b");
     bed.sh("systemctl kill -s KILL t-a");
     bed.wait("systemctl -q is-failed t-a");
@@ -129,7 +138,7 @@ fn deviation_time_per_command() {
     let tree = script("systemd-notify --ready; exec sleep infinity", &keys);
     // The hooks together take longer than `within`, so the service could never start under a total timeout.
     // Retries are allowed, because a single hook may time out on a busy machine.
-    let mut bed = shown(Deviation::TimePerCommand, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::TimePerCommand, "t/a", &tree);
     bed.wait(RUNS);
 }
 
@@ -137,14 +146,15 @@ fn deviation_time_per_command() {
 fn deviation_ready_by_its_own_word() {
     let keys = "ready = { log = \"never said\", within = \"1h\" }\nhealth = { watchdog = \"1h\" }";
     let tree = script("systemd-notify --ready; exec sleep infinity", keys);
-    let mut bed = shown(Deviation::ReadyByItsOwnWord, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::ReadyByItsOwnWord, "t/a", &tree);
     bed.wait(RUNS);
 }
 
 #[test]
 fn deviation_no_stop_command_when_sick() {
     let keys = "health = { watchdog = \"3s\" }\nstop = { command = [\"touch\", \"/run/asked\"] }";
-    let mut bed = shown(Deviation::NoStopCommandWhenSick, "t/a", &script("exec sleep infinity", keys));
+    let mut bed =
+        start_with_deviation(Deviation::NoStopCommandWhenSick, "t/a", &script("exec sleep infinity", keys));
     bed.wait("journalctl -u t-a | grep -q 'Watchdog timeout'");
     assert_eq!(bed.sh("ls /run/asked >/dev/null 2>&1 || echo not asked"), "not asked");
     bed.wait(RUNS);
@@ -158,7 +168,7 @@ fn deviation_inherit() {
         "echo here; readlink /proc/self/fd/0; exec sleep infinity",
         "output = \"inherit\"\nstdin = \"inherit\"",
     );
-    let mut bed = shown(Deviation::Inherit, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::Inherit, "t/a", &tree);
     bed.wait("journalctl -o cat -u t-a | grep -qx here && journalctl -o cat -u t-a | grep -qx /dev/null");
 }
 
@@ -168,7 +178,7 @@ fn deviation_log_rotation() {
         "yes | head -c 100000; exec sleep infinity",
         "output = { file = \"/run/a.log\", max_size = \"1K\", keep = 2 }",
     );
-    let mut bed = shown(Deviation::LogRotation, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::LogRotation, "t/a", &tree);
     bed.wait("[ $(stat -c %s /run/a.log) = 100000 ] && [ $(ls /run | grep -c a.log) = 1 ]");
 }
 
@@ -178,7 +188,7 @@ fn deviation_log_file() {
         "echo here; exec sleep infinity",
         "output = { file = \"/run/a.log\", mode = \"0600\", stamp = \"time\" }",
     );
-    let mut bed = shown(Deviation::LogFile, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::LogFile, "t/a", &tree);
     bed.wait("[ $(stat -c %a /run/a.log) != 600 ] && grep -qx here /run/a.log");
 }
 
@@ -188,7 +198,7 @@ fn deviation_log_rate() {
         "seq 100; exec sleep infinity",
         "output = { file = \"/run/a.log\" }\nlog_rate_limit = { lines = 10, per = \"1h\" }",
     );
-    let mut bed = shown(Deviation::LogRate, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::LogRate, "t/a", &tree);
     bed.wait("[ $(wc -l </run/a.log) = 100 ]");
 }
 
@@ -203,7 +213,7 @@ fn environment_file(dir: &Path, text: &str) -> String {
 fn deviation_secret_in_unit() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let tree = script("exec sleep infinity", &environment_file(dir.path(), "SECRET=hush\0OTHER=x\0"));
-    let mut bed = shown(Deviation::SecretInUnit, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::SecretInUnit, "t/a", &tree);
     assert!(bed.sh("systemctl show -P Environment t-a").contains("SECRET=hush"));
 }
 
@@ -215,7 +225,7 @@ fn deviation_file_wins() {
     );
     let mut bed = Bed::up();
     bed.sh("echo COLOUR=blue >/run/late.env");
-    bed.load(&named(Deviation::FileWins, "t/a", &tree, super::options()));
+    bed.load(&render_with_deviation(Deviation::FileWins, "t/a", &tree, super::options()));
     bed.sh("systemctl start t");
     bed.wait("journalctl -o cat -u t-a | grep -qx 'COLOUR is blue'");
 }
@@ -223,14 +233,14 @@ fn deviation_file_wins() {
 #[test]
 fn deviation_no_generation() {
     let tree = script("echo \"number:$WOODWARD_GENERATION:\"; exec sleep infinity", "");
-    let mut bed = shown(Deviation::NoGeneration, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::NoGeneration, "t/a", &tree);
     bed.wait("journalctl -o cat -u t-a | grep -qx number::");
 }
 
 #[test]
 fn deviation_own_variables() {
     let tree = script("/usr/bin/env; exec /usr/bin/sleep infinity", "pass_environment = false");
-    let mut bed = shown(Deviation::OwnVariables, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::OwnVariables, "t/a", &tree);
     bed.wait("journalctl -o cat -u t-a | grep -q ^INVOCATION_ID=");
 }
 
@@ -239,7 +249,7 @@ fn deviation_user_manager() {
     let tree = script("exec sleep infinity", "user = \"nobody\"");
     let options = Options { scope: Scope::User, ..super::options() };
     let mut bed = Bed::up();
-    let units = named(Deviation::UserManager, "t/a", &tree, options);
+    let units = render_with_deviation(Deviation::UserManager, "t/a", &tree, options);
     bed.write(&units, "/etc/systemd/user");
     bed.sh("systemctl start user@0.service; export XDG_RUNTIME_DIR=/run/user/0; systemctl --user start t.service");
     bed.wait("systemctl --user -q is-active t-a.service");
@@ -253,14 +263,14 @@ fn deviation_socket_order() {
         "listen = [{ name = \"z\", unix = \"/run/z\" }, { name = \"a\", unix = \"/run/a\" }]",
     );
     // Both sockets are passed under their names, in either order.
-    let mut bed = shown(Deviation::SocketOrder, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::SocketOrder, "t/a", &tree);
     bed.wait("journalctl -o cat -u t-a | grep -qx 'order z:a\\|order a:z'");
 }
 
 #[test]
 fn deviation_socket_starts() {
     let tree = script("exec sleep infinity", "listen = [{ name = \"a\", unix = \"/run/a\" }]");
-    let mut bed = shown(Deviation::SocketStarts, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::SocketStarts, "t/a", &tree);
     bed.wait(RUNS);
     bed.sh("systemctl stop t-a.service");
     bed.wait(STOPPED);
@@ -272,7 +282,7 @@ fn deviation_socket_starts() {
 fn deviation_one_argument() {
     let tree = "id = \"t\"\nstrategy = \"simple_one_for_one\"\n[template]\nid = \"w\"\n\
                 command = [\"sh\", \"-c\", \"echo ${arg.one} ${arg.other}; exec sleep infinity\"]\n";
-    let mut bed = shown(Deviation::OneArgument, "t/w", tree);
+    let mut bed = start_with_deviation(Deviation::OneArgument, "t/w", tree);
     bed.sh("systemctl start t-w@x.service");
     bed.wait("systemctl -q is-active t-w@x.service");
     bed.wait("journalctl -o cat -u t-w@x.service | grep -qx 'x x'");
@@ -283,14 +293,14 @@ fn deviation_leftovers_asked() {
     let text = "sh -c 'trap \"touch /run/asked; exit\" TERM; touch /run/listens; while :; do sleep 0.05; done' & \
                 until [ -e /run/listens ]; do sleep 0.05; done; kill -KILL $$";
     let tree = script(text, "stop = { kill = \"group\" }\nshutdown = \"5m\"\nrestart = \"temporary\"");
-    let mut bed = shown(Deviation::LeftoversAsked, "t/a", &tree);
+    let mut bed = start_with_deviation(Deviation::LeftoversAsked, "t/a", &tree);
     bed.wait("[ -e /run/asked ]");
 }
 
 #[test]
 fn deviation_background_lives() {
     let tree = "id = \"t\"\n[[child]]\nid = \"a\"\nkind = \"oneshot\"\ncommand = [\"sh\", \"-c\", \"sleep 4711 &\"]\n";
-    let mut bed = shown(Deviation::BackgroundLives, "t/a", tree);
+    let mut bed = start_with_deviation(Deviation::BackgroundLives, "t/a", tree);
     bed.wait("systemctl -q is-active t-a && pgrep -fx 'sleep 4711'");
 }
 
@@ -298,7 +308,7 @@ fn deviation_background_lives() {
 fn deviation_no_deadline() {
     let deaf = "[[child.child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", \"trap '' TERM; touch /run/deaf; while :; do sleep 1; done\"]\nshutdown = \"3s\"\n";
     let tree = format!("id = \"t\"\n[[child]]\nid = \"s\"\nshutdown = \"1s\"\n{deaf}");
-    let mut bed = shown(Deviation::NoDeadline, "t/s", &tree);
+    let mut bed = start_with_deviation(Deviation::NoDeadline, "t/s", &tree);
     bed.wait("systemctl -q is-active t-s-a && [ -e /run/deaf ]");
     let before: f64 = bed.sh("cut -d' ' -f1 /proc/uptime").parse().expect("seconds");
     bed.sh("systemctl stop t-s");
@@ -309,13 +319,13 @@ fn deviation_no_deadline() {
 #[test]
 fn deviation_no_exit_status() {
     let tree = format!("id = \"t\"\n{}", sleeper("a", "essential = true"));
-    named(Deviation::NoExitStatus, "t/a", &tree, super::options());
+    render_with_deviation(Deviation::NoExitStatus, "t/a", &tree, super::options());
 }
 
 #[test]
 fn deviation_delay_is_fixed() {
     let tree = "id = \"t\"\n[[child]]\nid = \"p\"\nstrategy = \"simple_one_for_one\"\n[child.template]\nid = \"w\"\ncommand = [\"sleep\", \"infinity\"]\n";
-    let units = named(Deviation::DelayIsFixed, "t/p/w", tree, super::options());
+    let units = render_with_deviation(Deviation::DelayIsFixed, "t/p/w", tree, super::options());
     assert!(units.iter().all(|(name, _)| !name.ends_with("-w-delay.service")));
 }
 

@@ -3,9 +3,9 @@
 use woodward::units::{Deviates, Deviation};
 use woodward_engine::spec::Restart;
 
-use super::incident::{Incident, Story};
+use super::incident::{Incident, IncidentHistory};
 use super::shape::{Shape, is_within};
-use super::trace::{Fate, Trace, What, line};
+use super::trace::{EventKind, Fate, Trace, line};
 
 /// A difference between the behaviour of the units and that of woodward.
 #[derive(Clone, Debug)]
@@ -13,7 +13,7 @@ pub struct Difference {
     /// One worker, or two workers whose events are ordered.
     pub paths: Vec<String>,
     /// Whether the outcome differs, and not only the sequence of events.
-    pub fate: bool,
+    pub in_outcome: bool,
     /// A description of what happened on each side.
     pub text: String,
 }
@@ -34,27 +34,27 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
         let (one, other) = (native.fate(path), woodward.fate(path));
         if one != other {
             let text = format!("{path}: native {one:?}, woodward {other:?}");
-            found.push(Difference { paths: vec![(*path).to_owned()], fate: true, text });
+            found.push(Difference { paths: vec![(*path).to_owned()], in_outcome: true, text });
         }
     }
-    if !incident.is_one() {
+    if !incident.is_single_event() {
         return found;
     }
     let unsure = |path: &&str| {
-        let [one, other] = [native, woodward].map(|trace| trace.count(What::Term, path));
-        shape.node(path).hurried && one != other
+        let [one, other] = [native, woodward].map(|trace| trace.count(EventKind::Term, path));
+        shape.node(path).short_shutdown && one != other
     };
     let unsure: Vec<&str> = workers.iter().copied().filter(unsure).collect();
     for (n, a) in workers.iter().enumerate() {
         for b in workers[n..].iter().filter(|b| *b == a || shape.in_order(a, b)) {
-            let (one, other) = (native.of(&[a, b], &unsure), woodward.of(&[a, b], &unsure));
+            let (one, other) = (native.events_of(&[a, b], &unsure), woodward.events_of(&[a, b], &unsure));
             // Skip a pair if one of the two already has a difference of its own.
             let known = found.iter().any(|d| d.paths.iter().all(|path| path == a || path == b));
             if one != other && !known {
                 let paths =
                     if a == b { vec![(*a).to_owned()] } else { vec![(*a).to_owned(), (*b).to_owned()] };
                 let text = format!("native {}, woodward {}", line(&one), line(&other));
-                found.push(Difference { paths, fate: false, text });
+                found.push(Difference { paths, in_outcome: false, text });
             }
         }
     }
@@ -76,7 +76,7 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
 pub fn allows(
     deviates: &Deviates,
     shape: &Shape,
-    story: &Story,
+    story: &IncidentHistory,
     incident: &Incident,
     difference: &Difference,
     native: &Trace,
@@ -85,7 +85,7 @@ pub fn allows(
     let starts = |path: &str| native.has_started(path) && !woodward.has_started(path);
     match deviates.deviation {
         Deviation::StopTakesAlong => {
-            let along = shape.goes_along(&deviates.path);
+            let along = shape.restarts_with(&deviates.path);
             let taken = |path: &String| {
                 along.iter().any(|top| is_within(path, top))
                     && native.fate(path) == Fate::Gone
@@ -109,7 +109,7 @@ pub fn allows(
                 .any(|path| path != top && is_within(path, top) && (starts(path) || revives(path)))
         }
         Deviation::ParkingRestartsTheGroup => {
-            let along = shape.goes_along(&deviates.path);
+            let along = shape.restarts_with(&deviates.path);
             let goes = |path: &String| along.iter().any(|top| is_within(path, top));
             incident.victims() == [deviates.path.clone()]
                 && native.fate(&deviates.path) == Fate::Gone

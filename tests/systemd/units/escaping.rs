@@ -11,11 +11,11 @@ use woodward::units::{Options, Rendering, Unit, names, readiness, service};
 use woodward_engine::spec;
 
 use super::bed::Bed;
-use super::{number, wait};
+use super::{env_number, wait};
 use crate::support::random::Random;
 
 /// The variables that systemd or the wrapping shell adds.
-const SYSTEMDS: &[&str] = &[
+const ADDED_VARIABLES: &[&str] = &[
     "PATH",
     "LANG",
     "INVOCATION_ID",
@@ -101,7 +101,7 @@ const NASTY: &[&str] = &[
     "..",
 ];
 
-fn text(random: &mut Random) -> String {
+fn random_text(random: &mut Random) -> String {
     match random.below(40) {
         0 => "x ".repeat(3000),
         1 => NASTY.iter().copied().collect::<String>().repeat(40),
@@ -112,10 +112,10 @@ fn text(random: &mut Random) -> String {
 }
 
 /// Returns a command with random arguments that writes its own command line and environment to `file`.
-fn told(program: &str, file: &str, random: &mut Random) -> Vec<String> {
+fn reporting_command(program: &str, file: &str, random: &mut Random) -> Vec<String> {
     let script = format!("cat /proc/$$/cmdline /proof/between /proc/$$/environ > /proof/told/{file}");
     let fixed = [program, "-c", &script, "sh"].map(str::to_owned);
-    fixed.into_iter().chain((0..random.below(8)).map(|_| text(random))).collect()
+    fixed.into_iter().chain((0..random.below(8)).map(|_| random_text(random))).collect()
 }
 
 fn environment(random: &mut Random) -> Vec<(String, String)> {
@@ -123,7 +123,7 @@ fn environment(random: &mut Random) -> Vec<(String, String)> {
     let mut all = BTreeMap::new();
     for n in 0..random.below(6) {
         let name = if random.chance(8) { random.pick(&odd).to_owned() } else { format!("V_{n}") };
-        all.insert(name, text(random));
+        all.insert(name, random_text(random));
     }
     all.into_iter().collect()
 }
@@ -143,7 +143,7 @@ struct Case {
     id: String,
     plan: WorkerPlan,
     /// The command line that each output file must contain.
-    told: Vec<(String, Vec<String>)>,
+    expected: Vec<(String, Vec<String>)>,
 }
 
 fn case(n: u64, bin: &Path, random: &mut Random) -> Case {
@@ -151,24 +151,25 @@ fn case(n: u64, bin: &Path, random: &mut Random) -> Case {
     let letters: Vec<char> = letters.chars().collect();
     let id: String = (0..random.below(12)).map(|_| random.pick(&letters)).collect();
     let id = format!("{id}{n}");
-    let command = told(&program(bin, n, random), &format!("{n}"), random);
-    let before: Vec<Vec<String>> =
-        (0..random.below(4)).map(|hook| told("/bin/sh", &format!("{n}.{hook}"), random)).collect();
-    let mut told: Vec<_> =
+    let command = reporting_command(&program(bin, n, random), &format!("{n}"), random);
+    let before: Vec<Vec<String>> = (0..random.below(4))
+        .map(|hook| reporting_command("/bin/sh", &format!("{n}.{hook}"), random))
+        .collect();
+    let mut expected: Vec<_> =
         before.iter().enumerate().map(|(hook, c)| (format!("{n}.{hook}"), c.clone())).collect();
-    told.push((n.to_string(), command.clone()));
+    expected.push((n.to_string(), command.clone()));
     let plan = WorkerPlan {
         path: format!("e/{id}"),
         oneshot: true,
         environment: Arc::new(environment(random)),
         stdin: if random.chance(10) { Stdin::Open } else { Stdin::Null },
-        command_on_restart: random.chance(10).then(|| vec!["/bin/false".to_owned(), text(random)]),
-        description: Some(text(random)),
+        command_on_restart: random.chance(10).then(|| vec!["/bin/false".to_owned(), random_text(random)]),
+        description: Some(random_text(random)),
         before_start: before,
         command,
         ..WorkerPlan::default()
     };
-    Case { id, plan, told }
+    Case { id, plan, expected }
 }
 
 fn child(id: &str) -> spec::Child {
@@ -218,14 +219,14 @@ fn difference(case: &Case, command: &[String], bytes: &[u8]) -> Option<String> {
     }
     let ours: BTreeSet<&str> = case.plan.environment.iter().map(|(name, _)| name.as_str()).collect();
     let strange: Vec<_> =
-        found.keys().filter(|name| !ours.contains(*name) && !SYSTEMDS.contains(name)).collect();
+        found.keys().filter(|name| !ours.contains(*name) && !ADDED_VARIABLES.contains(name)).collect();
     (!strange.is_empty()).then(|| format!("nobody has set {strange:?}"))
 }
 
 #[test]
 fn commands_and_environments_arrive_as_they_were_written() {
     let mut bed = Bed::up();
-    let (seed, count) = (number("UNITS_SEED", 1), number("UNITS_WORKERS", 800));
+    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_WORKERS", 800));
     let mut random = Random::new(seed);
     for directory in ["told", "bin", "units"] {
         fs::create_dir(bed.path().join(directory)).expect("made");
@@ -249,7 +250,7 @@ fn commands_and_environments_arrive_as_they_were_written() {
     let output =
         bed.sh("tr '\\n' '\\0' < /proof/names | xargs -0 systemctl start --no-block -- 2>&1 | head -5");
     assert_eq!(output, "", "{}", bed.sh("journalctl -o cat --no-pager -p warning _PID=1 | head -20"));
-    let total: usize = cases.iter().map(|case| case.told.len()).sum();
+    let total: usize = cases.iter().map(|case| case.expected.len()).sum();
     wait("all jobs to be done", || {
         let jobs = bed.sh("systemctl list-jobs --no-legend | head -3");
         jobs.is_empty() || jobs.starts_with("No jobs")
@@ -257,7 +258,7 @@ fn commands_and_environments_arrive_as_they_were_written() {
     let warned = bed.sh("journalctl -o cat --no-pager -p warning _PID=1 | head -20");
     let wrong: Vec<String> = cases
         .iter()
-        .flat_map(|case| case.told.iter().map(move |told| (case, told)))
+        .flat_map(|case| case.expected.iter().map(move |told| (case, told)))
         .filter_map(|(case, (file, command))| {
             let bytes = fs::read(bed.path().join("told").join(file)).unwrap_or_default();
             difference(case, command, &bytes)

@@ -10,18 +10,18 @@ use woodward::units::Deviates;
 
 use super::bed::Bed;
 use super::equal::{allows, differences};
-use super::incident::{Incident, Story};
+use super::incident::{Incident, IncidentHistory};
 use super::random_tree::RUN;
 use super::shape::Shape;
-use super::sides::{Look, Native, Side, Wish, Woodward};
+use super::sides::{ManualCommand, Native, Side, Snapshot, Woodward};
 use super::trace::{Reader, line};
 use crate::support::random::Random;
 use crate::support::wait;
 
 /// The time between two polls.
-const PAUSE: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 /// The number of consecutive identical idle polls after which a tree counts as settled.
-const AGREE: u32 = 6;
+const SETTLED_POLLS: u32 = 6;
 
 /// A tree to compare.
 pub struct Case {
@@ -49,7 +49,7 @@ pub struct Verdict {
 /// The two sides, the native units first.
 type Sides = [Box<dyn Side>; 2];
 
-struct Subject {
+struct TreeUnderTest {
     case: Case,
     /// The tree file's text for each side.
     texts: [String; 2],
@@ -57,16 +57,16 @@ struct Subject {
     units: Vec<(String, String)>,
     shape: Shape,
     deviates: Vec<Deviates>,
-    story: Story,
+    story: IncidentHistory,
     native: Reader,
     woodward: Reader,
     /// A log of the incidents and their effects, for the failure report.
-    told: String,
+    transcript: String,
     verdict: Verdict,
     /// Whether a deviation has left the sides in different states. Stopping the whole tree resets this.
-    apart: bool,
+    diverged: bool,
     /// Whether the comparison has failed.
-    over: bool,
+    failed: bool,
 }
 
 /// What woodward is compared with.
@@ -80,7 +80,8 @@ pub enum Against {
 
 /// Runs the cases through their incidents, and returns a verdict for each.
 pub fn run(bed: &mut Bed, cases: Vec<Case>, against: Against) -> Vec<Verdict> {
-    let mut subjects: Vec<Subject> = cases.into_iter().map(|case| Subject::new(bed, case)).collect();
+    let mut subjects: Vec<TreeUnderTest> =
+        cases.into_iter().map(|case| TreeUnderTest::new(bed, case)).collect();
     let ids: Vec<String> = subjects.iter().map(|s| s.case.id.clone()).collect();
     let workers: Vec<String> =
         subjects.iter().flat_map(|s| s.shape.workers().map(|worker| worker.path.clone())).collect();
@@ -102,18 +103,18 @@ pub fn run(bed: &mut Bed, cases: Vec<Case>, against: Against) -> Vec<Verdict> {
     let begin = subjects.iter().map(|_| Some(Incident::Begin)).collect();
     step(bed, &sides, &mut subjects, begin);
     for at in 0..steps {
-        let next = |s: &mut Subject| (!s.over && at < s.case.incidents).then(|| s.next());
+        let next = |s: &mut TreeUnderTest| (!s.failed && at < s.case.incidents).then(|| s.next());
         let incidents = subjects.iter_mut().map(next).collect();
         step(bed, &sides, &mut subjects, incidents);
     }
-    let last = subjects.iter().map(|s| (!s.over).then(|| Incident::Stop(s.case.id.clone()))).collect();
+    let last = subjects.iter().map(|s| (!s.failed).then(|| Incident::Stop(s.case.id.clone()))).collect();
     step(bed, &sides, &mut subjects, last);
     sides.iter().for_each(|side| side.down(bed));
     subjects.into_iter().map(|s| s.verdict).collect()
 }
 
 /// Applies one incident to each tree that has one, waits until both sides settle, and compares them.
-fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [Subject], incidents: Vec<Option<Incident>>) {
+fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [TreeUnderTest], incidents: Vec<Option<Incident>>) {
     let mut kill = String::new();
     for (subject, incident) in subjects.iter().zip(&incidents) {
         if let Some(Incident::End(how, victims)) = incident {
@@ -132,17 +133,16 @@ fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [Subject], incidents: Vec<O
             super::wait("the victims to end", || subject.have_ended(incident.victims()));
         }
     }
-    for wish in [Wish::Stop, Wish::Start] {
+    for wish in [ManualCommand::Stop, ManualCommand::Start] {
         let paths = |incident: &Option<Incident>| match (incident, wish) {
-            (Some(Incident::Stop(path)), Wish::Stop) | (Some(Incident::Start(path)), Wish::Start) => {
-                Some(path.clone())
-            }
+            (Some(Incident::Stop(path)), ManualCommand::Stop)
+            | (Some(Incident::Start(path)), ManualCommand::Start) => Some(path.clone()),
             _ => None,
         };
         let paths: Vec<String> = incidents.iter().filter_map(paths).collect();
-        sides.iter().for_each(|side| side.ask(bed, wish, &paths));
+        sides.iter().for_each(|side| side.send(bed, wish, &paths));
     }
-    let restless = rest(bed, sides, subjects, &incidents);
+    let restless = wait_until_settled(bed, sides, subjects, &incidents);
     for ((subject, incident), restless) in subjects.iter_mut().zip(incidents).zip(restless) {
         if let Some(incident) = incident {
             subject.compare(&incident, restless);
@@ -152,16 +152,16 @@ fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [Subject], incidents: Vec<O
 
 /// Waits until every tree with an incident has settled. Returns the current activity of each one that has
 /// not.
-fn rest(
+fn wait_until_settled(
     bed: &mut Bed,
     sides: &Sides,
-    subjects: &[Subject],
+    subjects: &[TreeUnderTest],
     incidents: &[Option<Incident>],
 ) -> Vec<Option<String>> {
     let deadline = wait::Deadline::long();
     let mut before: Vec<(String, u32)> = subjects.iter().map(|_| (String::new(), 0)).collect();
     loop {
-        let looks = sides.each_ref().map(|side| side.look(bed));
+        let looks = sides.each_ref().map(|side| side.snapshot(bed));
         let mut restless: Vec<Option<String>> = Vec::new();
         for ((subject, before), incident) in subjects.iter().zip(&mut before).zip(incidents) {
             let now = subject.state(&looks);
@@ -172,19 +172,19 @@ fn rest(
             restless.push(match &now {
                 _ if incident.is_none() => None,
                 Err(why) => Some(why.clone()),
-                Ok(state) => (seen < AGREE).then(|| state.clone()),
+                Ok(state) => (seen < SETTLED_POLLS).then(|| state.clone()),
             });
             *before = (now.unwrap_or_default(), seen);
         }
         if restless.iter().all(Option::is_none) || deadline.has_passed() {
             return restless;
         }
-        sleep(PAUSE);
+        sleep(POLL_INTERVAL);
     }
 }
 
-impl Subject {
-    fn new(bed: &Bed, case: Case) -> Subject {
+impl TreeUnderTest {
+    fn new(bed: &Bed, case: Case) -> TreeUnderTest {
         let dirs = ["n", "w"].map(|side| bed.path().join(side).join(&case.id));
         let readers = dirs.each_ref().map(|dir| {
             std::fs::remove_dir_all(dir).ok();
@@ -196,19 +196,19 @@ impl Subject {
         let units = rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
         let [native, woodward] = readers;
         let verdict = Verdict { id: case.id.clone(), ..Verdict::default() };
-        Subject {
+        TreeUnderTest {
             case,
             texts,
             units,
             shape: Shape::of(&plan),
             deviates: rendering.deviations,
-            story: Story::default(),
+            story: IncidentHistory::default(),
             native,
             woodward,
-            told: String::new(),
+            transcript: String::new(),
             verdict,
-            apart: false,
-            over: false,
+            diverged: false,
+            failed: false,
         }
     }
 
@@ -225,7 +225,7 @@ impl Subject {
 
     /// Returns a snapshot of the tree if both sides are idle and agree with the live processes. Otherwise
     /// returns what is still going on.
-    fn state(&self, looks: &[Look; 2]) -> Result<String, String> {
+    fn state(&self, looks: &[Snapshot; 2]) -> Result<String, String> {
         let mut state = String::new();
         for (look, (reader, name)) in
             looks.iter().zip([(&self.native, "native"), (&self.woodward, "woodward")])
@@ -249,7 +249,7 @@ impl Subject {
     fn compare(&mut self, incident: &Incident, restless: Option<String>) {
         let (native, woodward) = (self.native.take(), self.woodward.take());
         writeln!(
-            self.told,
+            self.transcript,
             "{incident}\n  native   {}\n  woodward {}",
             line(&native.events),
             line(&woodward.events)
@@ -257,9 +257,9 @@ impl Subject {
         .expect("a string takes everything");
         let mut found = differences(&self.shape, incident, &native, &woodward);
         let at_root = matches!(incident, Incident::Stop(path) if *path == self.case.id);
-        if self.apart {
+        if self.diverged {
             // The sides have diverged, so only check that stopping the whole tree makes them the same again.
-            found.retain(|difference| at_root && difference.fate);
+            found.retain(|difference| at_root && difference.in_outcome);
         }
         let mut wrong: Vec<String> = restless.map(|why| format!("no rest: {why}")).into_iter().collect();
         for difference in &found {
@@ -271,19 +271,19 @@ impl Subject {
             }
         }
         if !wrong.is_empty() {
-            self.over = true;
-            self.verdict.wrong = format!("{}{}\n{}", self.about(), self.told, wrong.join("\n"));
+            self.failed = true;
+            self.verdict.wrong = format!("{}{}\n{}", self.describe(), self.transcript, wrong.join("\n"));
         } else if found.is_empty() {
-            self.verdict.same += usize::from(!self.apart);
-            self.apart &= !at_root;
+            self.verdict.same += usize::from(!self.diverged);
+            self.diverged &= !at_root;
         } else {
-            self.apart = true;
-            self.story.blur();
+            self.diverged = true;
+            self.story.require_reset();
         }
     }
 
     /// Returns the tree file and its deviations, for the failure report.
-    fn about(&self) -> String {
+    fn describe(&self) -> String {
         let mut text = self.case.text.clone();
         for Deviates { deviation, path, text: means } in &self.deviates {
             writeln!(text, "# {deviation} at {path}: {means}").expect("a string takes everything");

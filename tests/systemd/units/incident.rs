@@ -13,7 +13,7 @@ pub enum Incident {
     /// The whole tree starts.
     Begin,
     /// These processes exit at the same time.
-    End(How, Vec<String>),
+    End(ExitKind, Vec<String>),
     /// A manual stop of a worker, a subtree or the tree.
     Stop(String),
     /// A manual start of something that was stopped manually or has given up.
@@ -22,7 +22,7 @@ pub enum Incident {
 
 /// How a process exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum ExitKind {
     Killed,
     /// Exit status 3.
     Failed,
@@ -30,37 +30,37 @@ pub enum How {
     Calm,
 }
 
-impl How {
+impl ExitKind {
     /// Returns the signal that makes the test service exit in this way.
     pub fn signal(self) -> &'static str {
         match self {
-            How::Killed => "KILL",
-            How::Failed => "USR2",
-            How::Calm => "USR1",
+            ExitKind::Killed => "KILL",
+            ExitKind::Failed => "USR2",
+            ExitKind::Calm => "USR1",
         }
     }
 }
 
 /// The part of a tree's incident history that determines the next incident.
 #[derive(Clone, Debug, Default)]
-pub struct Story {
+pub struct IncidentHistory {
     /// The paths that were stopped manually and not started again.
     stopped: BTreeSet<String>,
     /// The worker that exited last.
-    last: Option<String>,
+    last_victim: Option<String>,
     /// Whether the restart counts may differ between the sides. Only a restart of the whole tree resets them.
-    blurred: bool,
+    needs_reset: bool,
 }
 
-impl Story {
+impl IncidentHistory {
     /// Returns whether a child or one of its ancestors was stopped manually and not started since.
     pub fn is_stopped(&self, path: &str) -> bool {
         self.stopped.iter().any(|top| is_within(path, top))
     }
 
     /// Records that the sides are in different states, so that the tree must be restarted.
-    pub fn blur(&mut self) {
-        self.blurred = true;
+    pub fn require_reset(&mut self) {
+        self.needs_reset = true;
     }
 
     /// Chooses a random incident that is possible with the processes in `alive`.
@@ -74,11 +74,11 @@ impl Story {
         // Start the earliest first: woodward makes a child wait for its dependencies, but systemd does not.
         if let Some(top) =
             shape.nodes.iter().map(|node| node.path.clone()).find(|path| self.stopped.contains(path))
-            && (self.blurred || random.chance(50))
+            && (self.needs_reset || random.chance(50))
         {
             return self.start(top);
         }
-        if self.blurred {
+        if self.needs_reset {
             return self.stop(root);
         }
         match random.below(100) {
@@ -88,15 +88,18 @@ impl Story {
                 let tops: Vec<String> = tops.into_iter().filter(worth).collect();
                 self.stop(random.pick(&tops))
             }
-            n if n < 24 && self.last.is_none() && living.len() > 1 => self.several(shape, &living, random),
+            n if n < 24 && self.last_victim.is_none() && living.len() > 1 => {
+                self.kill_several(shape, &living, random)
+            }
             n => {
-                let again = self.last.clone().filter(|last| living.contains(last) && random.chance(60));
+                let again =
+                    self.last_victim.clone().filter(|last| living.contains(last) && random.chance(60));
                 let victim = again.unwrap_or_else(|| random.pick(&living));
-                self.last = Some(victim.clone());
+                self.last_victim = Some(victim.clone());
                 let how = match n % 10 {
-                    0..=4 => How::Killed,
-                    5..=6 => How::Failed,
-                    _ => How::Calm,
+                    0..=4 => ExitKind::Killed,
+                    5..=6 => ExitKind::Failed,
+                    _ => ExitKind::Calm,
                 };
                 Incident::End(how, vec![victim])
             }
@@ -104,9 +107,9 @@ impl Story {
     }
 
     /// Kills several workers at once, but so few that no supervisor gives up in any order of the exits.
-    fn several(&mut self, shape: &Shape, living: &[String], random: &mut Random) -> Incident {
+    fn kill_several(&mut self, shape: &Shape, living: &[String], random: &mut Random) -> Incident {
         let mut victims: Vec<String> = Vec::new();
-        for path in living.iter().filter(|path| !shape.node(path).limit && random.chance(60)) {
+        for path in living.iter().filter(|path| !shape.node(path).has_own_limit && random.chance(60)) {
             let parent = path.rsplit_once('/').expect("a worker is below a supervisor").0;
             let siblings =
                 victims.iter().filter(|victim| victim.rsplit_once('/').is_some_and(|(p, _)| p == parent));
@@ -117,8 +120,8 @@ impl Story {
         if victims.is_empty() {
             return self.stop(shape.id.clone());
         }
-        self.blurred = true;
-        Incident::End(How::Killed, victims)
+        self.needs_reset = true;
+        Incident::End(ExitKind::Killed, victims)
     }
 
     fn stop(&mut self, path: String) -> Incident {
@@ -129,7 +132,7 @@ impl Story {
     fn start(&mut self, path: String) -> Incident {
         self.stopped.remove(&path);
         if !path.contains('/') {
-            (self.last, self.blurred) = (None, false);
+            (self.last_victim, self.needs_reset) = (None, false);
         }
         Incident::Start(path)
     }
@@ -137,7 +140,7 @@ impl Story {
 
 impl Incident {
     /// Returns whether the incident is a single event, so that its effects have a defined order.
-    pub fn is_one(&self) -> bool {
+    pub fn is_single_event(&self) -> bool {
         !matches!(self, Incident::End(_, victims) if victims.len() > 1)
     }
 

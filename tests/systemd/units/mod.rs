@@ -78,7 +78,7 @@ fn render_with(plan: &Plan, options: &Options) -> Rendering {
     units::generate(plan, options).expect("every tree can be rendered")
 }
 
-fn number(variable: &str, default: u64) -> u64 {
+fn env_number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
@@ -105,14 +105,14 @@ fn random_trees(seed: u64, count: u64, against: Against) -> Vec<Verdict> {
 }
 
 #[test]
-fn random_trees_do_the_same_as_units() {
-    let (seed, count) = (number("UNITS_SEED", 1), number("UNITS_TREES", 100));
+fn random_trees_behave_the_same_as_units() {
+    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 100));
     check(&random_trees(seed, count, Against::Units(|_, text| text)));
 }
 
 /// Runs each tree in `supervisors/` several times, with different incidents each time.
 #[test]
-fn the_trees_of_this_repository_do_the_same_as_units() {
+fn the_example_trees_behave_the_same_as_units() {
     let mut bed = Bed::up();
     let files = std::fs::read_dir(repository("supervisors")).expect("supervisors can be listed");
     let mut trees: Vec<PathBuf> = files.map(|entry| entry.expect("an entry").path()).collect();
@@ -137,6 +137,6 @@ fn the_trees_of_this_repository_do_the_same_as_units() {
 }
 
 #[test]
-fn nothing_is_found_between_two_woodwards() {
-    check(&random_trees(1000, number("UNITS_TREES", 24), Against::Itself));
+fn two_runs_under_woodward_show_no_difference() {
+    check(&random_trees(1000, env_number("UNITS_TREES", 24), Against::Itself));
 }

@@ -157,7 +157,7 @@ before_start = ["sh", "-c", "echo \"$1\" > /proof/pool", "sh", "${arg.id}"]
 "#;
 
 /// Scripts to run, each with its expected output.
-const LOOKS: &[(&str, &str)] = &[
+const CHECKS: &[(&str, &str)] = &[
     (
         "grep -E '^(Uid|Gid|Groups|Umask)' /proc/$(pid who)/status | tr -s '\\t \\n' ' '",
         "Umask: 0027 Uid: 5 5 5 5 Gid: 1 1 1 1 Groups: 1 4 5",
@@ -243,7 +243,7 @@ const LOOKS: &[(&str, &str)] = &[
 ];
 
 /// The steps of the `command_on_restart` test, in order, each with the starts recorded so far.
-const AGAIN: &[(&str, &str)] = &[
+const RESTART_STEPS: &[(&str, &str)] = &[
     ("true", "first"),
     // A crash, a sibling's crash, a manual stop and start, and a restart of its supervisor.
     ("kill -KILL $(pid again-w)", "first again"),
@@ -255,7 +255,7 @@ const AGAIN: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn what_a_tree_says_of_a_process_is_what_the_process_finds() {
+fn each_process_gets_the_settings_from_its_tree() {
     let mut bed = Bed::up();
     let at = bed.path();
     for directory in ["fixed", "bin", "units"] {
@@ -300,13 +300,13 @@ fn what_a_tree_says_of_a_process_is_what_the_process_finds() {
     ));
     assert_eq!(late, "");
     let mut wrong = String::new();
-    for (script, expected) in LOOKS {
+    for (script, expected) in CHECKS {
         let seen = bed.sh(script);
         if seen != *expected {
             wrong += &format!("$ {script}\n{seen}\ninstead of\n{expected}\n\n");
         }
     }
-    for (script, expected) in AGAIN {
+    for (script, expected) in RESTART_STEPS {
         bed.sh(script);
         wait(script, || {
             let seen = bed.sh("tr '\\n' ' ' < /proof/again");
@@ -344,7 +344,7 @@ strategy = "one_for_all"
 "#;
 
 #[test]
-fn instances_of_one_template_live_and_die_apart() {
+fn instances_of_one_template_run_and_restart_independently() {
     let mut bed = Bed::up();
     let at = bed.path();
     fs::create_dir(at.join("units")).expect("made");

@@ -87,7 +87,7 @@ impl Units {
     }
 
     /// Waits until a unit is active with a main process other than `main`.
-    fn wait_for_another(&mut self, unit: &str, main: &str) {
+    fn wait_for_restart(&mut self, unit: &str, main: &str) {
         self.wait(&format!(
             "systemctl -q is-active {unit} && [ $(systemctl show -P MainPID {unit}) != {main} ]"
         ));
@@ -97,7 +97,7 @@ impl Units {
 const WAITS: &str = "ExecStart=sh -c 'while [ ! -e /run/go-%N ]; do sleep 0.02; done; ";
 
 #[test]
-fn readiness_that_systemd_lacks() {
+fn woodward_ready_adds_the_probes_that_systemd_lacks() {
     let asked = |then: &str, ask: &str| format!("Type=exec\n{WAITS}{then}'\nExecStartPost=READY {ask}");
     let around = |ask: &str, then: &str| {
         let command = WAITS.replace("ExecStart=", "");
@@ -178,12 +178,12 @@ fn no_line_is_lost_on_its_way_through_woodward_ready() {
     // If the forwarding process dies, the service exits at its next line and is restarted.
     let main = bed.show("MainPID", "talks");
     bed.sh("kill -KILL $(pgrep -fo '^/usr/bin/woodward ready --log=up -- sh')");
-    bed.wait_for_another("talks", &main);
+    bed.wait_for_restart("talks", &main);
     assert_eq!(bed.show("NRestarts", "talks"), "1");
 }
 
 #[test]
-fn what_hangs_is_ended_by_the_watchdog() {
+fn an_unhealthy_service_is_killed_by_the_watchdog() {
     let unit = |port: u16, more: &str| {
         format!(
             "Type=exec\nExecStart=python3 /proof/program.py serve {port}\nRestart=always\nRestartSec=0\n\
@@ -205,7 +205,7 @@ fn what_hangs_is_ended_by_the_watchdog() {
 
     let main = bed.show("MainPID", "hangs");
     bed.sh(&format!("kill -USR1 {main}"));
-    bed.wait_for_another("hangs", &main);
+    bed.wait_for_restart("hangs", &main);
     let journal = bed.journal("hangs");
     assert!(
         journal.contains("unhealthy: tcp 127.0.0.1:4001: connection refused, 2 times in a row"),
@@ -231,17 +231,17 @@ fn what_hangs_is_ended_by_the_watchdog() {
     let told = bed.show("WatchdogTimestampMonotonic", "relies");
     bed.wait(&format!("[ $(systemctl show -P WatchdogTimestampMonotonic relies) != {told} ]"));
     bed.sh("systemctl start other");
-    bed.wait_for_another("relies", &main);
+    bed.wait_for_restart("relies", &main);
 
     // If the checking process dies, systemd's watchdog fires by itself.
     let main = bed.show("MainPID", "alone");
     bed.sh("kill -KILL $(pgrep -fo '^/usr/bin/woodward ready --tcp=127.0.0.1:4004')");
-    bed.wait_for_another("alone", &main);
+    bed.wait_for_restart("alone", &main);
     assert!(bed.journal("alone").contains("Watchdog timeout"), "{}", bed.journal("alone"));
 }
 
 #[test]
-fn no_secret_of_a_condition_is_in_the_text_of_status() {
+fn secrets_in_a_probe_are_masked_in_the_status_text() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let socket = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&socket).expect("a socket can be made");

@@ -16,9 +16,9 @@ pub struct Node {
     pub order: Order,
     pub intensity: u32,
     /// Whether the worker has its own restart limit.
-    pub limit: bool,
+    pub has_own_limit: bool,
     /// Whether the stop timeout is so short that, on a busy machine, the worker may not log its stop signal.
-    pub hurried: bool,
+    pub short_shutdown: bool,
     /// The ids of the siblings in its `after` list.
     after: Vec<String>,
 }
@@ -54,8 +54,8 @@ impl Shape {
             strategy,
             order,
             intensity,
-            limit: false,
-            hurried: false,
+            has_own_limit: false,
+            short_shutdown: false,
             after,
         };
         self.nodes.push(node);
@@ -76,8 +76,8 @@ impl Shape {
                 strategy: Strategy::OneForOne,
                 order: Order::Listed,
                 intensity: 0,
-                limit: worker.limit.is_some(),
-                hurried: matches!(child.shutdown, Shutdown::Time(time) if time < Duration::from_secs(60)),
+                has_own_limit: worker.limit.is_some(),
+                short_shutdown: matches!(child.shutdown, Shutdown::Time(time) if time < Duration::from_secs(60)),
                 after,
             }),
         }
@@ -99,7 +99,9 @@ impl Shape {
             if one != other {
                 return match self.node(&at).order {
                     Order::Listed => true,
-                    Order::Dependencies => self.relies(&at, one, other) || self.relies(&at, other, one),
+                    Order::Dependencies => {
+                        self.depends_on(&at, one, other) || self.depends_on(&at, other, one)
+                    }
                 };
             }
             at = format!("{at}/{one}");
@@ -107,7 +109,7 @@ impl Shape {
     }
 
     /// Returns the siblings that restart when a child crashes.
-    pub fn goes_along(&self, path: &str) -> Vec<String> {
+    pub fn restarts_with(&self, path: &str) -> Vec<String> {
         let Some((parent, id)) = path.rsplit_once('/') else { return Vec::new() };
         if self.node(path).restart == Restart::Temporary {
             return Vec::new();
@@ -122,16 +124,16 @@ impl Shape {
         let goes = |sibling: &&str| match (of.strategy, of.order) {
             (Strategy::OneForAll, _) => true,
             (Strategy::RestForOne, Order::Listed) => place(sibling) > place(id),
-            (Strategy::RestForOne, Order::Dependencies) => self.relies(parent, sibling, id),
+            (Strategy::RestForOne, Order::Dependencies) => self.depends_on(parent, sibling, id),
             (Strategy::OneForOne | Strategy::SimpleOneForOne, _) => false,
         };
         siblings.into_iter().filter(goes).map(|sibling| format!("{parent}/{sibling}")).collect()
     }
 
     /// Returns whether a child depends on a sibling through `after`, directly or indirectly.
-    fn relies(&self, parent: &str, child: &str, on: &str) -> bool {
+    fn depends_on(&self, parent: &str, child: &str, on: &str) -> bool {
         let after = &self.node(&format!("{parent}/{child}")).after;
-        after.iter().any(|elder| elder == on || self.relies(parent, elder, on))
+        after.iter().any(|elder| elder == on || self.depends_on(parent, elder, on))
     }
 }
 

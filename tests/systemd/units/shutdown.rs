@@ -5,7 +5,7 @@ use std::fs;
 use crate::systemd::Systemd;
 
 /// Returns a tree with two services that exit on SIGTERM.
-fn two() -> String {
+fn two_service_tree() -> String {
     let child = |id: &str| {
         format!(
             "[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", \"trap exit TERM; while :; do sleep 0.1; done\"]\n"
@@ -15,8 +15,8 @@ fn two() -> String {
 }
 
 /// Starts a manually written unit with `Restart=always`, these lines, and no other stop settings.
-fn written_by_hand(lines: &str) -> Systemd {
-    let bed = Systemd::with(&two(), |_, units| {
+fn start_custom_unit(lines: &str) -> Systemd {
+    let bed = Systemd::with(&two_service_tree(), |_, units| {
         let unit = format!("[Service]\nRestart=always\n{lines}\n");
         fs::write(units.join("site.service"), unit).expect("written");
     });
@@ -28,8 +28,8 @@ const RUN: &str = "ExecStart=/usr/bin/woodward run /etc/woodward/trees/t.toml";
 const DOWN: &str = "[ $(systemctl show -P ActiveState site) = inactive ]";
 
 #[test]
-fn after_a_shutdown_the_unit_is_down_until_somebody_starts_it() {
-    let bed = Systemd::up(&two(), |_, text| text);
+fn after_a_shutdown_the_unit_stays_down_until_started() {
+    let bed = Systemd::up(&two_service_tree(), |_, text| text);
     bed.sh("systemctl start woodward");
     bed.wait("woodward is-up");
     let told = bed.sh("woodward shutdown");
@@ -37,7 +37,7 @@ fn after_a_shutdown_the_unit_is_down_until_somebody_starts_it() {
     assert_eq!(told.lines().last(), Some(last), "{told}");
     let properties = ["ActiveState", "Result", "NRestarts"].map(|name| bed.property(name));
     assert_eq!(properties, ["inactive", "success", "0"]);
-    assert!(!bed.holds("pgrep -x woodward"));
+    assert!(!bed.succeeds("pgrep -x woodward"));
     bed.sh("systemctl start woodward");
     bed.wait("woodward is-up");
     // This also holds if the client does not wait.
@@ -47,8 +47,8 @@ fn after_a_shutdown_the_unit_is_down_until_somebody_starts_it() {
 }
 
 #[test]
-fn a_unit_written_by_hand_goes_down_in_order_too() {
-    let bed = written_by_hand(RUN);
+fn a_custom_unit_also_shuts_down_in_order() {
+    let bed = start_custom_unit(RUN);
     bed.wait("woodward is-up");
     bed.sh(&format!("woodward shutdown && {DOWN}"));
     let journal = bed.journal_of("site");
@@ -58,8 +58,8 @@ fn a_unit_written_by_hand_goes_down_in_order_too() {
 }
 
 #[test]
-fn what_systemd_was_told_goes_before_where_a_shutdown_is_how_a_unit_stops() {
-    let bed = written_by_hand(&format!("{RUN}\nExecStop=/usr/bin/woodward shutdown"));
+fn systemctl_restart_works_when_exec_stop_is_woodward_shutdown() {
+    let bed = start_custom_unit(&format!("{RUN}\nExecStop=/usr/bin/woodward shutdown"));
     bed.wait("woodward is-up");
     let main = bed.sh("systemctl show -P MainPID site");
     bed.sh("systemctl restart site");
@@ -70,8 +70,8 @@ fn what_systemd_was_told_goes_before_where_a_shutdown_is_how_a_unit_stops() {
 }
 
 #[test]
-fn a_users_manager_does_not_start_it_again_either() {
-    let bed = written_by_hand(RUN);
+fn a_user_manager_does_not_restart_after_a_shutdown() {
+    let bed = start_custom_unit(RUN);
     bed.wait("woodward is-up");
     bed.sh(
         "woodward shutdown; cp /etc/systemd/system/site.service /etc/systemd/user; systemctl start user@0",
@@ -85,9 +85,9 @@ fn a_users_manager_does_not_start_it_again_either() {
 }
 
 #[test]
-fn a_daemon_that_systemd_would_start_again_against_its_will_is_not_shut_down() {
+fn shutdown_is_refused_if_the_daemon_cannot_stop_its_unit() {
     let places = "--state /run/site/state --socket /run/site/socket";
-    let bed = written_by_hand(&format!(
+    let bed = start_custom_unit(&format!(
         "User=daemon\nRuntimeDirectory=site\n{}",
         RUN.replace(" run ", &format!(" run {places} "))
     ));
@@ -96,7 +96,7 @@ fn a_daemon_that_systemd_would_start_again_against_its_will_is_not_shut_down() {
     let told = bed.sh(&format!("{own} runuser -u daemon -- woodward shutdown 2>&1; echo exit $?"));
     assert!(told.contains("cannot shut down: systemd would restart site.service"), "{told}");
     assert!(told.ends_with("hint: systemctl stop site.service\nexit 77"), "{told}");
-    assert!(bed.holds(&format!("{own} woodward is-up")), "nothing was stopped");
+    assert!(bed.succeeds(&format!("{own} woodward is-up")), "nothing was stopped");
     // A root client can stop the unit, although the daemon cannot.
     let told = bed.sh(&format!("{own} woodward shutdown && {DOWN}"));
     assert!(
@@ -106,14 +106,14 @@ fn a_daemon_that_systemd_would_start_again_against_its_will_is_not_shut_down() {
 }
 
 #[test]
-fn who_shuts_one_woodward_down_leaves_those_of_other_units_up() {
-    let bed = written_by_hand(&format!("{RUN}\nExecStop=/usr/bin/woodward shutdown"));
+fn shutting_down_one_woodward_leaves_other_units_running() {
+    let bed = start_custom_unit(&format!("{RUN}\nExecStop=/usr/bin/woodward shutdown"));
     let other =
         "sed s/t.toml/other.toml/ /etc/systemd/system/site.service > /etc/systemd/system/other.service";
     bed.sh("sed 's/id = \"t\"/id = \"other\"/' /etc/woodward/trees/t.toml > /etc/woodward/trees/other.toml");
     bed.sh(&format!("{other}; systemctl daemon-reload; systemctl start other"));
     bed.wait("woodward is-up t && woodward is-up other");
     bed.sh(&format!("woodward shutdown t && {DOWN}"));
-    assert!(bed.holds("woodward is-up other"));
+    assert!(bed.succeeds("woodward is-up other"));
     assert_eq!(bed.sh("systemctl show -P NRestarts other"), "0");
 }

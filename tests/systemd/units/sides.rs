@@ -14,14 +14,14 @@ use super::bed::Bed;
 
 /// A manual command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum ManualCommand {
     Start,
     Stop,
 }
 
 /// A snapshot of one side.
 #[derive(Debug, Default, PartialEq)]
-pub struct Look {
+pub struct Snapshot {
     /// The ids of the trees with a start, stop or backoff in progress.
     pub busy: BTreeSet<String>,
     /// Each worker's state in this side's terms, and whether that state means that its process is running.
@@ -30,8 +30,8 @@ pub struct Look {
 
 pub trait Side {
     /// Sends the command for all paths without waiting for the results.
-    fn ask(&self, bed: &mut Bed, wish: Wish, paths: &[String]);
-    fn look(&self, bed: &mut Bed) -> Look;
+    fn send(&self, bed: &mut Bed, wish: ManualCommand, paths: &[String]);
+    fn snapshot(&self, bed: &mut Bed) -> Snapshot;
     /// Shuts everything down.
     fn down(&self, bed: &mut Bed);
 }
@@ -75,20 +75,20 @@ impl Woodward {
 }
 
 impl Side for Woodward {
-    fn ask(&self, _: &mut Bed, wish: Wish, paths: &[String]) {
+    fn send(&self, _: &mut Bed, wish: ManualCommand, paths: &[String]) {
         let verb = match wish {
-            Wish::Start => "start",
-            Wish::Stop => "stop",
+            ManualCommand::Start => "start",
+            ManualCommand::Stop => "stop",
         };
         for path in paths {
             self.http("POST", &format!("/v1/{verb}?path={path}&no_wait=true"));
         }
     }
 
-    fn look(&self, _: &mut Bed) -> Look {
+    fn snapshot(&self, _: &mut Bed) -> Snapshot {
         let text = self.http("GET", "/v1/status");
         let rows: Value = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
-        let mut look = Look::default();
+        let mut look = Snapshot::default();
         for row in rows.as_array().or_else(|| rows["rows"].as_array()).expect("rows") {
             let (path, state) =
                 (row["path"].as_str().expect("a path"), row["state"].as_str().expect("a state"));
@@ -123,7 +123,7 @@ impl Native {
         bed.load(units);
         let unit = |path: &String| (format!("{}.service", names::stem("", path)), path.clone());
         let side = Native { ids: ids.to_vec(), units: workers.iter().map(unit).collect() };
-        side.ask(bed, Wish::Start, ids);
+        side.send(bed, ManualCommand::Start, ids);
         side
     }
 
@@ -139,10 +139,10 @@ impl Native {
 }
 
 impl Side for Native {
-    fn ask(&self, bed: &mut Bed, wish: Wish, paths: &[String]) {
+    fn send(&self, bed: &mut Bed, wish: ManualCommand, paths: &[String]) {
         let verb = match wish {
-            Wish::Start => "start",
-            Wish::Stop => "stop",
+            ManualCommand::Start => "start",
+            ManualCommand::Stop => "stop",
         };
         let units: Vec<String> =
             paths.iter().map(|path| format!("{}.service", names::stem("", path))).collect();
@@ -151,14 +151,14 @@ impl Side for Native {
         }
     }
 
-    fn look(&self, bed: &mut Bed) -> Look {
+    fn snapshot(&self, bed: &mut Bed) -> Snapshot {
         let text = bed.sh(&format!(
             "systemctl list-jobs --no-legend --plain; echo units; \
              systemctl list-units --all --no-legend --plain --full {}",
             self.globs()
         ));
         let (jobs, units) = text.split_once("units").expect("two lists");
-        let mut look = Look::default();
+        let mut look = Snapshot::default();
         look.busy.extend(jobs.lines().filter_map(|job| self.tree_of(job.split_whitespace().nth(1)?)));
         // A unit that is not loaded has no process.
         look.workers.extend(self.units.values().map(|path| (path.clone(), ("unloaded".to_owned(), false))));

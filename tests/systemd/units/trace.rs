@@ -9,7 +9,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 
 /// The kind of an event in a service's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum What {
+pub enum EventKind {
     /// The process exited, for any reason.
     End,
     Start,
@@ -24,7 +24,7 @@ pub enum What {
 /// An event in one service's life.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Event {
-    pub what: What,
+    pub what: EventKind,
     pub path: String,
 }
 
@@ -60,21 +60,21 @@ impl Trace {
     }
 
     pub fn has_started(&self, path: &str) -> bool {
-        self.count(What::Start, path) > 0
+        self.count(EventKind::Start, path) > 0
     }
 
     /// Returns how often an event happened to a service.
-    pub fn count(&self, what: What, path: &str) -> usize {
+    pub fn count(&self, what: EventKind, path: &str) -> usize {
         self.events.iter().filter(|event| event.what == what && event.path == path).count()
     }
 
     /// Returns the events of these services in order. Consecutive exits have no defined order, so they are
     /// sorted. Stop signals to the services in `unsure` are left out.
-    pub fn of(&self, paths: &[&str], unsure: &[&str]) -> Vec<Event> {
-        let counts = |event: &&Event| event.what != What::Term || !unsure.contains(&&*event.path);
+    pub fn events_of(&self, paths: &[&str], unsure: &[&str]) -> Vec<Event> {
+        let counts = |event: &&Event| event.what != EventKind::Term || !unsure.contains(&&*event.path);
         let events = self.events.iter().filter(|event| paths.contains(&&*event.path));
         let mut events: Vec<Event> = events.filter(counts).cloned().collect();
-        for ends in events.chunk_by_mut(|a, b| a.what == What::End && b.what == What::End) {
+        for ends in events.chunk_by_mut(|a, b| a.what == EventKind::End && b.what == EventKind::End) {
             ends.sort();
         }
         events
@@ -151,13 +151,13 @@ impl Reader {
         let starts = kind == "start";
         self.end_all_but(|path| others.contains(path) || (path == own && !starts), events);
         let what = match kind {
-            "start" => What::Start,
-            "twice" => What::Twice,
-            "refuse" => What::Refuse,
-            "term" => What::Term,
+            "start" => EventKind::Start,
+            "twice" => EventKind::Twice,
+            "refuse" => EventKind::Refuse,
+            "term" => EventKind::Term,
             _ => panic!("a line of the log: {line}"),
         };
-        if matches!(what, What::Start | What::Twice) {
+        if matches!(what, EventKind::Start | EventKind::Twice) {
             self.alive.insert(own.clone(), pid);
         }
         events.push(Event { what, path: own });
@@ -167,7 +167,7 @@ impl Reader {
         self.alive.retain(|path, _| {
             let lives = lives(path);
             if !lives {
-                events.push(Event { what: What::End, path: path.clone() });
+                events.push(Event { what: EventKind::End, path: path.clone() });
             }
             lives
         });
@@ -181,11 +181,11 @@ fn path(name: &str) -> String {
 impl Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let word = match self.what {
-            What::End => "end",
-            What::Start => "start",
-            What::Twice => "TWICE",
-            What::Refuse => "refuse",
-            What::Term => "term",
+            EventKind::End => "end",
+            EventKind::Start => "start",
+            EventKind::Twice => "TWICE",
+            EventKind::Refuse => "refuse",
+            EventKind::Term => "term",
         };
         write!(f, "{word}:{}", self.path.split_once('/').map_or(&*self.path, |(_, below)| below))
     }

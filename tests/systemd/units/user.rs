@@ -5,7 +5,7 @@ use woodward::units::{Options, Scope};
 use super::bed::Bed;
 
 #[test]
-fn a_tree_lives_under_a_users_manager_too() {
+fn native_units_restart_and_give_up_under_a_user_manager() {
     let child = |id: &str, script: &str, ready: &str| {
         format!("[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", {script:?}]\nready = {{ {ready} }}\n")
     };

@@ -52,42 +52,42 @@ fn up() -> Bed {
 }
 
 /// Runs a script and returns its output, followed by its exit status.
-fn does(bed: &mut Bed, script: &str) -> String {
+fn run_with_status(bed: &mut Bed, script: &str) -> String {
     bed.sh(&format!("{script}; echo \"exit $?\""))
 }
 
 fn check(bed: &mut Bed, script: &str, expected: &str) {
-    assert_eq!(does(bed, script), expected, "{script}");
+    assert_eq!(run_with_status(bed, script), expected, "{script}");
 }
 
 /// Returns the main PID of each unit.
-fn mains(bed: &mut Bed) -> Vec<String> {
+fn main_pids(bed: &mut Bed) -> Vec<String> {
     let pids = bed.sh("systemctl show -P MainPID t t-s t-s-a t-s-b t-c");
     pids.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
 #[test]
-fn while_all_is_well() {
+fn systemctl_commands_on_a_healthy_tree() {
     let mut bed = up();
     // Starting the target waits until everything is up.
     check(&mut bed, &format!("systemctl start t.target && systemctl is-active -q {ALL}"), "exit 0");
-    let before = mains(&mut bed);
+    let before = main_pids(&mut bed);
     check(&mut bed, "systemctl restart t.target", "exit 0");
     bed.wait("systemctl -q is-active t-s-b && systemctl -q is-active t-c");
-    assert!(mains(&mut bed).iter().zip(&before).all(|(new, old)| new != old && new != "0"));
+    assert!(main_pids(&mut bed).iter().zip(&before).all(|(new, old)| new != old && new != "0"));
     let listed = bed.sh("systemctl list-dependencies --plain t.service");
     assert!(["t-s-a", "t-s-b", "t-c"].iter().all(|name| listed.contains(name)), "{listed}");
     // Restarting a supervisor restarts only its descendants.
-    let before = mains(&mut bed);
+    let before = main_pids(&mut bed);
     check(&mut bed, "systemctl restart t-s", "exit 0");
     bed.wait("systemctl -q is-active t-s-b");
-    let changed: Vec<bool> = mains(&mut bed).iter().zip(&before).map(|(new, old)| new != old).collect();
+    let changed: Vec<bool> = main_pids(&mut bed).iter().zip(&before).map(|(new, old)| new != old).collect();
     assert_eq!(changed, [false, true, true, true, false]);
     // Stopping or starting a service also affects the services that restart with it.
     check(&mut bed, "systemctl stop t-s-a; systemctl is-active t-s-a t-s-b", "inactive\ninactive\nexit 3");
     check(&mut bed, "systemctl start t-s-a", "exit 0");
     bed.wait("systemctl -q is-active t-s-b");
-    let masked = does(&mut bed, "systemctl mask t-c");
+    let masked = run_with_status(&mut bed, "systemctl mask t-c");
     assert!(masked.contains("already exists") && masked.ends_with("exit 1"), "{masked}");
     // Stopping the target returns early, whereas `systemctl stop t` waits for all services.
     bed.sh("systemctl stop t.target");
@@ -96,7 +96,7 @@ fn while_all_is_well() {
 }
 
 #[test]
-fn in_a_back_off() {
+fn systemctl_commands_during_a_backoff() {
     let mut bed = up();
     bed.sh("systemctl start t.target; systemctl kill -s KILL t-s-a");
     bed.wait("systemctl status t-s-a | grep -q 'Status: \"restart 1 in '");
@@ -112,7 +112,7 @@ fn in_a_back_off() {
 }
 
 #[test]
-fn after_the_tree_gave_up() {
+fn systemctl_commands_after_the_tree_gave_up() {
     let mut bed = up();
     bed.sh("systemctl start t.target; systemctl kill -s KILL t-c");
     bed.wait("[ $(systemctl show -P NRestarts t-c) = 1 ] && systemctl -q is-active t-c");
@@ -128,7 +128,7 @@ fn after_the_tree_gave_up() {
         "systemctl status t | grep -q 't.service gives up: more than 1 restart within 1h, most recently of t-c'",
     );
     // Starting a child of a failed tree fails, and the journal says why.
-    let output = does(&mut bed, "systemctl start t-c");
+    let output = run_with_status(&mut bed, "systemctl start t-c");
     assert!(output.contains("dependency") && output.ends_with("exit 1"), "{output}");
     bed.wait("journalctl -o cat | grep -qx 't.service - t is inactive.'");
     check(&mut bed, "systemctl reset-failed t t-c; systemctl is-failed t t-c", "inactive\ninactive\nexit 1");
@@ -136,11 +136,11 @@ fn after_the_tree_gave_up() {
 }
 
 #[test]
-fn after_a_stop_by_hand() {
+fn systemctl_commands_after_a_manual_stop() {
     let mut bed = up();
     bed.sh("systemctl start t.target; systemctl stop t");
     check(&mut bed, "systemctl is-active t t.target t-c", "inactive\ninactive\ninactive\nexit 3");
     check(&mut bed, "systemctl is-failed t t-c", "inactive\ninactive\nexit 1");
-    assert!(does(&mut bed, "systemctl restart t-c").ends_with("exit 1"));
+    assert!(run_with_status(&mut bed, "systemctl restart t-c").ends_with("exit 1"));
     check(&mut bed, &format!("systemctl start t.target && systemctl is-active -q {ALL}"), "exit 0");
 }

@@ -1,7 +1,7 @@
 //! `woodward cluster why GROUP`: shows the events that put a group on its node, and why it is not on each
 //! other node.
 
-use super::{Member, as_json};
+use super::{Connection, as_json};
 use crate::control::cluster::sheet::{Part, Sheet};
 use crate::control::target::Target;
 use crate::os::clock;
@@ -10,9 +10,9 @@ use crate::record::format;
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
 use crate::report::{self, Code, Failure};
-use crate::ui::cluster::not_at_work;
+use crate::ui::cluster::why_not_running;
 use crate::ui::style::{Style, WIDTH, blanks, width, wrap};
-use crate::values::durations::{lasted, tenths};
+use crate::values::durations::{compact, tenths};
 
 /// Explain why a group runs on its current node
 #[derive(clap::Args)]
@@ -27,13 +27,13 @@ pub struct Args {
 }
 
 /// The most events that are shown for the current epoch and its cause.
-const FACTS: usize = 24;
+const MAX_EVENTS: usize = 24;
 /// An event counts as a cause of a move if it happened at most this many milliseconds earlier.
-const CAUSES: u64 = 60_000;
+const CAUSE_WINDOW_MS: u64 = 60_000;
 
 /// The output of `--json`.
 #[derive(serde::Serialize)]
-struct Told<'a> {
+struct Explanation<'a> {
     group: &'a Part,
     facts: &'a [FactLine],
     earlier: &'a [FactLine],
@@ -41,16 +41,16 @@ struct Told<'a> {
 
 /// Runs `cluster why`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let member = Member::find(&args.target)?;
-    let group = member.group(&args.group)?;
+    let member = Connection::find(&args.target)?;
+    let group = member.resolve_group(&args.group)?;
     let facts: Vec<FactLine> = steady(member.get("/v1/events")?.unwrap_or_default());
-    let Some(part) = member.sheet.group(&group) else {
+    let Some(part) = member.status.group(&group) else {
         return Err(Failure::usage(format!("cannot find {group}: there is no group with that name")));
     };
-    let (facts, earlier) = chain(part, &facts);
+    let (facts, earlier) = select_events(part, &facts);
     let text = match args.json {
-        true => as_json(&Told { group: part, facts: &facts, earlier: &earlier })?,
-        false => page(&member.sheet, part, &facts, &earlier, clock::zone, Style::here()),
+        true => as_json(&Explanation { group: part, facts: &facts, earlier: &earlier })?,
+        false => page(&member.status, part, &facts, &earlier, clock::zone, Style::for_stdout()),
     };
     report::print(&text);
     Ok(Code::Done)
@@ -58,7 +58,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
 /// Selects the events that concern a group or the cluster as a whole. Returns those from the cause of the
 /// last move onward, and up to five earlier moves.
-fn chain(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>) {
+fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>) {
     let concerned = |fact: &&FactLine| {
         let own = fact.path == part.group
             && (fact.is_of_group()
@@ -92,13 +92,13 @@ fn chain(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>) {
     };
     let at = facts.get(begin).map_or(0, |fact| fact.at);
     let previous = facts[..begin].iter().rposition(is_move).map_or(0, |n| n + 1);
-    let cause = (previous..begin).find(|n| facts[*n].at + CAUSES >= at).unwrap_or(begin);
+    let cause = (previous..begin).find(|n| facts[*n].at + CAUSE_WINDOW_MS >= at).unwrap_or(begin);
     let earlier: Vec<FactLine> = facts[..previous].iter().filter(|fact| is_move(fact)).cloned().collect();
     let mut shown = facts[cause..].to_vec();
-    if shown.len() > FACTS {
-        let cut = shown.len() - FACTS;
+    if shown.len() > MAX_EVENTS {
+        let cut = shown.len() - MAX_EVENTS;
         // Keep the move and its cause, and drop the events that directly follow them.
-        let keep = (begin - cause + 1).min(FACTS / 2);
+        let keep = (begin - cause + 1).min(MAX_EVENTS / 2);
         shown.drain(keep..keep + cut);
     }
     let few = earlier.len().saturating_sub(5);
@@ -166,11 +166,11 @@ pub fn page(
         let front = format!("{time:>12}  {whom:<w$}  ", w = width(name));
         say(&front, &fact.text);
     }
-    say("now   ", &now(sheet, part));
+    say("now   ", &describe_current_state(sheet, part));
     for candidate in part.candidates.iter().filter(|one| part.node.as_deref() != Some(&one.node)) {
         let mut why = candidate.why_not.join("; ");
         if let Some(avoided) = &candidate.avoided {
-            why.push_str(&format!("; avoided for {} more", lasted(avoided.left)));
+            why.push_str(&format!("; avoided for {} more", compact(avoided.left)));
         }
         let able = match (&part.node, &part.waits) {
             (_, Some(waits)) => &format!("eligible, but the takeover is blocked ({waits})"),
@@ -185,19 +185,19 @@ pub fn page(
             say(&format!("  {}  ", moment(fact.at)), &fact.text);
         }
     }
-    style.text(&out)
+    style.for_locale(&out)
 }
 
 /// Describes the group's current state and the lease or heartbeat on which that knowledge rests.
-fn now(sheet: &Sheet, part: &Part) -> String {
+fn describe_current_state(sheet: &Sheet, part: &Part) -> String {
     let mut parts = Vec::new();
     match (&part.node, part.phase.as_deref()) {
-        (Some(_), _) if not_at_work(sheet, part).is_some() => {
+        (Some(_), _) if why_not_running(sheet, part).is_some() => {
             parts.push("not running, as far as this node knows".to_owned());
-            parts.extend(not_at_work(sheet, part));
+            parts.extend(why_not_running(sheet, part));
         }
         (Some(_), Some("active")) => {
-            let time = part.phase_since.map(|since| lasted(sheet.at.saturating_sub(since)));
+            let time = part.phase_since.map(|since| compact(sheet.at.saturating_sub(since)));
             parts.push(format!("up for {}", time.unwrap_or_else(|| "?".to_owned())));
         }
         (Some(_), Some(phase)) => parts.push(phase.to_owned()),

@@ -1,5 +1,5 @@
 use super::*;
-use crate::ui::samples::{NOW, night};
+use crate::ui::samples::{NOW, degraded_cluster};
 
 fn fact(at: u64, path: &str, kind: &str, text: &str) -> FactLine {
     FactLine::note(NOW - 252_000 + at, 0, path, 0, kind, text.to_owned()).with("node", "gas02")
@@ -24,10 +24,10 @@ fn recorded() -> Vec<FactLine> {
 }
 
 #[test]
-fn the_chain_begins_with_the_cause_and_earlier_moves_come_last() {
-    let sheet = night();
+fn events_begin_with_the_cause_and_earlier_moves_come_last() {
+    let sheet = degraded_cluster();
     let part = sheet.group("acs").expect("it is there");
-    let (facts, earlier) = chain(part, &recorded());
+    let (facts, earlier) = select_events(part, &recorded());
     let kinds: Vec<&str> = facts.iter().map(|fact| fact.kind.as_str()).collect();
     assert_eq!(kinds, ["node_dead", "group_given", "group_starting", "group_active"]);
     assert_eq!(earlier.len(), 1);
@@ -49,8 +49,8 @@ fn the_chain_begins_with_the_cause_and_earlier_moves_come_last() {
 }
 
 #[test]
-fn of_a_group_that_no_node_can_run_each_node_says_why() {
-    let sheet = night();
+fn a_group_that_cannot_run_gets_a_reason_for_each_node() {
+    let sheet = degraded_cluster();
     let part = sheet.group("integral").expect("it is there");
     let text = page(&sheet, part, &[], &[], |_| 0, Style::plain(false));
     assert!(text.lines().all(|line| width(line) <= WIDTH), "{text}");

@@ -16,8 +16,8 @@ pub fn read(scope: Scope) -> Host {
     }
     let file = |path: &str| fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
     let full = file("/proc/sys/kernel/hostname").filter(|name| name.contains('.'));
-    let release = pairs("/etc/os-release", "/usr/lib/os-release");
-    let machine = pairs("/etc/machine-info", "");
+    let release = read_assignments("/etc/os-release", "/usr/lib/os-release");
+    let machine = read_assignments("/etc/machine-info", "");
     let known = [
         ('H', full),
         ('m', file("/etc/machine-id").filter(|id| id.len() == 32)),
@@ -37,20 +37,20 @@ pub fn read(scope: Scope) -> Host {
     ];
     let fields = fields.into_iter().map(|(c, name)| (c, release.get(name).cloned().unwrap_or_default()));
     host.specifiers.extend(fields);
-    let locale = pairs("/etc/locale.conf", "/etc/default/locale").into_iter();
+    let locale = read_assignments("/etc/locale.conf", "/etc/default/locale").into_iter();
     let locale: Vec<_> =
         locale.filter(|(name, _)| name.starts_with("LC_") || name.starts_with("LANG")).collect();
     if !locale.is_empty() {
         host.locale = locale;
     }
     if scope == Scope::User {
-        host.specifiers.extend(of_user());
+        host.specifiers.extend(user_specifiers());
     }
     host
 }
 
 /// Returns the specifiers that differ for a user manager: the user, the group and their directories.
-fn of_user() -> Vec<(char, String)> {
+fn user_specifiers() -> Vec<(char, String)> {
     let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let id = |id: u32| id.to_string();
     let (uid, gid) = (nix::unistd::getuid(), nix::unistd::getgid());
@@ -92,7 +92,7 @@ fn architecture() -> &'static str {
 }
 
 /// Parses the `NAME=value` lines of the first of two files that can be read.
-fn pairs(first: &str, second: &str) -> BTreeMap<String, String> {
+fn read_assignments(first: &str, second: &str) -> BTreeMap<String, String> {
     let text = [first, second].into_iter().map(Path::new).find_map(|path| fs::read_to_string(path).ok());
     let text = text.unwrap_or_default();
     let pairs = text.lines().filter_map(|line| line.split_once('='));

@@ -5,11 +5,11 @@ mod host;
 
 use std::path::{Path, PathBuf};
 
-use super::super::import::put;
+use super::super::import::write_atomically;
 use super::lint;
 use crate::diagnostic::Severity;
-use crate::report::{self, Code, Failure, say_as_it_is};
-use crate::systemd::search_path::Named;
+use crate::report::{self, Code, Failure, print_stderr_raw};
+use crate::systemd::search_path::UnitSelection;
 use crate::tree::{self, Files};
 use crate::units::read::import::{self, Imported, UNWRITTEN};
 
@@ -21,7 +21,7 @@ use crate::units::read::import::{self, Imported, UNWRITTEN};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    named: Named,
+    named: UnitSelection,
     /// Tree file to write [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -44,21 +44,21 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         return Err(Failure::new(Code::Config, "cannot import the units: none of them is a service")
             .hint("name a service, or a target that wants services"));
     };
-    let doubts = check(&imported.text)?;
+    let doubts = validate_tree(&imported.text)?;
     match &args.output {
-        Some(path) => put(path, &imported.text, 0o644).map_err(|error| {
+        Some(path) => write_atomically(path, &imported.text, 0o644).map_err(|error| {
             Failure::new(Code::Failed, format!("cannot write {}: {error}", path.display()))
         })?,
         None => report::print(&imported.text),
     }
-    say_as_it_is(format_args!("{doubts}{}", findings(&imported)));
+    print_stderr_raw(format_args!("{doubts}{}", format_report(&imported)));
     Ok(if imported.left.is_empty() { Code::Done } else { Code::Failed })
 }
 
 /// Validates the generated tree, so that an invalid one is never written. Placeholders for commands that the
 /// operator must write are allowed. Returns notes on environment file lines that woodward may read
 /// differently from systemd.
-fn check(text: &str) -> Result<String, Failure> {
+fn validate_tree(text: &str) -> Result<String, Failure> {
     let unwritten = format!("command = {UNWRITTEN}");
     let text = text.replace(&unwritten, "command = [\"/bin/true\"]");
     let failed = |why: String| Failure::new(Code::Failed, format!("cannot import the units: {why}"));
@@ -80,7 +80,7 @@ fn check(text: &str) -> Result<String, Failure> {
 }
 
 /// Formats the import report.
-fn findings(imported: &Imported) -> String {
+fn format_report(imported: &Imported) -> String {
     let mut out = String::new();
     for found in &imported.found {
         let units = found.units.join(", ");

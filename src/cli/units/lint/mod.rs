@@ -5,7 +5,7 @@ mod verify;
 use serde::Serialize;
 
 use crate::report::{self, Code, Failure};
-use crate::systemd::search_path::Named;
+use crate::systemd::search_path::UnitSelection;
 use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::read::lint::{self, Finding, Level};
 
@@ -17,12 +17,12 @@ use crate::units::read::lint::{self, Finding, Level};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    named: Named,
+    named: UnitSelection,
     /// Treat warnings as errors (exit 78)
     #[arg(long)]
     strict: bool,
     /// Ignore these pitfalls, by name
-    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = pitfall)]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_pitfall)]
     accept: Vec<&'static str>,
     /// Print the findings as a JSON array
     #[arg(long)]
@@ -49,7 +49,7 @@ struct Row<'f> {
 /// Runs `woodward units lint`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     if args.pitfalls {
-        report::print(&pitfalls());
+        report::print(&format_pitfalls());
         return Ok(Code::Done);
     }
     let graph = args.named.read()?;
@@ -104,7 +104,7 @@ fn row(finding: &Finding) -> Row<'_> {
     }
 }
 
-fn pitfalls() -> String {
+fn format_pitfalls() -> String {
     let one = |pitfall: &lint::Pitfall| {
         let lines = wrap(pitfall.means, WIDTH - 4).into_iter().map(|line| format!("{}{line}\n", blanks(4)));
         format!("{} ({})\n{}", pitfall.name, pitfall.level, lines.collect::<String>())
@@ -112,7 +112,7 @@ fn pitfalls() -> String {
     lint::all().map(one).collect()
 }
 
-fn pitfall(text: &str) -> Result<&'static str, String> {
+fn parse_pitfall(text: &str) -> Result<&'static str, String> {
     let names = || {
         format!("expected one of {}", lint::all().map(|pitfall| pitfall.name).collect::<Vec<_>>().join(", "))
     };

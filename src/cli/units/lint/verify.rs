@@ -11,13 +11,13 @@ use crate::units::read::UnitGraph;
 use crate::units::read::lint::{Finding, verifier};
 
 /// The directories of the units that are installed on this host.
-const INSTALLED: &[&str] =
+const INSTALLED_DIRS: &[&str] =
     &["/etc/systemd", "/run/systemd", "/usr/lib/systemd", "/lib/systemd", "/usr/local/lib/systemd"];
 
 /// Returns the findings of `systemd-analyze verify` that are not already in `found`. Returns none if the tool
 /// is missing or this host's release is not the target release.
 pub fn verify(graph: &UnitGraph, scope: Scope, found: &[Finding]) -> Vec<Finding> {
-    if crate::systemd::systemctl::release() != graph.release {
+    if crate::systemd::systemctl::host_release() != graph.release {
         return Vec::new();
     }
     let mut names: BTreeMap<PathBuf, String> = BTreeMap::new();
@@ -38,7 +38,7 @@ pub fn verify(graph: &UnitGraph, scope: Scope, found: &[Finding]) -> Vec<Finding
     let Ok(out) = command.output() else { return Vec::new() };
     let place = |file: &str| {
         let whole = fs::canonicalize(file).ok()?;
-        let installed = INSTALLED.iter().any(|directory| whole.starts_with(directory));
+        let installed = INSTALLED_DIRS.iter().any(|directory| whole.starts_with(directory));
         Some((names.get(&whole)?.clone(), installed))
     };
     verifier::heard(graph, found, &String::from_utf8_lossy(&out.stderr), place)

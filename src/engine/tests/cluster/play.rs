@@ -20,7 +20,7 @@ pub fn name(text: &str) -> Name {
     text.into()
 }
 
-pub fn order() -> Order {
+pub fn by_ana() -> Order {
     Order { by: "ana".into(), text: None }
 }
 
@@ -46,7 +46,7 @@ pub fn group(group: &str, nodes: &str) -> Group {
 
 /// Adds automatic failback to a group: after 5 s of steady heartbeats and 2 s without restarts, at most once
 /// a minute.
-pub fn earned(group: Group, probe: bool) -> Group {
+pub fn with_auto_failback(group: Group, probe: bool) -> Group {
     let earned = Earned { steady: ms(5000), quiet: ms(2000), flap: Duration::from_secs(60), probe };
     Group { failback: Failback::Earned(earned), ..group }
 }
@@ -69,18 +69,18 @@ pub struct Node {
     /// Whether the node is frozen, so that it handles no events.
     pub frozen: bool,
     /// Whether the node is partitioned from the store.
-    pub cut: bool,
+    pub partitioned: bool,
     /// Whether the node's keeper has stopped responding.
     pub keeper_stopped: bool,
     /// The groups that run on the node, with their epochs.
     pub running: BTreeMap<Name, Epoch>,
     /// The term that the keeper holds, and its deadline once it is armed.
     pub term: Option<(Term, Option<Time>)>,
-    greatest: Term,
+    highest_term: Term,
     inbox: Vec<(Time, Event)>,
     /// The last revision that the node's watch has delivered.
-    shown: u64,
-    pub watches: bool,
+    watched_revision: u64,
+    pub watching: bool,
     pub left: bool,
 }
 
@@ -95,7 +95,7 @@ pub struct World {
     log: Vec<(u64, Changes)>,
     pub trees: BTreeMap<(Name, Name), Tree>,
     /// If set, this overrides the response to every transaction.
-    pub answers: Option<Answer>,
+    pub forced_answer: Option<Answer>,
     /// The result of every fencing attempt.
     pub fence: Result<(), String>,
     /// The result of every probe and `before_move` command, or `None` for no response.
@@ -122,7 +122,7 @@ impl World {
             register: Register { revision: 1, ..Register::default() },
             log: Vec::new(),
             trees: BTreeMap::new(),
-            answers: None,
+            forced_answer: None,
             fence: Ok(()),
             probe: Some(Ok(())),
             facts: Vec::new(),
@@ -138,7 +138,7 @@ impl World {
 
     /// Boots a node named `node` on `machine`, so that two machines can share a name.
     pub fn boot_as(&mut self, node: &str, machine: &str, groups: &[Group]) {
-        let greatest = self.nodes.get(machine).map_or(Term(0), |node| node.greatest);
+        let greatest = self.nodes.get(machine).map_or(Term(0), |node| node.highest_term);
         let timing = Timing::NORMAL;
         let config = Config {
             me: name(node),
@@ -152,20 +152,20 @@ impl World {
         self.insert(machine, cluster, config, greatest);
     }
 
-    fn insert(&mut self, node: &str, cluster: Cluster, config: Config, greatest: Term) {
+    fn insert(&mut self, node: &str, cluster: Cluster, config: Config, highest_term: Term) {
         let inbox = vec![(self.now, Event::Tick)];
         let node_ = Node {
             cluster,
             config,
             frozen: false,
-            cut: false,
+            partitioned: false,
             keeper_stopped: false,
             running: BTreeMap::new(),
             term: None,
-            greatest,
+            highest_term,
             inbox,
-            shown: 0,
-            watches: false,
+            watched_revision: 0,
+            watching: false,
             left: false,
         };
         self.nodes.insert(name(node), node_);
@@ -191,19 +191,19 @@ impl World {
         node.cluster = Cluster::resume(node.config.clone(), saved, now);
         node.inbox.clear();
         node.inbox.push((now, Event::Tick));
-        node.watches = false;
+        node.watching = false;
     }
 
-    pub fn tell(&mut self, node: &str, event: Event) {
+    pub fn send_event(&mut self, node: &str, event: Event) {
         let now = self.now;
         self.node(node).inbox.push((now, event));
         self.settle();
     }
 
     /// Sends a request to a node and runs until the response arrives.
-    pub fn ask(&mut self, node: &str, request: Request) -> Result<(), String> {
+    pub fn request(&mut self, node: &str, request: Request) -> Result<(), String> {
         let id = ReqId(self.effects.len() as u64 + 1_000_000);
-        self.tell(node, Event::Request { id, request });
+        self.send_event(node, Event::Request { id, request });
         for _ in 0..100 {
             let reply = self.effects.iter().rev().find_map(|(_, _, effect)| match effect {
                 Effect::Reply { id: own, result } if *own == id => Some(result.clone()),
@@ -222,7 +222,7 @@ impl World {
         let end = Time(self.now.0 + millis);
         loop {
             self.settle();
-            let next = self.nodes.values().filter(|node| !node.frozen).filter_map(Node::next).min();
+            let next = self.nodes.values().filter(|node| !node.frozen).filter_map(Node::next_wakeup).min();
             match next {
                 Some(next) if next <= end => self.now = self.now.max(next),
                 _ => break,
@@ -256,12 +256,12 @@ impl World {
                 node.term = None;
                 return Some((name.clone(), Event::Fired { term }));
             }
-            if !node.cut
-                && node.watches
+            if !node.partitioned
+                && node.watching
                 && let Some((revision, changes)) =
-                    self.log.get(self.log.partition_point(|(revision, _)| *revision <= node.shown))
+                    self.log.get(self.log.partition_point(|(revision, _)| *revision <= node.watched_revision))
             {
-                node.shown = *revision;
+                node.watched_revision = *revision;
                 return Some((
                     name.clone(),
                     Event::Changed { revision: *revision, changes: changes.clone() },
@@ -290,21 +290,21 @@ impl World {
             self.effects.push((now, node.clone(), effect.clone()));
             self.carry_out(node, effect);
         }
-        self.check();
+        self.check_invariants();
     }
 
     fn carry_out(&mut self, me: &Name, effect: Effect) {
         let now = self.now;
-        let cut = self.node(me).cut;
+        let cut = self.node(me).partitioned;
         match effect {
-            Effect::Read if cut => self.node(me).watches = false,
+            Effect::Read if cut => self.node(me).watching = false,
             Effect::Read => {
                 let register = self.register.clone();
                 let entries =
                     register.entries.into_iter().map(|(key, (at, value))| (key, at, value)).collect();
                 let node = self.node(me);
-                node.shown = register.revision;
-                node.watches = true;
+                node.watched_revision = register.revision;
+                node.watching = true;
                 node.inbox.push((now, Event::Read { revision: register.revision, entries }));
             }
             Effect::Commit { id, transaction, .. } => {
@@ -322,9 +322,9 @@ impl World {
             Effect::Lengthen { .. } => {}
             Effect::Begin { term } => {
                 let node = self.node(me);
-                assert!(term > node.greatest, "a term of a keeper is greater than all before");
+                assert!(term > node.highest_term, "a term of a keeper is greater than all before");
                 assert!(node.running.is_empty(), "nothing runs when a term begins");
-                node.greatest = term;
+                node.highest_term = term;
                 node.term = Some((term, None));
             }
             Effect::Arm { term, number, deadline } => {
@@ -405,8 +405,8 @@ impl World {
         self.register.entries.values_mut().for_each(|(revision, _)| *revision += by);
         self.register.revision += by;
         let now = self.now;
-        for node in self.nodes.values_mut().filter(|node| node.watches) {
-            node.watches = false;
+        for node in self.nodes.values_mut().filter(|node| node.watching) {
+            node.watching = false;
             node.inbox.push((now, Event::Lost));
         }
         self.register.revision
@@ -423,7 +423,7 @@ impl World {
         let holds =
             transaction.conditions.iter().all(|Condition::At(key, at)| self.register.revision_of(key) == *at);
         if !holds {
-            return self.answers.unwrap_or(Answer::Refused);
+            return self.forced_answer.unwrap_or(Answer::Refused);
         }
         let revision = self.register.revision + 1;
         let mut changes = Vec::new();
@@ -444,11 +444,11 @@ impl World {
             self.register.revision = revision;
             self.log.push((revision, changes));
         }
-        self.answers.unwrap_or(Answer::Done(self.register.revision))
+        self.forced_answer.unwrap_or(Answer::Done(self.register.revision))
     }
 
     /// Assigns a group to a node by writing directly to the store.
-    pub fn give(&mut self, group: &str, node: &str) {
+    pub fn force_owner(&mut self, group: &str, node: &str) {
         let owner =
             Owner { node: Some(name(node)), from: None, why: Why::First, by: name("nobody"), since: 0 };
         self.put(Key::Owner(name(group)), Value::Owner(owner));
@@ -459,7 +459,7 @@ impl World {
         self.commit(Transaction { conditions: Vec::new(), writes: vec![Write::Put(key, value)] });
     }
 
-    fn check(&mut self) {
+    fn check_invariants(&mut self) {
         let now = self.now;
         let mut at: BTreeMap<&Name, &Name> = BTreeMap::new();
         for (name, node) in &self.nodes {
@@ -488,7 +488,7 @@ impl World {
     }
 
     /// Returns the node on which a group runs.
-    pub fn runs(&self, group: &str) -> Option<&str> {
+    pub fn runs_on(&self, group: &str) -> Option<&str> {
         self.nodes.iter().find(|(_, node)| node.running.contains_key(group)).map(|(name, _)| &**name)
     }
 
@@ -497,18 +497,18 @@ impl World {
     }
 
     /// Counts the logged events that match the predicate.
-    pub fn told(&self, is: impl Fn(&Fact) -> bool) -> usize {
+    pub fn count_facts(&self, is: impl Fn(&Fact) -> bool) -> usize {
         self.facts.iter().filter(|(_, _, fact)| is(fact)).count()
     }
 
     /// Counts how often the owner of a group was written.
-    pub fn given(&self, group: &str) -> usize {
+    pub fn assignments(&self, group: &str) -> usize {
         let key = Key::Owner(name(group));
         self.log.iter().filter(|(_, changes)| changes.iter().any(|(k, _)| *k == key)).count()
     }
 
     /// Returns when a group was last started.
-    pub fn started(&self, group: &str) -> Time {
+    pub fn last_start(&self, group: &str) -> Time {
         let starts = self.effects.iter().rev();
         let mut starts =
             starts.filter(|(_, _, e)| matches!(e, Effect::Start { group: g, .. } if &**g == group));
@@ -517,7 +517,7 @@ impl World {
 }
 
 impl Node {
-    fn next(&self) -> Option<Time> {
+    fn next_wakeup(&self) -> Option<Time> {
         let inbox = self.inbox.iter().map(|(at, _)| *at).min();
         let keeper = self.term.and_then(|(_, deadline)| deadline).filter(|_| !self.keeper_stopped);
         [inbox, keeper, self.cluster.next_deadline()].into_iter().flatten().min()

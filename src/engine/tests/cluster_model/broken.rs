@@ -7,7 +7,7 @@ use woodward_engine::time::Time;
 
 /// The rule that is deliberately broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Broken {
+pub enum Mutation {
     /// The unmodified protocol.
     Nothing,
     /// The lease is counted from the response instead of from sending: a response is credited to the newest
@@ -31,31 +31,31 @@ pub enum Broken {
     Impatient,
 }
 
-impl Broken {
+impl Mutation {
     /// All mutations except `Nothing`.
-    pub const ALL: [Broken; 9] = [
-        Broken::FromTheAnswer,
-        Broken::HoldBeyondWait,
-        Broken::BlindTakeover,
-        Broken::AnswerRevives,
-        Broken::ArmedTooFar,
-        Broken::OldOwner,
-        Broken::HastyHandover,
-        Broken::StartBeforeBinding,
-        Broken::Impatient,
+    pub const ALL: [Mutation; 9] = [
+        Mutation::FromTheAnswer,
+        Mutation::HoldBeyondWait,
+        Mutation::BlindTakeover,
+        Mutation::AnswerRevives,
+        Mutation::ArmedTooFar,
+        Mutation::OldOwner,
+        Mutation::HastyHandover,
+        Mutation::StartBeforeBinding,
+        Mutation::Impatient,
     ];
 
     /// Returns the timing profile that each node uses.
     pub fn timing(self, timing: Timing) -> Timing {
         match self {
-            Broken::HoldBeyondWait => Timing { hold: timing.wait + timing.beat, ..timing },
+            Mutation::HoldBeyondWait => Timing { hold: timing.wait + timing.beat, ..timing },
             _ => timing,
         }
     }
 
     /// Alters an input event of a daemon.
     pub fn event(self, me: &Name, mut event: Event) -> Event {
-        if self == Broken::Impatient {
+        if self == Mutation::Impatient {
             // Alter only other nodes' entries, because a node that reads a wrong value for itself publishes
             // its own again.
             let hurry = |key: &Key, value: &mut Value| match value {
@@ -82,7 +82,7 @@ impl Broken {
     /// Alters an effect that a daemon requests.
     pub fn effect(self, mut effect: Effect) -> Effect {
         match &mut effect {
-            Effect::Commit { transaction, beat: false, .. } if self == Broken::BlindTakeover => {
+            Effect::Commit { transaction, beat: false, .. } if self == Mutation::BlindTakeover => {
                 transaction.conditions.retain(|Condition::At(key, _)| !matches!(key, Key::Beat(_)));
             }
             _ => {}
@@ -92,7 +92,7 @@ impl Broken {
 
     /// Alters the entries that a node reads from the store.
     pub fn read(self, me: &Name, entries: &mut [(Key, u64, Value)]) {
-        if self == Broken::OldOwner {
+        if self == Mutation::OldOwner {
             for (_, _, value) in entries {
                 match value {
                     Value::Owner(owner) if owner.from.as_ref() == Some(me) => owner.node = Some(me.clone()),
@@ -105,7 +105,7 @@ impl Broken {
     /// Arms the keeper, too far ahead under `ArmedTooFar`.
     pub fn arm(self, keeper: &mut Keeper, term: Term, deadline: Time, now: Time, timing: &Timing) -> bool {
         let armed = keeper.arm(term, deadline, now);
-        if armed && self == Broken::ArmedTooFar {
+        if armed && self == Mutation::ArmedTooFar {
             keeper.deadline = keeper.deadline.map(|deadline| deadline + timing.hold);
         }
         armed
@@ -114,7 +114,7 @@ impl Broken {
     /// Registers a starting group with the keeper, unbound under `StartBeforeBinding`.
     pub fn bind(self, keeper: &mut Keeper, group: &Name, epoch: Epoch, term: Term, now: Time) -> bool {
         let bound = keeper.bind(group, epoch, term, now);
-        if bound && self == Broken::StartBeforeBinding {
+        if bound && self == Mutation::StartBeforeBinding {
             keeper.runs.get_mut(group).expect("just bound").bound = None;
         }
         bound

@@ -22,7 +22,7 @@ pub enum Class {
     /// A heartbeat counter, which is ranked among all of them.
     Beat,
     /// A value that is only for display or for failback, which no search uses. It is ignored.
-    Told,
+    Ignored,
     /// A number that is used as it is.
     Plain,
 }
@@ -40,7 +40,7 @@ fn hash_of(seed: u64, what: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-fn class(word: &str, separator: u8) -> Class {
+fn classify(word: &str, separator: u8) -> Class {
     match word {
         "Time" => Class::Time,
         "Term" => Class::Term,
@@ -87,9 +87,9 @@ impl Digest {
                     b"start_took" | b"stop_took" | b"silent" | b"quiet" | b"steady"
                 );
                 let of = match near {
-                    _ if told && matches!(before, "Time" | "Some" | "silent") => Class::Told,
-                    true => class(before, separator),
-                    false => tuple(text, i),
+                    _ if told && matches!(before, "Time" | "Some" | "silent") => Class::Ignored,
+                    true => classify(before, separator),
+                    false => classify_in_tuple(text, i),
                 };
                 numbers.push((of, number));
                 i = end;
@@ -113,7 +113,7 @@ impl Digest {
 }
 
 /// Classifies a number that has no word directly before it, by the name before the enclosing bracket.
-fn tuple(text: &[u8], at: usize) -> Class {
+fn classify_in_tuple(text: &[u8], at: usize) -> Class {
     if text[at - 1] == b'(' {
         return Class::Revision;
     }
@@ -124,7 +124,7 @@ fn tuple(text: &[u8], at: usize) -> Class {
             b'(' | b'[' | b'{' if depth > 0 => depth -= 1,
             b'(' | b'[' | b'{' => {
                 let begin = (0..open).rev().find(|i| !text[*i].is_ascii_alphabetic()).map_or(0, |i| i + 1);
-                return class(std::str::from_utf8(&text[begin..open]).unwrap_or(""), b',');
+                return classify(std::str::from_utf8(&text[begin..open]).unwrap_or(""), b',');
             }
             _ => {}
         }
@@ -168,7 +168,7 @@ pub fn key<'a>(parts: impl Iterator<Item = (&'a Digest, u64)> + Clone, past: u64
                 Class::Beat => rank(&beats),
                 Class::Id => rank(&ids),
                 Class::Term => rank(&terms),
-                Class::Told => 0,
+                Class::Ignored => 0,
                 Class::Plain => *n,
             });
         }

@@ -7,29 +7,36 @@ impl State {
     /// time.
     pub(super) fn revive(&mut self, world: &World, n: usize) {
         let deadline = self.clock(n) + TIMING.hold;
-        if world.broken == Broken::AnswerRevives {
-            self.nodes[n].change().keeper.deadline = Some(deadline);
+        if world.mutation == Mutation::AnswerRevives {
+            self.nodes[n].make_mut().keeper.deadline = Some(deadline);
         }
     }
 
-    pub(super) fn down(&mut self, world: &World, n: usize, group: &Name, how: Down, seen: &mut Seen) {
-        let run = self.nodes[n].change().keeper.runs.remove(group).expect("it runs");
-        self.tell(world, n, Event::Down { group: group.clone(), epoch: run.epoch, how }, seen);
+    pub(super) fn group_down(
+        &mut self,
+        world: &World,
+        n: usize,
+        group: &Name,
+        how: Down,
+        seen: &mut Coverage,
+    ) {
+        let run = self.nodes[n].make_mut().keeper.runs.remove(group).expect("it runs");
+        self.deliver(world, n, Event::Down { group: group.clone(), epoch: run.epoch, how }, seen);
     }
 
     /// Starts a daemon. It resumes from the saved state if the keeper still holds that term, and otherwise
     /// starts fresh.
-    pub(super) fn born(&mut self, world: &World, n: usize, seen: &mut Seen) {
+    pub(super) fn start_daemon(&mut self, world: &World, n: usize, seen: &mut Coverage) {
         let now = self.clock(n);
         let config = Config {
             me: world.names[n].clone(),
-            timing: world.broken.timing(TIMING),
+            timing: world.mutation.timing(TIMING),
             groups: world.groups.clone(),
             after: self.node(n).keeper.greatest,
             versions: Vec::new(),
             lasting: true,
         };
-        let node = self.nodes[n].change();
+        let node = self.nodes[n].make_mut();
         node.reading = false;
         node.watch = None;
         let found = (node.keeper.term, node.keeper.deadline);
@@ -42,23 +49,23 @@ impl State {
             _ => Cluster::new(config, now),
         };
         node.cluster = Some(cluster);
-        self.tell(world, n, Event::Tick, seen);
+        self.deliver(world, n, Event::Tick, seen);
     }
 
     /// Discards the store's history that no watch needs any more.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn compact_store(&mut self) {
         let needed = self.nodes.iter().filter_map(|node| node.get().watch.map(|Revision(at)| at)).min();
         let needed = needed.unwrap_or(self.store.get().register.revision);
         if self.store.get().past.first().is_some_and(|(revision, _)| *revision <= needed) {
-            self.store.change().forget(needed);
+            self.store.make_mut().forget(needed);
         }
     }
 
     /// Feeds an event to a daemon and carries out its effects. The event is queued if the daemon is stalled
     /// or frozen.
-    pub(super) fn tell(&mut self, world: &World, n: usize, event: Event, seen: &mut Seen) {
+    pub(super) fn deliver(&mut self, world: &World, n: usize, event: Event, seen: &mut Coverage) {
         let now = self.clock(n);
-        let node = self.nodes[n].change();
+        let node = self.nodes[n].make_mut();
         if node.cluster.is_none() || !node.power {
             return;
         }
@@ -66,7 +73,7 @@ impl State {
             node.inbox.push(event);
             return;
         }
-        let event = world.broken.event(&world.names[n], event);
+        let event = world.mutation.event(&world.names[n], event);
         let mut effects = Vec::new();
         let cluster = node.cluster.as_mut().expect("looked at");
         cluster.handle(now, 0, event, &mut effects);
@@ -74,17 +81,17 @@ impl State {
         for effect in effects {
             // The state machine tracks the deadline too. For this mutation, only the keeper's deadline may
             // count.
-            if world.broken == Broken::AnswerRevives && matches!(effect, Effect::End { .. }) {
+            if world.mutation == Mutation::AnswerRevives && matches!(effect, Effect::End { .. }) {
                 continue;
             }
-            let effect = world.broken.effect(effect);
-            self.obey(world, n, effect, seen);
+            let effect = world.mutation.effect(effect);
+            self.carry_out(world, n, effect, seen);
         }
     }
 
-    pub(super) fn obey(&mut self, world: &World, n: usize, effect: Effect, seen: &mut Seen) {
+    pub(super) fn carry_out(&mut self, world: &World, n: usize, effect: Effect, seen: &mut Coverage) {
         let now = self.clock(n);
-        let node = self.nodes[n].change();
+        let node = self.nodes[n].make_mut();
         match effect {
             Effect::Read => (node.reading, node.watch) = (true, None),
             Effect::Commit { id, transaction, beat } => {
@@ -102,11 +109,11 @@ impl State {
                 node.flights.retain(|flight| !lost.contains(&flight.id));
                 node.flights.push(Flight { id, transaction, sent: now, answer: None, given_up: false, beat });
                 for id in untold {
-                    self.tell(world, n, Event::Answered { id, answer: Answer::Unknown }, seen);
+                    self.deliver(world, n, Event::Answered { id, answer: Answer::Unknown }, seen);
                 }
             }
             Effect::Begin { term } => {
-                let begun = node.keeper.begin(term, world.broken.timing(TIMING).hold);
+                let begun = node.keeper.begin(term, world.mutation.timing(TIMING).hold);
                 self.require(begun, || format!("{} begins term {term:?} again", world.names[n]));
             }
             Effect::Lengthen { term, hold } => {
@@ -114,28 +121,28 @@ impl State {
                 node.keeper.lengthen(term, hold);
             }
             Effect::Raise { id, .. } => {
-                self.tell(world, n, Event::Answered { id, answer: Answer::Unknown }, seen);
+                self.deliver(world, n, Event::Answered { id, answer: Answer::Unknown }, seen);
             }
             Effect::Arm { term, number, deadline } => {
-                if world.broken.arm(&mut node.keeper, term, deadline, now, &TIMING) {
-                    self.tell(world, n, Event::Armed { number }, seen);
+                if world.mutation.arm(&mut node.keeper, term, deadline, now, &TIMING) {
+                    self.deliver(world, n, Event::Armed { number }, seen);
                 }
             }
             Effect::End { term } => {
                 node.keeper.end(term);
-                self.tell(world, n, Event::Fired { term }, seen);
+                self.deliver(world, n, Event::Fired { term }, seen);
             }
             Effect::Start { group, epoch, term } => self.start(world, n, &group, epoch, term),
             Effect::Keep { group, epoch } => match node.keeper.runs.get_mut(&group) {
                 Some(run) => {
                     run.epoch = epoch;
                     if run.phase == Phase::Up {
-                        self.tell(world, n, Event::Up { group, epoch }, seen);
+                        self.deliver(world, n, Event::Up { group, epoch }, seen);
                     }
                 }
                 None => {
                     let how = Down::GaveUp("found dead".into());
-                    self.tell(world, n, Event::Down { group, epoch, how }, seen);
+                    self.deliver(world, n, Event::Down { group, epoch, how }, seen);
                 }
             },
             Effect::Stop { group, epoch } => {
@@ -143,15 +150,17 @@ impl State {
                     Some(run) if run.epoch == epoch => run.phase = Phase::Stopping,
                     _ => {}
                 }
-                if !node.keeper.runs.contains_key(&group) || world.broken == Broken::HastyHandover {
-                    self.tell(world, n, Event::Down { group, epoch, how: Down::Asked }, seen);
+                if !node.keeper.runs.contains_key(&group) || world.mutation == Mutation::HastyHandover {
+                    self.deliver(world, n, Event::Down { group, epoch, how: Down::Asked }, seen);
                 }
             }
-            Effect::Probe { group } => self.tell(world, n, Event::Probed { group, result: Ok(()) }, seen),
+            Effect::Probe { group } => self.deliver(world, n, Event::Probed { group, result: Ok(()) }, seen),
             Effect::Prepare { group, epoch } => {
-                self.tell(world, n, Event::Prepared { group, epoch, result: Ok(()) }, seen);
+                self.deliver(world, n, Event::Prepared { group, epoch, result: Ok(()) }, seen);
             }
-            Effect::Fence { node, .. } => self.tell(world, n, Event::Fenced { node, result: Ok(()) }, seen),
+            Effect::Fence { node, .. } => {
+                self.deliver(world, n, Event::Fenced { node, result: Ok(()) }, seen)
+            }
             Effect::Fact(fact) => {
                 if let Fact::Given { why: Why::Broken(text), .. } = fact {
                     self.require(!text.is_empty(), || "I7: broken without a word".into());
@@ -171,10 +180,10 @@ impl State {
         term: woodward_engine::cluster::Term,
     ) {
         let (now, me) = (self.clock(n), &world.names[n]);
-        let node = self.nodes[n].change();
+        let node = self.nodes[n].make_mut();
         let waking = node.woke && node.keeper.due(now);
         let double = node.keeper.runs.contains_key(group);
-        let bound = world.broken.bind(&mut node.keeper, group, epoch, term, now);
+        let bound = world.mutation.bind(&mut node.keeper, group, epoch, term, now);
         self.require(!double, || format!("I1: {me} starts {group} over what runs of it"));
         let owner = self.store.get().register.owner(group).map(|(epoch, owner)| (epoch, owner.node.clone()));
         let rightful = owner.as_ref().is_some_and(|(at, node)| *at == epoch && node.as_ref() == Some(me));

@@ -4,16 +4,16 @@ use super::*;
 
 impl State {
     /// Applies a transaction to the store, and checks the invariants on what it changes.
-    pub(super) fn carry(
+    pub(super) fn commit_and_check(
         &mut self,
         world: &World,
         n: usize,
         transaction: &Transaction,
-        seen: &mut Seen,
+        seen: &mut Coverage,
     ) -> Answer {
         let before = self.store.get().register.clone();
-        let answer = self.store.change().commit(transaction);
-        self.forget();
+        let answer = self.store.make_mut().commit(transaction);
+        self.compact_store();
         if !matches!(answer, Answer::Done(_)) {
             return answer;
         }
@@ -43,7 +43,7 @@ impl State {
                         && owner.node.is_some()
                         && owner.node != was;
                     if was != owner.node {
-                        self.unmanned(world, group, was.as_ref());
+                        self.require_stopped(world, group, was.as_ref());
                     }
                 }
                 Write::Put(Key::Epoch(of), Value::Epoch(member)) => {
@@ -65,7 +65,7 @@ impl State {
     }
 
     /// Checks that a group is not running on its previous owner when the owner changes.
-    pub(super) fn unmanned(&mut self, world: &World, group: &Name, was: Option<&Name>) {
+    pub(super) fn require_stopped(&mut self, world: &World, group: &Name, was: Option<&Name>) {
         let Some(n) = world.names.iter().position(|name| Some(name) == was) else { return };
         let (node, now) = (self.node(n), self.clock(n));
         let able =
@@ -74,14 +74,14 @@ impl State {
     }
 
     pub(super) fn require(&mut self, holds: bool, what: impl FnOnce() -> String) {
-        if !holds && self.wrong.is_none() {
-            self.wrong = Some(what());
+        if !holds && self.violation.is_none() {
+            self.violation = Some(what());
         }
     }
 
     /// Checks that at most one node has a group running and able to act, except in the instant in which a
     /// frozen node wakes.
-    pub(super) fn judge(&mut self, world: &World) {
+    pub(super) fn check_single_runner(&mut self, world: &World) {
         for group in &world.groups {
             let at_work: Vec<usize> = (0..self.nodes.len())
                 .filter(|n| {

@@ -7,7 +7,7 @@ mod happen;
 mod judge;
 mod words;
 
-use crate::broken::Broken;
+use crate::broken::Mutation;
 use crate::canon::{self, Digest};
 use crate::cluster_world::keeper::{Keeper, Phase};
 use crate::cluster_world::store::Store;
@@ -28,7 +28,7 @@ pub const TICK: u64 = 50;
 /// A timing profile with a `beat` of one tick, a `hold` of three and a `wait` of four.
 pub const TIMING: Timing = Timing::millis(TICK, 3 * TICK, 4 * TICK);
 /// Timestamps that are older than this make no difference to a state.
-const PAST: u64 = 6 * TICK;
+const TIME_HORIZON: u64 = 6 * TICK;
 
 /// The limits of a search: how many faults of each kind may happen, and how much time may pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,7 +131,7 @@ impl Node {
     fn awake(&self) -> bool {
         self.power && !self.frozen
     }
-    fn listens(&self) -> bool {
+    fn daemon_is_responsive(&self) -> bool {
         self.awake() && !self.naps && self.cluster.is_some()
     }
 }
@@ -150,7 +150,7 @@ impl<T: Clone + Debug> Part<T> {
     fn get(&self) -> &T {
         &self.0.0
     }
-    fn change(&mut self) -> &mut T {
+    fn make_mut(&mut self) -> &mut T {
         if Rc::strong_count(&self.0) > 1 || self.0.1.get().is_some() {
             *self = Part::new(self.0.0.clone());
         }
@@ -164,49 +164,49 @@ pub struct State {
     now: u64,
     nodes: Vec<Part<Node>>,
     store: Part<Store>,
-    left: Part<Budget>,
+    budget: Part<Budget>,
     /// The invariant that this state violates, if any.
-    pub wrong: Option<String>,
+    pub violation: Option<String>,
 }
 
 /// The parameters that are fixed during one search.
 pub struct World {
     pub names: Vec<Name>,
     pub groups: Vec<Group>,
-    pub broken: Broken,
+    pub mutation: Mutation,
 }
 
 /// A transition of the model. The first number is the index of the node, and the second the index of its
 /// in-flight transaction. For `Request` it is the index of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Act {
-    Clock,
-    Turn(usize),
-    Fire(usize),
-    Carry(usize, usize),
-    Answer(usize, usize),
-    GiveUp(usize, usize),
+pub enum Action {
+    AdvanceClock,
+    DaemonTimer(usize),
+    ExpireLease(usize),
+    Commit(usize, usize),
+    DeliverResponse(usize, usize),
+    TimeOut(usize, usize),
     Lose(usize, usize),
     Read(usize),
-    News(usize),
-    Tear(usize),
+    DeliverChange(usize),
+    BreakWatch(usize),
     Freeze(usize),
     Thaw(usize),
-    Nap(usize),
-    Wake(usize),
-    Cut(usize),
+    StallDaemon(usize),
+    ResumeDaemon(usize),
+    PowerOff(usize),
     Boot(usize),
-    Die(usize),
-    Born(usize),
-    Up(usize, Name),
-    Gone(usize, Name),
-    Fail(usize, Name),
-    Ask(usize),
+    KillDaemon(usize),
+    StartDaemon(usize),
+    GroupUp(usize, Name),
+    GroupStopped(usize, Name),
+    GroupGivesUp(usize, Name),
+    Request(usize),
 }
 
 /// The situations that a search has reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct Coverage {
     pub takeover: bool,
     pub rejoin: bool,
     pub handover: bool,
@@ -238,23 +238,25 @@ impl State {
             now: 100 * TICK,
             nodes: vec![Part::new(node); world.names.len()],
             store: Part::new(Store::default()),
-            left: Part::new(if budget.cold { budget.clone() } else { calm }),
-            wrong: None,
+            budget: Part::new(if budget.cold { budget.clone() } else { calm }),
+            violation: None,
         };
-        let mut seen = Seen::default();
+        let mut seen = Coverage::default();
         for n in 0..world.names.len() {
-            state.born(world, n, &mut seen);
+            state.start_daemon(world, n, &mut seen);
         }
         state.settle(world, &mut seen);
         if !budget.cold {
             for _ in 0..20 {
-                while let Some(act) = state.acts().into_iter().find(|act| matches!(act, Act::Up(..))) {
+                while let Some(act) =
+                    state.enabled_actions().into_iter().find(|act| matches!(act, Action::GroupUp(..)))
+                {
                     state = state.after(world, &act, &mut seen);
                 }
-                state = state.after(world, &Act::Clock, &mut seen);
+                state = state.after(world, &Action::AdvanceClock, &mut seen);
             }
-            assert!(state.wrong.is_none(), "{:?}", state.wrong);
-            *state.left.change() = budget.clone();
+            assert!(state.violation.is_none(), "{:?}", state.violation);
+            *state.budget.make_mut() = budget.clone();
         }
         state
     }
@@ -262,8 +264,8 @@ impl State {
     /// Returns the key that identifies this state; see [`canon`].
     pub fn key(&self) -> u128 {
         let nodes = self.nodes.iter().enumerate().map(|(n, node)| (node.digest(), self.clock(n).0));
-        let others = [(self.store.digest(), self.now), (self.left.digest(), self.now)];
-        canon::key(nodes.chain(others), PAST)
+        let others = [(self.store.digest(), self.now), (self.budget.digest(), self.now)];
+        canon::key(nodes.chain(others), TIME_HORIZON)
     }
 
     /// Returns a host's clock. Each host has a different offset.
@@ -276,58 +278,58 @@ impl State {
     }
 
     /// Returns whether all messages of a node arrive without delay.
-    pub fn prompt(&self, n: usize) -> bool {
-        let left = self.left.get();
+    pub fn has_no_delay(&self, n: usize) -> bool {
+        let left = self.budget.get();
         left.messages == 0 || left.late[n] == 0
     }
 
     /// Returns the action that a node performs immediately. For a node that has just woken, the search tries
     /// all orders instead.
-    fn at_once(&self, n: usize) -> Option<Act> {
+    fn immediate_action(&self, n: usize) -> Option<Action> {
         let (node, now) = (self.node(n), self.clock(n));
         if !node.awake() {
             return None;
         }
         if node.keeper.due(now) {
-            return Some(Act::Fire(n));
+            return Some(Action::ExpireLease(n));
         }
-        let cluster = node.cluster.as_ref().filter(|_| node.listens())?;
+        let cluster = node.cluster.as_ref().filter(|_| node.daemon_is_responsive())?;
         if cluster.next_deadline().is_some_and(|due| due <= now) {
-            return Some(Act::Turn(n));
+            return Some(Action::DaemonTimer(n));
         }
-        let late = if self.prompt(n) { 0 } else { self.left.get().late[n] };
+        let late = if self.has_no_delay(n) { 0 } else { self.budget.get().late[n] };
         for (f, flight) in node.flights.iter().enumerate().filter(|(_, flight)| !flight.given_up) {
             match flight.answer {
-                None if late == 0 || flight.is_note() => return Some(Act::Carry(n, f)),
+                None if late == 0 || flight.is_note() => return Some(Action::Commit(n, f)),
                 // A transaction that was applied but whose response was lost is covered by timing out first
                 // and applying it later.
-                Some(_) if late == 0 || !flight.beat => return Some(Act::Answer(n, f)),
-                _ if now.0 - flight.sent.0 >= late * TICK => return Some(Act::GiveUp(n, f)),
+                Some(_) if late == 0 || !flight.beat => return Some(Action::DeliverResponse(n, f)),
+                _ if now.0 - flight.sent.0 >= late * TICK => return Some(Action::TimeOut(n, f)),
                 _ => {}
             }
         }
         let news = || node.watch.is_some_and(|Revision(at)| self.store.get().after(at).is_some());
-        if self.left.get().failures == 0
+        if self.budget.get().failures == 0
             && let Some((group, _)) = node.keeper.runs.iter().find(|(_, run)| run.phase == Phase::Starting)
         {
-            return Some(Act::Up(n, group.clone()));
+            return Some(Action::GroupUp(n, group.clone()));
         }
-        let lags = self.left.get().messages > 0 && self.left.get().lags[n];
+        let lags = self.budget.get().messages > 0 && self.budget.get().lags[n];
         match lags {
-            false if node.reading => Some(Act::Read(n)),
-            false if news() => Some(Act::News(n)),
+            false if node.reading => Some(Action::Read(n)),
+            false if news() => Some(Action::DeliverChange(n)),
             _ => None,
         }
     }
 
     /// Applies immediate actions until none is left.
-    pub fn settle(&mut self, world: &World, seen: &mut Seen) {
+    pub fn settle(&mut self, world: &World, seen: &mut Coverage) {
         let mut n = 0;
-        while n < self.nodes.len() && self.wrong.is_none() {
-            match self.at_once(n).filter(|_| !self.node(n).woke) {
+        while n < self.nodes.len() && self.violation.is_none() {
+            match self.immediate_action(n).filter(|_| !self.node(n).woke) {
                 Some(act) => {
-                    self.happen(world, &act, seen);
-                    self.judge(world);
+                    self.apply(world, &act, seen);
+                    self.check_single_runner(world);
                     n = 0;
                 }
                 None => n += 1,
@@ -336,76 +338,78 @@ impl State {
     }
 
     /// Returns all actions that are possible in this state.
-    pub fn acts(&self) -> Vec<Act> {
-        let mut acts: Vec<Act> = (0..self.nodes.len()).filter_map(|n| self.at_once(n)).collect();
-        let left = self.left.get();
+    pub fn enabled_actions(&self) -> Vec<Action> {
+        let mut acts: Vec<Action> = (0..self.nodes.len()).filter_map(|n| self.immediate_action(n)).collect();
+        let left = self.budget.get();
         if acts.is_empty() && left.ticks > 0 {
-            acts.push(Act::Clock);
+            acts.push(Action::AdvanceClock);
         }
         for n in 0..self.nodes.len() {
             let node = self.node(n);
             if !node.power {
-                acts.push(Act::Boot(n));
+                acts.push(Action::Boot(n));
                 continue;
             }
             if node.frozen {
-                acts.push(Act::Thaw(n));
+                acts.push(Action::Thaw(n));
             } else if left.freezes > 0 {
-                acts.push(Act::Freeze(n));
+                acts.push(Action::Freeze(n));
             }
             if left.crashes > 0 {
-                acts.push(Act::Cut(n));
+                acts.push(Action::PowerOff(n));
             }
             for (f, flight) in node.flights.iter().enumerate() {
                 match flight.answer {
-                    None => acts.push(Act::Carry(n, f)),
-                    Some(_) if node.listens() && !flight.given_up => acts.push(Act::Answer(n, f)),
+                    None => acts.push(Action::Commit(n, f)),
+                    Some(_) if node.daemon_is_responsive() && !flight.given_up => {
+                        acts.push(Action::DeliverResponse(n, f))
+                    }
                     Some(_) => {}
                 }
                 if flight.given_up && flight.answer.is_none() {
-                    acts.push(Act::Lose(n, f));
+                    acts.push(Action::Lose(n, f));
                 }
             }
             if node.awake() {
                 if node.naps {
-                    acts.push(Act::Wake(n));
+                    acts.push(Action::ResumeDaemon(n));
                 } else if node.cluster.is_none() {
-                    acts.push(Act::Born(n));
+                    acts.push(Action::StartDaemon(n));
                 }
                 for (group, run) in &node.keeper.runs {
                     match run.phase {
-                        Phase::Starting => acts.push(Act::Up(n, group.clone())),
-                        Phase::Stopping => acts.push(Act::Gone(n, group.clone())),
+                        Phase::Starting => acts.push(Action::GroupUp(n, group.clone())),
+                        Phase::Stopping => acts.push(Action::GroupStopped(n, group.clone())),
                         Phase::Up => {}
                     }
                     if run.phase != Phase::Stopping && left.failures > 0 {
-                        acts.push(Act::Fail(n, group.clone()));
+                        acts.push(Action::GroupGivesUp(n, group.clone()));
                     }
                 }
             }
-            if node.listens() {
+            if node.daemon_is_responsive() {
                 if left.naps > 0 {
-                    acts.push(Act::Nap(n));
+                    acts.push(Action::StallDaemon(n));
                 }
                 if left.deaths > 0 {
-                    acts.push(Act::Die(n));
+                    acts.push(Action::KillDaemon(n));
                 }
                 if node.reading {
-                    acts.push(Act::Read(n));
+                    acts.push(Action::Read(n));
                 }
                 if let Some(Revision(at)) = node.watch {
                     if self.store.get().after(at).is_some() {
-                        acts.push(Act::News(n));
+                        acts.push(Action::DeliverChange(n));
                     }
                     if left.tears > 0 {
-                        acts.push(Act::Tear(n));
+                        acts.push(Action::BreakWatch(n));
                     }
                 }
             }
         }
         for (r, (n, _)) in left.requests.iter().enumerate() {
-            if self.node(*n).listens() {
-                acts.push(Act::Ask(r));
+            if self.node(*n).daemon_is_responsive() {
+                acts.push(Action::Request(r));
             }
         }
         let mut once = Vec::with_capacity(acts.len());
@@ -421,7 +425,7 @@ impl State {
 impl Node {
     /// Handles the death of the daemon. Its pending transactions may still be applied, but their responses
     /// are lost.
-    fn orphaned(&mut self) {
+    fn drop_daemon_state(&mut self) {
         (self.naps, self.reading, self.watch) = (false, false, None);
         self.inbox.clear();
         self.flights.retain(|flight| flight.answer.is_none());

@@ -4,7 +4,7 @@ use super::*;
 
 impl State {
     /// Describes an action.
-    pub fn say(&self, world: &World, act: &Act) -> String {
+    pub fn describe_action(&self, world: &World, act: &Action) -> String {
         let flight = |n: &usize, f: &usize| -> String {
             let flight = &self.node(*n).flights[*f];
             let age = (self.clock(*n).0 - flight.sent.0) / TICK;
@@ -13,11 +13,11 @@ impl State {
         };
         let name = |n: &usize| &world.names[*n];
         match act {
-            Act::Clock => "time goes on".into(),
-            Act::Turn(n) => format!("{} looks at its clock", name(n)),
-            Act::Fire(n) => format!("{}'s keeper kills", name(n)),
-            Act::Carry(n, f) => format!("the register gets {}", flight(n, f)),
-            Act::Answer(n, f) => {
+            Action::AdvanceClock => "time goes on".into(),
+            Action::DaemonTimer(n) => format!("{} looks at its clock", name(n)),
+            Action::ExpireLease(n) => format!("{}'s keeper kills", name(n)),
+            Action::Commit(n, f) => format!("the register gets {}", flight(n, f)),
+            Action::DeliverResponse(n, f) => {
                 format!(
                     "{} gets the answer {:?} to {}",
                     name(n),
@@ -25,32 +25,32 @@ impl State {
                     flight(n, f)
                 )
             }
-            Act::GiveUp(n, f) => format!("no answer comes to {}", flight(n, f)),
-            Act::Lose(n, f) => format!("lost: {}", flight(n, f)),
-            Act::Read(n) => format!("{} reads the register", name(n)),
-            Act::News(n) => {
+            Action::TimeOut(n, f) => format!("no answer comes to {}", flight(n, f)),
+            Action::Lose(n, f) => format!("lost: {}", flight(n, f)),
+            Action::Read(n) => format!("{} reads the register", name(n)),
+            Action::DeliverChange(n) => {
                 let (revision, changes) = self.store.get().after(self.node(*n).watch.unwrap().0).unwrap();
                 let keys: Vec<_> = changes.iter().map(|(key, _)| key).collect();
                 format!("{} sees revision {revision}: {keys:?}", name(n))
             }
-            Act::Tear(n) => format!("{}'s watch tears", name(n)),
-            Act::Freeze(n) => format!("{} freezes", name(n)),
-            Act::Thaw(n) => format!("{} wakes", name(n)),
-            Act::Nap(n) => format!("{}'s daemon stands still", name(n)),
-            Act::Wake(n) => format!("{}'s daemon goes on", name(n)),
-            Act::Cut(n) => format!("{} loses power", name(n)),
-            Act::Boot(n) => format!("{} boots", name(n)),
-            Act::Die(n) => format!("{}'s daemon dies", name(n)),
-            Act::Born(n) => format!("{} has a new daemon", name(n)),
-            Act::Up(n, group) => format!("{group} is up on {}", name(n)),
-            Act::Gone(n, group) => format!("{group} is down on {}", name(n)),
-            Act::Fail(n, group) => format!("{group} gives up on {}", name(n)),
-            Act::Ask(r) => format!("{:?}", self.left.get().requests[*r].1),
+            Action::BreakWatch(n) => format!("{}'s watch tears", name(n)),
+            Action::Freeze(n) => format!("{} freezes", name(n)),
+            Action::Thaw(n) => format!("{} wakes", name(n)),
+            Action::StallDaemon(n) => format!("{}'s daemon stands still", name(n)),
+            Action::ResumeDaemon(n) => format!("{}'s daemon goes on", name(n)),
+            Action::PowerOff(n) => format!("{} loses power", name(n)),
+            Action::Boot(n) => format!("{} boots", name(n)),
+            Action::KillDaemon(n) => format!("{}'s daemon dies", name(n)),
+            Action::StartDaemon(n) => format!("{} has a new daemon", name(n)),
+            Action::GroupUp(n, group) => format!("{group} is up on {}", name(n)),
+            Action::GroupStopped(n, group) => format!("{group} is down on {}", name(n)),
+            Action::GroupGivesUp(n, group) => format!("{group} gives up on {}", name(n)),
+            Action::Request(r) => format!("{:?}", self.budget.get().requests[*r].1),
         }
     }
 
     /// Describes the time and the running groups in one line.
-    pub fn show(&self, world: &World) -> String {
+    pub fn describe(&self, world: &World) -> String {
         let start = 100 * TICK;
         let hosts = (0..self.nodes.len()).map(|n| {
             let (node, now) = (self.node(n), self.clock(n));
@@ -91,7 +91,7 @@ fn words(transaction: &Transaction) -> String {
     format!("[if {} then {}]", conditions.join(", "), writes.join(", "))
 }
 
-impl fmt::Display for Seen {
+impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         write!(f, "{self:?}")
     }

@@ -8,46 +8,46 @@ use woodward_engine::cluster::{Group, Name, Request};
 
 /// Heals everything and checks that the cluster settles. Then it kills one node and drains one, checking the
 /// result each time.
-pub fn all_is_well_in_the_end(world: &mut World) {
+pub fn check_recovery(world: &mut World) {
     let order = Order { by: "mender".into(), text: None };
     for n in 0..world.hosts.len() {
         world.boot(n);
-        world.begin_again(n);
+        world.restart_after_leave(n);
     }
     let mut at = world.plan.heal + 15_000;
-    world.live(at);
+    world.run(at);
     for n in 0..world.hosts.len() {
-        world.ask(n, Request::Restored);
+        world.send_request(n, Request::Restored);
     }
     // Other requests are refused until the restored store has been confirmed.
     at += 1000;
-    world.live(at);
+    world.run(at);
     for n in 0..world.hosts.len() {
         let node = world.plan.nodes[n].clone();
-        world.ask(n, Request::Undrain { node });
+        world.send_request(n, Request::Undrain { node });
     }
-    world.ask(0, Request::Maintain { on: false, order: order.clone() });
+    world.send_request(0, Request::Maintain { on: false, order: order.clone() });
     at = world.plan.end;
-    world.live(at - 20_000);
-    let before = world.judge.moves.len();
-    world.live(at);
-    if world.judge.wrong.is_some() {
+    world.run(at - 20_000);
+    let before = world.checker.moves.len();
+    world.run(at);
+    if world.checker.violation.is_some() {
         return;
     }
-    world.judge.all_answered();
-    if world.judge.moves.len() > before {
-        let last = world.judge.moves.last().cloned();
-        world.judge.blame(|| format!("I8: groups still move in the end: {last:?}"));
+    world.checker.check_all_answered();
+    if world.checker.moves.len() > before {
+        let last = world.checker.moves.last().cloned();
+        world.checker.report_violation(|| format!("I8: groups still move in the end: {last:?}"));
     }
-    in_the_end(world, None, true);
+    check_placement(world, None, true);
     let (faults, seconds) = (world.plan.faults.len(), world.plan.end / 1000);
-    world.judge.moves_are_bounded(faults, seconds);
-    if world.judge.wrong.is_some() {
+    world.checker.check_moves_are_bounded(faults, seconds);
+    if world.checker.violation.is_some() {
         return;
     }
-    a_node_dies(world, &mut at);
-    if world.judge.wrong.is_none() {
-        a_node_is_drained(world, at, order);
+    check_node_failure(world, &mut at);
+    if world.checker.violation.is_none() {
+        check_drain(world, at, order);
     }
 }
 
@@ -63,14 +63,14 @@ fn apart(one: &Group, other: &Group) -> bool {
 }
 
 /// Returns whether a group is involved in any `with` or `apart` rule.
-fn related(world: &World, group: &Group) -> bool {
+fn has_placement_rules(world: &World, group: &Group) -> bool {
     let of = |g: &Group| !g.with.is_empty() || !g.apart.is_empty();
     of(group)
         || world.plan.groups.iter().any(|g| g.with.contains(&group.name) || g.apart.contains(&group.name))
 }
 
 /// Returns whether a group could run on `node` now. The node with the index `without` is unavailable.
-fn able(world: &World, group: &Group, node: &Name, without: Option<usize>) -> bool {
+fn can_run_on(world: &World, group: &Group, node: &Name, without: Option<usize>) -> bool {
     let n = world.plan.nodes.iter().position(|name| name == node).expect("known");
     let free = |other: &Group| !apart(group, other) || !world.hosts[n].keeper.runs.contains_key(&other.name);
     Some(n) != without && world.plan.groups.iter().all(free)
@@ -78,15 +78,16 @@ fn able(world: &World, group: &Group, node: &Name, without: Option<usize>) -> bo
 
 /// Checks that each group that can run is up. If `best`, a group with automatic failback must also be on its
 /// preferred node.
-fn in_the_end(world: &mut World, without: Option<usize>, best: bool) {
+fn check_placement(world: &mut World, without: Option<usize>, best: bool) {
     let mut wrong = None;
     for group in &world.plan.groups {
         let at = up_at(world, &group.name);
-        let able = |node: &&Name| able(world, group, node, without);
+        let able = |node: &&Name| can_run_on(world, group, node, without);
         if let Some(node) = group.nodes.iter().find(able).filter(|_| at.is_empty()) {
             wrong = Some(format!("I6: {} is nowhere, and {node} is able", group.name));
         }
-        if let (Failback::Earned(_), false, true) = (&group.failback, related(world, group), best) {
+        if let (Failback::Earned(_), false, true) = (&group.failback, has_placement_rules(world, group), best)
+        {
             let home = world.plan.nodes.iter().position(|name| *name == group.nodes[0]).expect("known");
             // A group stays where an operator has moved it.
             let owner = world.store.register.owner(&group.name);
@@ -102,45 +103,45 @@ fn in_the_end(world: &mut World, without: Option<usize>, best: bool) {
         }
     }
     if let Some(wrong) = wrong {
-        world.judge.blame(|| wrong);
+        world.checker.report_violation(|| wrong);
     }
 }
 
 /// Kills a node and checks that its groups are taken over, then boots it and checks the failback.
-fn a_node_dies(world: &mut World, at: &mut u64) {
+fn check_node_failure(world: &mut World, at: &mut u64) {
     let n = (world.plan.seed % world.hosts.len() as u64) as usize;
     let teller = (n + 1) % world.hosts.len();
     let _ = teller;
-    world.cut(n);
-    let longest = world.plan.takes.iter().map(|(start, _)| start * 2).max().unwrap_or(0);
+    world.power_off(n);
+    let longest = world.plan.durations.iter().map(|(start, _)| start * 2).max().unwrap_or(0);
     *at += world.plan.timing.wait.as_millis() as u64 + longest + 12_000;
-    world.live(*at);
-    if world.judge.wrong.is_none() {
-        in_the_end(world, Some(n), false);
+    world.run(*at);
+    if world.checker.violation.is_none() {
+        check_placement(world, Some(n), false);
     }
     world.boot(n);
     *at += 45_000;
-    world.live(*at);
-    if world.judge.wrong.is_none() {
-        in_the_end(world, None, true);
+    world.run(*at);
+    if world.checker.violation.is_none() {
+        check_placement(world, None, true);
     }
 }
 
 /// Drains a node and checks that every group that can run elsewhere has left it.
-fn a_node_is_drained(world: &mut World, at: u64, order: Order) {
+fn check_drain(world: &mut World, at: u64, order: Order) {
     let n = (world.plan.seed / 7 % world.hosts.len() as u64) as usize;
     let node = world.plan.nodes[n].clone();
-    world.ask((n + 1) % world.hosts.len(), Request::Drain { node, order });
-    world.live(at + 20_000);
+    world.send_request((n + 1) % world.hosts.len(), Request::Drain { node, order });
+    world.run(at + 20_000);
     let mut stays: Vec<Name> = world.hosts[n].keeper.runs.keys().cloned().collect();
     // A group that has nowhere else to go is not stopped.
     stays.retain(|name| {
         let group = world.plan.groups.iter().find(|g| g.name == *name).expect("known");
-        group.nodes.iter().any(|node| able(world, group, node, Some(n)))
+        group.nodes.iter().any(|node| can_run_on(world, group, node, Some(n)))
     });
     if !stays.is_empty() {
-        world.judge.blame(|| format!("drained: n{} still has {stays:?}", n + 1));
+        world.checker.report_violation(|| format!("drained: n{} still has {stays:?}", n + 1));
     }
-    in_the_end(world, Some(n), false);
-    world.judge.all_answered();
+    check_placement(world, Some(n), false);
+    world.checker.check_all_answered();
 }

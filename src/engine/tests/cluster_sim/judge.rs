@@ -1,6 +1,6 @@
 //! The invariants that are checked after every event, and the record of what has happened.
 
-use crate::plan::{Plan, What};
+use crate::plan::{FaultKind, Plan};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use woodward_engine::cluster::register::{Register, Why};
@@ -19,8 +19,8 @@ pub struct Move {
 }
 
 /// Checks the invariants and records the history of a run.
-pub struct Judge {
-    pub wrong: Option<String>,
+pub struct Checker {
+    pub violation: Option<String>,
     /// The trace of the run, if tracing is enabled.
     pub trace: Option<Vec<(u64, String)>>,
     pub moves: Vec<Move>,
@@ -35,19 +35,19 @@ pub struct Judge {
     /// Whether the plan has a request that can override the avoidance of a failed node.
     forgiving: bool,
     /// Whether a group has been started since the last check.
-    pub stirred: bool,
+    pub started_since_check: bool,
 }
 
-impl Judge {
-    pub fn new(plan: &Plan) -> Judge {
+impl Checker {
+    pub fn new(plan: &Plan) -> Checker {
         let forgiving = |fault: &crate::plan::Fault| {
             matches!(
                 &fault.what,
-                What::Ask(_, Request::Forgive { .. } | Request::Start { .. } | Request::Move { .. })
+                FaultKind::Ask(_, Request::Forgive { .. } | Request::Start { .. } | Request::Move { .. })
             )
         };
-        Judge {
-            wrong: None,
+        Checker {
+            violation: None,
             trace: None,
             moves: Vec::new(),
             kept_apart: 0,
@@ -56,7 +56,7 @@ impl Judge {
             started: BTreeMap::new(),
             requests: BTreeMap::new(),
             forgiving: plan.faults.iter().any(forgiving),
-            stirred: false,
+            started_since_check: false,
         }
     }
 
@@ -66,60 +66,64 @@ impl Judge {
         }
     }
 
-    pub fn blame(&mut self, what: impl FnOnce() -> String) {
-        if self.wrong.is_none() {
+    pub fn report_violation(&mut self, what: impl FnOnce() -> String) {
+        if self.violation.is_none() {
             let what = what();
             if let Some(trace) = &mut self.trace {
                 let at = trace.last().map_or(0, |(at, _)| *at);
                 trace.push((at, format!("!! {what}")));
             }
-            self.wrong = Some(what);
+            self.violation = Some(what);
         }
     }
 
     // Requests.
 
-    pub fn asked(&mut self, id: ReqId, n: usize, life: u64) {
+    pub fn record_request(&mut self, id: ReqId, n: usize, life: u64) {
         self.requests.insert(id, (n, life, 0));
     }
 
-    pub fn answered(&mut self, id: ReqId) {
+    pub fn record_response(&mut self, id: ReqId) {
         let times = self.requests.get_mut(&id).map(|(.., times)| {
             *times += 1;
             *times
         });
         if times != Some(1) {
-            self.blame(|| format!("request {id:?} is answered {times:?} times"));
+            self.report_violation(|| format!("request {id:?} is answered {times:?} times"));
         }
     }
 
     /// Drops the requests to a daemon that has died, because they will get no response.
-    pub fn died(&mut self, n: usize, life: u64) {
+    pub fn record_daemon_death(&mut self, n: usize, life: u64) {
         self.requests.retain(|_, (of, since, _)| *of != n || *since >= life);
     }
 
     /// Checks that every request has received a response.
-    pub fn all_answered(&mut self) {
+    pub fn check_all_answered(&mut self) {
         if let Some(id) = self.requests.iter().find(|(_, (.., times))| *times == 0).map(|(id, _)| *id) {
-            self.blame(|| format!("request {id:?} was never answered"));
+            self.report_violation(|| format!("request {id:?} was never answered"));
         }
     }
 
     // Starts.
 
     /// Checks that a group starts on its owner, with a fencing token that has not decreased.
-    pub fn started(&mut self, register: &Register, n: usize, group: &Name, epoch: Epoch, waking: bool) {
+    pub fn check_start(&mut self, register: &Register, n: usize, group: &Name, epoch: Epoch, waking: bool) {
         let me = self.nodes[n].clone();
         let owner = register.owner(group).map(|(at, owner)| (at, owner.node.clone()));
         if !waking && owner != Some((epoch, Some(me.clone()))) {
-            self.blame(|| format!("I3: {me} starts {group} with {epoch:?}, and the register says {owner:?}"));
+            self.report_violation(|| {
+                format!("I3: {me} starts {group} with {epoch:?}, and the register says {owner:?}")
+            });
         }
         let older = |(before, at): &(Epoch, usize)| epoch < *before || (epoch == *before && *at != n);
         if let Some((before, at)) = self.started.get(group).copied().filter(older) {
             let at = self.nodes[at].clone();
-            self.blame(|| format!("I2: {group} starts on {me} with {epoch:?} after {before:?} on {at}"));
+            self.report_violation(|| {
+                format!("I2: {group} starts on {me} with {epoch:?} after {before:?} on {at}")
+            });
         }
-        self.stirred = true;
+        self.started_since_check = true;
         self.started.insert(group.clone(), (epoch, n));
     }
 
@@ -132,7 +136,7 @@ impl Judge {
 
     /// Checks a transaction that was applied. `able` lists, for each node, the groups that run there and can
     /// act.
-    pub fn changed(
+    pub fn check_transaction(
         &mut self,
         at: u64,
         before: &Register,
@@ -146,23 +150,31 @@ impl Judge {
                 Write::Put(Key::Owner(group), Value::Owner(owner)) => {
                     let was = before.owner(group).and_then(|(_, owner)| owner.node.clone());
                     if owner.by != me {
-                        self.blame(|| format!("I7: {me} signs the owner of {group} as {}", owner.by));
+                        self.report_violation(|| {
+                            format!("I7: {me} signs the owner of {group} as {}", owner.by)
+                        });
                     }
                     if was.is_some() && owner.from != was {
-                        self.blame(|| format!("I7: {group} comes from {was:?}, written is {:?}", owner.from));
+                        self.report_violation(|| {
+                            format!("I7: {group} comes from {was:?}, written is {:?}", owner.from)
+                        });
                     }
                     if matches!((&owner.why, &owner.node), (Why::Broken(words), None) if words.is_empty()) {
-                        self.blame(|| format!("I7: {group} is broken without a word"));
+                        self.report_violation(|| format!("I7: {group} is broken without a word"));
                     }
                     if let Some(to) = &owner.node {
                         let may = self.groups.iter().any(|g| g.name == *group && g.nodes.contains(to));
                         if !may {
-                            self.blame(|| format!("{group} is given to {to}, which is not among its nodes"));
+                            self.report_violation(|| {
+                                format!("{group} is given to {to}, which is not among its nodes")
+                            });
                         }
                     }
                     let runs = was.as_ref().and_then(|was| self.nodes.iter().position(|node| node == was));
                     if was != owner.node && runs.is_some_and(|n| able[n].contains(group)) {
-                        self.blame(|| format!("I1: {group} is given away from {was:?} while it runs there"));
+                        self.report_violation(|| {
+                            format!("I1: {group} is given away from {was:?} while it runs there")
+                        });
                     }
                     if was != owner.node {
                         let (group, to, why) = (group.clone(), owner.node.clone(), owner.why.clone());
@@ -175,7 +187,7 @@ impl Judge {
                     // change.
                     let own = member.fenced.is_none() || member.fenced.as_ref() == Some(&me);
                     if earlier.is_some_and(|e| e > member.term || e == member.term && !(own && *node == me)) {
-                        self.blame(|| {
+                        self.report_violation(|| {
                             format!("I3: the term of {node} goes from {earlier:?} to {:?}", member.term)
                         });
                     }
@@ -186,11 +198,11 @@ impl Judge {
     }
 
     /// Checks that the event for a broken group gives a reason.
-    pub fn fact(&mut self, n: usize, fact: &Fact) {
+    pub fn check_fact(&mut self, n: usize, fact: &Fact) {
         if let Fact::Broken { group, why } = fact
             && why.is_empty()
         {
-            self.blame(|| format!("I7: n{} tells that {group} is broken, and not why", n + 1));
+            self.report_violation(|| format!("I7: n{} tells that {group} is broken, and not why", n + 1));
         }
     }
 
@@ -198,10 +210,10 @@ impl Judge {
 
     /// Checks that no group runs on two nodes, and that `apart` groups share no node. `at_work` lists the
     /// nodes that run each group.
-    pub fn at_work(&mut self, at_work: &BTreeMap<Name, Vec<usize>>) {
+    pub fn check_running(&mut self, at_work: &BTreeMap<Name, Vec<usize>>) {
         for (group, nodes) in at_work {
             if nodes.len() > 1 {
-                self.blame(|| {
+                self.report_violation(|| {
                     format!("I1: {group} is at work on {:?}", nodes.iter().map(|n| n + 1).collect::<Vec<_>>())
                 });
             }
@@ -212,7 +224,7 @@ impl Judge {
                 let (Some(mine), Some(theirs)) = (at_work.get(one), at_work.get(other)) else { continue };
                 if let Some(n) = mine.iter().find(|n| theirs.contains(n)) {
                     let text = format!("{one} and {other} shall be apart, and are both on n{}", n + 1);
-                    self.blame(|| text);
+                    self.report_violation(|| text);
                 }
                 self.kept_apart += 1;
             }
@@ -223,7 +235,7 @@ impl Judge {
 
     /// Checks that no group returns too early to a node where it gave up, and that the number of moves is
     /// bounded by the faults and the time.
-    pub fn moves_are_bounded(&mut self, faults: usize, seconds: u64) {
+    pub fn check_moves_are_bounded(&mut self, faults: usize, seconds: u64) {
         let mut wrong = None;
         if !self.forgiving {
             let gave_up = |m: &&Move| matches!(m.why, Why::GaveUp(_) | Why::Late);
@@ -256,7 +268,7 @@ impl Judge {
             }
         }
         if let Some(wrong) = wrong {
-            self.blame(|| wrong);
+            self.report_violation(|| wrong);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The simulated network and store.
 
 use super::words::short_transaction;
-use super::{MS, Next, World};
+use super::{MS, SimEvent, World};
 use woodward_engine::cluster::{Answer, Event, Name, Transaction};
 
 impl World {
@@ -18,43 +18,44 @@ impl World {
     }
 
     pub(super) fn commit(&mut self, n: usize, id: u64, transaction: Transaction, beat: bool) {
-        let life = self.hosts[n].life;
-        self.hosts[n].open.push(id);
+        let life = self.hosts[n].daemon_incarnation;
+        self.hosts[n].pending_transactions.push(id);
         let patience = if beat { 2 * self.plan.timing.beat.as_micros() as u64 } else { 1000 * MS };
-        self.at(self.now + patience, Next::Outcome(n, life, id, Answer::Unknown));
+        self.schedule_at(self.now + patience, SimEvent::Outcome(n, life, id, Answer::Unknown));
         let copies = if beat && self.random.chance(15) { 2 } else { 1 };
         for _ in 0..copies {
-            if self.hosts[n].deaf > 0 || self.lost(n) {
+            if self.hosts[n].drops_requests > 0 || self.lost(n) {
                 continue;
             }
             let at = self.now + self.delay(n);
             let (transaction, store) = (transaction.clone(), (self.store.life, self.hosts[n].base));
-            self.at(at, Next::Arrive { node: n, life, id, transaction, beat, store });
+            self.schedule_at(at, SimEvent::Arrive { node: n, life, id, transaction, beat, store });
         }
     }
 
     /// Applies an operator's confirmation of a restored store.
     pub(super) fn raise(&mut self, n: usize, life: u64, id: u64, beyond: u64) {
-        let away = self.store_away > 0 || self.hosts[n].deaf > 0 || self.hosts[n].mute > 0;
+        let away =
+            self.store_away > 0 || self.hosts[n].drops_requests > 0 || self.hosts[n].drops_responses > 0;
         let answer = if away { Answer::Unknown } else { Answer::Done(self.store.raise(beyond)) };
         self.note(|| format!("the store counts by a word on n{}: {answer:?}", n + 1));
         if !away {
-            self.tear_all();
+            self.break_all_watches();
         }
-        self.soon(5 * MS, Next::Hear(n, life, Event::Answered { id, answer }));
+        self.schedule_within(5 * MS, SimEvent::Input(n, life, Event::Answered { id, answer }));
     }
 
     /// Breaks the watches of all nodes.
-    pub(super) fn tear_all(&mut self) {
+    pub(super) fn break_all_watches(&mut self) {
         for n in 0..self.hosts.len() {
             if self.hosts[n].watch.take().is_some() {
-                let life = self.hosts[n].life;
-                self.soon(400 * MS, Next::Hear(n, life, Event::Lost));
+                let life = self.hosts[n].daemon_incarnation;
+                self.schedule_within(400 * MS, SimEvent::Input(n, life, Event::Lost));
             }
         }
     }
 
-    pub(super) fn arrive(
+    pub(super) fn handle_transaction(
         &mut self,
         n: usize,
         life: u64,
@@ -71,7 +72,7 @@ impl World {
             if self.random.chance(50) {
                 let at = self.now + 100 * MS + self.random.next() % (2000 * MS);
                 let transaction = transaction.clone();
-                self.at(at, Next::Arrive { node: n, life, id, transaction, beat, store });
+                self.schedule_at(at, SimEvent::Arrive { node: n, life, id, transaction, beat, store });
             }
             return;
         }
@@ -85,7 +86,7 @@ impl World {
                 });
                 let able: Vec<Vec<Name>> = (0..self.hosts.len())
                     .map(|n| {
-                        if self.able(n) {
+                        if self.can_act(n) {
                             self.hosts[n].keeper.runs.keys().cloned().collect()
                         } else {
                             Vec::new()
@@ -93,66 +94,70 @@ impl World {
                     })
                     .collect();
                 let now = self.now;
-                self.judge.changed(now, &before, transaction, n, &able);
+                self.checker.check_transaction(now, &before, transaction, n, &able);
             }
             for n in 0..self.hosts.len() {
-                self.poke(n);
+                self.schedule_watch_delivery(n);
             }
         } else if !beat {
             self.note(|| format!("register refuses n{}: {}", n + 1, short_transaction(transaction)));
         }
-        if self.hosts[n].mute == 0 && !self.lost(n) {
+        if self.hosts[n].drops_responses == 0 && !self.lost(n) {
             let at = self.now + self.delay(n);
-            self.at(at, Next::Outcome(n, life, id, answer));
+            self.schedule_at(at, SimEvent::Outcome(n, life, id, answer));
         }
     }
 
-    pub(super) fn poke(&mut self, n: usize) {
+    pub(super) fn schedule_watch_delivery(&mut self, n: usize) {
         if self.hosts[n].watch.is_some() && !self.hosts[n].news_under_way {
             self.hosts[n].news_under_way = true;
-            let (at, life) = (self.now + self.delay(n), self.hosts[n].life);
-            self.at(at, Next::News(n, life));
+            let (at, life) = (self.now + self.delay(n), self.hosts[n].daemon_incarnation);
+            self.schedule_at(at, SimEvent::WatchDelivery(n, life));
         }
     }
 
-    pub(super) fn news(&mut self, n: usize) {
+    pub(super) fn deliver_changes(&mut self, n: usize) {
         self.hosts[n].news_under_way = false;
         let Some(mut at) = self.hosts[n].watch else { return };
-        if self.hosts[n].mute > 0
-            || self.hosts[n].deaf > 0
+        if self.hosts[n].drops_responses > 0
+            || self.hosts[n].drops_requests > 0
             || self.hosts[n].stalled > 0
             || self.store_away > 0
         {
-            let life = self.hosts[n].life;
+            let life = self.hosts[n].daemon_incarnation;
             self.hosts[n].news_under_way = true;
-            self.at(self.now + 100 * MS, Next::News(n, life));
+            self.schedule_at(self.now + 100 * MS, SimEvent::WatchDelivery(n, life));
             return;
         }
         while let Some((revision, changes)) = self.store.after(at).cloned() {
             at = revision;
             self.hosts[n].watch = Some(at);
-            self.tell(n, Event::Changed { revision, changes });
+            self.deliver(n, Event::Changed { revision, changes });
             if self.hosts[n].watch != Some(at) {
                 return;
             }
         }
     }
 
-    pub(super) fn reading(&mut self, n: usize) {
-        let life = self.hosts[n].life;
-        if self.hosts[n].mute > 0 || self.hosts[n].deaf > 0 || self.store_away > 0 || self.lost(n) {
-            self.soon(400 * MS, Next::Reading(n, life));
+    pub(super) fn read_store(&mut self, n: usize) {
+        let life = self.hosts[n].daemon_incarnation;
+        if self.hosts[n].drops_responses > 0
+            || self.hosts[n].drops_requests > 0
+            || self.store_away > 0
+            || self.lost(n)
+        {
+            self.schedule_within(400 * MS, SimEvent::ReadStore(n, life));
             return;
         }
         let (revision, entries) = (self.store.register.revision, self.store.entries());
         self.hosts[n].base = self.store.base;
         let at = self.now + self.delay(n);
-        self.at(at, Next::Hear(n, life, Event::Read { revision, entries }));
+        self.schedule_at(at, SimEvent::Input(n, life, Event::Read { revision, entries }));
     }
 
     /// Starts a watch for the changes after the snapshot at `revision`.
     pub(super) fn watch_from(&mut self, n: usize, revision: u64) {
         self.hosts[n].watch = Some(revision);
-        self.poke(n);
+        self.schedule_watch_delivery(n);
     }
 }

@@ -19,7 +19,7 @@ pub struct Plan {
     pub timing: Timing,
     pub groups: Vec<Group>,
     /// The milliseconds that each group takes to start and to stop.
-    pub takes: Vec<(u64, u64)>,
+    pub durations: Vec<(u64, u64)>,
     /// The faults, sorted by time.
     pub faults: Vec<Fault>,
     /// The time in milliseconds at which all faults have ended.
@@ -35,12 +35,12 @@ pub struct Fault {
     pub at: u64,
     /// The duration in milliseconds.
     pub lasts: u64,
-    pub what: What,
+    pub what: FaultKind,
 }
 
 /// The kind of a fault. A `usize` is the index of a node or a group.
 #[derive(Clone, Debug, PartialEq)]
-pub enum What {
+pub enum FaultKind {
     /// The whole host freezes.
     Freeze(usize),
     /// The daemon stalls.
@@ -89,7 +89,7 @@ pub enum What {
 
 /// The kinds of faults that a run may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mix {
+pub enum FaultMix {
     /// Faults of all kinds.
     All,
     /// Nothing freezes or stalls, so the invariants must hold at every instant, without exception.
@@ -102,7 +102,7 @@ pub enum Mix {
 
 impl Plan {
     /// Generates the plan for a seed.
-    pub fn new(seed: u64, mix: Mix) -> Plan {
+    pub fn new(seed: u64, mix: FaultMix) -> Plan {
         let mut r = Random::new(seed);
         let r = &mut r;
         let n = 2 + r.below(4);
@@ -110,23 +110,23 @@ impl Plan {
         let timing = r.pick(&[Timing::FAST, Timing::NORMAL, Timing::millis(150, 600, 800)]);
         let g = 1 + r.below(8);
         let names: Vec<Name> = (1..=g).map(|g| name(&format!("g{g}"))).collect();
-        let groups: Vec<Group> = (0..g).map(|at| some_group(r, at, &names, &nodes)).collect();
-        let takes = (0..g).map(|_| (20 + r.below(2000) as u64, 10 + r.below(800) as u64)).collect();
+        let groups: Vec<Group> = (0..g).map(|at| random_group(r, at, &names, &nodes)).collect();
+        let durations = (0..g).map(|_| (20 + r.below(2000) as u64, 10 + r.below(800) as u64)).collect();
         let rates = (0..n).map(|_| r.below(40_001) as i64 - 20_000).collect();
         let heal = 15_000 + r.below(25_000) as u64;
         let mut faults: Vec<Fault> =
-            (0..r.below(14)).map(|_| some_fault(r, mix, heal, n, &names, &nodes)).collect();
+            (0..r.below(14)).map(|_| random_fault(r, mix, heal, n, &names, &nodes)).collect();
         // A backup from before a pause has no record of the pause, so a node that starts fresh afterwards
         // cannot know about it.
-        if faults.iter().any(|fault| fault.what == What::Restored) {
-            faults.retain(|fault| !matches!(fault.what, What::Ask(_, Request::Pause { .. })));
+        if faults.iter().any(|fault| fault.what == FaultKind::Restored) {
+            faults.retain(|fault| !matches!(fault.what, FaultKind::Ask(_, Request::Pause { .. })));
         }
         faults.sort_by_key(|fault| fault.at);
-        Plan { seed, nodes, rates, timing, groups, takes, faults, heal, end: heal + 70_000 }
+        Plan { seed, nodes, rates, timing, groups, durations, faults, heal, end: heal + 70_000 }
     }
 }
 
-fn some_group(r: &mut Random, at: usize, names: &[Name], nodes: &[Name]) -> Group {
+fn random_group(r: &mut Random, at: usize, names: &[Name], nodes: &[Name]) -> Group {
     let mut of = nodes.to_vec();
     for i in (1..of.len()).rev() {
         of.swap(i, r.below(i + 1));
@@ -157,49 +157,61 @@ fn some_group(r: &mut Random, at: usize, names: &[Name], nodes: &[Name]) -> Grou
     group
 }
 
-fn some_fault(r: &mut Random, mix: Mix, heal: u64, n: usize, groups: &[Name], nodes: &[Name]) -> Fault {
+fn random_fault(
+    r: &mut Random,
+    mix: FaultMix,
+    heal: u64,
+    n: usize,
+    groups: &[Name],
+    nodes: &[Name],
+) -> Fault {
     let (node, g) = (r.below(n), r.below(groups.len()));
     let at = 3000 + r.below(heal as usize - 3000) as u64;
     let lasts = if r.chance(60) { r.below(6000) as u64 } else { r.below(25_000) as u64 };
     let lasts = lasts.min(heal - at.min(heal));
     let what = loop {
         let what = match r.below(25) {
-            24 => What::Restored,
-            0 => What::Freeze(node),
-            1 => What::Nap(node),
-            2 => What::KeeperNap(node),
-            3 => What::Power(node),
-            4 => What::Death(node),
-            5 => What::KeeperDeath(node),
-            6 => What::Deaf(node),
-            7 => What::Mute(node),
-            8 => What::Away(node),
-            9 => What::StoreAway,
-            10 => What::Loss(node, 10 + r.below(80) as u64),
-            11 => What::Slow(node, 50 + r.below(3000) as u64),
-            12 => What::Tear(node),
-            13 => What::Stall(node),
-            14 => What::GiveUp(g),
-            15 => What::Bad(g, node),
-            16 => What::Late(g, 2 + r.below(10) as u64),
-            17 => What::Stuck(g),
-            18 => What::Restarted(g),
-            19 => What::Wall(node, r.below(7_200_000) as i64 - 3_600_000),
-            _ => What::Ask(node, some_request(r, groups, nodes)),
+            24 => FaultKind::Restored,
+            0 => FaultKind::Freeze(node),
+            1 => FaultKind::Nap(node),
+            2 => FaultKind::KeeperNap(node),
+            3 => FaultKind::Power(node),
+            4 => FaultKind::Death(node),
+            5 => FaultKind::KeeperDeath(node),
+            6 => FaultKind::Deaf(node),
+            7 => FaultKind::Mute(node),
+            8 => FaultKind::Away(node),
+            9 => FaultKind::StoreAway,
+            10 => FaultKind::Loss(node, 10 + r.below(80) as u64),
+            11 => FaultKind::Slow(node, 50 + r.below(3000) as u64),
+            12 => FaultKind::Tear(node),
+            13 => FaultKind::Stall(node),
+            14 => FaultKind::GiveUp(g),
+            15 => FaultKind::Bad(g, node),
+            16 => FaultKind::Late(g, 2 + r.below(10) as u64),
+            17 => FaultKind::Stuck(g),
+            18 => FaultKind::Restarted(g),
+            19 => FaultKind::Wall(node, r.below(7_200_000) as i64 - 3_600_000),
+            _ => FaultKind::Ask(node, random_request(r, groups, nodes)),
         };
         let fits = match mix {
-            Mix::All => true,
-            Mix::Awake => !matches!(what, What::Freeze(_) | What::Nap(_) | What::KeeperNap(_)),
-            Mix::Calm => matches!(
+            FaultMix::All => true,
+            FaultMix::Awake => {
+                !matches!(what, FaultKind::Freeze(_) | FaultKind::Nap(_) | FaultKind::KeeperNap(_))
+            }
+            FaultMix::Calm => matches!(
                 what,
-                What::GiveUp(_)
-                    | What::Bad(..)
-                    | What::Late(..)
-                    | What::Restarted(_)
-                    | What::Ask(..)
-                    | What::Power(_)
+                FaultKind::GiveUp(_)
+                    | FaultKind::Bad(..)
+                    | FaultKind::Late(..)
+                    | FaultKind::Restarted(_)
+                    | FaultKind::Ask(..)
+                    | FaultKind::Power(_)
             ),
-            Mix::Flapping => matches!(what, What::Deaf(_) | What::Mute(_) | What::Away(_) | What::Loss(..)),
+            FaultMix::Flapping => matches!(
+                what,
+                FaultKind::Deaf(_) | FaultKind::Mute(_) | FaultKind::Away(_) | FaultKind::Loss(..)
+            ),
         };
         if fits {
             break what;
@@ -207,14 +219,14 @@ fn some_fault(r: &mut Random, mix: Mix, heal: u64, n: usize, groups: &[Name], no
     };
     match what {
         // A restore takes longer than any lease.
-        What::Restored => {
+        FaultKind::Restored => {
             Fault { at: at.min(heal - 4000), lasts: lasts.max(4000).min(heal - at.min(heal - 4000)), what }
         }
         what => Fault { at, lasts, what },
     }
 }
 
-fn some_request(r: &mut Random, groups: &[Name], nodes: &[Name]) -> Request {
+fn random_request(r: &mut Random, groups: &[Name], nodes: &[Name]) -> Request {
     let (group, node) = (r.pick(groups), r.pick(nodes));
     let order = Order { by: "somebody".into(), text: None };
     match r.below(12) {
@@ -233,7 +245,7 @@ fn some_request(r: &mut Random, groups: &[Name], nodes: &[Name]) -> Request {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         writeln!(f, "nodes {:?}, {:?}", self.nodes, self.timing)?;
-        for (group, takes) in self.groups.iter().zip(&self.takes) {
+        for (group, takes) in self.groups.iter().zip(&self.durations) {
             writeln!(f, "{group:?} takes {takes:?}")?;
         }
         for fault in &self.faults {

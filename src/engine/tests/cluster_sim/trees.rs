@@ -1,14 +1,15 @@
 //! Simulated trees, which start, stop, give up and get stuck, and simulated fence agents.
 
-use super::{MS, Next, Progress, World};
+use super::{MS, Progress, SimEvent, World};
 use crate::cluster_world::keeper::Phase;
 use woodward_engine::cluster::{Down, Epoch, Event, Name, Term};
 
 impl World {
     pub(super) fn start(&mut self, n: usize, group: &Name, epoch: Epoch, term: Term) {
-        let (now, life) = (self.clock(n), self.hosts[n].keeper_life);
+        let (now, life) = (self.clock(n), self.hosts[n].keeper_incarnation);
         if self.hosts[n].keeper.runs.contains_key(group) {
-            self.judge.blame(|| format!("I1: {group} is started on n{} over what runs of it", n + 1));
+            self.checker
+                .report_violation(|| format!("I1: {group} is started on n{} over what runs of it", n + 1));
             return;
         }
         if !self.hosts[n].keeper.bind(group, epoch, term, now) {
@@ -16,40 +17,40 @@ impl World {
             self.note(|| format!("n{} may not start {group} any more", n + 1));
             return;
         }
-        let waking = self.waking(n);
+        let waking = self.is_kill_pending(n);
         let register = &self.store.register;
-        self.judge.started(register, n, group, epoch, waking);
-        let g = self.number_of(group);
-        let took = self.plan.takes[g].0 * self.late[g] * MS;
-        if self.bad.contains(&(g, n)) {
+        self.checker.check_start(register, n, group, epoch, waking);
+        let g = self.group_index(group);
+        let took = self.plan.durations[g].0 * self.start_slowdown[g] * MS;
+        if self.failing_starts.contains(&(g, n)) {
             let how = Progress::Down(Down::GaveUp("it does not start here".into()));
-            self.soon(took + 1, Next::Tree(n, life, g, epoch, how));
+            self.schedule_within(took + 1, SimEvent::Tree(n, life, g, epoch, how));
         } else {
             let at = self.now + took / 2 + self.random.next() % took.max(1);
-            self.at(at, Next::Tree(n, life, g, epoch, Progress::Up));
+            self.schedule_at(at, SimEvent::Tree(n, life, g, epoch, Progress::Up));
         }
     }
 
     pub(super) fn stop(&mut self, n: usize, group: &Name, epoch: Epoch) {
-        let (life, keeper_life) = (self.hosts[n].life, self.hosts[n].keeper_life);
-        let g = self.number_of(group);
+        let (life, keeper_life) = (self.hosts[n].daemon_incarnation, self.hosts[n].keeper_incarnation);
+        let g = self.group_index(group);
         match self.hosts[n].keeper.runs.get_mut(group) {
             Some(run) => {
                 run.phase = Phase::Stopping;
-                let took = self.plan.takes[g].1 * MS;
+                let took = self.plan.durations[g].1 * MS;
                 let at = self.now + took / 2 + self.random.next() % took.max(1);
-                self.at(at, Next::Tree(n, keeper_life, g, epoch, Progress::Stopped));
+                self.schedule_at(at, SimEvent::Tree(n, keeper_life, g, epoch, Progress::Stopped));
             }
             None => {
                 let down = Event::Down { group: group.clone(), epoch, how: Down::Asked };
-                self.soon(MS, Next::Hear(n, life, down));
+                self.schedule_within(MS, SimEvent::Input(n, life, down));
             }
         }
     }
 
-    pub(super) fn tree(&mut self, n: usize, g: usize, epoch: Epoch, progress: Progress) {
+    pub(super) fn advance_tree(&mut self, n: usize, g: usize, epoch: Epoch, progress: Progress) {
         let group = self.plan.groups[g].name.clone();
-        let (life, keeper_life) = (self.hosts[n].life, self.hosts[n].keeper_life);
+        let (life, keeper_life) = (self.hosts[n].daemon_incarnation, self.hosts[n].keeper_incarnation);
         let stuck = self.stuck[g] > 0;
         let Some(run) = self.hosts[n].keeper.runs.get_mut(&group).filter(|run| run.epoch == epoch) else {
             return;
@@ -57,20 +58,26 @@ impl World {
         match progress {
             Progress::Up if run.phase == Phase::Starting => {
                 run.phase = Phase::Up;
-                self.soon(2 * MS, Next::Hear(n, life, Event::Up { group, epoch }));
+                self.schedule_within(2 * MS, SimEvent::Input(n, life, Event::Up { group, epoch }));
             }
             Progress::Down(how) if run.phase != Phase::Stopping => {
                 self.hosts[n].keeper.runs.remove(&group);
-                self.soon(2 * MS, Next::Hear(n, life, Event::Down { group, epoch, how }));
+                self.schedule_within(2 * MS, SimEvent::Input(n, life, Event::Down { group, epoch, how }));
             }
             Progress::Stopped if run.phase == Phase::Stopping && stuck => {
                 let event = Event::Stuck { group: group.clone(), epoch };
-                self.soon(2 * MS, Next::Hear(n, life, event));
-                self.at(self.now + 700 * MS, Next::Tree(n, keeper_life, g, epoch, Progress::Stopped));
+                self.schedule_within(2 * MS, SimEvent::Input(n, life, event));
+                self.schedule_at(
+                    self.now + 700 * MS,
+                    SimEvent::Tree(n, keeper_life, g, epoch, Progress::Stopped),
+                );
             }
             Progress::Stopped if run.phase == Phase::Stopping => {
                 self.hosts[n].keeper.runs.remove(&group);
-                self.soon(2 * MS, Next::Hear(n, life, Event::Down { group, epoch, how: Down::Asked }));
+                self.schedule_within(
+                    2 * MS,
+                    SimEvent::Input(n, life, Event::Down { group, epoch, how: Down::Asked }),
+                );
             }
             _ => {}
         }
@@ -82,18 +89,21 @@ impl World {
         if works {
             self.note(|| format!("{node} is fenced"));
             let off = self.hosts[n].power;
-            self.cut(n);
+            self.power_off(n);
             if off {
                 // The power comes back automatically.
-                let life = self.hosts[n].life;
+                let life = self.hosts[n].daemon_incarnation;
                 self.hosts[n].power = true;
                 let at = self.now + 3000 * MS;
-                self.at(at, Next::Born(n, life));
+                self.schedule_at(at, SimEvent::StartDaemon(n, life));
             }
         }
         let result = if works { Ok(()) } else { Err("no answer from the power switch".into()) };
-        if self.hosts[by].life == life {
-            self.soon(10 * MS, Next::Hear(by, life, Event::Fenced { node: node.clone(), result }));
+        if self.hosts[by].daemon_incarnation == life {
+            self.schedule_within(
+                10 * MS,
+                SimEvent::Input(by, life, Event::Fenced { node: node.clone(), result }),
+            );
         }
     }
 }

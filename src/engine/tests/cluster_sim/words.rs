@@ -2,7 +2,7 @@
 
 use woodward_engine::cluster::{Answer, Effect, Event, Key, Transaction, Value, Write};
 
-pub(super) fn short(event: &Event) -> String {
+pub(super) fn short_event(event: &Event) -> String {
     match event {
         Event::Read { revision, .. } => format!("read {revision}"),
         Event::Changed { revision, changes } => {
@@ -39,7 +39,7 @@ pub(super) fn short_transaction(transaction: &Transaction) -> String {
 }
 
 /// Returns whether an event is routine heartbeat traffic, which the trace omits.
-pub(super) fn is_of_beats(event: &Event) -> bool {
+pub(super) fn is_routine(event: &Event) -> bool {
     match event {
         Event::Changed { changes, .. } => changes.iter().all(|(key, _)| matches!(key, Key::Beat(_))),
         Event::Answered { answer: Answer::Done(_), .. } | Event::Armed { .. } | Event::Tick => true,

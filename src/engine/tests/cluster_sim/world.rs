@@ -9,7 +9,7 @@ mod words;
 
 use crate::cluster_world::keeper::Keeper;
 use crate::cluster_world::store::Store;
-use crate::judge::Judge;
+use crate::judge::Checker;
 use crate::plan::Plan;
 use crate::random::Random;
 use std::cmp::Reverse;
@@ -23,13 +23,13 @@ use woodward_engine::time::Time;
 /// A scheduled simulation event. In most variants, the first number is the node and the second is the
 /// incarnation of its daemon or keeper.
 #[derive(Clone, Debug)]
-enum Next {
-    Begin(usize),
-    End(usize),
+enum SimEvent {
+    FaultBegins(usize),
+    FaultEnds(usize),
     /// A timer of the daemon fires.
-    Turn(usize, u64),
+    DaemonTimer(usize, u64),
     /// The keeper checks its deadline.
-    Look(usize, u64),
+    KeeperTimer(usize, u64),
     /// A transaction arrives at the store.
     Arrive {
         node: usize,
@@ -48,19 +48,19 @@ enum Next {
         beyond: u64,
     },
     /// The daemon receives an input event.
-    Hear(usize, u64, Event),
+    Input(usize, u64, Event),
     /// The daemon receives the outcome of a transaction, unless it already has one.
     Outcome(usize, u64, u64, Answer),
     /// A node's read arrives at the store.
-    Reading(usize, u64),
+    ReadStore(usize, u64),
     /// A watch has changes to deliver.
-    News(usize, u64),
+    WatchDelivery(usize, u64),
     /// The keeper receives a request.
-    Order(usize, u64, Order),
+    ToKeeper(usize, u64, KeeperRequest),
     /// A tree comes up or goes down.
     Tree(usize, u64, usize, Epoch, Progress),
     /// A daemon starts.
-    Born(usize, u64),
+    StartDaemon(usize, u64),
     /// The daemon checks that its keeper still responds.
     Ping(usize, u64),
     Pong(usize, u64),
@@ -73,7 +73,7 @@ enum Next {
 }
 
 #[derive(Clone, Debug)]
-enum Order {
+enum KeeperRequest {
     Begin(Term),
     Lengthen(Term, Duration),
     Arm(Term, u64, Time),
@@ -92,11 +92,11 @@ enum Progress {
 pub struct Host {
     pub power: bool,
     pub frozen: u32,
-    naps: u32,
-    keeper_naps: u32,
+    daemon_stalls: u32,
+    keeper_stalls: u32,
     /// Network faults, which drop requests, drop responses, or stall only the watch.
-    deaf: u32,
-    mute: u32,
+    drops_requests: u32,
+    drops_responses: u32,
     stalled: u32,
     loss: u64,
     slow: u64,
@@ -105,22 +105,22 @@ pub struct Host {
     rate: i64,
     wall: i64,
     pub keeper: Keeper,
-    keeper_life: u64,
-    greatest: Term,
+    keeper_incarnation: u64,
+    highest_term: Term,
     pub daemon: Option<Cluster>,
-    pub life: u64,
+    pub daemon_incarnation: u64,
     saved: Option<Saved>,
     /// Whether the daemon has left the cluster, so that it is not restarted automatically.
     pub left: bool,
-    open: Vec<u64>,
+    pending_transactions: Vec<u64>,
     watch: Option<u64>,
     /// The store's revision offset when this node last read it.
     base: u64,
     news_under_way: bool,
-    waits: Option<(u64, u64)>,
+    timer: Option<(u64, u64)>,
     pong: u64,
     /// The events that are deferred until the host, daemon or keeper resumes.
-    held: Vec<Next>,
+    deferred: Vec<SimEvent>,
     /// The simulation time at which the host last woke, in microseconds.
     pub woke: u64,
 }
@@ -132,17 +132,17 @@ pub struct World {
     /// The simulation time in microseconds.
     pub now: u64,
     queue: BinaryHeap<Reverse<(u64, u64, usize)>>,
-    what: Vec<Option<Next>>,
+    events: Vec<Option<SimEvent>>,
     pub hosts: Vec<Host>,
     pub store: Store,
     store_away: u32,
     /// The store's contents when the last fault began, from which a restore is made.
     backup: Register,
-    late: Vec<u64>,
+    start_slowdown: Vec<u64>,
     stuck: Vec<u32>,
-    bad: Vec<(usize, usize)>,
-    pub judge: Judge,
-    asked: u64,
+    failing_starts: Vec<(usize, usize)>,
+    pub checker: Checker,
+    last_request_id: u64,
 }
 
 const MS: u64 = 1000;
@@ -153,10 +153,10 @@ impl World {
         let hosts = plan.rates.iter().enumerate().map(|(n, rate)| Host {
             power: true,
             frozen: 0,
-            naps: 0,
-            keeper_naps: 0,
-            deaf: 0,
-            mute: 0,
+            daemon_stalls: 0,
+            keeper_stalls: 0,
+            drops_requests: 0,
+            drops_responses: 0,
             stalled: 0,
             loss: 0,
             slow: 0,
@@ -164,80 +164,84 @@ impl World {
             rate: *rate,
             wall: 0,
             keeper: Keeper::default(),
-            keeper_life: 0,
-            greatest: Term::default(),
+            keeper_incarnation: 0,
+            highest_term: Term::default(),
             daemon: None,
-            life: 0,
+            daemon_incarnation: 0,
             saved: None,
             left: false,
-            open: Vec::new(),
+            pending_transactions: Vec::new(),
             watch: None,
             base: 0,
             news_under_way: false,
-            waits: None,
+            timer: None,
             pong: 0,
-            held: Vec::new(),
+            deferred: Vec::new(),
             woke: 0,
         });
         let mut world = World {
             random: Random::new(plan.seed ^ 0x5555),
             now: 0,
             queue: BinaryHeap::new(),
-            what: Vec::new(),
+            events: Vec::new(),
             hosts: hosts.collect(),
             store: Store::default(),
             store_away: 0,
             backup: Register::default(),
-            late: vec![1; plan.groups.len()],
+            start_slowdown: vec![1; plan.groups.len()],
             stuck: vec![0; plan.groups.len()],
-            bad: Vec::new(),
-            judge: Judge::new(&plan),
-            asked: 0,
+            failing_starts: Vec::new(),
+            checker: Checker::new(&plan),
+            last_request_id: 0,
             plan,
         };
         for n in 0..world.hosts.len() {
             let at = world.random.next() % (500 * MS);
-            world.at(at, Next::Born(n, 0));
+            world.schedule_at(at, SimEvent::StartDaemon(n, 0));
         }
         for f in 0..world.plan.faults.len() {
             let fault = &world.plan.faults[f];
             let (at, until) = (fault.at * MS, (fault.at + fault.lasts) * MS);
-            world.at(at, Next::Begin(f));
-            world.at(until, Next::End(f));
+            world.schedule_at(at, SimEvent::FaultBegins(f));
+            world.schedule_at(until, SimEvent::FaultEnds(f));
         }
         world
     }
 
     /// Runs until the time `until` in milliseconds, or until an invariant is violated.
-    pub fn live(&mut self, until: u64) {
+    pub fn run(&mut self, until: u64) {
         while let Some(Reverse((at, _, what))) = self.queue.peek().copied() {
-            if at > until * MS || self.judge.wrong.is_some() {
+            if at > until * MS || self.checker.violation.is_some() {
                 break;
             }
             self.queue.pop();
             self.now = at;
-            let next = self.what[what].take().expect("happens once");
+            let next = self.events[what].take().expect("happens once");
             let quiet = matches!(
                 next,
-                Next::News(..) | Next::Outcome(..) | Next::Arrive { .. } | Next::Ping(..) | Next::Pong(..)
+                SimEvent::WatchDelivery(..)
+                    | SimEvent::Outcome(..)
+                    | SimEvent::Arrive { .. }
+                    | SimEvent::Ping(..)
+                    | SimEvent::Pong(..)
             );
-            self.happen(next);
-            if !quiet || std::mem::take(&mut self.judge.stirred) {
-                self.look();
+            self.handle(next);
+            if !quiet || std::mem::take(&mut self.checker.started_since_check) {
+                self.check_invariants();
             }
         }
         self.now = self.now.max(until * MS);
     }
 
-    fn at(&mut self, at: u64, next: Next) {
-        let number = self.what.len();
-        self.what.push(Some(next));
+    fn schedule_at(&mut self, at: u64, next: SimEvent) {
+        let number = self.events.len();
+        self.events.push(Some(next));
         self.queue.push(Reverse((at.max(self.now), number as u64, number)));
     }
 
-    fn soon(&mut self, most: u64, next: Next) {
+    fn schedule_within(&mut self, most: u64, next: SimEvent) {
         let at = self.now + self.random.next() % most.max(1);
-        self.at(at, next);
+        self.schedule_at(at, next);
     }
 
     /// Returns a host's clock in milliseconds.
@@ -260,115 +264,131 @@ impl World {
 
     pub fn note(&mut self, text: impl FnOnce() -> String) {
         let at = self.now;
-        self.judge.note(at, text);
+        self.checker.note(at, text);
     }
 
     fn name(&self, n: usize) -> Name {
         self.plan.nodes[n].clone()
     }
 
-    fn number_of(&self, group: &Name) -> usize {
+    fn group_index(&self, group: &Name) -> usize {
         self.plan.groups.iter().position(|g| g.name == *group).expect("known")
     }
 
-    fn happen(&mut self, next: Next) {
-        let Some(next) = self.held_up(next) else { return };
+    fn handle(&mut self, next: SimEvent) {
+        let Some(next) = self.defer_if_stalled(next) else { return };
         match next {
-            Next::Begin(f) => self.fault(f, true),
-            Next::End(f) => self.fault(f, false),
-            Next::Turn(n, life) if self.hosts[n].life == life => self.tell(n, Event::Tick),
-            Next::Hear(n, life, event) if self.hosts[n].life == life => {
+            SimEvent::FaultBegins(f) => self.toggle_fault(f, true),
+            SimEvent::FaultEnds(f) => self.toggle_fault(f, false),
+            SimEvent::DaemonTimer(n, life) if self.hosts[n].daemon_incarnation == life => {
+                self.deliver(n, Event::Tick)
+            }
+            SimEvent::Input(n, life, event) if self.hosts[n].daemon_incarnation == life => {
                 if let Event::Read { revision, .. } = event {
                     self.watch_from(n, revision);
                 }
-                self.tell(n, event);
+                self.deliver(n, event);
             }
-            Next::Outcome(n, life, id, answer)
-                if self.hosts[n].life == life && self.hosts[n].open.contains(&id) =>
+            SimEvent::Outcome(n, life, id, answer)
+                if self.hosts[n].daemon_incarnation == life
+                    && self.hosts[n].pending_transactions.contains(&id) =>
             {
-                self.hosts[n].open.retain(|other| *other != id);
-                self.tell(n, Event::Answered { id, answer });
+                self.hosts[n].pending_transactions.retain(|other| *other != id);
+                self.deliver(n, Event::Answered { id, answer });
             }
-            Next::Look(n, life) if self.hosts[n].keeper_life == life => self.keeper_looks(n),
-            Next::Order(n, life, order) if self.hosts[n].keeper_life == life => self.order(n, order),
-            Next::Arrive { node, life, id, transaction, beat, store } => {
-                self.arrive(node, life, id, &transaction, beat, store)
+            SimEvent::KeeperTimer(n, life) if self.hosts[n].keeper_incarnation == life => {
+                self.check_keeper_deadline(n)
             }
-            Next::Raise { node, life, id, beyond } => self.raise(node, life, id, beyond),
-            Next::Reading(n, life) if self.hosts[n].life == life => self.reading(n),
-            Next::News(n, life) if self.hosts[n].life == life => self.news(n),
-            Next::Tree(n, life, g, epoch, progress) if self.hosts[n].keeper_life == life => {
-                self.tree(n, g, epoch, progress);
+            SimEvent::ToKeeper(n, life, order) if self.hosts[n].keeper_incarnation == life => {
+                self.handle_keeper_request(n, order)
             }
-            Next::Born(n, life) if self.hosts[n].life == life && self.hosts[n].daemon.is_none() => {
-                self.born(n)
+            SimEvent::Arrive { node, life, id, transaction, beat, store } => {
+                self.handle_transaction(node, life, id, &transaction, beat, store)
             }
-            Next::Ping(n, life) if self.hosts[n].life == life => self.ping(n),
-            Next::Pong(n, life) if self.hosts[n].life == life => self.hosts[n].pong = self.now,
-            Next::Fence { by, life, node } => self.fence(by, life, &node),
+            SimEvent::Raise { node, life, id, beyond } => self.raise(node, life, id, beyond),
+            SimEvent::ReadStore(n, life) if self.hosts[n].daemon_incarnation == life => self.read_store(n),
+            SimEvent::WatchDelivery(n, life) if self.hosts[n].daemon_incarnation == life => {
+                self.deliver_changes(n)
+            }
+            SimEvent::Tree(n, life, g, epoch, progress) if self.hosts[n].keeper_incarnation == life => {
+                self.advance_tree(n, g, epoch, progress);
+            }
+            SimEvent::StartDaemon(n, life)
+                if self.hosts[n].daemon_incarnation == life && self.hosts[n].daemon.is_none() =>
+            {
+                self.start_daemon(n)
+            }
+            SimEvent::Ping(n, life) if self.hosts[n].daemon_incarnation == life => self.ping(n),
+            SimEvent::Pong(n, life) if self.hosts[n].daemon_incarnation == life => {
+                self.hosts[n].pong = self.now
+            }
+            SimEvent::Fence { by, life, node } => self.fence(by, life, &node),
             _ => {}
         }
     }
 
     /// Defers an event if its recipient is frozen or stalled, and otherwise returns it.
-    fn held_up(&mut self, next: Next) -> Option<Next> {
+    fn defer_if_stalled(&mut self, next: SimEvent) -> Option<SimEvent> {
         let (n, naps) = match &next {
-            Next::Turn(n, _) | Next::Hear(n, ..) | Next::Outcome(n, ..) | Next::Reading(n, _) => {
-                (*n, self.hosts[*n].naps)
+            SimEvent::DaemonTimer(n, _)
+            | SimEvent::Input(n, ..)
+            | SimEvent::Outcome(n, ..)
+            | SimEvent::ReadStore(n, _) => (*n, self.hosts[*n].daemon_stalls),
+            SimEvent::Ping(n, _) | SimEvent::Pong(n, _) | SimEvent::WatchDelivery(n, _) => {
+                (*n, self.hosts[*n].daemon_stalls)
             }
-            Next::Ping(n, _) | Next::Pong(n, _) | Next::News(n, _) => (*n, self.hosts[*n].naps),
-            Next::Look(n, _) | Next::Order(n, ..) => (*n, self.hosts[*n].keeper_naps),
-            Next::Tree(n, ..) | Next::Born(n, _) => (*n, 0),
+            SimEvent::KeeperTimer(n, _) | SimEvent::ToKeeper(n, ..) => (*n, self.hosts[*n].keeper_stalls),
+            SimEvent::Tree(n, ..) | SimEvent::StartDaemon(n, _) => (*n, 0),
             _ => return Some(next),
         };
         if self.hosts[n].frozen > 0 || naps > 0 {
-            self.hosts[n].held.push(next);
+            self.hosts[n].deferred.push(next);
             return None;
         }
         Some(next)
     }
 
-    fn wakes(&mut self, n: usize) {
+    fn wake(&mut self, n: usize) {
         self.hosts[n].woke = self.now;
-        let life = self.hosts[n].keeper_life;
-        self.soon(10 * MS, Next::Look(n, life));
+        let life = self.hosts[n].keeper_incarnation;
+        self.schedule_within(10 * MS, SimEvent::KeeperTimer(n, life));
         // Requests to the keeper arrive in order, as over a socket, and before any new ones.
-        for next in std::mem::take(&mut self.hosts[n].held) {
+        for next in std::mem::take(&mut self.hosts[n].deferred) {
             match next {
-                Next::Order(..) => self.at(self.now, next),
-                _ => self.soon(12 * MS, next),
+                SimEvent::ToKeeper(..) => self.schedule_at(self.now, next),
+                _ => self.schedule_within(12 * MS, next),
             }
         }
-        let life = self.hosts[n].life;
-        self.soon(12 * MS, Next::Turn(n, life));
+        let life = self.hosts[n].daemon_incarnation;
+        self.schedule_within(12 * MS, SimEvent::DaemonTimer(n, life));
     }
 
     /// Returns whether the host's deadline has passed but its groups cannot have been killed yet, for example
     /// because it has only just woken.
-    fn waking(&self, n: usize) -> bool {
+    fn is_kill_pending(&self, n: usize) -> bool {
         let host = &self.hosts[n];
         // If the keeper is stalled and the daemon is stalled or dead, no process can kill the group. The gate
         // and the address lifetime then keep it from acting.
-        let two = host.naps > 0 || host.daemon.is_none();
+        let two = host.daemon_stalls > 0 || host.daemon.is_none();
         host.keeper.due(self.clock(n))
-            && (self.now - host.woke < 20 * MS && host.woke > 0 || host.keeper_naps > 0 && two)
+            && (self.now - host.woke < 20 * MS && host.woke > 0 || host.keeper_stalls > 0 && two)
     }
 
     /// Returns whether the groups on a host can act: the host is on and awake, and no kill is pending.
-    pub fn able(&self, n: usize) -> bool {
+    pub fn can_act(&self, n: usize) -> bool {
         let host = &self.hosts[n];
-        host.power && host.frozen == 0 && !self.waking(n)
+        host.power && host.frozen == 0 && !self.is_kill_pending(n)
     }
 
-    fn look(&mut self) {
+    fn check_invariants(&mut self) {
         let mut at_work: BTreeMap<Name, Vec<usize>> = BTreeMap::new();
         for n in 0..self.hosts.len() {
-            if self.able(n) {
+            if self.can_act(n) {
                 for group in self.hosts[n].keeper.runs.keys() {
                     at_work.entry(group.clone()).or_default().push(n);
                 }
             }
         }
-        self.judge.at_work(&at_work);
+        self.checker.check_running(&at_work);
     }
 }

@@ -7,17 +7,18 @@ use woodward_engine::spec::*;
 
 /// The features that random trees may use.
 #[derive(Clone, Copy, Debug)]
-pub struct Flavour {
+pub struct TreeOptions {
     /// The percentage of supervisors that use dependency order.
     pub dependencies: u64,
     /// Use only features that OTP has.
-    pub plain: bool,
+    pub otp_only: bool,
 }
 
-pub fn random_tree(random: &mut Random, flavour: Flavour) -> Tree {
-    let shutdown = (!flavour.plain && random.chance(30)).then(|| Duration::from_millis(random.next() % 3000));
+pub fn random_tree(random: &mut Random, flavour: TreeOptions) -> Tree {
+    let shutdown =
+        (!flavour.otp_only && random.chance(30)).then(|| Duration::from_millis(random.next() % 3000));
     let mut root = random_supervisor(random, flavour, 1);
-    if !flavour.plain {
+    if !flavour.otp_only {
         root.exhausted = random.pick(&[
             Exhausted::Exit,
             Exhausted::Escalate,
@@ -29,7 +30,7 @@ pub fn random_tree(random: &mut Random, flavour: Flavour) -> Tree {
     Tree { id: "t".into(), root, shutdown, seed: random.next() }
 }
 
-fn random_supervisor(random: &mut Random, flavour: Flavour, level: usize) -> Supervisor {
+fn random_supervisor(random: &mut Random, flavour: TreeOptions, level: usize) -> Supervisor {
     let pool = level > 1 && random.chance(15);
     let auto_shutdown = if random.chance(75) {
         AutoShutdown::Never
@@ -39,7 +40,7 @@ fn random_supervisor(random: &mut Random, flavour: Flavour, level: usize) -> Sup
     let auto_shutdown = if pool { AutoShutdown::Never } else { auto_shutdown };
     let order =
         if !pool && random.chance(flavour.dependencies) { Order::Dependencies } else { Order::Listed };
-    let beyond = !flavour.plain;
+    let beyond = !flavour.otp_only;
     let children = if pool {
         Children::Template(Box::new(random_child(random, flavour, level + 9, "p", auto_shutdown)))
     } else {
@@ -74,12 +75,12 @@ fn random_supervisor(random: &mut Random, flavour: Flavour, level: usize) -> Sup
 
 pub fn random_child(
     random: &mut Random,
-    flavour: Flavour,
+    flavour: TreeOptions,
     level: usize,
     id: &str,
     auto: AutoShutdown,
 ) -> Child {
-    let beyond = !flavour.plain;
+    let beyond = !flavour.otp_only;
     let oneshot = beyond && random.chance(12);
     let restart =
         random.pick(&[Restart::Permanent, Restart::Permanent, Restart::Transient, Restart::Temporary]);

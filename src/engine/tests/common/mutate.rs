@@ -1,19 +1,19 @@
 //! Derives a new valid plan from an existing one by making a few random changes.
 
-use crate::forest::{Flavour, random_child};
+use crate::forest::{TreeOptions, random_child};
 use crate::random::Random;
 use std::time::Duration;
 use woodward_engine::event::Key;
 use woodward_engine::spec::*;
 
 /// Makes one to four random changes to a tree.
-pub fn mutate(random: &mut Random, flavour: Flavour, tree: &mut Tree) {
+pub fn mutate(random: &mut Random, flavour: TreeOptions, tree: &mut Tree) {
     for _ in 0..1 + random.below(4) {
         change(random, flavour, &mut tree.root, 1);
     }
 }
 
-fn change(random: &mut Random, flavour: Flavour, sup: &mut Supervisor, level: usize) {
+fn change(random: &mut Random, flavour: TreeOptions, sup: &mut Supervisor, level: usize) {
     let list = match &mut sup.children {
         Children::Template(child) => {
             if random.chance(50) {

@@ -19,10 +19,10 @@ use woodward_engine::{
 pub fn run(scenario: &Value, seed: Option<u64>) -> Value {
     let mut world = World::new(seed);
     let root = &scenario["root"];
-    world.in_force.insert("root".into(), root.clone());
+    world.specs.insert("root".into(), root.clone());
     let tree = Tree { id: "root".into(), root: world.supervisor(root), shutdown: None, seed: 0 };
-    let added = world.ask("root", Verb::AddTree(Box::new(tree)));
-    world.rest();
+    let added = world.send_request("root", Verb::AddTree(Box::new(tree)));
+    world.run_until_idle();
     let result = match world.replies.get(&added) {
         Some(Reply::Error(ErrorKind::StartFailed)) => json!({"error": world.init_error()}),
         other => reply_json(other),
@@ -34,13 +34,13 @@ pub fn run(scenario: &Value, seed: Option<u64>) -> Value {
         .unwrap_or(&no_steps)
         .iter()
         .map(|step| {
-            let result = world.act(step);
+            let result = world.run_step(step);
             world.take_step(result)
         })
         .collect();
     let finals = world.snapshot();
-    let stopped = world.ask("root", Verb::StopTree);
-    world.rest();
+    let stopped = world.send_request("root", Verb::StopTree);
+    world.run_until_idle();
     let result = reply_json(world.replies.get(&stopped));
     let stop = world.take_step(result);
     let mut leaked: Vec<&String> = world.live.keys().collect();
@@ -59,17 +59,17 @@ struct World {
     /// The worker definitions, indexed by the engine's keys.
     workers: Vec<Value>,
     /// The specification of each path, as the current incarnation of its supervisor has it.
-    in_force: HashMap<String, Value>,
+    specs: HashMap<String, Value>,
     /// The specifications of `start_child` requests that have not been answered yet.
-    asked_for: HashMap<String, Value>,
+    requested_specs: HashMap<String, Value>,
     attempts: HashMap<String, u64>,
-    numbers: HashMap<Gen, u64>,
+    attempt_numbers: HashMap<Gen, u64>,
     /// The running workers and supervisors, by path.
     live: HashMap<String, Gen>,
-    runs: HashMap<Gen, (String, usize)>,
-    ran: HashSet<String>,
+    running_workers: HashMap<Gen, (String, usize)>,
+    ever_started: HashSet<String>,
     /// The generations of all workers that were ever started.
-    workers_ever: HashSet<Gen>,
+    worker_generations: HashSet<Gen>,
     hanging: HashSet<Gen>,
     /// Outcomes that have not been delivered yet.
     events: VecDeque<Event>,
@@ -87,14 +87,14 @@ impl World {
             engine: Engine::new(),
             now: Time(1_000_000),
             workers: Vec::new(),
-            in_force: HashMap::new(),
-            asked_for: HashMap::new(),
+            specs: HashMap::new(),
+            requested_specs: HashMap::new(),
             attempts: HashMap::new(),
-            numbers: HashMap::new(),
+            attempt_numbers: HashMap::new(),
             live: HashMap::new(),
-            runs: HashMap::new(),
-            ran: HashSet::new(),
-            workers_ever: HashSet::new(),
+            running_workers: HashMap::new(),
+            ever_started: HashSet::new(),
+            worker_generations: HashSet::new(),
             hanging: HashSet::new(),
             events: VecDeque::new(),
             random: seed.map(|s| s.wrapping_mul(2).wrapping_add(1)),
@@ -174,27 +174,29 @@ impl World {
 
     // ------------------------------------------------------------------ steps
 
-    fn act(&mut self, step: &Value) -> Value {
+    fn run_step(&mut self, step: &Value) -> Value {
         let text = |key: &str| step[key].as_str().unwrap_or_default();
         match text("a") {
             "exit" => {
                 let done = self.exit(text("p"), text("r"));
-                self.rest();
+                self.run_until_idle();
                 done
             }
             "stop_sup" => {
-                let id = self.ask(text("p"), Verb::StopSelf(reason(text("r"))));
-                self.rest();
+                let id = self.send_request(text("p"), Verb::StopSelf(reason(text("r"))));
+                self.run_until_idle();
                 self.result(id)
             }
-            "kill_sup" => match self.live.get(text("p")).copied().filter(|g| !self.runs.contains_key(g)) {
-                Some(generation) => {
-                    self.tell(Event::Ended { generation, exit: Exit::Reason(Reason::Killed) });
-                    self.rest();
-                    json!("ok")
+            "kill_sup" => {
+                match self.live.get(text("p")).copied().filter(|g| !self.running_workers.contains_key(g)) {
+                    Some(generation) => {
+                        self.feed_engine(Event::Ended { generation, exit: Exit::Reason(Reason::Killed) });
+                        self.run_until_idle();
+                        json!("ok")
+                    }
+                    None => json!({"error": "noproc"}),
                 }
-                None => json!({"error": "noproc"}),
-            },
+            }
             "sleep" => {
                 self.sleep(step["ms"].as_u64().unwrap_or(0));
                 json!("ok")
@@ -202,17 +204,17 @@ impl World {
             "batch" => self.batch(text("sup"), step["ops"].as_array().map_or(&[], Vec::as_slice)),
             _ => {
                 let request = self.request(text("sup"), step);
-                self.rest();
-                self.answer(request)
+                self.run_until_idle();
+                self.otp_reply(request)
             }
         }
     }
 
     /// Makes a worker exit by itself, or kills it from outside.
     fn exit(&mut self, path: &str, why: &str) -> Value {
-        match self.live.get(path).copied().filter(|g| self.runs.contains_key(g)) {
+        match self.live.get(path).copied().filter(|g| self.running_workers.contains_key(g)) {
             Some(generation) => {
-                self.end(generation, reason(why));
+                self.end_worker(generation, reason(why));
                 self.deliver();
                 json!("ok")
             }
@@ -221,7 +223,7 @@ impl World {
     }
 
     fn batch(&mut self, sup: &str, ops: &[Value]) -> Value {
-        let suspended = self.ask(sup, Verb::Suspend);
+        let suspended = self.send_request(sup, Verb::Suspend);
         if self.replies.get(&suspended) != Some(&Reply::Ok) {
             return json!({"error": "noproc"});
         }
@@ -234,21 +236,21 @@ impl World {
                 _ => Err(self.request(sup, op)),
             })
             .collect();
-        self.ask(sup, Verb::Resume);
-        self.rest();
-        let results = pending.into_iter().map(|p| p.unwrap_or_else(|request| self.answer(request)));
+        self.send_request(sup, Verb::Resume);
+        self.run_until_idle();
+        let results = pending.into_iter().map(|p| p.unwrap_or_else(|request| self.otp_reply(request)));
         Value::Array(results.collect())
     }
 
     fn request(&mut self, sup: &str, step: &Value) -> Request {
         let child: Box<str> = step["id"].as_str().unwrap_or_default().into();
-        let once_ran = self.ran.contains(&format!("{sup}/{child}")) && child.contains('#');
-        let pool = self.in_force.get(sup).is_some_and(|s| s["strategy"] == "simple_one_for_one");
+        let once_ran = self.ever_started.contains(&format!("{sup}/{child}")) && child.contains('#');
+        let pool = self.specs.get(sup).is_some_and(|s| s["strategy"] == "simple_one_for_one");
         let mut asked_for = None;
         let verb = match step["a"].as_str().unwrap_or_default() {
             "start_child" if pool => Verb::StartInstance {
                 key: step.get("child").map(|overrides| {
-                    let mut worker = self.in_force[sup]["template"].clone();
+                    let mut worker = self.specs[sup]["template"].clone();
                     for (key, value) in overrides.as_object().into_iter().flatten() {
                         worker[key] = value.clone();
                     }
@@ -257,7 +259,7 @@ impl World {
             },
             "start_child" => {
                 let path = format!("{sup}/{}", step["child"]["id"].as_str().unwrap_or_default());
-                self.asked_for.insert(path.clone(), step["child"].clone());
+                self.requested_specs.insert(path.clone(), step["child"].clone());
                 asked_for = Some(path);
                 Verb::StartChild(Box::new(self.child(&step["child"])))
             }
@@ -269,20 +271,19 @@ impl World {
             _ => Verb::WhichChildren,
         };
         let is_spec = matches!(verb, Verb::GetChildspec(_));
-        Request { id: self.ask(sup, verb), sup: sup.into(), once_ran, is_spec, asked_for }
+        Request { id: self.send_request(sup, verb), sup: sup.into(), once_ran, is_spec, asked_for }
     }
 
     /// Returns the reply as OTP would give it. OTP identifies an instance by its PID, which remains a valid
     /// argument after the instance has exited.
-    fn answer(&mut self, request: Request) -> Value {
+    fn otp_reply(&mut self, request: Request) -> Value {
         if let Some(path) = request.asked_for {
-            self.asked_for.remove(&path);
+            self.requested_specs.remove(&path);
         }
         match self.replies.get(&request.id) {
             Some(Reply::Error(ErrorKind::NotFound)) if request.once_ran && request.is_spec => {
-                let template =
-                    self.in_force[&request.sup]["template"]["id"].as_str().unwrap_or_default().into();
-                let id = self.ask(&request.sup, Verb::GetChildspec(template));
+                let template = self.specs[&request.sup]["template"]["id"].as_str().unwrap_or_default().into();
+                let id = self.send_request(&request.sup, Verb::GetChildspec(template));
                 self.result(id)
             }
             Some(Reply::Error(ErrorKind::NotFound)) if request.once_ran => json!("ok"),
@@ -315,11 +316,15 @@ impl World {
     }
 
     fn snapshot(&mut self) -> Value {
-        let mut running: Vec<String> =
-            self.live.iter().filter(|(_, g)| !self.runs.contains_key(g)).map(|(p, _)| p.clone()).collect();
+        let mut running: Vec<String> = self
+            .live
+            .iter()
+            .filter(|(_, g)| !self.running_workers.contains_key(g))
+            .map(|(p, _)| p.clone())
+            .collect();
         running.sort();
         let lists = running.into_iter().map(|path| {
-            let id = self.ask(&path, Verb::WhichChildren);
+            let id = self.send_request(&path, Verb::WhichChildren);
             json!([path, self.result(id)])
         });
         Value::Array(lists.collect())
@@ -327,14 +332,14 @@ impl World {
 
     // ------------------------------------------------------------------ the simulated world
 
-    fn ask(&mut self, path: &str, verb: Verb) -> ReqId {
+    fn send_request(&mut self, path: &str, verb: Verb) -> ReqId {
         self.requests += 1;
         let id = ReqId(self.requests);
-        self.tell(Event::Request { id, path: path.into(), verb });
+        self.feed_engine(Event::Request { id, path: path.into(), verb });
         id
     }
 
-    fn tell(&mut self, event: Event) {
+    fn feed_engine(&mut self, event: Event) {
         let mut effects = std::mem::take(&mut self.effects);
         self.engine.handle(self.now, event, &mut effects);
         for effect in effects.drain(..) {
@@ -346,7 +351,7 @@ impl World {
     /// Delivers outcomes until none is left.
     fn deliver(&mut self) {
         while let Some(event) = self.next_event() {
-            self.tell(event);
+            self.feed_engine(event);
         }
     }
 
@@ -358,12 +363,12 @@ impl World {
     }
 
     /// Runs until nothing more happens by itself. Time advances only while a worker ignores a stop request.
-    fn rest(&mut self) {
+    fn run_until_idle(&mut self) {
         self.deliver();
         while !self.hanging.is_empty() {
             let Some(at) = self.engine.next_deadline() else { break };
             self.now = at;
-            self.tell(Event::Tick);
+            self.feed_engine(Event::Tick);
             self.deliver();
         }
     }
@@ -372,8 +377,8 @@ impl World {
         let end = self.now + Duration::from_millis(ms);
         while let Some(at) = self.engine.next_deadline().filter(|&at| at <= end) {
             self.now = at;
-            self.tell(Event::Tick);
-            self.rest();
+            self.feed_engine(Event::Tick);
+            self.run_until_idle();
         }
         self.now = self.now.max(end);
     }
@@ -384,41 +389,41 @@ impl World {
                 let path = self.engine.path(path);
                 let outcomes = self.workers[key.0 as usize]["start"].clone();
                 let outcome = self.attempt(&path, generation, &outcomes);
-                self.workers_ever.insert(generation);
+                self.worker_generations.insert(generation);
                 if outcome == "ok" {
-                    self.runs.insert(generation, (path, key.0 as usize));
+                    self.running_workers.insert(generation, (path, key.0 as usize));
                 }
-                self.outcome(generation, &outcome);
+                self.queue_outcome(generation, &outcome);
             }
             Effect::Open { generation, path } => {
                 let path = self.engine.path(path);
-                if let Some(spec) = self.asked_for.get(&path) {
-                    self.in_force.insert(path.clone(), spec.clone());
+                if let Some(spec) = self.requested_specs.get(&path) {
+                    self.specs.insert(path.clone(), spec.clone());
                 }
-                let spec = self.in_force.get(&path).cloned().unwrap_or_default();
+                let spec = self.specs.get(&path).cloned().unwrap_or_default();
                 let outcome = self.attempt(&path, generation, &spec["start"]);
                 if outcome == "ok" {
                     for child in spec["children"].as_array().into_iter().flatten() {
                         let id = child["id"].as_str().unwrap_or_default();
-                        self.in_force.insert(format!("{path}/{id}"), child.clone());
+                        self.specs.insert(format!("{path}/{id}"), child.clone());
                     }
                 }
-                self.outcome(generation, &outcome);
+                self.queue_outcome(generation, &outcome);
             }
             Effect::Close { .. } | Effect::TreeEnded { .. } => {}
             Effect::Ask { generation, .. } => {
-                let Some((_, worker)) = self.runs.get(&generation) else { return };
+                let Some((_, worker)) = self.running_workers.get(&generation) else { return };
                 let worker = &self.workers[*worker];
                 match worker["on_stop"].as_str() {
                     Some("hang") if worker["trap"] == true => drop(self.hanging.insert(generation)),
                     Some(how) if worker["trap"] == true => {
                         let how = reason(how);
-                        self.end(generation, how);
+                        self.end_worker(generation, how);
                     }
-                    _ => self.end(generation, Reason::Shutdown),
+                    _ => self.end_worker(generation, Reason::Shutdown),
                 }
             }
-            Effect::Kill { generation } => self.end(generation, Reason::Killed),
+            Effect::Kill { generation } => self.end_worker(generation, Reason::Killed),
             Effect::Reply { id, reply } => {
                 assert!(self.replies.insert(id, reply).is_none(), "request {id:?} answered twice");
             }
@@ -430,11 +435,11 @@ impl World {
     fn attempt(&mut self, path: &str, generation: Gen, outcomes: &Value) -> String {
         let n = self.attempts.entry(path.into()).or_default();
         *n += 1;
-        self.numbers.insert(generation, *n);
+        self.attempt_numbers.insert(generation, *n);
         outcomes[*n as usize - 1].as_str().unwrap_or("ok").into()
     }
 
-    fn outcome(&mut self, generation: Gen, outcome: &str) {
+    fn queue_outcome(&mut self, generation: Gen, outcome: &str) {
         self.events.push_back(match outcome {
             "ok" => Event::Started { generation },
             "ignore" => Event::Declined { generation },
@@ -442,9 +447,9 @@ impl World {
         });
     }
 
-    fn end(&mut self, generation: Gen, reason: Reason) {
+    fn end_worker(&mut self, generation: Gen, reason: Reason) {
         self.hanging.remove(&generation);
-        if let Some((path, _)) = self.runs.remove(&generation) {
+        if let Some((path, _)) = self.running_workers.remove(&generation) {
             if self.live.get(&path) == Some(&generation) {
                 self.live.remove(&path);
             }
@@ -455,14 +460,14 @@ impl World {
     /// Converts a [`What`] into a trace line or an OTP report.
     fn record(&mut self, id: PathId, generation: Gen, what: What) {
         let path = self.engine.path(id);
-        let n = self.numbers.get(&generation).copied().unwrap_or(0);
-        let is_worker = self.workers_ever.contains(&generation);
+        let n = self.attempt_numbers.get(&generation).copied().unwrap_or(0);
+        let is_worker = self.worker_generations.contains(&generation);
         let (above, name) = path.rsplit_once('/').unwrap_or(("", &path));
         let name = name.split('#').next().unwrap_or_default();
         match what {
             What::Started if is_worker => {
                 self.live.insert(path.clone(), generation);
-                self.ran.insert(path.clone());
+                self.ever_started.insert(path.clone());
                 self.trace.push(json!(["start", path, n]));
             }
             What::Started => {
@@ -490,7 +495,7 @@ impl World {
                 self.reports.push(json!(["shutdown_error", above, name, reason.to_string()]));
             }
             What::ReportShutdownError { reason, count: Some(count) } => {
-                let template = &self.in_force[&path]["template"]["id"];
+                let template = &self.specs[&path]["template"]["id"];
                 self.reports.push(json!(["shutdown_error", path, template, reason.to_string(), count]));
             }
             _ => {}

@@ -35,29 +35,29 @@ use woodward_engine::{
 /// Runs a script and checks that each input produces exactly the expected output.
 #[track_caller]
 pub fn check(tree: &str, script: &str) {
-    play(Stage::new(tree), script);
+    run_script(ScriptRunner::new(tree), script);
 }
 
 /// Like [`check`], with named plans that the script can apply.
 #[track_caller]
-pub fn check_apply(tree: &str, plans: &[(&str, &str)], script: &str) -> Stage {
-    let mut stage = Stage::new(tree);
-    plans.iter().for_each(|(name, plan)| stage.plan(name, plan));
-    play(stage, script)
+pub fn check_apply(tree: &str, plans: &[(&str, &str)], script: &str) -> ScriptRunner {
+    let mut stage = ScriptRunner::new(tree);
+    plans.iter().for_each(|(name, plan)| stage.add_plan(name, plan));
+    run_script(stage, script)
 }
 
 #[track_caller]
-fn play(mut stage: Stage, script: &str) -> Stage {
+fn run_script(mut stage: ScriptRunner, script: &str) -> ScriptRunner {
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (happens, expected) = line.split_once("=>").unwrap_or((line, ""));
-        stage.happens(happens.trim());
-        assert_eq!(expected.trim(), stage.follows(), "after `{}` at {} ms", happens.trim(), stage.now.0);
+        stage.input(happens.trim());
+        assert_eq!(expected.trim(), stage.take_output(), "after `{}` at {} ms", happens.trim(), stage.now.0);
     }
     stage
 }
 
 /// An engine driven by script lines.
-pub struct Stage {
+pub struct ScriptRunner {
     pub engine: Engine,
     pub now: Time,
     /// The state saved by a previous engine, used by `found`.
@@ -67,12 +67,12 @@ pub struct Stage {
     running: HashMap<String, Gen>,
     requests: u64,
     events: Vec<Event>,
-    follows: Vec<String>,
+    output: Vec<String>,
     supervisors: Vec<PathId>,
 }
 
-impl Stage {
-    pub fn new(tree: &str) -> Stage {
+impl ScriptRunner {
+    pub fn new(tree: &str) -> ScriptRunner {
         let (definitions, keys) = match tree.rsplit_once("tree ") {
             Some((definitions, keys)) => (definitions, keys.trim()),
             None => (tree, ""),
@@ -81,7 +81,7 @@ impl Stage {
             format!("{definitions}\nat 0 request 0 t add_tree {keys}\n").parse().expect("a tree");
         let again: Replay = replay.to_string().parse().expect("what is written can be read");
         assert_eq!(replay, again);
-        Stage {
+        ScriptRunner {
             engine: Engine::new(),
             now: Time(0),
             saved: Saved::default(),
@@ -90,13 +90,13 @@ impl Stage {
             running: HashMap::new(),
             requests: 0,
             events: Vec::new(),
-            follows: Vec::new(),
+            output: Vec::new(),
             supervisors: Vec::new(),
         }
     }
 
     /// Registers a plan under a name, for `apply of NAME`.
-    pub fn plan(&mut self, name: &str, tree: &str) {
+    pub fn add_plan(&mut self, name: &str, tree: &str) {
         let (definitions, keys) = tree.rsplit_once("keys ").unwrap_or((tree, ""));
         let replay: Replay =
             format!("{definitions}\nat 0 request 0 t apply {keys}\n").parse().expect("a tree");
@@ -113,7 +113,7 @@ impl Stage {
     }
 
     /// Returns what applying a plan would do.
-    pub fn foresee(&self, plan: &str) -> Vec<Prospect> {
+    pub fn preview(&self, plan: &str) -> Vec<Prospect> {
         match &self.plans[plan] {
             Event::Request { path, verb: Verb::Apply(apply), .. } => {
                 self.engine.foresee(path, apply).expect("a sound plan")
@@ -123,22 +123,22 @@ impl Stage {
     }
 
     /// Returns the output since the last call.
-    pub fn follows(&mut self) -> String {
-        std::mem::take(&mut self.follows).join(", ")
+    pub fn take_output(&mut self) -> String {
+        std::mem::take(&mut self.output).join(", ")
     }
 
     /// Executes the input part of one script line.
-    pub fn happens(&mut self, what: &str) {
+    pub fn input(&mut self, what: &str) {
         let words: Vec<&str> = what.split_whitespace().collect();
         let generation = |who: &str| {
-            let running = self.running.get(&full(who)).copied();
+            let running = self.running.get(&full_path(who)).copied();
             running.unwrap_or_else(|| panic!("{who} does not run at {what}"))
         };
         let event = match words.as_slice() {
             ["boot"] => self.boot.take().expect("one boot"),
             ["found", found @ ..] => return self.adopt(found),
             ["apply", "of", plan] => self.apply(plan),
-            ["at", ms] => return self.pass(Time(ms.parse().expect("milliseconds"))),
+            ["at", ms] => return self.advance_to(Time(ms.parse().expect("milliseconds"))),
             [who, "started"] => Event::Started { generation: generation(who) },
             [who, "ready"] => Event::Ready { generation: generation(who) },
             [who, "declined"] => Event::Declined { generation: generation(who) },
@@ -157,7 +157,7 @@ impl Stage {
             [who, ..] if who.ends_with(':') => self.request(what),
             _ => panic!("cannot play `{what}`"),
         };
-        self.tell(event);
+        self.feed_engine(event);
     }
 
     /// Lets a new engine adopt the tree, instead of `boot`. Each word is like `a=ready`, `a=started` or
@@ -177,53 +177,53 @@ impl Stage {
                 "started" => Fate::Started,
                 _ => Fate::Ended(Exit::Code(1)),
             };
-            Found { path: full(who), generation: Gen(100 + i as u64), key, fate }
+            Found { path: full_path(who), generation: Gen(100 + i as u64), key, fate }
         };
         let found: Vec<Found> = found.iter().enumerate().map(read).collect();
         self.running = found.iter().map(|found| (found.path.clone(), found.generation)).collect();
         let mut effects = Vec::new();
         let unwanted = self.engine.adopt(self.now, *tree, &self.saved, found, &mut effects);
         for lost in unwanted.expect("no such tree lives") {
-            self.follows.push(format!("unwanted {}", lost.path));
+            self.output.push(format!("unwanted {}", lost.path));
         }
-        self.follow(effects);
-        self.go_on();
+        self.record_effects(effects);
+        self.drain_events();
     }
 
     fn request(&mut self, what: &str) -> Event {
         let (who, verb) = what.split_once(':').expect("a colon");
         self.requests += 1;
-        let line = format!("at 0 request {} {} {verb}", self.requests, full(who));
+        let line = format!("at 0 request {} {} {verb}", self.requests, full_path(who));
         let replay: Replay = line.parse().expect("a request");
         replay.events.into_iter().next().expect("one event").1
     }
 
-    fn pass(&mut self, end: Time) {
+    fn advance_to(&mut self, end: Time) {
         while let Some(at) = self.engine.next_deadline().filter(|&at| at <= end) {
             self.now = self.now.max(at);
-            self.tell(Event::Tick);
+            self.feed_engine(Event::Tick);
         }
         self.now = end;
     }
 
-    pub fn tell(&mut self, event: Event) {
+    pub fn feed_engine(&mut self, event: Event) {
         self.events.push(event);
-        self.go_on();
+        self.drain_events();
     }
 
-    fn go_on(&mut self) {
+    fn drain_events(&mut self) {
         while !self.events.is_empty() {
             let event = self.events.remove(0);
             let mut effects = Vec::new();
             self.engine.handle(self.now, event, &mut effects);
-            self.follow(effects);
+            self.record_effects(effects);
         }
     }
 
-    fn follow(&mut self, effects: Vec<Effect>) {
+    fn record_effects(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             if let Some(line) = self.carry_out(effect) {
-                self.follows.push(line);
+                self.output.push(line);
             }
         }
     }
@@ -286,6 +286,6 @@ impl Stage {
     }
 }
 
-fn full(who: &str) -> String {
+fn full_path(who: &str) -> String {
     if who == "t" { who.into() } else { format!("t/{who}") }
 }

@@ -3,7 +3,7 @@
 //! The world tracks the expected state itself and checks the engine's invariants against it. All input is
 //! recorded, so that a violation can be saved as a replay file.
 
-use crate::forest::{Flavour, random_child, random_tree};
+use crate::forest::{TreeOptions, random_child, random_tree};
 use crate::mutate::mutate;
 use crate::random::Random;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -19,29 +19,29 @@ use woodward_engine::{
 
 /// The features and faults that a random world includes.
 #[derive(Clone, Copy, Debug)]
-pub struct Mix {
+pub struct WorldOptions {
     /// The percentage of supervisors that use dependency order.
     pub dependencies: u64,
     /// Use only features that OTP has.
-    pub plain: bool,
+    pub otp_only: bool,
     /// The percentage of steps that add a stale or invalid event.
-    pub nonsense: u64,
+    pub invalid_events: u64,
     /// The percentage of steps in which the daemon dies and a new engine adopts the tree.
-    pub deaths: u64,
+    pub daemon_crashes: u64,
     /// The percentage of steps in which a new plan is applied.
     pub applies: u64,
 }
 
-impl Mix {
-    fn flavour(self) -> Flavour {
-        Flavour { dependencies: self.dependencies, plain: self.plain }
+impl WorldOptions {
+    fn tree_options(self) -> TreeOptions {
+        TreeOptions { dependencies: self.dependencies, otp_only: self.otp_only }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Run {
+enum StartStage {
     /// The engine has emitted `Start` or `Open`, and no outcome has been delivered.
-    Asked,
+    Requested,
     /// `Started` has been delivered.
     Started,
     Ready,
@@ -50,7 +50,7 @@ enum Run {
 #[derive(Clone, Debug)]
 struct Process {
     path: String,
-    run: Run,
+    run: StartStage,
     is_supervisor: bool,
     stopping: bool,
     killed: bool,
@@ -59,7 +59,7 @@ struct Process {
 
 pub struct World {
     pub random: Random,
-    mix: Mix,
+    mix: WorldOptions,
     engine: Engine,
     now: Time,
     pub replay: Replay,
@@ -82,14 +82,14 @@ pub struct World {
     ended: usize,
     suspended: HashSet<String>,
     /// Supervisors whose children an apply may have reordered.
-    moved: HashSet<String>,
+    reordered: HashSet<String>,
     /// Supervisors whose `order` has changed, and children whose dependencies have changed. Start order is
     /// not checked for them.
-    strange: HashSet<String>,
+    order_unchecked: HashSet<String>,
     names: Vec<String>,
     effects: Vec<Effect>,
     /// The state as stored by an embedder that saves only the changed paths.
-    kept: BTreeMap<String, SavedPath>,
+    saved_incrementally: BTreeMap<String, SavedPath>,
     changed: Vec<PathId>,
     /// A new engine is adopting the tree, so the supervisors that it opens may already have been open.
     adopting: bool,
@@ -98,9 +98,9 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, mix: Mix) -> World {
+    pub fn new(seed: u64, mix: WorldOptions) -> World {
         let mut random = Random::new(seed);
-        let tree = random_tree(&mut random, mix.flavour());
+        let tree = random_tree(&mut random, mix.tree_options());
         let mut world = World {
             random,
             mix,
@@ -121,27 +121,27 @@ impl World {
             last_gen: 0,
             ended: 0,
             suspended: HashSet::new(),
-            moved: HashSet::new(),
-            strange: HashSet::new(),
+            reordered: HashSet::new(),
+            order_unchecked: HashSet::new(),
             names: Vec::new(),
             effects: Vec::new(),
-            kept: BTreeMap::new(),
+            saved_incrementally: BTreeMap::new(),
             changed: Vec::new(),
             adopting: false,
             starting: Gen(0),
         };
         let root = world.tree.root.clone();
-        world.know("t", &root);
+        world.register_supervisor("t", &root);
         world
     }
 
-    fn know(&mut self, path: &str, sup: &Supervisor) {
+    fn register_supervisor(&mut self, path: &str, sup: &Supervisor) {
         self.orders.insert(path.into(), (sup.order, sup.strategy));
         self.names.push(path.into());
         match &sup.children {
             Children::List(list) => {
                 for child in list {
-                    self.know_child(path, child);
+                    self.register_child(path, child);
                 }
             }
             Children::Template(template) => {
@@ -152,19 +152,19 @@ impl World {
         }
     }
 
-    fn know_child(&mut self, above: &str, child: &Child) {
+    fn register_child(&mut self, above: &str, child: &Child) {
         let path = format!("{above}/{}", child.id);
         self.after.insert(path.clone(), child.after.iter().map(|id| format!("{above}/{id}")).collect());
         match &child.kind {
-            Kind::Supervisor(sup) => self.know(&path, sup),
+            Kind::Supervisor(sup) => self.register_supervisor(&path, sup),
             Kind::Worker(_) => self.names.push(path),
         }
     }
 
     /// Starts the tree, runs this many random steps, and stops it.
-    pub fn live(&mut self, steps: usize) {
+    pub fn run(&mut self, steps: usize) {
         let tree = Box::new(self.tree.clone());
-        self.ask("t", Verb::AddTree(tree));
+        self.send_request("t", Verb::AddTree(tree));
         for _ in 0..steps {
             self.step();
         }
@@ -172,11 +172,11 @@ impl World {
     }
 
     fn step(&mut self) {
-        if self.random.chance(self.mix.deaths) {
-            self.die_and_adopt();
+        if self.random.chance(self.mix.daemon_crashes) {
+            self.crash_and_adopt();
         }
-        if self.random.chance(self.mix.nonsense) {
-            self.nonsense();
+        if self.random.chance(self.mix.invalid_events) {
+            self.send_invalid_event();
         }
         if self.random.chance(self.mix.applies) {
             self.apply();
@@ -213,11 +213,11 @@ impl World {
                 let exit = self.random.pick(&[Exit::Code(0), Exit::Signal(15), Exit::Code(1)]);
                 self.end(generation, exit)
             }
-            Run::Asked if self.random.chance(80) => {
-                self.set_run(generation, Run::Started);
+            StartStage::Requested if self.random.chance(80) => {
+                self.set_run(generation, StartStage::Started);
                 Event::Started { generation }
             }
-            Run::Asked => {
+            StartStage::Requested => {
                 self.forget(generation);
                 if self.random.chance(70) {
                     Event::Failed { generation, why: FailedStart::Error }
@@ -225,24 +225,24 @@ impl World {
                     Event::Declined { generation }
                 }
             }
-            Run::Started if !process.is_supervisor => {
+            StartStage::Started if !process.is_supervisor => {
                 if self.random.chance(20) {
                     let exit = self.random.pick(&[Exit::Code(0), Exit::Code(1), Exit::Code(78)]);
                     self.end(generation, exit)
                 } else {
-                    self.set_run(generation, Run::Ready);
+                    self.set_run(generation, StartStage::Ready);
                     Event::Ready { generation }
                 }
             }
             _ => return,
         };
-        self.tell(event);
+        self.feed_engine(event);
     }
 
-    fn set_run(&mut self, generation: Gen, run: Run) {
+    fn set_run(&mut self, generation: Gen, run: StartStage) {
         if let Some(process) = self.processes.get_mut(&generation) {
             process.run = run;
-            if run == Run::Started && process.is_supervisor {
+            if run == StartStage::Started && process.is_supervisor {
                 let path = process.path.clone();
                 self.ending.remove(&path);
                 self.windows.remove(&path);
@@ -272,7 +272,7 @@ impl World {
         let workers: Vec<Gen> = self
             .processes
             .iter()
-            .filter(|(_, p)| !p.is_supervisor && p.run != Run::Asked)
+            .filter(|(_, p)| !p.is_supervisor && p.run != StartStage::Requested)
             .map(|(g, _)| *g)
             .collect();
         if workers.is_empty() {
@@ -280,13 +280,13 @@ impl World {
         }
         let generation = self.random.pick(&workers);
         if self.random.chance(10) {
-            self.tell(Event::Sick { generation });
+            self.feed_engine(Event::Sick { generation });
             return;
         }
         let exits = [Exit::Code(1), Exit::Code(0), Exit::Signal(11), Exit::Code(78), Exit::Unknown];
         let exit = self.random.pick(&exits);
         let event = self.end(generation, exit);
-        self.tell(event);
+        self.feed_engine(event);
     }
 
     fn request(&mut self) {
@@ -294,16 +294,21 @@ impl World {
         let (above, id) = path.rsplit_once('/').unwrap_or(("t", "c0"));
         let (above, id) = (above.to_owned(), Box::<str>::from(id));
         let time = self.now + Duration::from_millis(self.random.next() % 3000);
-        let (to, verb) = match self.random.below(if self.mix.plain { 11 } else { 22 }) {
+        let (to, verb) = match self.random.below(if self.mix.otp_only { 11 } else { 22 }) {
             0 => {
                 let name = format!("d{}", self.random.below(4));
                 // A name always produces the same specification, so a refused child cannot be confused with a
                 // running one.
                 let seed =
                     format!("{above}/{name}").bytes().fold(7, |h: u64, b| h.wrapping_mul(31) + u64::from(b));
-                let child =
-                    random_child(&mut Random::new(seed), self.mix.flavour(), 2, &name, AutoShutdown::Never);
-                self.know_child(&above, &child);
+                let child = random_child(
+                    &mut Random::new(seed),
+                    self.mix.tree_options(),
+                    2,
+                    &name,
+                    AutoShutdown::Never,
+                );
+                self.register_child(&above, &child);
                 (above, Verb::StartChild(Box::new(child)))
             }
             1 | 2 => (path, Verb::StartInstance { key: None }),
@@ -332,32 +337,32 @@ impl World {
             self.abandon(&to);
             return;
         }
-        self.ask(&to, verb);
+        self.send_request(&to, verb);
     }
 
     /// Applies a randomly changed plan. Ordering checks are suspended for supervisors whose order may have
     /// changed.
     fn apply(&mut self) {
         let mut tree = self.tree.clone();
-        mutate(&mut self.random, self.mix.flavour(), &mut tree);
+        mutate(&mut self.random, self.mix.tree_options(), &mut tree);
         let apply = Apply { tree: tree.clone(), instances: Vec::new() };
         let prospects = self.engine.foresee("t", &apply);
         assert!(prospects.is_ok_and(|prospects| !prospects.is_empty()), "a sound plan");
         let (orders, after) = (self.orders.clone(), self.after.clone());
-        self.know("t", &tree.root);
+        self.register_supervisor("t", &tree.root);
         for (path, was) in orders {
             if self.orders.get(&path).is_some_and(|now| now.0 != was.0) {
-                self.strange.insert(path.clone());
+                self.order_unchecked.insert(path.clone());
             }
-            self.moved.insert(path);
+            self.reordered.insert(path);
         }
         for (path, was) in after {
             if self.after.get(&path).is_some_and(|now| *now != was) {
-                self.strange.insert(path);
+                self.order_unchecked.insert(path);
             }
         }
         self.tree = tree;
-        self.ask("t", Verb::Apply(Box::new(apply)));
+        self.send_request("t", Verb::Apply(Box::new(apply)));
     }
 
     /// Sends `Abandon` and forgets the process, since the engine no longer tracks it.
@@ -370,52 +375,52 @@ impl World {
         if let Some(generation) = abandoned {
             self.forget(generation);
         }
-        self.ask(path, Verb::Abandon);
+        self.send_request(path, Verb::Abandon);
     }
 
-    fn nonsense(&mut self) {
+    fn send_invalid_event(&mut self) {
         let old = Gen(self.random.next() % (self.last_gen + 3));
         let path = self.random.pick(&["", "t", "nobody", "t/nobody", "t/c0/x", "/"]);
         let known = self.processes.contains_key(&old);
         let event = match self.random.below(8) {
             0 if !known => Event::Started { generation: old },
             // A ready generation may be reported as ready again, but a running one cannot decline.
-            1 => Event::Ready { generation: self.somebody(Run::Ready).unwrap_or(Gen(0)) },
+            1 => Event::Ready { generation: self.find_worker(StartStage::Ready).unwrap_or(Gen(0)) },
             2 if !known => Event::Declined { generation: old },
             3 if !known => Event::Failed { generation: old, why: FailedStart::TooLate },
             4 if !known => Event::Ended { generation: old, exit: Exit::Unknown },
             5 if !known => Event::Sick { generation: old },
             6 => Event::Extended { generation: old, by: Duration::from_millis(700) },
             _ => {
-                self.ask(path, Verb::RestartChild("nobody".into()));
+                self.send_request(path, Verb::RestartChild("nobody".into()));
                 return;
             }
         };
-        self.tell(event);
+        self.feed_engine(event);
     }
 
-    fn somebody(&mut self, run: Run) -> Option<Gen> {
+    fn find_worker(&mut self, run: StartStage) -> Option<Gen> {
         self.processes.iter().find(|(_, p)| p.run == run && !p.is_supervisor).map(|(g, _)| *g)
     }
 
     fn pass_time(&mut self) {
         let ms = self.random.pick(&[1, 50, 500, 2000]);
         self.now = self.now + Duration::from_millis(ms);
-        self.tell(Event::Tick);
+        self.feed_engine(Event::Tick);
     }
 
     /// Replaces the engine with a new one that adopts the running processes. Some of them may have exited or
     /// not be found, and the saved state may be lost.
-    fn die_and_adopt(&mut self) {
+    fn crash_and_adopt(&mut self) {
         if self.processes.is_empty() || self.ended > 0 {
             return;
         }
         // During an apply, some children are no longer planned, and a starting child may now come after
         // others.
-        let applied = !self.moved.is_empty();
-        self.strange.extend(self.moved.drain());
+        let applied = !self.reordered.is_empty();
+        self.order_unchecked.extend(self.reordered.drain());
         let whole = self.engine.save();
-        self.check_kept(&whole.paths);
+        self.check_incremental_save(&whole.paths);
         let remembers = self.random.chance(80);
         let saved = if remembers { whole } else { Saved::default() };
         self.engine = Engine::new();
@@ -437,25 +442,26 @@ impl World {
             }
             let ended = !calm && self.random.chance(20);
             let lost = remembers && !calm && self.random.chance(10);
-            if lost || (process.run == Run::Asked && !process.stopping && self.random.chance(30)) {
+            if lost || (process.run == StartStage::Requested && !process.stopping && self.random.chance(30)) {
                 self.live.remove(&process.path);
                 continue;
             }
-            let told_later = remembers && process.run == Run::Asked && !ended && self.random.chance(50);
+            let told_later =
+                remembers && process.run == StartStage::Requested && !ended && self.random.chance(50);
             let fate = match process.run {
                 _ if ended => Fate::Ended(Exit::Code(1)),
-                Run::Ready => Fate::Ready,
-                Run::Asked if told_later => Fate::Starting,
-                Run::Asked | Run::Started => Fate::Started,
+                StartStage::Ready => Fate::Ready,
+                StartStage::Requested if told_later => Fate::Starting,
+                StartStage::Requested | StartStage::Started => Fate::Started,
             };
             found.push(Found { path: process.path.clone(), generation, key: None, fate });
             if ended {
                 self.live.remove(&process.path);
             } else {
                 let run = match process.run {
-                    Run::Ready => Run::Ready,
-                    Run::Asked if told_later => Run::Asked,
-                    Run::Asked | Run::Started => Run::Started,
+                    StartStage::Ready => StartStage::Ready,
+                    StartStage::Requested if told_later => StartStage::Requested,
+                    StartStage::Requested | StartStage::Started => StartStage::Started,
                 };
                 self.processes.insert(
                     generation,
@@ -469,10 +475,10 @@ impl World {
             self.forget(lost.generation);
         }
         (self.adopting, self.starting) = (true, Gen(0));
-        self.keep();
+        self.save_changes();
         let whole = self.engine.save().paths;
-        self.kept = whole.into_iter().map(|saved| (saved.path.clone(), saved)).collect();
-        self.check(effects);
+        self.saved_incrementally = whole.into_iter().map(|saved| (saved.path.clone(), saved)).collect();
+        self.check_effects(effects);
         self.adopting = false;
         // The new engine handles pending exits at once, and a stopping supervisor may finish.
         let is_news = |path: &SavedPath| {
@@ -486,7 +492,7 @@ impl World {
     }
 
     /// Checks that the incrementally saved state equals a full save.
-    fn check_kept(&self, whole: &[SavedPath]) {
+    fn check_incremental_save(&self, whole: &[SavedPath]) {
         let comparable = |path: &SavedPath| {
             let mut path = path.clone();
             if let Some(child) = &mut path.child {
@@ -497,7 +503,7 @@ impl World {
         let whole: BTreeMap<&str, SavedPath> =
             whole.iter().map(|path| (path.path.as_str(), comparable(path))).collect();
         let kept: BTreeMap<&str, SavedPath> =
-            self.kept.iter().map(|(name, path)| (name.as_str(), comparable(path))).collect();
+            self.saved_incrementally.iter().map(|(name, path)| (name.as_str(), comparable(path))).collect();
         for (name, path) in &whole {
             assert_eq!(kept.get(name), Some(path), "{name} was not saved again");
         }
@@ -540,17 +546,21 @@ impl World {
     }
 
     /// Saves the changed paths, as an embedder does.
-    fn keep(&mut self) {
+    fn save_changes(&mut self) {
         self.engine.take_changed(&mut self.changed);
         for id in self.changed.drain(..) {
             match self.engine.saved(id) {
                 Some(mut saved) => {
-                    let mut window = self.kept.remove(&saved.path).map(|old| old.window).unwrap_or_default();
+                    let mut window = self
+                        .saved_incrementally
+                        .remove(&saved.path)
+                        .map(|old| old.window)
+                        .unwrap_or_default();
                     window.go_on(saved.window);
                     saved.window = window;
-                    self.kept.insert(saved.path.clone(), saved);
+                    self.saved_incrementally.insert(saved.path.clone(), saved);
                 }
-                None => drop(self.kept.remove(&self.engine.path(id))),
+                None => drop(self.saved_incrementally.remove(&self.engine.path(id))),
             }
         }
     }
@@ -558,9 +568,9 @@ impl World {
     /// Stops the tree in whatever state it is, and checks that everything ends.
     fn stop(&mut self) {
         for path in self.suspended.clone() {
-            self.ask(&path, Verb::Resume);
+            self.send_request(&path, Verb::Resume);
         }
-        self.ask("t", Verb::StopTree);
+        self.send_request("t", Verb::StopTree);
         for _ in 0..3000 {
             if self.processes.is_empty() {
                 break;
@@ -571,13 +581,13 @@ impl World {
             }
             if self.processes.len() == before {
                 self.now = self.now + Duration::from_millis(700);
-                self.tell(Event::Tick);
+                self.feed_engine(Event::Tick);
                 let hanging: Vec<Gen> =
                     self.processes.iter().filter(|(_, p)| p.hangs).map(|(g, _)| *g).collect();
                 if self.random.chance(20) && !hanging.is_empty() {
                     let generation = self.random.pick(&hanging);
                     let event = self.end(generation, Exit::Code(0));
-                    self.tell(event);
+                    self.feed_engine(event);
                 }
             }
         }
@@ -595,37 +605,37 @@ impl World {
         }
     }
 
-    fn ask(&mut self, path: &str, verb: Verb) {
+    fn send_request(&mut self, path: &str, verb: Verb) {
         self.requests += 1;
         let id = ReqId(self.requests);
         self.unanswered.insert(id);
-        self.tell(Event::Request { id, path: path.into(), verb });
+        self.feed_engine(Event::Request { id, path: path.into(), verb });
     }
 
-    fn tell(&mut self, event: Event) {
+    fn feed_engine(&mut self, event: Event) {
         self.replay.events.push((self.now, event.clone()));
         let mut effects = std::mem::take(&mut self.effects);
         self.engine.handle(self.now, event, &mut effects);
-        self.keep();
-        self.check(effects);
+        self.save_changes();
+        self.check_effects(effects);
         if let Some(at) = self.engine.next_deadline() {
             assert!(at > Time(0));
         }
     }
 
-    fn check(&mut self, mut effects: Vec<Effect>) {
+    fn check_effects(&mut self, mut effects: Vec<Effect>) {
         for effect in effects.drain(..) {
-            self.check_one(effect);
+            self.check_effect(effect);
         }
         self.effects = effects;
         self.position =
             self.engine.rows().iter().enumerate().map(|(i, row)| (self.engine.path(row.path), i)).collect();
     }
 
-    fn check_one(&mut self, effect: Effect) {
+    fn check_effect(&mut self, effect: Effect) {
         match effect {
-            Effect::Start { generation, path, .. } => self.begin(generation, path, false),
-            Effect::Open { generation, path } => self.begin(generation, path, true),
+            Effect::Start { generation, path, .. } => self.check_start(generation, path, false),
+            Effect::Open { generation, path } => self.check_start(generation, path, true),
             Effect::Close { generation, path } => {
                 let path = self.engine.path(path);
                 assert_eq!(self.open.remove(&path), Some(generation), "{path} was not open");
@@ -634,8 +644,8 @@ impl World {
                 let left: Vec<&String> = self.live.keys().filter(|p| p.starts_with(&below)).collect();
                 assert!(left.is_empty(), "{path} closes over {left:?}");
             }
-            Effect::Ask { generation, .. } => self.stopped(generation, false),
-            Effect::Kill { generation } => self.stopped(generation, true),
+            Effect::Ask { generation, .. } => self.check_stop(generation, false),
+            Effect::Kill { generation } => self.check_stop(generation, true),
             Effect::Reply { id, reply } => {
                 assert!(self.unanswered.remove(&id), "{id:?} is answered again, with {reply:?}");
                 if let Reply::Children(list) = reply {
@@ -675,14 +685,14 @@ impl World {
         }
     }
 
-    fn begin(&mut self, generation: Gen, path: woodward_engine::PathId, is_supervisor: bool) {
+    fn check_start(&mut self, generation: Gen, path: woodward_engine::PathId, is_supervisor: bool) {
         let was_open = self.adopting && is_supervisor && generation != self.starting;
         let path = self.engine.path(path);
         if was_open {
             self.last_gen = self.last_gen.max(generation.0);
             self.open.insert(path.clone(), generation);
             self.live.insert(path.clone(), generation);
-            let run = Run::Started;
+            let run = StartStage::Started;
             let process = Process { path, run, is_supervisor, stopping: false, killed: false, hangs: false };
             self.processes.insert(generation, process);
             return;
@@ -694,13 +704,13 @@ impl World {
             assert!(self.open.contains_key(above), "{path} is started and {above} is not open");
             assert!(!self.ending.contains(above), "{path} is started and {above} is stopping");
             if let Some((Order::Listed, strategy)) = self.orders.get(above)
-                && !self.strange.contains(above)
+                && !self.order_unchecked.contains(above)
             {
                 let starting: Vec<&Process> = self
                     .processes
                     .values()
                     .filter(|p| {
-                        p.run == Run::Asked
+                        p.run == StartStage::Requested
                             && !p.stopping
                             && p.path.rsplit_once('/').is_some_and(|(a, _)| a == above)
                     })
@@ -709,22 +719,28 @@ impl World {
             }
         }
         let is_strange = |path: &str| {
-            self.strange.contains(path)
-                || path.rsplit_once('/').is_some_and(|(above, _)| self.strange.contains(above))
+            self.order_unchecked.contains(path)
+                || path.rsplit_once('/').is_some_and(|(above, _)| self.order_unchecked.contains(above))
         };
         let after = self.after.get(&path).filter(|_| !is_strange(&path));
         for before in after.into_iter().flatten() {
             let process = self.live.get(before).map(|g| &self.processes[g]);
-            let is_there = process.is_none_or(|p| p.run != Run::Asked && !p.stopping);
+            let is_there = process.is_none_or(|p| p.run != StartStage::Requested && !p.stopping);
             assert!(is_there, "{path} is started after {process:?}");
         }
         self.live.insert(path.clone(), generation);
-        let process =
-            Process { path, run: Run::Asked, is_supervisor, stopping: false, killed: false, hangs: false };
+        let process = Process {
+            path,
+            run: StartStage::Requested,
+            is_supervisor,
+            stopping: false,
+            killed: false,
+            hangs: false,
+        };
         self.processes.insert(generation, process);
     }
 
-    fn stopped(&mut self, generation: Gen, killed: bool) {
+    fn check_stop(&mut self, generation: Gen, killed: bool) {
         let Some(process) = self.processes.get_mut(&generation) else {
             panic!("{generation:?} does not run and is stopped");
         };
@@ -734,7 +750,7 @@ impl World {
         let path = process.path.clone();
         let Some((above, _)) = path.rsplit_once('/') else { return };
         let swept = killed;
-        let listed = !self.moved.contains(above)
+        let listed = !self.reordered.contains(above)
             && matches!(self.orders.get(above), Some((Order::Listed, s)) if *s != Strategy::SimpleOneForOne);
         if again || swept || !listed || !self.ending.contains(above) {
             return;

@@ -3,7 +3,7 @@
 use crate::play::check;
 
 #[test]
-fn one_that_cannot_be_started_and_is_not_tried_again() {
+fn a_failed_start_without_a_retry_ends_the_tree() {
     check(
         "supervisor t initial_start=retry\n worker t/b\n worker t/a restart=temporary essential key=1",
         "boot => open t, start b, start a
@@ -13,7 +13,7 @@ fn one_that_cannot_be_started_and_is_not_tried_again() {
 }
 
 #[test]
-fn one_that_ends_before_it_is_ready() {
+fn an_exit_before_readiness_ends_the_tree() {
     check(
         "supervisor t initial_start=retry\n worker t/b\n worker t/a restart=temporary essential probe",
         "boot => open t, start b, start a
@@ -23,7 +23,7 @@ fn one_that_ends_before_it_is_ready() {
 }
 
 #[test]
-fn one_that_is_not_ready_in_time_has_failed_whatever_it_answers() {
+fn a_readiness_timeout_fails_the_tree_despite_exit_code_0() {
     check(
         "supervisor t initial_start=retry\n worker t/b\n worker t/a restart=temporary essential probe within=1000",
         "boot => open t, start b, start a
@@ -34,7 +34,7 @@ fn one_that_is_not_ready_in_time_has_failed_whatever_it_answers() {
 }
 
 #[test]
-fn one_that_hangs_has_failed_whatever_it_answers() {
+fn a_failed_health_check_fails_the_tree_despite_exit_code_0() {
     check(
         "supervisor t\n worker t/b\n worker t/a restart=temporary essential",
         "boot => open t, start b, start a, ready t, reply ok
@@ -45,7 +45,7 @@ fn one_that_hangs_has_failed_whatever_it_answers() {
 }
 
 #[test]
-fn one_that_no_retry_can_help() {
+fn a_restart_prevent_status_ends_the_tree() {
     check(
         "supervisor t\n worker t/b\n worker t/a essential prevent=code:78",
         "boot => open t, start b, start a, ready t, reply ok
@@ -55,7 +55,7 @@ fn one_that_no_retry_can_help() {
 }
 
 #[test]
-fn one_that_its_own_limit_would_park() {
+fn parking_by_a_per_child_limit_ends_the_tree() {
     check(
         "supervisor t\n worker t/b\n worker t/a essential limit=0,10,park,60000",
         "boot => open t, start b, start a, ready t, reply ok
@@ -65,7 +65,7 @@ fn one_that_its_own_limit_would_park() {
 }
 
 #[test]
-fn a_one_shot_of_either_end() {
+fn an_essential_oneshot_ends_the_tree_on_success_or_failure() {
     const JOB: &str =
         "supervisor t initial_start=retry\n worker t/b\n worker t/a oneshot restart=temporary essential";
     check(
@@ -83,7 +83,7 @@ fn a_one_shot_of_either_end() {
 }
 
 #[test]
-fn a_temporary_one_that_is_stopped_with_its_group() {
+fn a_temporary_child_stopped_with_its_group_ends_the_tree() {
     check(
         "supervisor t strategy=one_for_all\n worker t/b\n worker t/a restart=temporary essential",
         "boot => open t, start b, start a, ready t, reply ok
@@ -93,7 +93,7 @@ fn a_temporary_one_that_is_stopped_with_its_group() {
 }
 
 #[test]
-fn one_below_a_supervisor_that_is_over() {
+fn the_final_exit_of_a_supervisor_above_an_essential_child_ends_the_tree() {
     check(
         "supervisor t
          worker t/b
@@ -117,7 +117,7 @@ fn one_below_a_supervisor_that_is_over() {
 }
 
 #[test]
-fn the_one_because_of_which_the_tree_gives_up_is_known() {
+fn the_status_of_the_child_that_caused_the_escalation_is_kept() {
     let stage = crate::play::check_apply(
         "supervisor t intensity=0\n worker t/b\n supervisor t/s intensity=0\n worker t/s/a essential\n worker t/s/c essential",
         &[],
@@ -131,7 +131,7 @@ fn the_one_because_of_which_the_tree_gives_up_is_known() {
 }
 
 #[test]
-fn one_that_a_person_stops_or_holds_is_not_over() {
+fn a_stopped_or_held_essential_child_does_not_end_the_tree() {
     check(
         "supervisor t\n worker t/a restart=temporary essential\n worker t/b restart=transient essential probe",
         "boot => open t, start a, start b
@@ -144,7 +144,7 @@ fn one_that_a_person_stops_or_holds_is_not_over() {
 }
 
 #[test]
-fn another_plan_that_removes_it_ends_nothing() {
+fn removing_an_essential_child_by_apply_does_not_end_the_tree() {
     crate::play::check_apply(
         "supervisor t\n worker t/a restart=temporary essential\n worker t/b",
         &[("new", "supervisor t\n worker t/b")],

@@ -3,7 +3,7 @@
 use crate::play::check;
 
 #[test]
-fn who_asks_for_time_while_it_starts_is_not_too_late() {
+fn a_starting_child_can_extend_its_readiness_timeout() {
     check(
         "supervisor t intensity=5 initial_start=retry
          worker t/a probe within=1000",
@@ -18,7 +18,7 @@ fn who_asks_for_time_while_it_starts_is_not_too_late() {
 }
 
 #[test]
-fn who_asks_for_time_while_it_stops_is_not_killed() {
+fn a_stopping_child_can_extend_its_stop_timeout() {
     check(
         "supervisor t
          worker t/a",
@@ -33,7 +33,7 @@ fn who_asks_for_time_while_it_stops_is_not_killed() {
 }
 
 #[test]
-fn nobody_gets_more_time_than_what_is_above_it() {
+fn an_extension_cannot_exceed_the_deadline_of_the_supervisor() {
     check(
         "supervisor t
          supervisor t/s shutdown=2000

@@ -21,7 +21,7 @@ fn an_equal_plan_changes_nothing() {
 }
 
 #[test]
-fn a_changed_key_restarts_exactly_that_one() {
+fn a_changed_key_restarts_only_that_child() {
     check_apply(
         THREE,
         &[("new", "supervisor t\n worker t/a\n worker t/b key=1\n worker t/c")],
@@ -33,7 +33,7 @@ fn a_changed_key_restarts_exactly_that_one() {
 }
 
 #[test]
-fn live_keys_restart_nobody() {
+fn changed_supervision_settings_apply_without_a_restart() {
     check_apply(
         THREE,
         &[(
@@ -54,7 +54,7 @@ fn live_keys_restart_nobody() {
 }
 
 #[test]
-fn what_is_removed_stops_in_reverse_and_what_is_new_starts_in_order() {
+fn removed_children_stop_in_reverse_and_new_ones_start_in_order() {
     check_apply(
         THREE,
         &[("new", "supervisor t\n worker t/x\n worker t/b\n worker t/y")],
@@ -70,7 +70,7 @@ fn what_is_removed_stops_in_reverse_and_what_is_new_starts_in_order() {
 }
 
 #[test]
-fn a_rename_is_one_removed_and_one_new() {
+fn a_renamed_child_is_removed_and_added() {
     let stage = check_apply(
         THREE,
         &[("new", "supervisor t\n worker t/a\n worker t/d\n worker t/c")],
@@ -84,7 +84,7 @@ fn a_rename_is_one_removed_and_one_new() {
 }
 
 #[test]
-fn a_worker_that_becomes_a_supervisor_is_removed_and_new() {
+fn a_worker_that_becomes_a_supervisor_is_replaced() {
     check_apply(
         THREE,
         &[("new", "supervisor t\n worker t/a\n supervisor t/b\n worker t/b/x\n worker t/c")],
@@ -95,7 +95,7 @@ fn a_worker_that_becomes_a_supervisor_is_removed_and_new() {
 }
 
 #[test]
-fn a_new_order_moves_nobody_and_holds_from_now_on() {
+fn reordering_restarts_nothing_but_changes_the_stop_order() {
     check_apply(
         THREE,
         &[("new", "supervisor t\n worker t/c\n worker t/b\n worker t/a")],
@@ -109,7 +109,7 @@ fn a_new_order_moves_nobody_and_holds_from_now_on() {
 }
 
 #[test]
-fn the_order_of_stops_is_that_of_the_old_plan_and_the_order_of_starts_that_of_the_new() {
+fn stops_follow_the_old_order_and_starts_follow_the_new() {
     check_apply(
         THREE,
         &[("new", "supervisor t strategy=one_for_all\n worker t/c key=7\n worker t/b\n worker t/a")],
@@ -123,7 +123,7 @@ fn the_order_of_stops_is_that_of_the_old_plan_and_the_order_of_starts_that_of_th
 }
 
 #[test]
-fn one_that_is_removed_below_goes_and_its_supervisor_stays() {
+fn removing_a_nested_child_keeps_its_supervisor_running() {
     check_apply(
         "supervisor t\n supervisor t/s\n worker t/s/a\n worker t/s/b\n worker t/z",
         &[("new", "supervisor t\n supervisor t/s\n worker t/s/b\n worker t/z")],
@@ -134,7 +134,7 @@ fn one_that_is_removed_below_goes_and_its_supervisor_stays() {
 }
 
 #[test]
-fn a_supervisor_that_goes_stops_with_all_its_children() {
+fn a_removed_supervisor_stops_with_all_its_children() {
     let stage = check_apply(
         "supervisor t\n supervisor t/s\n worker t/s/a\n worker t/s/b\n worker t/z",
         &[("new", "supervisor t\n worker t/z")],
@@ -149,7 +149,7 @@ fn a_supervisor_that_goes_stops_with_all_its_children() {
 }
 
 #[test]
-fn what_is_new_below_a_supervisor_that_is_down_waits_for_it() {
+fn a_new_child_of_a_stopped_supervisor_waits_for_it() {
     check_apply(
         "supervisor t\n supervisor t/s\n worker t/s/a",
         &[("new", "supervisor t\n supervisor t/s\n worker t/s/b")],
@@ -164,7 +164,7 @@ fn what_is_new_below_a_supervisor_that_is_down_waits_for_it() {
 // ---------------------------------------------------------------------- restart groups
 
 #[test]
-fn a_restart_drags_along_what_a_crash_would_under_the_new_plan() {
+fn a_changed_child_restarts_with_its_group_under_the_new_plan() {
     check_apply(
         "supervisor t\n worker t/a\n worker t/b\n worker t/c",
         &[("new", "supervisor t strategy=rest_for_one\n worker t/b key=1\n worker t/a\n worker t/c")],
@@ -178,7 +178,7 @@ fn a_restart_drags_along_what_a_crash_would_under_the_new_plan() {
 }
 
 #[test]
-fn by_dependencies_the_dependents_under_the_new_plan_go_along() {
+fn a_changed_child_restarts_with_its_dependents_under_the_new_plan() {
     check_apply(
         "supervisor t strategy=rest_for_one order=dependencies\n worker t/a\n worker t/b\n worker t/c after=a",
         &[(
@@ -197,7 +197,7 @@ fn by_dependencies_the_dependents_under_the_new_plan_go_along() {
 }
 
 #[test]
-fn nothing_of_it_is_counted() {
+fn restarts_by_an_apply_are_not_counted() {
     check_apply(
         "supervisor t intensity=0\n worker t/a",
         &[
@@ -214,7 +214,7 @@ fn nothing_of_it_is_counted() {
 }
 
 #[test]
-fn windows_stay_and_act_at_the_next_restart() {
+fn restart_windows_are_kept_and_checked_against_the_new_limit() {
     check_apply(
         "supervisor t intensity=5 period=100\n worker t/a\n worker t/b",
         &[("new", "supervisor t intensity=1 period=100\n worker t/a\n worker t/b")],
@@ -230,7 +230,7 @@ fn windows_stay_and_act_at_the_next_restart() {
 // ---------------------------------------------------------------------- stopped, parked and pending children
 
 #[test]
-fn what_was_added_through_the_api_stays_at_the_end() {
+fn an_apply_handles_a_child_already_deleted_through_the_api() {
     check_apply(
         THREE,
         &[("new", "supervisor t\n worker t/a\n worker t/e")],
@@ -244,7 +244,7 @@ fn what_was_added_through_the_api_stays_at_the_end() {
 }
 
 #[test]
-fn what_was_deleted_through_the_api_comes_back_with_the_next_incarnation() {
+fn a_child_deleted_through_the_api_returns_when_its_supervisor_restarts() {
     check_apply(
         "supervisor t\n supervisor t/s\n worker t/s/a\n worker t/s/b",
         &[("new", "supervisor t\n supervisor t/s\n worker t/s/a key=1\n worker t/s/b")],
@@ -262,7 +262,7 @@ fn what_was_deleted_through_the_api_comes_back_with_the_next_incarnation() {
 }
 
 #[test]
-fn what_a_person_stopped_or_holds_stays_so_with_the_new_specification() {
+fn stopped_and_held_children_get_the_new_specification_without_a_restart() {
     check_apply(
         THREE,
         &[("new", "supervisor t strategy=one_for_all\n worker t/a key=1\n worker t/b key=2\n worker t/c")],
@@ -320,7 +320,7 @@ fn a_pending_child_keeps_its_delay_and_a_changed_one_starts_at_once() {
 }
 
 #[test]
-fn those_that_waited_for_a_pending_one_which_goes_start() {
+fn siblings_start_when_the_pending_child_they_wait_for_is_removed() {
     check_apply(
         "supervisor t strategy=rest_for_one intensity=9\n worker t/a backoff=0,1000,2,9000,0,9000\n worker t/b",
         &[("new", "supervisor t strategy=rest_for_one intensity=9\n worker t/b")],
@@ -333,7 +333,7 @@ fn those_that_waited_for_a_pending_one_which_goes_start() {
 }
 
 #[test]
-fn a_done_one_shot_that_changed_runs_again() {
+fn a_finished_oneshot_runs_again_if_it_has_changed() {
     check_apply(
         "supervisor t\n worker t/a oneshot restart=transient\n worker t/b",
         &[("new", "supervisor t\n worker t/a oneshot restart=transient key=1\n worker t/b")],
@@ -346,7 +346,7 @@ fn a_done_one_shot_that_changed_runs_again() {
 }
 
 #[test]
-fn a_temporary_child_is_never_restarted() {
+fn an_apply_does_not_restart_a_running_temporary_child() {
     check_apply(
         "supervisor t\n worker t/a restart=temporary\n worker t/b",
         &[("new", "supervisor t\n worker t/a restart=temporary key=1\n worker t/b")],
@@ -361,7 +361,7 @@ fn a_temporary_child_is_never_restarted() {
 const POOL: &str = "supervisor t\n supervisor t/p strategy=simple_one_for_one\n worker t/p/x";
 
 #[test]
-fn instances_survive_when_their_template_is_equal() {
+fn instances_keep_running_when_their_key_is_unchanged() {
     check_apply(
         POOL,
         &[(
@@ -393,7 +393,7 @@ fn instances_of_a_changed_template_restart_one_after_the_other() {
 }
 
 #[test]
-fn an_instance_with_a_key_of_its_own_gets_what_the_embedder_says() {
+fn an_instance_with_its_own_key_gets_the_mapped_key() {
     check_apply(
         POOL,
         &[
@@ -425,7 +425,7 @@ fn a_pool_that_becomes_a_list_loses_its_instances() {
 // ---------------------------------------------------------------------- during another operation
 
 #[test]
-fn an_apply_waits_while_something_stops() {
+fn an_apply_waits_while_a_child_is_stopping() {
     check_apply(
         THREE,
         &[("new", "supervisor t\n worker t/a\n worker t/b key=1\n worker t/c")],
@@ -439,7 +439,7 @@ fn an_apply_waits_while_something_stops() {
 }
 
 #[test]
-fn a_start_that_is_not_ready_can_be_mended() {
+fn an_apply_replaces_a_child_that_is_not_ready_yet() {
     check_apply(
         "supervisor t\n worker t/a probe\n worker t/b",
         &[("new", "supervisor t\n worker t/a key=1\n worker t/b")],
@@ -451,7 +451,7 @@ fn a_start_that_is_not_ready_can_be_mended() {
 }
 
 #[test]
-fn a_second_apply_replaces_what_the_first_has_not_done() {
+fn a_later_apply_replaces_one_that_is_still_queued() {
     check_apply(
         THREE,
         &[
@@ -476,7 +476,7 @@ fn a_second_apply_replaces_what_the_first_has_not_done() {
 }
 
 #[test]
-fn by_dependencies_a_second_apply_spares_what_was_not_yet_asked() {
+fn a_second_apply_cancels_stops_that_have_not_begun() {
     let tree = "supervisor t order=dependencies strategy=rest_for_one\n worker t/a\n worker t/b after=a\n worker t/c";
     check_apply(
         tree,
@@ -496,7 +496,7 @@ fn by_dependencies_a_second_apply_spares_what_was_not_yet_asked() {
 }
 
 #[test]
-fn a_stop_from_above_overtakes_an_apply() {
+fn stopping_the_tree_interrupts_an_apply() {
     check_apply(
         THREE,
         &[("new", "supervisor t\n worker t/a\n worker t/b key=1\n worker t/c\n worker t/d")],
@@ -512,7 +512,7 @@ fn a_stop_from_above_overtakes_an_apply() {
 }
 
 #[test]
-fn the_discipline_may_change() {
+fn an_apply_can_switch_between_listed_and_dependency_order() {
     check_apply(
         THREE,
         &[
@@ -530,7 +530,7 @@ fn the_discipline_may_change() {
 }
 
 #[test]
-fn another_tree_or_a_broken_one_is_refused() {
+fn an_unknown_tree_or_an_invalid_plan_is_refused() {
     check_apply(
         THREE,
         &[("broken", "supervisor t\n worker t/a after=nobody"), ("good", THREE)],
@@ -541,7 +541,7 @@ fn another_tree_or_a_broken_one_is_refused() {
 }
 
 #[test]
-fn what_was_found_running_something_else_restarts() {
+fn an_adopted_child_with_an_outdated_key_restarts() {
     check_apply(
         "supervisor t strategy=rest_for_one\n worker t/a key=1\n worker t/b\n worker t/c",
         &[],
@@ -554,7 +554,7 @@ fn what_was_found_running_something_else_restarts() {
 // ---------------------------------------------------------------------- preview
 
 #[test]
-fn what_is_foreseen_is_what_is_done() {
+fn the_preview_lists_the_effect_on_every_path() {
     let stage = check_apply(
         "supervisor t strategy=rest_for_one
          worker t/a\n worker t/b\n supervisor t/s\n worker t/s/x\n worker t/s/y\n worker t/z",
@@ -565,7 +565,7 @@ fn what_is_foreseen_is_what_is_done() {
         )],
         "boot => open t, start a, start b, open s, start s/x, start s/y, ready s, start z, ready t, reply ok",
     );
-    let foreseen = stage.foresee("new");
+    let foreseen = stage.preview("new");
     let with_b = || Outlook::Restarts(Some("t/b".into()));
     let expected = [
         ("t", Outlook::Stays),
@@ -590,7 +590,7 @@ const WEB: &str = "supervisor t
      worker t/z";
 
 #[test]
-fn a_pool_goes_on_serving_while_its_instances_restart_one_after_the_other() {
+fn pool_instances_restart_one_at_a_time() {
     for order in ["listed", "dependencies"] {
         let tree = WEB.replace("supervisor t", &format!("supervisor t order={order}"));
         let new = tree.replace("pool=1", "pool=1 key=7").replace("worker t/z", "worker t/y");
@@ -618,7 +618,7 @@ fn a_pool_goes_on_serving_while_its_instances_restart_one_after_the_other() {
 }
 
 #[test]
-fn a_pool_goes_on_with_the_old_plan_while_the_new_one_does_not_come_up() {
+fn a_rolling_restart_halts_when_a_new_instance_fails() {
     check_apply(
         &WEB.replace("supervisor t", "supervisor t intensity=9"),
         &[
@@ -645,7 +645,7 @@ fn a_pool_goes_on_with_the_old_plan_while_the_new_one_does_not_come_up() {
 }
 
 #[test]
-fn a_pool_whose_strategy_restarts_all_of_it_restarts_at_once() {
+fn a_one_for_all_pool_restarts_all_instances_together() {
     check_apply(
         &WEB.replace("supervisor t", "supervisor t strategy=one_for_all"),
         &[(
@@ -666,7 +666,7 @@ fn a_pool_whose_strategy_restarts_all_of_it_restarts_at_once() {
 // ---------------------------------------------------------------------- manual children
 
 #[test]
-fn what_a_person_is_to_start_stays_down_until_then() {
+fn a_manual_child_stays_down_until_it_is_started() {
     let plan = "supervisor t strategy=one_for_all intensity=9
          worker t/a
          worker t/m manual

@@ -4,7 +4,7 @@
 use crate::play::{check, check_apply};
 
 #[test]
-fn a_step_that_failed_holds_what_is_after_it_until_a_person_starts_it() {
+fn a_failed_oneshot_blocks_its_dependents_until_started_manually() {
     check(
         "supervisor t order=dependencies initial_start=retry
          worker t/step oneshot restart=temporary
@@ -18,7 +18,7 @@ fn a_step_that_failed_holds_what_is_after_it_until_a_person_starts_it() {
 }
 
 #[test]
-fn behind_a_step_that_failed_the_rest_of_its_group_waits() {
+fn a_failed_oneshot_blocks_the_rest_of_its_group() {
     check(
         "supervisor t strategy=rest_for_one initial_start=retry
          worker t/step oneshot restart=temporary
@@ -34,7 +34,7 @@ fn behind_a_step_that_failed_the_rest_of_its_group_waits() {
 }
 
 #[test]
-fn a_step_that_failed_and_is_mended_runs_again() {
+fn a_failed_oneshot_runs_again_when_an_apply_changes_it() {
     const OLD: &str = "supervisor t order=dependencies initial_start=retry
          worker t/step oneshot restart=temporary
          worker t/web after=step";
@@ -51,7 +51,7 @@ fn a_step_that_failed_and_is_mended_runs_again() {
 }
 
 #[test]
-fn a_temporary_service_that_cannot_start_holds_what_is_after_it() {
+fn a_temporary_service_that_cannot_start_blocks_its_dependents() {
     check(
         "supervisor t order=dependencies initial_start=retry
          worker t/db restart=temporary key=1
@@ -66,7 +66,7 @@ fn a_temporary_service_that_cannot_start_holds_what_is_after_it() {
 }
 
 #[test]
-fn who_starts_a_group_starts_what_was_stopped_or_parked_in_it() {
+fn starting_a_supervisor_starts_its_stopped_and_parked_descendants() {
     check(
         "supervisor t
          supervisor t/s
@@ -85,7 +85,7 @@ fn who_starts_a_group_starts_what_was_stopped_or_parked_in_it() {
 }
 
 #[test]
-fn who_starts_a_group_that_is_down_starts_all_of_it() {
+fn starting_a_stopped_supervisor_starts_all_its_children() {
     check(
         "supervisor t
          supervisor t/s
@@ -101,7 +101,7 @@ fn who_starts_a_group_that_is_down_starts_all_of_it() {
 }
 
 #[test]
-fn a_backoff_goes_on_when_its_supervisor_is_restarted() {
+fn a_backoff_continues_when_its_supervisor_restarts() {
     check(
         "supervisor t intensity=9 period=99
          supervisor t/s intensity=1 period=99

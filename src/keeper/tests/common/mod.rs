@@ -70,7 +70,7 @@ impl Bed {
         kill(self.keeper.id() as i32, signal);
     }
 
-    pub fn end(&mut self) -> ExitStatus {
+    pub fn wait_for_exit(&mut self) -> ExitStatus {
         let start = Instant::now();
         loop {
             if let Some(status) = self.keeper.try_wait().expect("a child") {
@@ -102,7 +102,7 @@ pub fn kill(pid: i32, signal: i32) {
     unsafe { libc::kill(pid, signal) };
 }
 
-pub fn is_there(pid: i32) -> bool {
+pub fn is_alive(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // State `X` means that the process is being reaped.
     !stat.is_empty() && !stat.contains(") Z ") && !stat.contains(") X ")
@@ -140,7 +140,7 @@ pub struct Daemon {
 }
 
 #[derive(Debug)]
-pub enum Heard {
+pub enum OwnedReport {
     Entry { slot: u32, generation: u64, state: State, pid: i32, name: String },
     End,
     Orphans(u64),
@@ -161,7 +161,7 @@ impl Daemon {
         file.write_all(format!("{line}\n").as_bytes()).expect("written");
     }
 
-    pub fn order(&self, order: &Order, descriptors: &[&OwnedFd]) {
+    pub fn request(&self, order: &Order, descriptors: &[&OwnedFd]) {
         let mut message = Message::default();
         message.order(order);
         self.send(message.bytes(), descriptors);
@@ -188,7 +188,7 @@ impl Daemon {
         }
     }
 
-    pub fn hear(&self) -> Vec<Heard> {
+    pub fn receive(&self) -> Vec<OwnedReport> {
         let mut buffer = vec![0u8; 1 << 16];
         // SAFETY: writes into the buffer.
         let n = unsafe { libc::recv(self.channel.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0) };
@@ -201,27 +201,27 @@ impl Daemon {
             heard.push(match report {
                 Report::Entry { slot, generation, state, pid, name } => {
                     let name = String::from_utf8_lossy(name).into_owned();
-                    Heard::Entry { slot, generation, state, pid, name }
+                    OwnedReport::Entry { slot, generation, state, pid, name }
                 }
-                Report::End => Heard::End,
-                Report::Orphans { count } => Heard::Orphans(count),
-                Report::Ping => Heard::Ping,
-                Report::Signalled { signal } => Heard::Signalled(signal),
-                Report::Lease(standing) => Heard::Lease(standing),
+                Report::End => OwnedReport::End,
+                Report::Orphans { count } => OwnedReport::Orphans(count),
+                Report::Ping => OwnedReport::Ping,
+                Report::Signalled { signal } => OwnedReport::Signalled(signal),
+                Report::Lease(standing) => OwnedReport::Lease(standing),
                 Report::Bound { group, term } => {
-                    Heard::Bound(String::from_utf8_lossy(group).into_owned(), term)
+                    OwnedReport::Bound(String::from_utf8_lossy(group).into_owned(), term)
                 }
-                _ => Heard::Other,
+                _ => OwnedReport::Other,
             });
         }
         heard
     }
 
     /// Receives all reports up to the end of the snapshot.
-    pub fn snapshot(&self) -> Vec<Heard> {
+    pub fn snapshot(&self) -> Vec<OwnedReport> {
         let mut all = Vec::new();
-        while !all.iter().any(|s| matches!(s, Heard::End)) {
-            all.extend(self.hear());
+        while !all.iter().any(|s| matches!(s, OwnedReport::End)) {
+            all.extend(self.receive());
         }
         all
     }
@@ -245,21 +245,21 @@ impl Daemon {
         let mut file = File::from(memory);
         file.write_all(&image).expect("memory");
         let order = Order::Define { slot, name: name.as_bytes(), image: image.len() as u32, output: false };
-        self.order(&order, &[&file.into()]);
+        self.request(&order, &[&file.into()]);
     }
 
     pub fn spawn(&self, slot: u32, generation: u64, additions: &str) {
         let targets = Targets::default();
         let additions = additions.as_bytes();
-        self.order(&Order::Spawn { slot, generation, cgroup: false, targets, additions }, &[]);
+        self.request(&Order::Spawn { slot, generation, cgroup: false, targets, additions }, &[]);
     }
 
     /// Waits until the process in this slot has executed its program, and returns its PID. It may have exited
     /// already.
     pub fn started(&self, wanted: u32) -> i32 {
         loop {
-            for heard in self.hear() {
-                if let Heard::Entry { slot, pid, state: State::Running | State::Ended(_), .. } = heard
+            for heard in self.receive() {
+                if let OwnedReport::Entry { slot, pid, state: State::Running | State::Ended(_), .. } = heard
                     && slot == wanted
                 {
                     return pid;
@@ -270,13 +270,13 @@ impl Daemon {
 
     pub fn wait(&self) -> ! {
         loop {
-            self.hear();
+            self.receive();
         }
     }
 }
 
 /// Makes any exec of this file hang on a fanotify permission event. Returns `None` without CAP_SYS_ADMIN.
-pub fn hold_exec(path: &Path) -> Option<File> {
+pub fn block_exec(path: &Path) -> Option<File> {
     const FAN_CLASS_CONTENT: libc::c_uint = 4;
     const FAN_OPEN_EXEC_PERM: u64 = 0x0004_0000;
     let path = CString::new(path.to_str().expect("a path")).expect("no zero byte");

@@ -8,15 +8,15 @@ use std::sync::Arc;
 use tokio::net::unix::pipe;
 use woodward_engine::Exit;
 
-use super::{Helper, Main, Step, WorkerState};
+use super::{Helper, MainProcess, Step, WorkerState};
 use crate::os::notify::Notice;
 use crate::os::{Launch, ProcessEvent, Program, Role, Scope, SpawnError};
 use crate::plan::{Check, Health, Probe};
 use crate::record::Stream;
 use crate::runtime::command;
-use crate::runtime::health::Life;
+use crate::runtime::health::WatchdogMessage;
 use crate::runtime::worker::WorkerEvent;
-use crate::runtime::worker::commands::{self, Additions};
+use crate::runtime::worker::commands::{self, ExtraVariables};
 use crate::runtime::worker::listening::Descriptors;
 use crate::tree::units;
 
@@ -24,30 +24,30 @@ impl WorkerState {
     /// Starts the main process with the result of [`WorkerState::sockets`].
     pub(super) fn launch_main(
         self: &Arc<WorkerState>,
-        sockets: Result<(Descriptors, Additions), SpawnError>,
+        sockets: Result<(Descriptors, ExtraVariables), SpawnError>,
     ) {
         let plan = &self.child.plan;
-        if let Some(error) = self.context.faults.at_launch(&self.child.path) {
-            self.lock().main = Main::Refused(error.into());
+        if let Some(error) = self.context.faults.injected_start_error(&self.child.path) {
+            self.lock().main = MainProcess::SpawnFailed(error.into());
             return;
         }
         if let Some(task) = self.context.tasks.get(&self.child.path) {
             return self.launch_task(task);
         }
-        let starved = self.starved();
-        self.lock().note_starved(starved);
-        let mut additions = self.own_names();
+        let starved = self.oom_kills();
+        self.lock().set_oom_baseline(starved);
+        let mut additions = self.identity_variables();
         let (mut descriptors, of_sockets) = match sockets {
             Ok(sockets) => sockets,
             Err(error) => {
-                self.lock().main = Main::Refused(error.into());
+                self.lock().main = MainProcess::SpawnFailed(error.into());
                 return;
             }
         };
         additions.extend(of_sockets);
-        additions.extend(self.context.groups.additions(&self.child.path));
+        additions.extend(self.context.groups.variables(&self.child.path));
         if let Some(server) = self.context.notify.as_ref().filter(|_| self.wants_notify()) {
-            self.listen();
+            self.listen_for_notify();
             additions.push(("NOTIFY_SOCKET", server.address_for(plan)));
         }
         if let Some(Check::Watchdog(time)) = plan.health.as_ref().map(|health| &health.check) {
@@ -58,13 +58,13 @@ impl WorkerState {
                 Ok(writer) => descriptors.push((*number, Arc::new(writer))),
                 Err(source) => {
                     let step = format!("pipe for descriptor {number}");
-                    self.lock().main = Main::Refused(SpawnError::Step { step, source }.into());
+                    self.lock().main = MainProcess::SpawnFailed(SpawnError::Step { step, source }.into());
                     return;
                 }
             }
         }
         descriptors.extend(self.child.stream.as_ref().and_then(Stream::errors).map(|errors| (2, errors)));
-        self.lock().main = Main::Launched;
+        self.lock().main = MainProcess::Launched;
         self.context.os.launch(Launch {
             program: self.with_limits(self.child.program(self.first)),
             generation: self.generation.0,
@@ -109,24 +109,24 @@ impl WorkerState {
             if let ProcessEvent::Started { pid } = event {
                 if worker.pid().is_some_and(|former| former != pid) {
                     let text = format!("pid {pid} is its main process now, as reported by the service");
-                    worker.say(WorkerEvent::MainProcess(text));
+                    worker.report(WorkerEvent::MainProcess(text));
                 } else {
-                    worker.context.faults.started(&worker.child.path, worker.generation.0);
+                    worker.context.faults.on_started(&worker.child.path, worker.generation.0);
                 }
                 if let Some(keys) = worker.context.os.missing_limits(&worker.child.path) {
                     let text =
                         format!("without {}: this host has no cgroup controller for it", keys.join(", "));
-                    worker.say(WorkerEvent::Note("limits_missing", text));
+                    worker.report(WorkerEvent::Note("limits_missing", text));
                 }
             }
-            worker.record(|log| {
-                let before = std::mem::replace(&mut log.main, Main::NotYet);
-                log.main = match (event, before) {
-                    (ProcessEvent::Started { pid }, _) => Main::Running { pid },
-                    (ProcessEvent::Failed(error), _) => Main::Refused(error.into()),
-                    (ProcessEvent::Exited(status), _) => Main::Exited(command::exit(status)),
-                    (ProcessEvent::Emptied, Main::Exited(exit)) => Main::Emptied(exit),
-                    (ProcessEvent::Emptied, _) => Main::Emptied(Exit::Unknown),
+            worker.update(|progress| {
+                let before = std::mem::replace(&mut progress.main, MainProcess::NotLaunched);
+                progress.main = match (event, before) {
+                    (ProcessEvent::Started { pid }, _) => MainProcess::Running { pid },
+                    (ProcessEvent::Failed(error), _) => MainProcess::SpawnFailed(error.into()),
+                    (ProcessEvent::Exited(status), _) => MainProcess::Exited(command::to_engine_exit(status)),
+                    (ProcessEvent::Emptied, MainProcess::Exited(exit)) => MainProcess::Emptied(exit),
+                    (ProcessEvent::Emptied, _) => MainProcess::Emptied(Exit::Unknown),
                 };
             });
         })
@@ -134,35 +134,39 @@ impl WorkerState {
 
     /// Returns whether the keeper has capacity for another start. If not, the worker is queued and repeats
     /// its step later.
-    pub(super) fn finds_room(&self) -> bool {
-        let has_room = self.context.os.room_for_starts() > 0;
+    pub(super) fn has_start_capacity(&self) -> bool {
+        let has_room = self.context.os.start_capacity() > 0;
         if !has_room {
-            self.say(WorkerEvent::NoRoom);
+            self.report(WorkerEvent::KeeperBusy);
         }
         has_room
     }
 
     /// Starts a hook or stop command if the keeper has capacity. Its result arrives in `Progress::helper`.
     /// Always returns `None`, because the step must wait.
-    pub(super) fn help(self: &Arc<WorkerState>, command: &[String], additions: Additions) -> Option<Step> {
-        if !self.finds_room() {
+    pub(super) fn start_step_helper(
+        self: &Arc<WorkerState>,
+        command: &[String],
+        additions: ExtraVariables,
+    ) -> Option<Step> {
+        if !self.has_start_capacity() {
             return None;
         }
         let number = {
-            let mut log = self.lock();
-            log.helpers += 1;
-            log.helper = Helper::Running(log.helpers);
-            log.helpers
+            let mut progress = self.lock();
+            progress.helpers += 1;
+            progress.helper = Helper::Running(progress.helpers);
+            progress.helpers
         };
         let worker = self.clone();
         self.launch_helper(number, command, additions, self.log_pipe(), move |event| {
-            worker.record(|log| {
-                if !matches!(log.helper, Helper::Running(current) if current == number) {
+            worker.update(|progress| {
+                if !matches!(progress.helper, Helper::Running(current) if current == number) {
                     return;
                 }
                 match event {
-                    ProcessEvent::Failed(error) => log.helper = Helper::Over(Err(error.into())),
-                    ProcessEvent::Exited(status) => log.helper = Helper::Over(Ok(status)),
+                    ProcessEvent::Failed(error) => progress.helper = Helper::Finished(Err(error.into())),
+                    ProcessEvent::Exited(status) => progress.helper = Helper::Finished(Ok(status)),
                     ProcessEvent::Started { .. } | ProcessEvent::Emptied => {}
                 }
             });
@@ -189,13 +193,13 @@ impl WorkerState {
         &self,
         number: u32,
         command: &[String],
-        additions: Additions,
+        additions: ExtraVariables,
         output: Option<Arc<OwnedFd>>,
         sink: impl FnMut(ProcessEvent) + Send + 'static,
     ) {
         let mut additions = additions;
-        additions.extend(self.own_names());
-        additions.extend(self.context.groups.additions(&self.child.path));
+        additions.extend(self.identity_variables());
+        additions.extend(self.context.groups.variables(&self.child.path));
         self.context.os.launch(Launch {
             program: self.with_limits(commands::helper(&self.child.path, &self.child.plan, command)),
             generation: self.generation.0,
@@ -210,9 +214,9 @@ impl WorkerState {
 
     /// Allocates a number for a helper that is not part of a step, such as a probe or a reload command.
     pub(in crate::runtime::worker) fn next_helper(&self) -> u32 {
-        let mut log = self.lock();
-        log.helpers += 1;
-        log.helpers
+        let mut progress = self.lock();
+        progress.helpers += 1;
+        progress.helpers
     }
 
     /// Kills one helper process.
@@ -223,60 +227,62 @@ impl WorkerState {
 
     pub(super) fn wants_notify(&self) -> bool {
         let watchdog = |health: &Health| matches!(health.check, Check::Watchdog(_));
-        self.is_ready_by_word() || self.child.plan.health.as_ref().is_some_and(watchdog)
+        self.uses_notify_readiness() || self.child.plan.health.as_ref().is_some_and(watchdog)
     }
 
     /// Subscribes to the generation's sd_notify messages.
-    pub(super) fn listen(self: &Arc<WorkerState>) {
+    pub(super) fn listen_for_notify(self: &Arc<WorkerState>) {
         let Some(server) = &self.context.notify else { return };
         let worker = self.clone();
         server.listen(&self.child.path, self.generation.0, move |notice| match notice {
             Notice::Ready => {
-                if worker.is_ready_by_word() {
-                    worker.holds();
+                if worker.uses_notify_readiness() {
+                    worker.mark_ready();
                 }
-                worker.say(WorkerEvent::Phase(None));
+                worker.report(WorkerEvent::Phase(None));
             }
-            Notice::Reloading => worker.say(WorkerEvent::Phase(Some("reloading"))),
-            Notice::Stopping => worker.say(WorkerEvent::Phase(Some("stopping"))),
-            Notice::Status(text) => worker.say(WorkerEvent::Status(text)),
-            Notice::Failure(text) => worker.say(WorkerEvent::Cause(text)),
-            Notice::MainPid(pid) => worker.follow(pid),
-            Notice::Extend(time) => worker.say(WorkerEvent::Extended(time)),
-            Notice::Alive => worker.say(WorkerEvent::Life(Life::Alive)),
-            Notice::Trigger => worker.say(WorkerEvent::Life(Life::Trigger)),
-            Notice::WatchdogEvery(time) => worker.say(WorkerEvent::Life(Life::Every(Some(time)))),
-            Notice::WatchdogOff => worker.say(WorkerEvent::Life(Life::Every(None))),
+            Notice::Reloading => worker.report(WorkerEvent::Phase(Some("reloading"))),
+            Notice::Stopping => worker.report(WorkerEvent::Phase(Some("stopping"))),
+            Notice::Status(text) => worker.report(WorkerEvent::Status(text)),
+            Notice::Failure(text) => worker.report(WorkerEvent::ExitCause(text)),
+            Notice::MainPid(pid) => worker.change_main_pid(pid),
+            Notice::Extend(time) => worker.report(WorkerEvent::Extended(time)),
+            Notice::Alive => worker.report(WorkerEvent::Watchdog(WatchdogMessage::Alive)),
+            Notice::Trigger => worker.report(WorkerEvent::Watchdog(WatchdogMessage::Trigger)),
+            Notice::WatchdogEvery(time) => {
+                worker.report(WorkerEvent::Watchdog(WatchdogMessage::Interval(Some(time))))
+            }
+            Notice::WatchdogOff => worker.report(WorkerEvent::Watchdog(WatchdogMessage::Interval(None))),
         });
     }
 
     /// Handles `MAINPID=`, with which the service names another process as its main process.
-    fn follow(&self, pid: i32) {
+    fn change_main_pid(&self, pid: i32) {
         if self.pid() != Some(pid) && !self.context.os.follow(&self.child.path, self.generation.0, pid) {
             let text = format!("MAINPID={pid} is ignored: the process does not belong to this service");
-            self.say(WorkerEvent::MainProcess(text));
+            self.report(WorkerEvent::MainProcess(text));
         }
     }
 
     /// Returns how many of the child's processes the OOM killer has killed so far, or `None` if it has no
     /// memory limit.
-    pub(super) fn starved(&self) -> Option<u64> {
+    pub(super) fn oom_kills(&self) -> Option<u64> {
         self.plan().resources.memory_max?;
         Some(self.context.os.killed_for_memory(&self.child.path).unwrap_or(0))
     }
 
     /// Reports it if the OOM killer has killed a process of this generation.
-    pub(super) fn look_for_starvation(&self, exit: Exit) {
-        let now = self.starved();
-        let before = self.lock().rare.as_ref().and_then(|rare| rare.starved);
+    pub(super) fn report_oom_kill(&self, exit: Exit) {
+        let now = self.oom_kills();
+        let before = self.lock().rare.as_ref().and_then(|rare| rare.oom_kills);
         let more = now.zip(before).is_some_and(|(now, before)| now > before);
         let Some(max) = self.plan().resources.memory_max.filter(|_| more) else { return };
         let max = units::show_size(max);
-        self.say(WorkerEvent::Note(
+        self.report(WorkerEvent::Note(
             "out_of_memory",
             format!("killed for exceeding its memory limit: memory_max is {max}"),
         ));
-        self.say(WorkerEvent::Cause(match exit {
+        self.report(WorkerEvent::ExitCause(match exit {
             Exit::Signal(libc::SIGKILL) => {
                 format!("killed by the kernel: out of memory, memory_max {max}")
             }
@@ -284,7 +290,7 @@ impl WorkerState {
         }));
     }
 
-    fn own_names(&self) -> Additions {
+    fn identity_variables(&self) -> ExtraVariables {
         vec![
             ("WOODWARD_PATH", self.child.path.to_string()),
             ("WOODWARD_GENERATION", self.generation.0.to_string()),
@@ -292,7 +298,7 @@ impl WorkerState {
     }
 
     /// Returns the `MAINPID` variable for a helper command, or nothing if there is no main process.
-    pub(in crate::runtime) fn main_pid(&self) -> Additions {
+    pub(in crate::runtime) fn main_pid_variable(&self) -> ExtraVariables {
         self.pid().map(|pid| ("MAINPID", pid.to_string())).into_iter().collect()
     }
 }

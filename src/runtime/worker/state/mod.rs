@@ -21,7 +21,7 @@ use tokio::task::AbortHandle;
 use woodward_engine::{Exit, Fate, Gen, Incident, Time};
 
 use super::listening::{Lazy, SlowSockets};
-use super::{Look, StartError, Worker, WorkerEvent, commands};
+use super::{StartError, Wake, Worker, WorkerEvent, commands};
 use crate::os::notify::NotifyServer;
 use crate::os::pressure::Pressure;
 use crate::os::{self, ExitStatus, Os, Program, SpawnError, clock};
@@ -39,7 +39,7 @@ use crate::runtime::task::{TaskHandle, Tasks};
 pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) os: Os,
     pub(in crate::runtime) notify: Option<NotifyServer>,
-    pub(in crate::runtime) kernel: Inbox,
+    pub(in crate::runtime) inbox: Inbox,
     /// The dispatcher's actor, to which the workers' actors are linked.
     pub(in crate::runtime) actor: ActorRef<Turn>,
     /// The fault injector for `woodward chaos`.
@@ -75,7 +75,11 @@ impl Child {
     /// since most services run for weeks.
     pub(super) fn program(&self, first: bool) -> Arc<Program> {
         let again = self.plan.command_on_restart.as_ref().filter(|_| !first);
-        commands::program(&self.path, &self.plan, again.cloned().unwrap_or_else(|| self.plan.command.words()))
+        commands::program(
+            &self.path,
+            &self.plan,
+            again.cloned().unwrap_or_else(|| self.plan.command.to_argv()),
+        )
     }
 
     /// Returns whether a tree file defines the child at this path, as opposed to its being added at run time.
@@ -85,13 +89,13 @@ impl Child {
 
     /// Returns whether readiness can be established again for a running service, with a repeatable probe and
     /// without rerunning hooks.
-    pub(in crate::runtime) fn can_be_asked_again(&self) -> bool {
+    pub(in crate::runtime) fn can_repeat_readiness(&self) -> bool {
         self.plan.ready.as_ref().is_some_and(Probe::repeats) && self.plan.after_ready.is_empty()
     }
 }
 
 /// Returns whether a hook was added by woodward itself, to remove a container or stop a unit.
-pub(super) fn is_own(command: &[String]) -> bool {
+pub(super) fn is_internal_hook(command: &[String]) -> bool {
     command.first().is_some_and(|program| program == OWN)
 }
 
@@ -110,30 +114,30 @@ pub(in crate::runtime) struct WorkerState {
     first: bool,
     incident: Incident,
     /// The plan from a later apply that did not restart this generation.
-    later: Mutex<Option<WorkerRef>>,
+    updated_plan: Mutex<Option<WorkerRef>>,
     /// Serializes the generation's reload commands.
-    reloading: OnceLock<Box<tokio::sync::Mutex<()>>>,
-    log: Mutex<Log>,
+    reload_lock: OnceLock<Box<tokio::sync::Mutex<()>>>,
+    progress: Mutex<Progress>,
 }
 
 /// How far a generation has come, and what has happened to it. Every running service has one, so large and
 /// rare fields are boxed.
-pub(super) struct Log {
+pub(super) struct Progress {
     /// The worker's actor, or `None` while it is idle.
-    actor: Option<ActorRef<Look>>,
+    actor: Option<ActorRef<Wake>>,
     /// Whether the state has changed since the worker last examined it.
-    unseen: bool,
+    dirty: bool,
     pub(super) step: Step,
-    pub(super) aim: Aim,
-    main: Main,
+    pub(super) goal: Goal,
+    main: MainProcess,
     helper: Helper,
     /// The number of helper processes started so far.
     helpers: u32,
-    left: Left,
-    proof: Proof,
+    leftovers: Leftovers,
+    readiness: Readiness,
     killed: bool,
     /// Whether the `after_stop` hooks have timed out after an unrequested exit.
-    overdue: bool,
+    hooks_timed_out: bool,
     pub(super) outcome: Option<Outcome>,
     pub(super) lazy: Lazy,
     pub(super) slow_sockets: Option<Box<SlowSockets>>,
@@ -146,16 +150,16 @@ pub(super) struct Log {
 #[derive(Default)]
 struct Rare {
     /// The stamp of the readiness file from before the start.
-    mark: Option<FileStamp>,
+    file_stamp: Option<FileStamp>,
     /// The read end of the pipe of an `fd` probe.
     newline: Option<pipe::Receiver>,
     /// The reason why the last readiness attempt failed.
     not_ready: Option<String>,
     /// Until this time, internal hooks are protected from a kill. See [`crate::plan::container::TIDYING`].
-    tidies_until: Option<Time>,
+    cleanup_deadline: Option<Time>,
     /// The child's count of OOM kills when this generation started or first got a memory limit. It is `None`
     /// without a memory limit.
-    starved: Option<u64>,
+    oom_kills: Option<u64>,
 }
 
 /// The steps of a generation. They are described in [`super`].
@@ -163,24 +167,24 @@ struct Rare {
 pub(super) enum Step {
     Opening,
     Listening,
-    Before(usize),
+    BeforeStartHook(usize),
     Launching,
-    Proving,
-    Greeting(usize),
+    AwaitingReady,
+    AfterReadyHook(usize),
     Serving,
-    Commanding,
+    StopCommand,
     Signalled,
-    Clearing,
-    After(usize),
-    Sweeping,
+    AwaitingCleanup,
+    AfterStopHook(usize),
+    KillingLeftovers,
     Closing,
-    Over,
+    Finished,
 }
 
 /// What the dispatcher wants the generation to do. It only escalates, except that `Kill` drops back to `Stop`
 /// for the `after_stop` hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Aim {
+pub(super) enum Goal {
     Run,
     Stop,
     Kill,
@@ -188,10 +192,10 @@ pub(super) enum Aim {
 
 /// The state of the main process.
 #[derive(Debug)]
-enum Main {
-    NotYet,
+enum MainProcess {
+    NotLaunched,
     Launched,
-    Refused(Box<SpawnError>),
+    SpawnFailed(Box<SpawnError>),
     Running {
         pid: i32,
     },
@@ -207,24 +211,24 @@ enum Main {
 enum Helper {
     Idle,
     Running(u32),
-    Over(Result<ExitStatus, Box<SpawnError>>),
+    Finished(Result<ExitStatus, Box<SpawnError>>),
 }
 
 /// The state of the processes that hooks may have left behind, when there is no main process whose exit would
 /// clear them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Left {
+enum Leftovers {
     Unknown,
     BeingKilled,
-    Nothing,
+    Gone,
 }
 
 /// The state of the readiness condition.
 #[derive(Debug)]
-enum Proof {
-    Wanted,
-    Sought(Option<AbortHandle>),
-    Holds,
+enum Readiness {
+    NotProbed,
+    Probing(Option<AbortHandle>),
+    Met,
 }
 
 /// How the generation ended, which its final event reports.
@@ -234,22 +238,23 @@ pub(super) enum Outcome {
     Ended(Exit),
 }
 
-impl Log {
+impl Progress {
     fn rare(&mut self) -> &mut Rare {
         self.rare.get_or_insert_default()
     }
 
     /// Stores the count of OOM kills against which later ones are detected.
-    fn note_starved(&mut self, starved: Option<u64>) {
+    fn set_oom_baseline(&mut self, starved: Option<u64>) {
         if starved.is_some() || self.rare.is_some() {
-            self.rare().starved = starved;
+            self.rare().oom_kills = starved;
         }
     }
 
     /// Resets the state for another process of the same generation, when a lazy service listens again.
-    pub(super) fn begin_again(&mut self) {
-        (self.main, self.helper, self.left) = (Main::NotYet, Helper::Idle, Left::Unknown);
-        (self.proof, self.killed, self.outcome) = (Proof::Wanted, false, None);
+    pub(super) fn reset_for_next_process(&mut self) {
+        (self.main, self.helper, self.leftovers) =
+            (MainProcess::NotLaunched, Helper::Idle, Leftovers::Unknown);
+        (self.readiness, self.killed, self.outcome) = (Readiness::NotProbed, false, None);
         self.rare.iter_mut().for_each(|rare| rare.not_ready = None);
     }
 }
@@ -263,18 +268,18 @@ impl WorkerState {
         first: bool,
         incident: Incident,
     ) -> Arc<WorkerState> {
-        let log = Log {
+        let initial = Progress {
             actor: None,
-            unseen: false,
+            dirty: false,
             step: Step::Opening,
-            aim: Aim::Run,
-            main: Main::NotYet,
+            goal: Goal::Run,
+            main: MainProcess::NotLaunched,
             helper: Helper::Idle,
             helpers: 0,
-            left: Left::Unknown,
-            proof: Proof::Wanted,
+            leftovers: Leftovers::Unknown,
+            readiness: Readiness::NotProbed,
             killed: false,
-            overdue: false,
+            hooks_timed_out: false,
             outcome: None,
             lazy: Lazy::default(),
             slow_sockets: None,
@@ -282,9 +287,18 @@ impl WorkerState {
             #[cfg(test)]
             panic_next: false,
         };
-        let (later, log) = (Mutex::new(None), Mutex::new(log));
-        let reloading = OnceLock::new();
-        Arc::new(WorkerState { context, child, generation, first, incident, later, reloading, log })
+        let (updated_plan, progress) = (Mutex::new(None), Mutex::new(initial));
+        let reload_lock = OnceLock::new();
+        Arc::new(WorkerState {
+            context,
+            child,
+            generation,
+            first,
+            incident,
+            updated_plan,
+            reload_lock,
+            progress,
+        })
     }
 
     /// Creates the worker for a generation that an earlier daemon started. `pid` is its main process, if that
@@ -298,22 +312,22 @@ impl WorkerState {
     ) -> Arc<WorkerState> {
         let worker = WorkerState::new(context, child, generation, false, Incident::default());
         {
-            let mut log = worker.lock();
-            log.step = if ready { Step::Serving } else { Step::Proving };
-            log.main = pid.map_or(Main::Launched, |pid| Main::Running { pid });
-            log.lazy.told = true;
+            let mut progress = worker.lock();
+            progress.step = if ready { Step::Serving } else { Step::AwaitingReady };
+            progress.main = pid.map_or(MainProcess::Launched, |pid| MainProcess::Running { pid });
+            progress.lazy.start_reported = true;
         }
         if let Err(error) = worker.context.os.limit(&worker.child.path, &worker.child.plan.resources) {
-            worker.say(WorkerEvent::Note("limits_missing", format!("cannot enforce its limits: {error}")));
+            worker.report(WorkerEvent::Note("limits_missing", format!("cannot enforce its limits: {error}")));
         }
         worker.record_hooks(0);
         // Use the earlier count, so that OOM kills while no daemon was running are detected.
         let before = worker.context.os.killed_for_memory_before(&worker.child.path, generation.0);
-        let starved = worker.starved().map(|now| before.unwrap_or(now));
-        worker.lock().note_starved(starved);
+        let starved = worker.oom_kills().map(|now| before.unwrap_or(now));
+        worker.lock().set_oom_baseline(starved);
         worker.context.os.recover_sockets(&worker.child.path, generation.0, &worker.child.plan.listen);
         if worker.wants_notify() {
-            worker.listen();
+            worker.listen_for_notify();
         }
         if let (Some(Probe::Fd(_)), false) = (&worker.child.plan.ready, ready) {
             let newline = worker.kept_newline_pipe();
@@ -322,42 +336,45 @@ impl WorkerState {
         let (path, kill) = (&worker.child.path, worker.child.plan.stop.kill);
         if let Some(pid) = worker.context.os.adopt(path, generation.0, kill, worker.main_sink()) {
             // Set the PID now, because the row is published before the `Started` event arrives.
-            worker.lock().main = Main::Running { pid };
+            worker.lock().main = MainProcess::Running { pid };
         }
         worker
     }
 
     /// Creates the worker for an adopted lazy service that has no process and is listening.
-    pub(in crate::runtime) fn resting(
+    pub(in crate::runtime) fn adopted_listening(
         context: Arc<WorkerContext>,
         child: Arc<Child>,
         generation: Gen,
     ) -> Arc<WorkerState> {
         let worker = WorkerState::new(context, child, generation, false, Incident::default());
         {
-            let mut log = worker.lock();
-            log.step = Step::Listening;
-            log.lazy.told = true;
+            let mut progress = worker.lock();
+            progress.step = Step::Listening;
+            progress.lazy.start_reported = true;
         }
         worker
     }
 
     /// Applies the resource limits of the updated plan to the running processes.
-    pub(in crate::runtime) fn limit_anew(&self) {
+    pub(in crate::runtime) fn update_limits(&self) {
         let resources = &self.plan().resources;
         if let Err(error) = self.context.os.limit_anew(&self.child.path, self.generation.0, resources) {
-            self.say(WorkerEvent::Note("limits_missing", format!("cannot enforce its new limits: {error}")));
+            self.report(WorkerEvent::Note(
+                "limits_missing",
+                format!("cannot enforce its new limits: {error}"),
+            ));
         }
-        let starved = self.starved();
-        let mut log = self.lock();
-        let before = log.rare.as_ref().and_then(|rare| rare.starved);
-        log.note_starved(before.or(starved));
+        let starved = self.oom_kills();
+        let mut progress = self.lock();
+        let before = progress.rare.as_ref().and_then(|rare| rare.oom_kills);
+        progress.set_oom_baseline(before.or(starved));
     }
 
     /// Returns how far the generation has come, for an engine that is rebuilt after a panic.
     pub(in crate::runtime) fn fate(&self) -> Fate {
         match self.lock().step {
-            Step::Opening | Step::Before(_) | Step::Launching => Fate::Starting,
+            Step::Opening | Step::BeforeStartHook(_) | Step::Launching => Fate::Starting,
             Step::Serving | Step::Listening => Fate::Ready,
             _ => Fate::Started,
         }
@@ -368,73 +385,74 @@ impl WorkerState {
         self.spawn_actor_in(&mut self.lock());
     }
 
-    fn spawn_actor_in(self: &Arc<WorkerState>, log: &mut Log) {
-        let kernel = self.context.actor.get_cell();
-        let spawned = ActorRuntime::spawn_linked_instant(None, Worker, self.clone(), kernel);
+    fn spawn_actor_in(self: &Arc<WorkerState>, progress: &mut Progress) {
+        let dispatcher = self.context.actor.get_cell();
+        let spawned = ActorRuntime::spawn_linked_instant(None, Worker, self.clone(), dispatcher);
         let (actor, _) = spawned.expect("only a name that is taken keeps an actor from being spawned");
-        log.actor = Some(actor);
+        progress.actor = Some(actor);
     }
 
     /// Returns whether `actor` is this worker's current actor.
-    pub(in crate::runtime) fn is_served_by(&self, actor: ActorId) -> bool {
+    pub(in crate::runtime) fn has_actor(&self, actor: ActorId) -> bool {
         self.lock().actor.as_ref().is_some_and(|own| own.get_id() == actor)
     }
 
     /// Wakes the worker's actor, to begin or to continue after waiting for the keeper. A plain child is
     /// advanced by the dispatcher instead.
-    pub(in crate::runtime) fn go_on(self: &Arc<WorkerState>) {
+    pub(in crate::runtime) fn resume(self: &Arc<WorkerState>) {
         if !self.is_plain() {
-            self.record(|_| ());
+            self.update(|_| ());
         }
     }
 
     /// Returns whether the worker's actor has been woken but has not run yet.
-    pub(in crate::runtime) fn is_about_to_go_on(&self) -> bool {
-        let log = self.lock();
-        log.actor.is_some() && (log.unseen || log.step == Step::Opening)
+    pub(in crate::runtime) fn is_about_to_resume(&self) -> bool {
+        let progress = self.lock();
+        progress.actor.is_some() && (progress.dirty || progress.step == Step::Opening)
     }
 
     /// Takes the next steps of a plain child in the dispatcher's turn. It does nothing if the worker has an
     /// actor.
-    pub(in crate::runtime) fn take_steps(self: &Arc<WorkerState>) {
-        let mut log = self.lock();
-        if log.actor.is_some() {
+    pub(in crate::runtime) fn advance_without_actor(self: &Arc<WorkerState>) {
+        let mut progress = self.lock();
+        if progress.actor.is_some() {
             return;
         }
         if self.is_plain() {
-            drop(log);
-            self.look_at_all();
+            drop(progress);
+            self.clear_dirty();
             self.advance();
-        } else if log.unseen && log.step != Step::Over {
+        } else if progress.dirty && progress.step != Step::Finished {
             // The child was plain when the event arrived, but an apply has since given it something to run.
-            self.spawn_actor_in(&mut log);
+            self.spawn_actor_in(&mut progress);
         }
     }
 
     /// Clears the dirty flag before the state is examined.
-    pub(super) fn look_at_all(&self) {
-        self.lock().unseen = false;
+    pub(super) fn clear_dirty(&self) {
+        self.lock().dirty = false;
     }
 
     /// Detaches the actor if it has nothing to do for now. Returns whether it did, in which case the actor
     /// must stop.
-    pub(super) fn leaves(&self) -> bool {
-        let mut log = self.lock();
-        let leaves = !log.unseen && matches!(log.step, Step::Listening | Step::Serving | Step::Over);
+    pub(super) fn release_actor_if_idle(&self) -> bool {
+        let mut progress = self.lock();
+        let leaves =
+            !progress.dirty && matches!(progress.step, Step::Listening | Step::Serving | Step::Finished);
         if leaves {
-            log.actor = None;
+            progress.actor = None;
         }
         leaves
     }
 
     /// Requests an orderly stop: first the stop command, then the stop signal.
-    pub(in crate::runtime) fn ask(self: &Arc<WorkerState>) {
-        self.record(|log| log.aim = log.aim.max(Aim::Stop));
+    pub(in crate::runtime) fn request_stop(self: &Arc<WorkerState>) {
+        self.update(|progress| progress.goal = progress.goal.max(Goal::Stop));
     }
 
     /// Kills all processes of the generation. The kill is delayed while an internal cleanup hook is running.
     pub(in crate::runtime) fn kill(self: &Arc<WorkerState>) {
-        if let Some(until) = self.tidies_until() {
+        if let Some(until) = self.cleanup_deadline() {
             // Retry at the deadline, because not every caller repeats its kill.
             let worker = Arc::downgrade(self);
             tokio::spawn(async move {
@@ -444,18 +462,18 @@ impl WorkerState {
             return;
         }
         if self.is_task() {
-            self.drop_task();
+            self.abort_task();
         }
-        self.record(|log| log.aim = Aim::Kill);
+        self.update(|progress| progress.goal = Goal::Kill);
         self.context.os.kill(&self.child.path, self.generation.0);
     }
 
     /// Returns the deadline of the internal cleanup hook that is running, if it has not passed.
-    fn tidies_until(&self) -> Option<Time> {
-        let log = self.lock();
-        let Step::After(n) = log.step else { return None };
-        let is_own = self.plan().after_stop.get(n).is_some_and(|command| is_own(command));
-        log.rare.as_ref()?.tidies_until.filter(|until| is_own && clock::now() < *until)
+    fn cleanup_deadline(&self) -> Option<Time> {
+        let progress = self.lock();
+        let Step::AfterStopHook(n) = progress.step else { return None };
+        let is_own = self.plan().after_stop.get(n).is_some_and(|command| is_internal_hook(command));
+        progress.rare.as_ref()?.cleanup_deadline.filter(|until| is_own && clock::now() < *until)
     }
 
     /// Kills the generation after its worker has panicked too often. `done` is called when no process is
@@ -467,24 +485,24 @@ impl WorkerState {
 
     /// Makes the worker panic at its next step.
     #[cfg(test)]
-    pub(in crate::runtime) fn fault(self: &Arc<WorkerState>) {
-        self.record(|log| log.panic_next = true);
+    pub(in crate::runtime) fn inject_panic(self: &Arc<WorkerState>) {
+        self.update(|progress| progress.panic_next = true);
     }
 
     /// Returns whether the main process or task has been launched and no exit has been reported yet.
     pub(in crate::runtime) fn is_launched(&self) -> bool {
-        matches!(self.lock().main, Main::Launched | Main::Running { .. } | Main::Task(_))
+        matches!(self.lock().main, MainProcess::Launched | MainProcess::Running { .. } | MainProcess::Task(_))
     }
 
     /// Returns the lock that a reload command must hold.
-    pub(super) fn reloading(&self) -> &tokio::sync::Mutex<()> {
-        self.reloading.get_or_init(Box::default)
+    pub(super) fn reload_lock(&self) -> &tokio::sync::Mutex<()> {
+        self.reload_lock.get_or_init(Box::default)
     }
 
     /// Returns the PID of the main process while it is running.
     pub(in crate::runtime) fn pid(&self) -> Option<i32> {
         match self.lock().main {
-            Main::Running { pid } => Some(pid),
+            MainProcess::Running { pid } => Some(pid),
             _ => None,
         }
     }
@@ -495,17 +513,17 @@ impl WorkerState {
     }
 
     /// Returns the reason why the last readiness attempt failed.
-    pub(in crate::runtime) fn not_ready(&self) -> Option<String> {
+    pub(in crate::runtime) fn readiness_failure(&self) -> Option<String> {
         self.lock().rare.as_ref()?.not_ready.clone()
     }
 
     /// Records the stamp of the readiness file before the start, so that a file from the previous generation
     /// does not count.
-    pub(super) async fn prepare(&self) {
+    pub(super) async fn stamp_readiness_file(&self) {
         if let (Step::Opening, Some(Probe::File { path, .. })) = (self.step(), &self.child.plan.ready) {
             // The timeout keeps an unresponsive file server from blocking the start or a stop.
-            if let Ok(mark) = tokio::time::timeout(ATTEMPT_TIMEOUT, FileStamp::of(path)).await {
-                self.lock().rare().mark = Some(mark);
+            if let Ok(mark) = tokio::time::timeout(ATTEMPT_TIMEOUT, FileStamp::read(path)).await {
+                self.lock().rare().file_stamp = Some(mark);
             }
         }
     }
@@ -517,33 +535,38 @@ impl WorkerState {
     /// Returns the latest plan. It applies to what can change without a restart, such as the stop command,
     /// the stop signal, `after_stop` and health checks.
     pub(in crate::runtime) fn plan(&self) -> WorkerRef {
-        let later = self.later.lock().unwrap_or_else(PoisonError::into_inner);
+        let later = self.updated_plan.lock().unwrap_or_else(PoisonError::into_inner);
         later.as_ref().unwrap_or(&self.child.plan).clone()
     }
 
     /// Replaces the plan of a generation that keeps running.
     pub(in crate::runtime) fn replan(&self, plan: WorkerRef) {
-        *self.later.lock().unwrap_or_else(PoisonError::into_inner) = Some(plan);
+        *self.updated_plan.lock().unwrap_or_else(PoisonError::into_inner) = Some(plan);
         if !matches!(
             self.step(),
-            Step::Opening | Step::Listening | Step::After(_) | Step::Sweeping | Step::Closing | Step::Over
+            Step::Opening
+                | Step::Listening
+                | Step::AfterStopHook(_)
+                | Step::KillingLeftovers
+                | Step::Closing
+                | Step::Finished
         ) {
             self.record_hooks(0);
         }
     }
 
     /// Records that the readiness condition is met.
-    pub(super) fn holds(self: &Arc<WorkerState>) {
-        self.record(|log| log.proof = Proof::Holds);
+    pub(super) fn mark_ready(self: &Arc<WorkerState>) {
+        self.update(|progress| progress.readiness = Readiness::Met);
     }
 
     /// Records why the readiness condition is not met yet.
-    pub(super) fn holds_not(&self, why: &str) {
+    pub(super) fn mark_not_ready(&self, why: &str) {
         self.lock().rare().not_ready = Some(why.to_owned());
-        self.say(WorkerEvent::ProbeFailed);
+        self.report(WorkerEvent::ProbeFailed);
     }
 
-    fn is_ready_by_word(&self) -> bool {
+    fn uses_notify_readiness(&self) -> bool {
         self.child.plan.ready == Some(Probe::Notify)
     }
 
@@ -553,22 +576,22 @@ impl WorkerState {
     }
 
     /// Sends an event to the dispatcher.
-    pub(super) fn say(&self, event: WorkerEvent) {
-        self.context.kernel.post(Input::WorkerEvent { generation: self.generation, event });
+    pub(super) fn report(&self, event: WorkerEvent) {
+        self.context.inbox.post(Input::WorkerEvent { generation: self.generation, event });
     }
 
     /// Changes the progress and wakes the worker, in its actor or through the dispatcher.
-    pub(super) fn record(self: &Arc<WorkerState>, change: impl FnOnce(&mut Log)) {
-        let mut log = self.lock();
-        change(&mut log);
-        let known = std::mem::replace(&mut log.unseen, true);
-        match &log.actor {
+    pub(super) fn update(self: &Arc<WorkerState>, change: impl FnOnce(&mut Progress)) {
+        let mut progress = self.lock();
+        change(&mut progress);
+        let known = std::mem::replace(&mut progress.dirty, true);
+        match &progress.actor {
             // A send fails only if the actor has failed, and its replacement examines the whole state anyway.
-            Some(actor) => drop(actor.cast(Look)),
-            None if log.step == Step::Over => {}
-            None if !self.is_plain() => self.spawn_actor_in(&mut log),
+            Some(actor) => drop(actor.cast(Wake)),
+            None if progress.step == Step::Finished => {}
+            None if !self.is_plain() => self.spawn_actor_in(&mut progress),
             None if known => {}
-            None => self.context.kernel.post(Input::Look { generation: self.generation }),
+            None => self.context.inbox.post(Input::WakeWorker { generation: self.generation }),
         }
     }
 
@@ -576,7 +599,7 @@ impl WorkerState {
         self.lock().step
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Log> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

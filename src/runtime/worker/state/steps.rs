@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use woodward_engine::{Exit, Reason};
 
-use super::{Aim, Helper, Left, Main, Outcome, Proof, Step, WorkerState, is_own};
+use super::{Goal, Helper, Leftovers, MainProcess, Outcome, Readiness, Step, WorkerState, is_internal_hook};
 use crate::os::{ExitStatus, Role, Scope, SpawnError, clock};
 use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Probe};
@@ -25,19 +25,21 @@ impl WorkerState {
                 panic!("a fault in a worker");
             }
             let next = match step {
-                Step::Opening => Some(self.open()),
-                Step::Listening => self.listening(),
-                Step::Before(n) => self.before(n),
-                Step::Launching => self.launching(),
-                Step::Proving | Step::Greeting(_) | Step::Serving | Step::Commanding | Step::Signalled => {
-                    self.living(step)
-                }
-                Step::Clearing => self.clearing(),
-                Step::After(n) => self.after(n),
-                Step::Sweeping => self.sweep().then_some(Step::Closing),
-                Step::Closing if self.rests() => Some(Step::Listening),
-                Step::Closing => Some(self.close()),
-                Step::Over => None,
+                Step::Opening => Some(self.step_opening()),
+                Step::Listening => self.step_listening(),
+                Step::BeforeStartHook(n) => self.step_before_start(n),
+                Step::Launching => self.step_launching(),
+                Step::AwaitingReady
+                | Step::AfterReadyHook(_)
+                | Step::Serving
+                | Step::StopCommand
+                | Step::Signalled => self.step_running(step),
+                Step::AwaitingCleanup => self.step_awaiting_cleanup(),
+                Step::AfterStopHook(n) => self.step_after_stop(n),
+                Step::KillingLeftovers => self.kill_leftovers().then_some(Step::Closing),
+                Step::Closing if self.try_listen_again() => Some(Step::Listening),
+                Step::Closing => Some(self.step_closing()),
+                Step::Finished => None,
             };
             match next {
                 Some(next) => self.lock().step = next,
@@ -47,156 +49,160 @@ impl WorkerState {
     }
 
     /// Attributes further output to this generation.
-    pub(super) fn open(&self) -> Step {
+    pub(super) fn step_opening(&self) -> Step {
         if let Some(stream) = &self.child.stream {
             stream.begin(self.generation.0, self.incident.0);
         }
-        if self.child.plan.lazy { Step::Listening } else { Step::Before(0) }
+        if self.child.plan.lazy { Step::Listening } else { Step::BeforeStartHook(0) }
     }
 
-    fn before(self: &Arc<WorkerState>, n: usize) -> Option<Step> {
-        let (aim, helper) = self.aim_and_helper();
-        if aim != Aim::Run {
-            return Some(self.ends(Outcome::Ended(Exit::Code(0))));
+    fn step_before_start(self: &Arc<WorkerState>, n: usize) -> Option<Step> {
+        let (aim, helper) = self.goal_and_helper();
+        if aim != Goal::Run {
+            return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
         }
         if n == 0 && matches!(helper, Helper::Idle) {
             self.record_hooks(0);
         }
         let hook = self.child.plan.before_start.get(n);
         match (helper, hook) {
-            (Helper::Idle, None) if !self.finds_room() => None,
+            (Helper::Idle, None) if !self.has_start_capacity() => None,
             (Helper::Idle, None) => {
                 self.launch_main(self.sockets().transpose()?);
                 Some(Step::Launching)
             }
-            (Helper::Idle, Some(command)) => self.help(command, Vec::new()),
+            (Helper::Idle, Some(command)) => self.start_step_helper(command, Vec::new()),
             (Helper::Running(_), _) => None,
-            (Helper::Over(end), hook) => match verdict("before_start", hook, end) {
-                Ok(()) => Some(Step::Before(n + 1)),
-                Err(why) => Some(self.ends(Outcome::Failed(why.into()))),
+            (Helper::Finished(end), hook) => match hook_result("before_start", hook, end) {
+                Ok(()) => Some(Step::BeforeStartHook(n + 1)),
+                Err(why) => Some(self.end_with(Outcome::Failed(why.into()))),
             },
         }
     }
 
-    fn launching(&self) -> Option<Step> {
-        let is_unwanted = self.lock().aim > Aim::Run;
+    fn step_launching(&self) -> Option<Step> {
+        let is_unwanted = self.lock().goal > Goal::Run;
         if is_unwanted && self.context.os.withdraw_start(&self.child.path, self.generation.0) {
-            self.lock().main = Main::NotYet;
-            return Some(self.ends(Outcome::Ended(Exit::Code(0))));
+            self.lock().main = MainProcess::NotLaunched;
+            return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
         }
         let refused = match &self.lock().main {
-            Main::NotYet | Main::Launched => return None,
-            Main::Refused(error) => Some(StartError::from(&**error)),
-            Main::Running { .. } | Main::Task(_) | Main::Exited(_) | Main::Emptied(_) => None,
+            MainProcess::NotLaunched | MainProcess::Launched => return None,
+            MainProcess::SpawnFailed(error) => Some(StartError::from(&**error)),
+            MainProcess::Running { .. }
+            | MainProcess::Task(_)
+            | MainProcess::Exited(_)
+            | MainProcess::Emptied(_) => None,
         };
         match refused {
-            Some(why) => Some(self.ends(Outcome::Failed(why.into()))),
+            Some(why) => Some(self.end_with(Outcome::Failed(why.into()))),
             None if self.child.plan.lazy => {
-                self.say(WorkerEvent::Status(String::new()));
+                self.report(WorkerEvent::Status(String::new()));
                 Some(Step::Serving)
             }
             None => {
-                self.say(WorkerEvent::Started);
-                Some(Step::Proving)
+                self.report(WorkerEvent::Started);
+                Some(Step::AwaitingReady)
             }
         }
     }
 
     /// Runs any of the steps in which the main process is expected to be running.
-    fn living(self: &Arc<WorkerState>, step: Step) -> Option<Step> {
-        if let Some(exit) = self.ended().filter(|_| step != Step::Commanding) {
-            self.look_for_starvation(exit);
-            return Some(self.ends(Outcome::Ended(exit)));
+    fn step_running(self: &Arc<WorkerState>, step: Step) -> Option<Step> {
+        if let Some(exit) = self.main_exit().filter(|_| step != Step::StopCommand) {
+            self.report_oom_kill(exit);
+            return Some(self.end_with(Outcome::Ended(exit)));
         }
-        if self.lock().aim > Aim::Run && !matches!(step, Step::Commanding | Step::Signalled) {
-            return Some(self.stop());
+        if self.lock().goal > Goal::Run && !matches!(step, Step::StopCommand | Step::Signalled) {
+            return Some(self.begin_stop());
         }
         match step {
-            Step::Proving => self.prove(),
-            Step::Greeting(n) => self.greet(n),
-            Step::Commanding => {
-                let aim = self.lock().aim;
+            Step::AwaitingReady => self.step_awaiting_ready(),
+            Step::AfterReadyHook(n) => self.step_after_ready(n),
+            Step::StopCommand => {
+                let aim = self.lock().goal;
                 match (self.take_helper(), &self.plan().stop.command) {
-                    (Helper::Idle, Some(command)) if aim < Aim::Kill && self.ended().is_none() => {
-                        self.help(command, self.main_pid())
+                    (Helper::Idle, Some(command)) if aim < Goal::Kill && self.main_exit().is_none() => {
+                        self.start_step_helper(command, self.main_pid_variable())
                     }
-                    (Helper::Running(_), _) if aim < Aim::Kill => None,
-                    (Helper::Over(end), command) => {
-                        if let Err(why) = verdict("stop command", command.as_ref(), end) {
-                            self.say(WorkerEvent::Note("hook_failed", why.text));
+                    (Helper::Running(_), _) if aim < Goal::Kill => None,
+                    (Helper::Finished(end), command) => {
+                        if let Err(why) = hook_result("stop command", command.as_ref(), end) {
+                            self.report(WorkerEvent::Note("hook_failed", why.text));
                         }
-                        Some(self.signal())
+                        Some(self.send_stop_signal())
                     }
-                    _ => Some(self.signal()),
+                    _ => Some(self.send_stop_signal()),
                 }
             }
             _ => None,
         }
     }
 
-    fn prove(self: &Arc<WorkerState>) -> Option<Step> {
+    fn step_awaiting_ready(self: &Arc<WorkerState>) -> Option<Step> {
         let plan = &self.child.plan;
         let Some(probe) = plan.ready.as_ref().filter(|_| !plan.oneshot) else {
-            return Some(if plan.oneshot { Step::Serving } else { Step::Greeting(0) });
+            return Some(if plan.oneshot { Step::Serving } else { Step::AfterReadyHook(0) });
         };
-        let mut log = self.lock();
-        match log.proof {
-            Proof::Holds => Some(Step::Greeting(0)),
-            Proof::Sought(_) => None,
-            Proof::Wanted => {
-                let mark = log.rare.as_ref().and_then(|rare| rare.mark);
-                let newline = log.rare.as_mut().and_then(|rare| rare.newline.take());
-                log.proof = Proof::Sought(probing::seek(self, probe, mark, newline));
+        let mut progress = self.lock();
+        match progress.readiness {
+            Readiness::Met => Some(Step::AfterReadyHook(0)),
+            Readiness::Probing(_) => None,
+            Readiness::NotProbed => {
+                let mark = progress.rare.as_ref().and_then(|rare| rare.file_stamp);
+                let newline = progress.rare.as_mut().and_then(|rare| rare.newline.take());
+                progress.readiness =
+                    Readiness::Probing(probing::start_readiness_probe(self, probe, mark, newline));
                 None
             }
         }
     }
 
-    fn greet(self: &Arc<WorkerState>, n: usize) -> Option<Step> {
+    fn step_after_ready(self: &Arc<WorkerState>, n: usize) -> Option<Step> {
         let plan = &self.child.plan;
         let hook = plan.after_ready.get(n);
         match (self.take_helper(), hook) {
             (Helper::Idle, None) => {
                 if plan.ready.is_some() || !plan.after_ready.is_empty() {
-                    self.say(WorkerEvent::Ready);
+                    self.report(WorkerEvent::Ready);
                 }
                 Some(Step::Serving)
             }
-            (Helper::Idle, Some(command)) => self.help(command, self.main_pid()),
+            (Helper::Idle, Some(command)) => self.start_step_helper(command, self.main_pid_variable()),
             (Helper::Running(_), _) => None,
-            (Helper::Over(end), hook) => match verdict("after_ready", hook, end) {
-                Ok(()) => Some(Step::Greeting(n + 1)),
+            (Helper::Finished(end), hook) => match hook_result("after_ready", hook, end) {
+                Ok(()) => Some(Step::AfterReadyHook(n + 1)),
                 Err(why) => {
                     // The start has failed, and a service that was never ready gets no shutdown timeout.
                     self.context.os.kill(&self.child.path, self.generation.0);
-                    Some(self.ends(Outcome::Failed(why.into())))
+                    Some(self.end_with(Outcome::Failed(why.into())))
                 }
             },
         }
     }
 
-    fn stop(self: &Arc<WorkerState>) -> Step {
-        self.seek_no_more();
-        let aim = self.lock().aim;
-        if aim != Aim::Stop || self.plan().stop.command.is_none() {
-            return self.signal();
+    fn begin_stop(self: &Arc<WorkerState>) -> Step {
+        self.cancel_readiness_probe();
+        let aim = self.lock().goal;
+        if aim != Goal::Stop || self.plan().stop.command.is_none() {
+            return self.send_stop_signal();
         }
         self.lock().helper = Helper::Idle;
         // A paused service could not react to its stop command.
         self.context.os.signal(&self.child.path, self.generation.0, Role::Main, libc::SIGCONT, Scope::Main);
         self.context.os.command(&self.child.path, self.generation.0);
-        Step::Commanding
+        Step::StopCommand
     }
 
     /// Sends the stop signal, or kills the generation if that is the goal.
-    pub(super) fn signal(&self) -> Step {
+    pub(super) fn send_stop_signal(&self) -> Step {
         {
-            let log = self.lock();
-            if let Main::Task(task) = &log.main {
-                match log.aim {
+            let progress = self.lock();
+            if let MainProcess::Task(task) = &progress.main {
+                match progress.goal {
                     // The kill may have been requested before the task existed.
-                    Aim::Kill => task.pull(),
-                    Aim::Run | Aim::Stop => task.ask(),
+                    Goal::Kill => task.abort(),
+                    Goal::Run | Goal::Stop => task.request_stop(),
                 }
                 return Step::Signalled;
             }
@@ -208,10 +214,10 @@ impl WorkerState {
             KillMode::Mixed | KillMode::Process => Scope::Main,
         };
         let (os, path, generation) = (&self.context.os, &self.child.path, self.generation.0);
-        match self.lock().aim {
+        match self.lock().goal {
             // The kill may have been requested before the process existed.
-            Aim::Kill => os.kill(path, generation),
-            Aim::Run | Aim::Stop => {
+            Goal::Kill => os.kill(path, generation),
+            Goal::Run | Goal::Stop => {
                 os.signal(path, generation, Role::Main, stop.signal, scope);
                 // A paused process handles the stop signal only when it continues.
                 if !matches!(stop.signal, libc::SIGKILL | libc::SIGCONT) {
@@ -224,101 +230,105 @@ impl WorkerState {
     }
 
     /// Stores the outcome, unless there already is one, and returns the step that waits for the cleanup.
-    pub(in crate::runtime::worker) fn ends(&self, outcome: Outcome) -> Step {
-        self.seek_no_more();
-        let mut log = self.lock();
-        log.slow_sockets = None;
-        log.outcome.get_or_insert(outcome);
-        Step::Clearing
+    pub(in crate::runtime::worker) fn end_with(&self, outcome: Outcome) -> Step {
+        self.cancel_readiness_probe();
+        let mut progress = self.lock();
+        progress.slow_sockets = None;
+        progress.outcome.get_or_insert(outcome);
+        Step::AwaitingCleanup
     }
 
-    fn clearing(self: &Arc<WorkerState>) -> Option<Step> {
+    fn step_awaiting_cleanup(self: &Arc<WorkerState>) -> Option<Step> {
         let gone = match self.lock().main {
-            Main::Emptied(_) => true,
-            Main::Launched | Main::Running { .. } | Main::Task(_) | Main::Exited(_) => return None,
-            Main::NotYet | Main::Refused(_) => self.child.plan.before_start.is_empty(),
+            MainProcess::Emptied(_) => true,
+            MainProcess::Launched
+            | MainProcess::Running { .. }
+            | MainProcess::Task(_)
+            | MainProcess::Exited(_) => return None,
+            MainProcess::NotLaunched | MainProcess::SpawnFailed(_) => self.child.plan.before_start.is_empty(),
         };
-        if !gone && !self.sweep() {
+        if !gone && !self.kill_leftovers() {
             return None;
         }
-        let mut log = self.lock();
-        log.helper = Helper::Idle;
-        log.left = Left::Unknown;
-        log.overdue = false;
-        if log.aim == Aim::Kill {
+        let mut progress = self.lock();
+        progress.helper = Helper::Idle;
+        progress.leftovers = Leftovers::Unknown;
+        progress.hooks_timed_out = false;
+        if progress.goal == Goal::Kill {
             // That kill was meant for the main process. The hooks may run until the kill is repeated.
-            log.killed = true;
-            log.aim = Aim::Stop;
+            progress.killed = true;
+            progress.goal = Goal::Stop;
         }
         let plan = self.plan();
         let hooks = !plan.after_stop.is_empty();
-        let own = plan.after_stop.iter().any(|command| is_own(command));
-        if own || log.rare.is_some() {
-            log.rare().tidies_until = own.then(|| clock::now() + TIDYING);
+        let own = plan.after_stop.iter().any(|command| is_internal_hook(command));
+        if own || progress.rare.is_some() {
+            progress.rare().cleanup_deadline = own.then(|| clock::now() + TIDYING);
         }
-        if let (Aim::Run, true, Some(time)) = (log.aim, hooks, self.child.shutdown) {
+        if let (Goal::Run, true, Some(time)) = (progress.goal, hooks, self.child.shutdown) {
             let time = if own { time.max(TIDYING) } else { time };
-            let (worker, began) = (Arc::downgrade(self), log.lazy.since);
+            let (worker, began) = (Arc::downgrade(self), progress.lazy.since);
             tokio::spawn(async move {
                 tokio::time::sleep(time).await;
                 if let Some(worker) = worker.upgrade() {
-                    worker.record(|log| {
+                    worker.update(|progress| {
                         // A lazy service may have run again in the meantime, and its later hooks have their
                         // own timeout.
-                        log.overdue |= matches!(log.step, Step::After(_)) && log.lazy.since == began;
+                        progress.hooks_timed_out |=
+                            matches!(progress.step, Step::AfterStopHook(_)) && progress.lazy.since == began;
                     });
                 }
             });
         }
-        Some(if hooks { Step::After(0) } else { Step::Closing })
+        Some(if hooks { Step::AfterStopHook(0) } else { Step::Closing })
     }
 
-    fn after(self: &Arc<WorkerState>, n: usize) -> Option<Step> {
+    fn step_after_stop(self: &Arc<WorkerState>, n: usize) -> Option<Step> {
         let plan = self.plan();
         let hook = plan.after_stop.get(n);
-        let (aim, helper) = self.aim_and_helper();
-        let is_late = aim == Aim::Kill || self.lock().overdue;
+        let (aim, helper) = self.goal_and_helper();
+        let is_late = aim == Goal::Kill || self.lock().hooks_timed_out;
         let is_refused =
-            matches!(&helper, Helper::Over(Err(error)) if matches!(**error, SpawnError::NoRight));
-        let has_succeeded = matches!(helper, Helper::Over(Ok(ExitStatus::Code(0))));
+            matches!(&helper, Helper::Finished(Err(error)) if matches!(**error, SpawnError::NoRight));
+        let has_succeeded = matches!(helper, Helper::Finished(Ok(ExitStatus::Code(0))));
         if is_refused || (self.context.groups.is_expired(&self.child.path) && !has_succeeded) {
             // The remaining hooks stay on record, and the cluster runs them when no process of the group is left.
-            return Some(Step::Sweeping);
+            return Some(Step::KillingLeftovers);
         }
         let next = match (helper, hook) {
-            (_, None) => Some(Step::Sweeping),
-            (Helper::Idle, Some(command)) if is_late && self.context.os.room_for_starts() == 0 => {
+            (_, None) => Some(Step::KillingLeftovers),
+            (Helper::Idle, Some(command)) if is_late && self.context.os.start_capacity() == 0 => {
                 let text = format!("after_stop {}: not run, too many others were being started", command[0]);
-                self.say(WorkerEvent::Note("hook_failed", text));
-                Some(Step::Sweeping)
+                self.report(WorkerEvent::Note("hook_failed", text));
+                Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), Some(command)) if is_late => {
-                self.say(WorkerEvent::Note(
+                self.report(WorkerEvent::Note(
                     "hook_failed",
                     format!("after_stop {}: killed, it took too long", command[0]),
                 ));
-                Some(Step::Sweeping)
+                Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), _) => None,
             (Helper::Idle, Some(command)) => {
-                let log = self.lock();
-                let additions = log.outcome.as_ref().map(|end| {
-                    let asked = aim > Aim::Run;
-                    commands::result(&self.child.plan, end, asked, log.killed)
+                let progress = self.lock();
+                let additions = progress.outcome.as_ref().map(|end| {
+                    let asked = aim > Goal::Run;
+                    commands::exit_variables(&self.child.plan, end, asked, progress.killed)
                 });
-                drop(log);
+                drop(progress);
                 let additions = additions.unwrap_or_default();
-                self.help(command, additions)
+                self.start_step_helper(command, additions)
             }
-            (Helper::Over(end), hook) => {
-                if let Err(why) = verdict("after_stop", hook, end) {
-                    self.say(WorkerEvent::Note("hook_failed", why.text));
+            (Helper::Finished(end), hook) => {
+                if let Err(why) = hook_result("after_stop", hook, end) {
+                    self.report(WorkerEvent::Note("hook_failed", why.text));
                 }
-                Some(Step::After(n + 1))
+                Some(Step::AfterStopHook(n + 1))
             }
         };
         match next {
-            Some(Step::After(next)) => self.record_hooks(next),
+            Some(Step::AfterStopHook(next)) => self.record_hooks(next),
             Some(_) => self.record_hooks(usize::MAX),
             None => {}
         }
@@ -331,8 +341,8 @@ impl WorkerState {
         let Some(run) = groups.hooks_directory(&self.child.path) else { return };
         let plan = self.plan();
         // Internal hooks are left out. They remove a container or stop a unit, which the next start does too.
-        let commands = plan.after_stop.iter().skip(first).filter(|command| !is_own(command));
-        let variables = groups.additions(&self.child.path).into_iter();
+        let commands = plan.after_stop.iter().skip(first).filter(|command| !is_internal_hook(command));
+        let variables = groups.variables(&self.child.path).into_iter();
         let hooks = PendingHooks {
             path: self.child.path.to_string(),
             generation: self.generation.0,
@@ -345,21 +355,21 @@ impl WorkerState {
     }
 
     /// Kills the processes that hooks left behind. Returns `true` once they are gone.
-    fn sweep(self: &Arc<WorkerState>) -> bool {
-        let mut log = self.lock();
-        match log.left {
-            Left::Nothing => return true,
-            Left::BeingKilled => return false,
-            Left::Unknown => log.left = Left::BeingKilled,
+    fn kill_leftovers(self: &Arc<WorkerState>) -> bool {
+        let mut progress = self.lock();
+        match progress.leftovers {
+            Leftovers::Gone => return true,
+            Leftovers::BeingKilled => return false,
+            Leftovers::Unknown => progress.leftovers = Leftovers::BeingKilled,
         }
-        drop(log);
+        drop(progress);
         let worker = self.clone();
-        let done = Box::new(move || worker.record(|log| log.left = Left::Nothing));
+        let done = Box::new(move || worker.update(|progress| progress.leftovers = Leftovers::Gone));
         self.context.os.clear(&self.child.path, self.generation.0, done);
         false
     }
 
-    fn close(&self) -> Step {
+    fn step_closing(&self) -> Step {
         if let Some(stream) = &self.child.stream {
             stream.end();
         }
@@ -370,53 +380,53 @@ impl WorkerState {
             self.context.os.drop_kept(&self.newline_name());
         }
         let (outcome, told) = {
-            let mut log = self.lock();
-            (log.outcome.take(), log.lazy.told)
+            let mut progress = self.lock();
+            (progress.outcome.take(), progress.lazy.start_reported)
         };
-        self.say(match outcome {
+        self.report(match outcome {
             // A lazy service already counts as started, so a failed start is reported as an exit.
             Some(Outcome::Failed(why)) if told => {
-                self.say(WorkerEvent::Cause(why.text));
+                self.report(WorkerEvent::ExitCause(why.text));
                 WorkerEvent::Ended(Exit::Reason(Reason::FailedStart))
             }
             Some(Outcome::Failed(why)) => WorkerEvent::Failed(*why),
             Some(Outcome::Ended(exit)) => WorkerEvent::Ended(exit),
             None => WorkerEvent::Ended(Exit::Unknown),
         });
-        Step::Over
+        Step::Finished
     }
 
-    fn seek_no_more(&self) {
-        if let Proof::Sought(Some(task)) = &self.lock().proof {
+    fn cancel_readiness_probe(&self) {
+        if let Readiness::Probing(Some(task)) = &self.lock().readiness {
             task.abort();
         }
     }
 
-    fn ended(&self) -> Option<Exit> {
+    fn main_exit(&self) -> Option<Exit> {
         match self.lock().main {
-            Main::Exited(exit) | Main::Emptied(exit) => Some(exit),
+            MainProcess::Exited(exit) | MainProcess::Emptied(exit) => Some(exit),
             _ => None,
         }
     }
 
-    fn aim_and_helper(&self) -> (Aim, Helper) {
-        let aim = self.lock().aim;
+    fn goal_and_helper(&self) -> (Goal, Helper) {
+        let aim = self.lock().goal;
         (aim, self.take_helper())
     }
 
     /// Returns the state of the helper. A result is returned only once, after which the helper is idle.
     fn take_helper(&self) -> Helper {
-        let mut log = self.lock();
-        match log.helper {
+        let mut progress = self.lock();
+        match progress.helper {
             Helper::Idle => Helper::Idle,
             Helper::Running(number) => Helper::Running(number),
-            Helper::Over(_) => std::mem::replace(&mut log.helper, Helper::Idle),
+            Helper::Finished(_) => std::mem::replace(&mut progress.helper, Helper::Idle),
         }
     }
 }
 
 /// Converts the exit of a hook into a result. The error reads like `before_start mkfifo: exit 1`.
-fn verdict(
+fn hook_result(
     which: &str,
     hook: Option<&Vec<String>>,
     end: Result<ExitStatus, Box<SpawnError>>,
@@ -424,7 +434,9 @@ fn verdict(
     let name = hook.and_then(|command| command.first()).map_or("", String::as_str);
     match end {
         Ok(ExitStatus::Code(0)) => Ok(()),
-        Ok(status) => Err(format!("{which} {name}: {}", format::exit(command::exit(status))).into()),
+        Ok(status) => {
+            Err(format!("{which} {name}: {}", format::exit(command::to_engine_exit(status))).into())
+        }
         Err(error) => {
             let StartError { text, short, .. } = StartError::from(&*error);
             let (text, short) = (format!("{which} {text}"), format!("{which} {short}"));

@@ -9,64 +9,64 @@ use std::time::Duration;
 
 use woodward_engine::{Exit, Reason};
 
-use super::{Main, WorkerState};
-use crate::runtime::health::Life;
-use crate::runtime::task::{self, Body, Place, Words};
+use super::{MainProcess, WorkerState};
+use crate::runtime::health::WatchdogMessage;
+use crate::runtime::task::{self, Body, Notifier, TaskIdentity};
 use crate::runtime::worker::WorkerEvent;
 
 /// How long an aborted task may take to reach an `.await` before it is abandoned.
-const UNBLOCKED: Duration = Duration::from_secs(2);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl WorkerState {
     /// Returns whether the generation is a running task.
     pub(in crate::runtime) fn is_task(&self) -> bool {
-        matches!(self.lock().main, Main::Task(_))
+        matches!(self.lock().main, MainProcess::Task(_))
     }
 
     /// Aborts the task, and abandons it if it is still blocking its thread after [`ABORT_TIMEOUT`].
-    pub(super) fn drop_task(self: &Arc<WorkerState>) {
-        if let Main::Task(task) = &self.lock().main {
-            task.pull();
+    pub(super) fn abort_task(self: &Arc<WorkerState>) {
+        if let MainProcess::Task(task) = &self.lock().main {
+            task.abort();
         }
         let worker = self.clone();
         tokio::spawn(async move {
-            tokio::time::sleep(UNBLOCKED).await;
+            tokio::time::sleep(ABORT_TIMEOUT).await;
             if worker.is_task() {
                 let text =
                     "it blocks its thread and was abandoned: the thread is unavailable until the task yields";
-                worker.say(WorkerEvent::Note("blocked", text.to_owned()));
-                worker.record(|log| log.main = Main::Emptied(Exit::Reason(Reason::Killed)));
+                worker.report(WorkerEvent::Note("blocked", text.to_owned()));
+                worker.update(|progress| progress.main = MainProcess::Emptied(Exit::Reason(Reason::Killed)));
             }
         });
     }
 
     pub(super) fn launch_task(self: &Arc<WorkerState>, body: Body) {
         let (worker, words) = (Arc::downgrade(self), Arc::downgrade(self));
-        let words = Words::new(move |word| {
+        let words = Notifier::new(move |word| {
             let Some(worker) = words.upgrade() else { return };
             match word {
-                task::Word::Ready if worker.is_ready_by_word() => worker.holds(),
-                task::Word::Ready => {}
-                task::Word::Alive => worker.say(WorkerEvent::Life(Life::Alive)),
-                task::Word::Status(text) => worker.say(WorkerEvent::Status(text)),
+                task::Notification::Ready if worker.uses_notify_readiness() => worker.mark_ready(),
+                task::Notification::Ready => {}
+                task::Notification::Alive => worker.report(WorkerEvent::Watchdog(WatchdogMessage::Alive)),
+                task::Notification::Status(text) => worker.report(WorkerEvent::Status(text)),
             }
         });
-        let over = move |end: task::End| {
+        let over = move |end: task::TaskExit| {
             let Some(worker) = worker.upgrade() else { return };
             let reason = match end {
-                task::End::Done => Reason::Normal,
-                task::End::Aborted => Reason::Killed,
-                task::End::Failed(why) => {
-                    worker.say(WorkerEvent::Cause(why));
+                task::TaskExit::Done => Reason::Normal,
+                task::TaskExit::Aborted => Reason::Killed,
+                task::TaskExit::Failed(why) => {
+                    worker.report(WorkerEvent::ExitCause(why));
                     Reason::Crash
                 }
             };
-            worker.record(|log| log.main = Main::Emptied(Exit::Reason(reason)));
+            worker.update(|progress| progress.main = MainProcess::Emptied(Exit::Reason(reason)));
         };
         // Hold the lock until the handle is stored, so that the exit of a very short task is not overwritten.
-        let mut log = self.lock();
+        let mut progress = self.lock();
         let (path, arguments) = (self.child.path.clone(), self.child.plan.environment.clone());
-        let place = Place { path, generation: self.generation.0, arguments };
-        log.main = Main::Task(task::start(&self.context.tasks, body, place, words, over));
+        let place = TaskIdentity { path, generation: self.generation.0, arguments };
+        progress.main = MainProcess::Task(task::start(&self.context.tasks, body, place, words, over));
     }
 }

@@ -17,34 +17,34 @@ use super::{Etcd, Settings, User};
 use crate::store::{Store, StoreError, Watched};
 
 /// How a fake server responds to a request.
-enum Does {
+enum Reply {
     /// Responds with this JSON.
-    Says(String),
+    Json(String),
     /// Writes these raw bytes and closes the connection.
-    Writes(Vec<u8>),
+    Raw(Vec<u8>),
     /// Streams these chunks, then stays silent.
-    Streams(Vec<String>),
+    Stream(Vec<String>),
     /// Responds with this JSON after a delay.
-    Ponders(Duration, String),
+    DelayedJson(Duration, String),
     /// Never responds.
-    Hangs,
+    Hang,
 }
 
-type Script = Arc<dyn Fn(&str, &str, usize) -> Does + Send + Sync>;
+type Script = Arc<dyn Fn(&str, &str, usize) -> Reply + Send + Sync>;
 
 /// A fake etcd member. Its script chooses the reply from the path, the body, and the number of earlier
 /// requests to that path.
 #[derive(Clone)]
 struct Fake {
     url: String,
-    asked: Arc<Mutex<Vec<(String, String)>>>,
+    requests: Arc<Mutex<Vec<(String, String)>>>,
 }
 
 impl Fake {
-    async fn new(script: impl Fn(&str, &str, usize) -> Does + Send + Sync + 'static) -> Fake {
+    async fn new(script: impl Fn(&str, &str, usize) -> Reply + Send + Sync + 'static) -> Fake {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
-        let fake = Fake { url, asked: Arc::default() };
+        let fake = Fake { url, requests: Arc::default() };
         let (script, this): (Script, Fake) = (Arc::new(script), fake.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -55,20 +55,20 @@ impl Fake {
     }
 
     async fn serve(self, mut stream: TcpStream, script: Script) {
-        while let Some((path, body)) = question(&mut stream).await {
+        while let Some((path, body)) = read_request(&mut stream).await {
             let before = self.count(&path);
-            self.asked.lock().unwrap_or_else(PoisonError::into_inner).push((path.clone(), body.clone()));
+            self.requests.lock().unwrap_or_else(PoisonError::into_inner).push((path.clone(), body.clone()));
             match script(&path, &body, before) {
-                Does::Says(text) => say(&mut stream, &text).await,
-                Does::Ponders(time, text) => {
+                Reply::Json(text) => write_json(&mut stream, &text).await,
+                Reply::DelayedJson(time, text) => {
                     sleep(time).await;
-                    say(&mut stream, &text).await;
+                    write_json(&mut stream, &text).await;
                 }
-                Does::Writes(bytes) => {
+                Reply::Raw(bytes) => {
                     let _ = stream.write_all(&bytes).await;
                     return;
                 }
-                Does::Streams(pieces) => {
+                Reply::Stream(pieces) => {
                     let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await;
                     for piece in pieces {
                         let chunk = format!("{:x}\r\n{piece}\r\n", piece.len());
@@ -77,29 +77,29 @@ impl Fake {
                     }
                     std::future::pending::<()>().await;
                 }
-                Does::Hangs => std::future::pending().await,
+                Reply::Hang => std::future::pending().await,
             }
         }
     }
 
     fn count(&self, path: &str) -> usize {
-        let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let asked = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         asked.iter().filter(|(of, _)| of == path).count()
     }
 
     fn bodies(&self, path: &str) -> Vec<String> {
-        let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let asked = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         asked.iter().filter(|(of, _)| of == path).map(|(_, body)| body.clone()).collect()
     }
 }
 
-async fn say(stream: &mut TcpStream, text: &str) {
+async fn write_json(stream: &mut TcpStream, text: &str) {
     let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", text.len());
     let _ = stream.write_all((head + text).as_bytes()).await;
 }
 
 /// Reads the next request and returns its path and body.
-async fn question(stream: &mut TcpStream) -> Option<(String, String)> {
+async fn read_request(stream: &mut TcpStream) -> Option<(String, String)> {
     let mut read = Vec::new();
     loop {
         let text = String::from_utf8_lossy(&read).into_owned();
@@ -123,9 +123,9 @@ const WATCH: &str = "/v3/watch";
 const STATUS: &str = "/v3/maintenance/status";
 
 /// Replies like a healthy member of cluster 7 at revision 5.
-fn sound(path: &str) -> Does {
+fn healthy_reply(path: &str) -> Reply {
     let header = r#""header":{"cluster_id":"7","member_id":"1","revision":"5","raft_term":"2"}"#;
-    Does::Says(match path {
+    Reply::Json(match path {
         TXN => format!("{{{header},\"succeeded\":true}}"),
         _ => format!("{{{header},\"leader\":\"1\"}}"),
     })
@@ -153,7 +153,7 @@ fn beat() -> Transaction {
 
 /// Asserts that a heartbeat succeeds. A timeout is tolerated only if the machine stalled, which shows as late
 /// wake-ups of this thread, on which the fake members run too.
-async fn beats(store: &Etcd) {
+async fn assert_heartbeat_succeeds(store: &Etcd) {
     const TICK: Duration = Duration::from_millis(50);
     let mut beating = std::pin::pin!(store.commit(beat(), true));
     let mut late = Duration::ZERO;
@@ -169,17 +169,17 @@ async fn beats(store: &Etcd) {
 }
 
 #[test]
-fn a_member_that_is_away_in_several_ways_by_turns_is_told_once() {
-    let [route, silent] = ["no route", "nobody answers"].map(|why| Fault::away(false, why));
+fn alternating_connection_errors_are_logged_once() {
+    let [route, silent] = ["no route", "nobody answers"].map(|why| Fault::unreachable(false, why));
     let [login, full] = ["login failed", "it is full"].map(|why| Fault::refused(false, why));
-    assert!(route.is_news_after(None) && !silent.is_news_after(Some(&route)));
-    assert!(login.is_news_after(Some(&route)) && full.is_news_after(Some(&login)));
-    assert!(!full.is_news_after(Some(&full)) && route.is_news_after(Some(&full)));
+    assert!(route.differs_from(None) && !silent.differs_from(Some(&route)));
+    assert!(login.differs_from(Some(&route)) && full.differs_from(Some(&login)));
+    assert!(!full.differs_from(Some(&full)) && route.differs_from(Some(&full)));
 }
 
 /// etcd answers status queries even for a client whose login it refuses.
 #[tokio::test]
-async fn a_member_that_refuses_a_login_is_not_good_again_by_telling_its_state() {
+async fn a_status_response_does_not_clear_a_refused_login() {
     let says = r#"{"error":"etcdserver: user name is empty","code":3}"#;
     let refusal =
         format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {}\r\n\r\n{says}", says.len()).into_bytes();
@@ -187,7 +187,7 @@ async fn a_member_that_refuses_a_login_is_not_good_again_by_telling_its_state() 
     let is_locked = locked.clone();
     let member = Fake::new(move |path, _, _| {
         let refuses = path != STATUS && is_locked.load(std::sync::atomic::Ordering::Relaxed);
-        if refuses { Does::Writes(refusal.clone()) } else { sound(path) }
+        if refuses { Reply::Raw(refusal.clone()) } else { healthy_reply(path) }
     });
     let store = store(&[&member.await]);
     let fault = || store.members().remove(0).fault;
@@ -196,13 +196,14 @@ async fn a_member_that_refuses_a_login_is_not_good_again_by_telling_its_state() 
     assert!(matches!(store.read().await, Err(StoreError::Refused { .. })));
     assert!(fault().is_some_and(|why| why.contains("etcd_password_file")), "{:?}", fault());
     locked.store(false, std::sync::atomic::Ordering::Relaxed);
-    beats(&store).await;
+    assert_heartbeat_succeeds(&store).await;
     assert_eq!(fault(), None);
 }
 
 #[tokio::test]
-async fn what_may_have_been_sent_is_never_sent_again() {
-    let cuts = |path: &str, _: &str, _| if path == TXN { Does::Writes(Vec::new()) } else { sound(path) };
+async fn a_transaction_that_may_have_been_applied_is_never_resent() {
+    let cuts =
+        |path: &str, _: &str, _| if path == TXN { Reply::Raw(Vec::new()) } else { healthy_reply(path) };
     let (one, other) = (Fake::new(cuts).await, Fake::new(cuts).await);
     let store = store(&[&one, &other]);
     store.read().await.expect("it can be read");
@@ -211,14 +212,14 @@ async fn what_may_have_been_sent_is_never_sent_again() {
 }
 
 #[tokio::test]
-async fn a_member_that_falls_silent_keeps_nobody_waiting_for_its_answer() {
+async fn a_transaction_does_not_wait_for_a_dead_member() {
     let silent = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let dies = silent.clone();
     let one = Fake::new(move |path, _, _| {
         dies.fetch_or(path == TXN, std::sync::atomic::Ordering::Relaxed);
-        if dies.load(std::sync::atomic::Ordering::Relaxed) { Does::Hangs } else { sound(path) }
+        if dies.load(std::sync::atomic::Ordering::Relaxed) { Reply::Hang } else { healthy_reply(path) }
     });
-    let (one, other) = (one.await, Fake::new(|path, _, _| sound(path)).await);
+    let (one, other) = (one.await, Fake::new(|path, _, _| healthy_reply(path)).await);
     let store = store(&[&one, &other]);
     store.read().await.expect("it can be read");
     let before = one.count(STATUS);
@@ -228,8 +229,8 @@ async fn a_member_that_falls_silent_keeps_nobody_waiting_for_its_answer() {
 }
 
 #[tokio::test]
-async fn what_was_certainly_not_sent_goes_to_another_member() {
-    let sound = Fake::new(|path, _, _| sound(path)).await;
+async fn an_unsent_transaction_goes_to_another_member() {
+    let sound = Fake::new(|path, _, _| healthy_reply(path)).await;
     // This socket reserves the port but does not listen.
     let closed = TcpSocket::new_v4().expect("a socket");
     closed.bind("127.0.0.1:0".parse().expect("an address")).expect("a port is free");
@@ -252,7 +253,7 @@ async fn what_was_certainly_not_sent_goes_to_another_member() {
 }
 
 #[tokio::test]
-async fn nonsense_is_a_sentence_and_never_a_panic() {
+async fn garbage_responses_give_a_readable_error_and_never_a_panic() {
     let answers: [&[u8]; 12] = [
         b"",
         b"\r\n\r\n\0\0\0",
@@ -269,15 +270,15 @@ async fn nonsense_is_a_sentence_and_never_a_panic() {
     ];
     for answer in answers {
         let shown = String::from_utf8_lossy(answer);
-        let fake = Fake::new(move |_, _, _| Does::Writes(answer.to_vec())).await;
+        let fake = Fake::new(move |_, _, _| Reply::Raw(answer.to_vec())).await;
         let away = store(&[&fake]);
         let error = away.read().await.expect_err(&shown).to_string();
         assert!(error.starts_with("cannot ") && !error.contains(char::is_control), "{error:?}");
         assert_eq!(away.commit(beat(), false).await, Answer::Unknown, "{shown}");
         // Repeat this with a server whose status response is valid.
         let fake = Fake::new(move |path, _, _| match path {
-            "/v3/maintenance/status" => sound(path),
-            _ => Does::Writes(answer.to_vec()),
+            "/v3/maintenance/status" => healthy_reply(path),
+            _ => Reply::Raw(answer.to_vec()),
         })
         .await;
         let odd = store(&[&fake]);
@@ -291,13 +292,16 @@ async fn nonsense_is_a_sentence_and_never_a_panic() {
 }
 
 #[tokio::test]
-async fn a_member_that_hangs_costs_no_beat() {
-    let hangs = Fake::new(|path, _, _| if path == TXN { Does::Hangs } else { sound(path) }).await;
-    let (one, other) = (Fake::new(|path, _, _| sound(path)).await, Fake::new(|path, _, _| sound(path)).await);
+async fn a_hung_member_does_not_make_heartbeats_fail() {
+    let hangs = Fake::new(|path, _, _| if path == TXN { Reply::Hang } else { healthy_reply(path) }).await;
+    let (one, other) = (
+        Fake::new(|path, _, _| healthy_reply(path)).await,
+        Fake::new(|path, _, _| healthy_reply(path)).await,
+    );
     let store = store(&[&hangs, &one, &other]);
     store.read().await.expect("it can be read");
     for _ in 0..12 {
-        beats(&store).await;
+        assert_heartbeat_succeeds(&store).await;
     }
     // The hung member still gets heartbeats, in case it has recovered.
     let asked = async {
@@ -306,7 +310,7 @@ async fn a_member_that_hangs_costs_no_beat() {
         }
     };
     timeout(crate::wait::timeout(), asked).await.expect("it is asked again");
-    let all = Fake::new(|path, _, _| if path == TXN { Does::Hangs } else { sound(path) }).await;
+    let all = Fake::new(|path, _, _| if path == TXN { Reply::Hang } else { healthy_reply(path) }).await;
     let store = open(vec![all.url.clone()]);
     store.read().await.expect("it can be read");
     let begun = Instant::now();
@@ -315,7 +319,7 @@ async fn a_member_that_hangs_costs_no_beat() {
 }
 
 #[tokio::test]
-async fn a_name_that_nobody_knows_is_said_and_waited_for() {
+async fn an_unresolvable_name_is_reported_as_an_outage() {
     let store = open(vec!["http://nowhere.invalid".to_owned()]);
     match timeout(crate::wait::timeout(), store.read()).await.expect("it is known in time") {
         Err(StoreError::Away { member, why }) => {
@@ -327,12 +331,12 @@ async fn a_name_that_nobody_knows_is_said_and_waited_for() {
 }
 
 #[tokio::test]
-async fn a_login_that_is_slower_than_the_question_it_is_for_is_there_for_the_next_one() {
+async fn a_login_that_outlasts_its_request_serves_the_next_one() {
     const LOGIN: &str = "/v3/auth/authenticate";
     let token = || r#"{"token":"t"}"#.to_owned();
     let busy = Fake::new(move |path, _, _| match path {
-        LOGIN => Does::Ponders(Duration::from_millis(1500), token()),
-        _ => sound(path),
+        LOGIN => Reply::DelayedJson(Duration::from_millis(1500), token()),
+        _ => healthy_reply(path),
     });
     let busy = busy.await;
     let user = Some(User { name: "woodward".to_owned(), password: "secret".to_owned() });
@@ -358,7 +362,7 @@ fn batch(events: &[String], more: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_watch_gives_each_revision_whole_and_goes_on_where_it_broke_off() {
+async fn a_watch_delivers_whole_revisions_and_resumes_after_an_error() {
     let (first, second) = ("/woodward/c/node/h1/beat", "/woodward/c/node/h2/beat");
     let events = [
         change(first, "1", 6),
@@ -381,14 +385,14 @@ async fn a_watch_gives_each_revision_whole_and_goes_on_where_it_broke_off() {
     let from = |body: &str| [6, 9, 10].map(|n| body.contains(&format!("\"start_revision\":\"{n}\"")));
     let fake = Fake::new(move |path, body, _| match (path, from(body)) {
         // A watch that times out is reopened from the same revision, so the reply depends on the revision.
-        (WATCH, [true, ..]) => Does::Streams(pieces.clone()),
+        (WATCH, [true, ..]) => Reply::Stream(pieces.clone()),
         (WATCH, [_, true, _]) => {
-            Does::Streams(again.iter().cloned().chain(["nonsense\n".to_owned()]).collect())
+            Reply::Stream(again.iter().cloned().chain(["nonsense\n".to_owned()]).collect())
         }
-        (WATCH, _) => Does::Streams(vec![lost.clone()]),
+        (WATCH, _) => Reply::Stream(vec![lost.clone()]),
         // The client asks for the current revision only if the machine stalled.
-        (RANGE, _) if body.contains("count_only") => Does::Writes(Vec::new()),
-        _ => sound(path),
+        (RANGE, _) if body.contains("count_only") => Reply::Raw(Vec::new()),
+        _ => healthy_reply(path),
     })
     .await;
     let store = store(&[&fake]);
@@ -412,10 +416,10 @@ async fn a_watch_gives_each_revision_whole_and_goes_on_where_it_broke_off() {
 }
 
 #[tokio::test]
-async fn a_watch_that_is_silent_though_the_store_goes_on_is_opened_elsewhere() {
+async fn a_stalled_watch_is_reopened_on_another_member() {
     let silent = |path: &str, _: &str, _: usize| match path {
-        WATCH => Does::Streams(vec![batch(&[], ",\"created\":true")]),
-        _ => sound(path),
+        WATCH => Reply::Stream(vec![batch(&[], ",\"created\":true")]),
+        _ => healthy_reply(path),
     };
     let (one, other) = (Fake::new(silent).await, Fake::new(silent).await);
     let store = open_with(vec![one.url.clone(), other.url.clone()], Timing::FAST.beat);
@@ -432,9 +436,10 @@ async fn a_watch_that_is_silent_though_the_store_goes_on_is_opened_elsewhere() {
 }
 
 #[tokio::test]
-async fn a_store_that_is_away_is_no_reason_to_hurry() {
+async fn a_failing_watch_is_retried_with_backoff() {
     let cuts =
-        Fake::new(|path, _, _| if path == WATCH { Does::Writes(Vec::new()) } else { sound(path) }).await;
+        Fake::new(|path, _, _| if path == WATCH { Reply::Raw(Vec::new()) } else { healthy_reply(path) })
+            .await;
     let store = store(&[&cuts]);
     let _watch = store.watch(5);
     sleep(Duration::from_secs(2)).await;
@@ -449,19 +454,19 @@ async fn a_store_that_is_away_is_no_reason_to_hurry() {
 }
 
 #[tokio::test]
-async fn a_member_that_tells_its_state_to_administrators_only_is_used_like_any_other() {
+async fn a_member_with_an_admin_only_status_endpoint_is_usable() {
     let refused = r#"{"code":7,"message":"etcdserver: permission denied"}"#;
     let answer =
         format!("HTTP/1.1 403 Forbidden\r\ncontent-length: {}\r\n\r\n{refused}", refused.len()).into_bytes();
     let secretive = Fake::new(move |path, _, _| match path {
-        STATUS => Does::Writes(answer.clone()),
-        _ => sound(path),
+        STATUS => Reply::Raw(answer.clone()),
+        _ => healthy_reply(path),
     })
     .await;
     let store = store(&[&secretive]);
     store.read().await.expect("it can be read");
     for _ in 0..20 {
-        beats(&store).await;
+        assert_heartbeat_succeeds(&store).await;
     }
     assert_eq!(store.members().remove(0).fault, None, "it is in order");
     let asked = secretive.count(STATUS);

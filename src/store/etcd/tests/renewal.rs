@@ -11,7 +11,7 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Retries until the cluster state can be read.
-async fn read(store: &Etcd) {
+async fn wait_until_readable(store: &Etcd) {
     let read = async { while store.read().await.is_err() {} };
     timeout(crate::wait::timeout(), read)
         .await
@@ -19,7 +19,7 @@ async fn read(store: &Etcd) {
 }
 
 #[tokio::test]
-async fn a_password_is_changed_at_etcd_before_the_file_or_after_it() {
+async fn a_password_can_be_rotated_in_either_order() {
     const REFUSED: &str =
         r#"{"code":3,"message":"etcdserver: authentication failed, invalid user ID or password"}"#;
     const ENDED: &str = r#"{"code":16,"message":"etcdserver: invalid auth token"}"#;
@@ -28,15 +28,15 @@ async fn a_password_is_changed_at_etcd_before_the_file_or_after_it() {
     let fake = Fake::new(move |path, body, _| {
         let refuse = |with: &str| {
             let head = format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {}\r\n\r\n", with.len());
-            Does::Writes((head + with).into_bytes())
+            Reply::Raw((head + with).into_bytes())
         };
         if path == "/v3/auth/authenticate" {
             let known = lock(&known);
             let right = body.contains(&format!("\"password\":\"{known}\""));
             valid.fetch_or(right, Ordering::SeqCst);
-            return if right { Does::Says(r#"{"token":"t"}"#.to_owned()) } else { refuse(REFUSED) };
+            return if right { Reply::Json(r#"{"token":"t"}"#.to_owned()) } else { refuse(REFUSED) };
         }
-        if valid.load(Ordering::SeqCst) { sound(path) } else { refuse(ENDED) }
+        if valid.load(Ordering::SeqCst) { healthy_reply(path) } else { refuse(ENDED) }
     });
     let fake = fake.await;
     let change = |to: &str| {
@@ -51,14 +51,14 @@ async fn a_password_is_changed_at_etcd_before_the_file_or_after_it() {
     let (members, beat) = (vec![fake.url.clone()], Timing::CALM.beat);
     let settings = Settings { members, cluster: "c".into(), beat, user, tls: None };
     let store = Etcd::open_with_password_file(settings, Some(file.clone())).expect("it can be opened");
-    read(&store).await;
+    wait_until_readable(&store).await;
 
     // Change the file first. Until etcd follows, new logins use the old password.
     write("two\n");
     change("one");
-    read(&store).await;
+    wait_until_readable(&store).await;
     change("two");
-    read(&store).await;
+    wait_until_readable(&store).await;
 
     // Now change etcd first.
     change("three");
@@ -69,7 +69,7 @@ async fn a_password_is_changed_at_etcd_before_the_file_or_after_it() {
     };
     timeout(crate::wait::timeout(), refused).await.expect("it is refused");
     write("three\n");
-    read(&store).await;
+    wait_until_readable(&store).await;
     assert_eq!(fault(&store), "");
 }
 
@@ -127,18 +127,22 @@ mod certificates {
 
     /// A TLS proxy in front of a fake member.
     #[derive(Clone)]
-    struct Front {
+    struct TlsProxy {
         url: String,
         acceptor: Arc<Mutex<TlsAcceptor>>,
         /// The certificate of the last client that was accepted.
-        shown: Arc<Mutex<Option<CertificateDer<'static>>>>,
+        client_certificate: Arc<Mutex<Option<CertificateDer<'static>>>>,
     }
 
-    impl Front {
-        async fn of(member: &Fake, acceptor: TlsAcceptor) -> Front {
+    impl TlsProxy {
+        async fn start(member: &Fake, acceptor: TlsAcceptor) -> TlsProxy {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
             let url = format!("https://{}", listener.local_addr().expect("an address"));
-            let front = Front { url, acceptor: Arc::new(Mutex::new(acceptor)), shown: Arc::default() };
+            let front = TlsProxy {
+                url,
+                acceptor: Arc::new(Mutex::new(acceptor)),
+                client_certificate: Arc::default(),
+            };
             let (this, behind) = (front.clone(), member.url.replace("http://", ""));
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
@@ -152,14 +156,14 @@ mod certificates {
             let acceptor = lock(&self.acceptor).clone();
             let Ok(mut stream) = acceptor.accept(stream).await else { return };
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-            *lock(&self.shown) = shown.map(CertificateDer::into_owned);
+            *lock(&self.client_certificate) = shown.map(CertificateDer::into_owned);
             let mut member = TcpStream::connect(behind).await.expect("it is there");
             let _ = tokio::io::copy_bidirectional(&mut stream, &mut member).await;
         }
     }
 
     #[tokio::test]
-    async fn renewed_certificates_are_shown_when_etcd_takes_them_and_those_from_before_until_then() {
+    async fn new_certificates_are_used_only_once_etcd_accepts_them() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let dir = dir.path();
         for (name, authority) in [
@@ -178,8 +182,8 @@ mod certificates {
             std::fs::rename(dir.join(format!("new.{kind}")), dir.join(format!("client.{kind}")))
                 .expect("renamed");
         };
-        let member = Fake::new(|path, _, _| sound(path)).await;
-        let front = Front::of(&member, trusting(dir, "one")).await;
+        let member = Fake::new(|path, _, _| healthy_reply(path)).await;
+        let front = TlsProxy::start(&member, trusting(dir, "one")).await;
         put("first", "pem");
         put("first", "key");
         let file = |name: &str| Some(dir.join(name));
@@ -192,9 +196,9 @@ mod certificates {
             let expected = CertificateDer::from_pem_file(dir.join(format!("{name}.pem"))).expect("one");
             let used = async {
                 loop {
-                    store.0.members.iter().for_each(|member| member.begin_anew());
-                    read(&store).await;
-                    if lock(&front.shown).as_ref() == Some(&expected) {
+                    store.0.members.iter().for_each(|member| member.close_idle_connections());
+                    wait_until_readable(&store).await;
+                    if lock(&front.client_certificate).as_ref() == Some(&expected) {
                         return;
                     }
                 }

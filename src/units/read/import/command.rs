@@ -28,17 +28,17 @@ pub struct Variables {
     /// The variables whose values are known at import time.
     pub known: BTreeMap<String, String>,
     /// Whether a file or the manager may set further variables.
-    pub open: bool,
+    pub may_have_others: bool,
     /// The variables that have these values unless an environment file overrides them.
     pub defaults: Vec<(String, String)>,
     /// The variables that must have these values, but that a tree cannot set.
-    pub given: Vec<(String, String)>,
+    pub forced: Vec<(String, String)>,
     /// The variables to remove, wherever they come from.
     pub unset: Vec<String>,
 }
 
 /// The variables that are set only when a service or hook starts.
-const LATE: &[&str] = &[
+const SET_AT_START: &[&str] = &[
     "HOME",
     "USER",
     "LOGNAME",
@@ -57,24 +57,24 @@ const LATE: &[&str] = &[
 ];
 
 /// The error for a variable whose value is known only at start.
-struct Later;
+struct KnownOnlyAtStart;
 
 impl Variables {
-    fn value(&self, name: &str) -> Result<Option<String>, Later> {
+    fn value(&self, name: &str) -> Result<Option<String>, KnownOnlyAtStart> {
         match self.known.get(name) {
             Some(value) => Ok(Some(value.clone())),
-            None if self.open || LATE.contains(&name) => Err(Later),
+            None if self.may_have_others || SET_AT_START.contains(&name) => Err(KnownOnlyAtStart),
             None => Ok(None),
         }
     }
 
     /// Returns the `woodward units exec` options that every command of the service needs.
-    fn options(&self) -> Vec<String> {
+    fn exec_options(&self) -> Vec<String> {
         let pairs = |option: &str, pairs: &[(String, String)]| -> Vec<String> {
             pairs.iter().flat_map(|(name, value)| [option.to_owned(), format!("{name}={value}")]).collect()
         };
         let unset = self.unset.iter().flat_map(|name| ["--unset".to_owned(), name.clone()]);
-        [pairs("--default", &self.defaults), pairs("--set", &self.given), unset.collect()].concat()
+        [pairs("--default", &self.defaults), pairs("--set", &self.forced), unset.collect()].concat()
     }
 }
 
@@ -91,14 +91,14 @@ impl ImportedCommand {
             [] => None,
             [one] => Some(one.clone()),
             all => Some(ImportedCommand::script(
-                all.iter().map(ImportedCommand::shell).collect::<Vec<_>>().join(" && "),
+                all.iter().map(ImportedCommand::to_shell).collect::<Vec<_>>().join(" && "),
             )),
         }
     }
 
     /// Formats the command as part of a shell script.
-    fn shell(&self) -> String {
-        let words = match kill(&self.line) {
+    fn to_shell(&self) -> String {
+        let words = match kill_signal(&self.line) {
             Some(signal) => format!("kill -{} $MAINPID", signal.trim_start_matches("SIG")),
             None => self.argv.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "),
         };
@@ -106,8 +106,8 @@ impl ImportedCommand {
     }
 
     /// Wraps the command in a shell that ignores its failure, if it has the `-` prefix.
-    pub fn tolerant(&self) -> ImportedCommand {
-        if self.may_fail { ImportedCommand::script(self.shell()) } else { self.clone() }
+    pub fn with_failure_ignored(&self) -> ImportedCommand {
+        if self.may_fail { ImportedCommand::script(self.to_shell()) } else { self.clone() }
     }
 }
 
@@ -143,7 +143,7 @@ pub fn import(
             filled.iter_mut().for_each(|filled| filled.push(text.clone()));
         }
     }
-    let mut options = variables.options();
+    let mut options = variables.exec_options();
     options.extend(called.into_iter().flat_map(|name| ["--name".to_owned(), name]));
     let argv = match filled {
         Some(filled) if options.is_empty() => filled,
@@ -159,7 +159,7 @@ pub fn import(
 }
 
 /// Returns the signal if the command is some form of `kill -SIGNAL $MAINPID`.
-pub fn kill(argv: &[String]) -> Option<String> {
+pub fn kill_signal(argv: &[String]) -> Option<String> {
     let script = argv.last().filter(|_| argv.len() == 3 && argv[1] == "-c");
     let text = script.map_or_else(|| argv.join(" "), |script| script.replace("$$", "$"));
     let words: Vec<&str> = text.split_whitespace().filter(|word| *word != "exec").collect();
@@ -179,8 +179,8 @@ pub fn kill(argv: &[String]) -> Option<String> {
 }
 
 /// Splits `woodward ready ... -- COMMAND` into the command and the tree's readiness and health keys.
-pub fn without_proxy(argv: &[String]) -> (&[String], Vec<(String, String)>) {
-    let keys = asked(argv).unwrap_or_default();
+pub fn strip_ready_wrapper(argv: &[String]) -> (&[String], Vec<(String, String)>) {
+    let keys = ready_keys(argv).unwrap_or_default();
     match argv.iter().position(|word| word == "--") {
         Some(at) if !keys.is_empty() => (&argv[at + 1..], keys),
         _ => (argv, Vec::new()),
@@ -189,7 +189,7 @@ pub fn without_proxy(argv: &[String]) -> (&[String], Vec<(String, String)>) {
 
 /// Parses `[ -e MARK ] && exec AGAIN; exec FIRST`, the form of `command_on_restart` in generated units.
 /// Returns the first command and the restart command.
-pub fn on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<String>)> {
+pub fn split_command_on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<String>)> {
     let script = argv.get(2).filter(|_| argv[0] == "/bin/sh" && argv[1] == "-c")?;
     let (_, both) = script.strip_prefix("[ -e ")?.split_once(" ] && exec ")?;
     let (again, rest) = shell_words(both)?;
@@ -223,7 +223,7 @@ fn shell_words(text: &str) -> Option<(Vec<String>, &str)> {
 }
 
 /// Removes the `/usr/bin/env` that generated units use to look up a program in the service's `PATH`.
-pub fn looked_up(argv: &[String]) -> &[String] {
+pub fn strip_env_lookup(argv: &[String]) -> &[String] {
     match argv {
         [env, program, ..] if env == "/usr/bin/env" && !program.contains(['/', '=']) => &argv[1..],
         _ => argv,
@@ -231,7 +231,7 @@ pub fn looked_up(argv: &[String]) -> &[String] {
 }
 
 /// Converts the options of `woodward ready` to tree keys. Returns `None` for any other program.
-pub fn asked(argv: &[String]) -> Option<Vec<(String, String)>> {
+pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     let ours = argv.first()?.rsplit('/').next() == Some("woodward") && argv.get(1)? == "ready";
     if !ours {
         return None;
@@ -285,7 +285,7 @@ pub fn asked(argv: &[String]) -> Option<Vec<(String, String)>> {
 }
 
 /// Returns the directories that a generated hook creates, or `None` for any other command.
-pub fn directories(command: &ImportedCommand) -> Option<Vec<String>> {
+pub fn created_directories(command: &ImportedCommand) -> Option<Vec<String>> {
     if let [_, units, directories, words @ ..] = &command.argv[..]
         && (&**units, &**directories) == ("units", "directories")
     {
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_filled_in_or_left_to_the_start() {
+    fn variables_are_expanded_at_import_or_deferred_to_start() {
         let known = BTreeMap::from([("A".to_owned(), "1 '2 3'".to_owned())]);
         let variables = Variables { known, ..Variables::default() };
         check("/bin/a b%i ${A} $A $$B", &variables, &["/bin/a", "bx", "1 '2 3'", "1", "2 3", "$B"]);
@@ -322,13 +322,13 @@ mod tests {
             &variables,
             &["/usr/bin/woodward", "units", "exec", "--", "/bin/a", "${HOME}/c", "d e"],
         );
-        let open = Variables { open: true, ..variables };
+        let open = Variables { may_have_others: true, ..variables };
         check("/bin/a $A $$", &open, &["/bin/a", "1", "2 3", "$"]);
         check("/bin/a $B", &open, &["/usr/bin/woodward", "units", "exec", "--", "/bin/a", "$B"]);
     }
 
     #[test]
-    fn what_a_tree_has_no_word_for_is_done_at_the_start() {
+    fn features_without_a_tree_key_use_units_exec() {
         let exec = ["/usr/bin/woodward", "units", "exec"];
         let check = |line: &str, variables: &Variables, expected: &[&str]| {
             check(line, variables, &[&exec[..], expected].concat());
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_in_a_row_are_one_script() {
+    fn consecutive_commands_become_one_script() {
         let loaded = Loaded { name: Name::of("a.service"), ..Loaded::default() };
         let all: Vec<ImportedCommand> = quoting::commands("-/bin/a 'b c' ; /bin/kill -HUP $MAINPID")
             .0
@@ -359,10 +359,10 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_of_the_main_process_is_a_signal() {
+    fn a_kill_of_the_main_process_becomes_a_signal() {
         let check = |text: &str, expected: Option<&str>| {
             let argv: Vec<String> = text.split(' ').map(str::to_owned).collect();
-            assert_eq!(kill(&argv).as_deref(), expected, "{text}");
+            assert_eq!(kill_signal(&argv).as_deref(), expected, "{text}");
         };
         check("/bin/kill -HUP $MAINPID", Some("SIGHUP"));
         check("/bin/kill -s USR1 ${MAINPID}", Some("SIGUSR1"));

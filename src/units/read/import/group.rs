@@ -157,10 +157,10 @@ pub fn groups(graph: &UnitGraph, members: &[usize]) -> Vec<Group> {
         }
         found[place].push(at);
     }
-    found.into_iter().map(|members| judged(members, &fates, &after)).collect()
+    found.into_iter().map(|members| with_closest_strategy(members, &fates, &after)).collect()
 }
 
-fn judged(
+fn with_closest_strategy(
     members: Vec<usize>,
     fates: &BTreeMap<usize, Fates>,
     after: &BTreeMap<usize, BTreeSet<usize>>,

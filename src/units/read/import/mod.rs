@@ -7,8 +7,8 @@
 //! supervisor with the matching strategy.
 
 mod command;
+mod generated;
 pub mod group;
-mod own;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -23,10 +23,10 @@ use crate::diagnostic::Place;
 
 use crate::tree::write::{self, Node, string, table};
 use group::{Group, Strategy};
-use worker::Reader;
+use worker::ServiceImporter;
 
 /// The keys that refer to other units. They are evaluated for all units together.
-const TOGETHER: &[&str] = &[
+const DEPENDENCY_KEYS: &[&str] = &[
     "Wants",
     "Requires",
     "Requisite",
@@ -103,11 +103,11 @@ impl Left {
             Some(place) => (format!(":{}", place.line), place.file.rsplit('/').next().unwrap_or_default()),
             None => (String::new(), &*self.unit),
         };
-        format!("left: {}={} ({file}{line}): {}", self.key, short(&self.value), self.why)
+        format!("left: {}={} ({file}{line}): {}", self.key, abbreviate(&self.value), self.why)
     }
 }
 
-fn short(text: &str) -> String {
+fn abbreviate(text: &str) -> String {
     let clean: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     if clean.chars().count() <= 60 {
         return clean;
@@ -119,20 +119,20 @@ fn short(text: &str) -> String {
 /// they include no service.
 pub fn import(graph: &UnitGraph, id: Option<&str>) -> Option<Imported> {
     let (templates, members): (Vec<usize>, Vec<usize>) =
-        members(graph).into_iter().partition(|at| graph.units[*at].loaded.name.is_template());
+        services_to_import(graph).into_iter().partition(|at| graph.units[*at].loaded.name.is_template());
     if members.is_empty() {
         return None;
     }
     let mut imported = Imported { pitfalls: lint::lint(graph), ..Imported::default() };
     imported.left = templates.iter().map(|at| without_instance(graph, *at)).collect();
-    let own = members.iter().all(|at| own::path(graph, *at).is_some());
-    let root = own.then(|| own::import(graph, &members, &mut imported)).flatten();
-    let mut root = root.unwrap_or_else(|| others(graph, &members, &mut imported));
+    let own = members.iter().all(|at| generated::path(graph, *at).is_some());
+    let root = own.then(|| generated::import(graph, &members, &mut imported)).flatten();
+    let mut root = root.unwrap_or_else(|| import_foreign_units(graph, &members, &mut imported));
     if let Some(id) = id {
         root.id = write::id(id);
     }
     root.comments.extend(imported.left.iter().take(templates.len()).map(Left::comment));
-    imported.text = root.root();
+    imported.text = root.to_toml();
     Some(imported)
 }
 
@@ -145,19 +145,19 @@ fn without_instance(graph: &UnitGraph, at: usize) -> Left {
 
 /// Returns the requested templates that have no known instance.
 pub fn templates(graph: &UnitGraph) -> Vec<&str> {
-    let members = members(graph).into_iter();
+    let members = services_to_import(graph).into_iter();
     members.map(|at| graph.name(at)).filter(|name| name.contains("@.")).collect()
 }
 
 /// Returns the services to import: those requested, and those that requested targets and anchors pull in. A
 /// template is replaced by its instances, if it has any.
-fn members(graph: &UnitGraph) -> Vec<usize> {
+fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
     let mut found: Vec<usize> = Vec::new();
     let mut seen: BTreeSet<usize> = BTreeSet::new();
     let mut left: Vec<usize> = (0..graph.units.len()).rev().filter(|at| graph.units[*at].asked).collect();
     let leads = |at: usize| match &*graph.units[at].loaded.name.kind {
         "target" => graph.units[at].asked,
-        _ => own::is_anchor(graph, at),
+        _ => generated::is_anchor(graph, at),
     };
     while let Some(at) = left.pop() {
         let unit = &graph.units[at];
@@ -193,7 +193,7 @@ fn members(graph: &UnitGraph) -> Vec<usize> {
 
 /// Imports units that woodward did not generate: one root ordered by dependencies, with a supervisor for each
 /// restart group.
-fn others(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node {
+fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node {
     let after = group::after(graph, members);
     let groups = group::groups(graph, members);
     let names: BTreeMap<usize, String> = members.iter().map(|at| (*at, stem(graph, *at))).collect();
@@ -235,10 +235,10 @@ fn others(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node
         .collect();
     for group in &groups {
         let node = |at: usize, imported: &mut Imported| {
-            let reader = Reader::new(graph, at, false, follows.contains(&at));
+            let reader = ServiceImporter::new(graph, at, false, follows.contains(&at));
             let mut node = Node { id: names[&at].clone(), lines: reader.lines, ..Node::default() };
             let mut left = reader.left;
-            left.extend(relied_on_elsewhere(graph, at, members));
+            left.extend(unsupported_dependencies(graph, at, members));
             node.comments = vec![graph.name(at).to_owned()];
             node.comments.extend(left.iter().map(Left::comment));
             node.comments.extend(reader.remarks.iter().map(|text| format!("note: {text}")));
@@ -259,7 +259,7 @@ fn others(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node
             continue;
         }
         let mut child = Node { id: outside[&group.members[0]].clone(), ..Node::default() };
-        child.comments = vec![describe(graph, group, imported)];
+        child.comments = vec![describe_group(graph, group, imported)];
         child.set("strategy", string(group.strategy.name()));
         child.set("order", "\"dependencies\"");
         let behind: BTreeSet<String> =
@@ -273,12 +273,12 @@ fn others(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node
         }
         root.children.push(child);
     }
-    uncircle(&mut root, imported);
+    break_cycles(&mut root, imported);
     root
 }
 
 /// Describes how a group restarts, and also adds the description to the report.
-fn describe(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> String {
+fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> String {
     let name = |at: &usize| graph.name(*at).to_owned();
     let after = group::after(graph, &group.members);
     let mut crashes = Vec::new();
@@ -329,13 +329,13 @@ fn describe(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> String
 }
 
 /// Returns a unit's dependencies that the tree cannot express, such as those on units outside it.
-fn relied_on_elsewhere(graph: &UnitGraph, at: usize, members: &[usize]) -> Vec<Left> {
+fn unsupported_dependencies(graph: &UnitGraph, at: usize, members: &[usize]) -> Vec<Left> {
     let inside = |to: usize| {
         let kind = &*graph.units[to].loaded.name.kind;
         members.contains(&to) || (kind == "target" && graph.units[to].asked) || kind == "socket"
     };
     let mut found: Vec<Left> = Vec::new();
-    for edge in graph.edges_from(at, TOGETHER) {
+    for edge in graph.edges_from(at, DEPENDENCY_KEYS) {
         let Some((assignment, range)) = &edge.at else { continue };
         let why = match edge.key {
             "Conflicts" => "trees do not support conflicts",
@@ -352,7 +352,7 @@ fn relied_on_elsewhere(graph: &UnitGraph, at: usize, members: &[usize]) -> Vec<L
 }
 
 /// Drops `after` entries to break cycles between groups, which can arise even if their members have none.
-fn uncircle(root: &mut Node, imported: &mut Imported) {
+fn break_cycles(root: &mut Node, imported: &mut Imported) {
     let ids: Vec<String> = root.children.iter().map(|child| child.id.clone()).collect();
     let mut started: BTreeSet<String> = BTreeSet::new();
     while started.len() < ids.len() {

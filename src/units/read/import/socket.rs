@@ -10,7 +10,7 @@ pub type Listen = Vec<(&'static str, String)>;
 
 /// The address keys of `[Socket]`, each with the tree key for a network socket. An empty key means that trees
 /// do not support this kind.
-const ADDRESSES: &[(&str, &str)] = &[
+const ADDRESS_KEYS: &[(&str, &str)] = &[
     ("ListenStream", "stream"),
     ("ListenDatagram", "datagram"),
     ("ListenSequentialPacket", ""),
@@ -22,7 +22,8 @@ const ADDRESSES: &[(&str, &str)] = &[
 ];
 
 /// The `[Socket]` keys for a socket's file, each with its tree key.
-const FILE: &[(&str, &str)] = &[("SocketMode", "mode"), ("SocketUser", "user"), ("SocketGroup", "group")];
+const FILE_KEYS: &[(&str, &str)] =
+    &[("SocketMode", "mode"), ("SocketUser", "user"), ("SocketGroup", "group")];
 
 /// Returns a service's `listen` entries, the socket lines that were not carried over, and the indices of its
 /// socket units.
@@ -30,18 +31,18 @@ pub fn listen(graph: &UnitGraph, at: usize) -> (Vec<Listen>, Vec<Left>, Vec<usiz
     let sockets = sockets(graph, at);
     let (mut listen, mut left) = (Vec::new(), Vec::new());
     for socket in &sockets {
-        one(graph, *socket, &mut listen, &mut left);
+        convert_socket_unit(graph, *socket, &mut listen, &mut left);
     }
-    name(&mut listen);
+    make_names_unique(&mut listen);
     (listen, left, sockets)
 }
 
 /// Returns the name that systemd gives each of a service's sockets, in order. All sockets of one unit share a
 /// name.
-pub fn names(graph: &UnitGraph, at: usize) -> Vec<String> {
+pub fn descriptor_names(graph: &UnitGraph, at: usize) -> Vec<String> {
     let one = |socket: &usize| {
         let (mut listen, mut left) = (Vec::new(), Vec::new());
-        one(graph, *socket, &mut listen, &mut left);
+        convert_socket_unit(graph, *socket, &mut listen, &mut left);
         vec![descriptor_name(graph, *socket); listen.len()]
     };
     sockets(graph, at).iter().flat_map(one).collect()
@@ -69,7 +70,7 @@ fn descriptor_name(graph: &UnitGraph, socket: usize) -> String {
 }
 
 /// Converts the sockets of one unit, in file order.
-fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Vec<Left>) {
+fn convert_socket_unit(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Vec<Left>) {
     let loaded = &graph.units[socket].loaded;
     let mut common: Listen = vec![("name", string(&descriptor_name(graph, socket)))];
     let mut file: Listen = Vec::new();
@@ -80,7 +81,7 @@ fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Ve
             leave("a specifier's value is known only on the target host");
             continue;
         };
-        if let Some((_, ours)) = FILE.iter().find(|(theirs, _)| *theirs == key) {
+        if let Some((_, ours)) = FILE_KEYS.iter().find(|(theirs, _)| *theirs == key) {
             file.retain(|(other, _)| other != ours);
             file.extend((!value.is_empty()).then(|| (*ours, string(&value))));
             continue;
@@ -88,10 +89,10 @@ fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Ve
         match (section, key) {
             ("Socket", "Backlog") if value.parse::<u16>().is_ok() => common.push(("backlog", value)),
             ("Socket", "FileDescriptorName" | "Service") | ("Unit", "Description" | "Documentation") => {}
-            ("Socket", key) if ADDRESSES.iter().any(|(theirs, _)| *theirs == key) => {}
+            ("Socket", key) if ADDRESS_KEYS.iter().any(|(theirs, _)| *theirs == key) => {}
             ("Socket", "Accept") if values::boolean(&value) == Some(false) => {}
             (section, _) if section.starts_with("X-") => {}
-            ("Unit", key) if super::TOGETHER.contains(&key) => {}
+            ("Unit", key) if super::DEPENDENCY_KEYS.contains(&key) => {}
             ("Install", _) => {}
             _ if value.is_empty() => {}
             _ => leave("`listen` has no equivalent key"),
@@ -99,7 +100,7 @@ fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Ve
     }
     // An empty address resets all earlier addresses, of every kind.
     let addresses = loaded.assignments.iter().filter_map(|a| {
-        let (_, ours) = ADDRESSES.iter().find(|(key, _)| a.section == "Socket" && a.key == *key)?;
+        let (_, ours) = ADDRESS_KEYS.iter().find(|(key, _)| a.section == "Socket" && a.key == *key)?;
         Some((a, *ours))
     });
     let addresses: Vec<_> = addresses.collect();
@@ -136,7 +137,7 @@ fn address(value: &str, ours: &'static str) -> Option<(&'static str, String)> {
 }
 
 /// Numbers duplicate names, because socket names must be unique in a tree.
-fn name(listen: &mut [Listen]) {
+fn make_names_unique(listen: &mut [Listen]) {
     for at in 0..listen.len() {
         let (before, rest) = listen.split_at_mut(at);
         let Some((_, name)) = rest[0].first_mut() else { continue };

@@ -6,7 +6,7 @@ use super::{Imported, import};
 use crate::units::Release;
 
 /// Imports units from text in which `# NAME` begins each unit. All units except templates are requested.
-fn tree(text: &str) -> Imported {
+fn import_units(text: &str) -> Imported {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory("/etc/systemd/system");
     let mut names = Vec::new();
@@ -20,32 +20,32 @@ fn tree(text: &str) -> Imported {
 
 /// Checks that the imported tree contains each expected line.
 fn check(text: &str, expected: &[&str]) {
-    let imported = tree(text);
+    let imported = import_units(text);
     let lines: Vec<&str> = imported.text.lines().map(str::trim).collect();
     let missing: Vec<&&str> = expected.iter().filter(|line| !lines.contains(line)).collect();
     assert!(missing.is_empty(), "lacks {missing:#?}\n{}", imported.text);
 }
 
 /// Checks the import of a service with a fixed command and these extra lines.
-fn service(lines: &str, expected: &[&str]) {
+fn check_service(lines: &str, expected: &[&str]) {
     check(&format!("# a.service\n[Service]\nExecStart=/bin/a\n{lines}"), expected);
 }
 
 /// Checks the import of a service whose lines include its command.
-fn command(lines: &str, expected: &[&str]) {
+fn check_command(lines: &str, expected: &[&str]) {
     check(&format!("# a.service\n[Service]\n{lines}"), expected);
 }
 
 #[test]
-fn a_file_with_variables_goes_over_those_of_the_unit() {
-    command(
+fn an_environment_file_overrides_the_variables_of_the_unit() {
+    check_command(
         "Environment=LEVEL=1\nEnvironmentFile=-/etc/default/a\nExecStart=/bin/a",
         &[
             "environment_file = [\"-/etc/default/a\"]",
             "command = [\"/usr/bin/woodward\", \"units\", \"exec\", \"--default\", \"LEVEL=1\", \"--\", \"/bin/a\"]",
         ],
     );
-    command(
+    check_command(
         "Environment=LEVEL=1 B='x y'\nExecStart=/bin/a -l $LEVEL $B ${B}",
         &[
             "environment = { LEVEL = \"1\", B = \"x y\" }",
@@ -55,26 +55,26 @@ fn a_file_with_variables_goes_over_those_of_the_unit() {
 }
 
 #[test]
-fn a_specifier_of_the_host_is_what_it_is_there() {
-    command(
+fn host_specifiers_are_expanded() {
+    check_command(
         "ExecStart=/bin/a --name %H --as %u",
         &["command = [\"/bin/a\", \"--name\", \"${host}\", \"--as\", \"root\"]"],
     );
-    command("ExecStart=/bin/a $${host} 5%%", &["command = [\"/bin/a\", \"$${host}\", \"5%\"]"]);
+    check_command("ExecStart=/bin/a $${host} 5%%", &["command = [\"/bin/a\", \"$${host}\", \"5%\"]"]);
 }
 
 #[test]
-fn no_other_command_stands_in_for_one_that_cannot_be_carried_over() {
-    command(
+fn a_command_that_cannot_be_imported_is_left_empty() {
+    check_command(
         "ExecStart=/bin/a %b",
         &["command = []", "# left: ExecStart=/bin/a %b (a.service:2): %b changes at each boot"],
     );
-    command("Type=oneshot\nRemainAfterExit=yes\nExecStop=/bin/a", &["command = [\"/bin/true\"]"]);
+    check_command("Type=oneshot\nRemainAfterExit=yes\nExecStop=/bin/a", &["command = [\"/bin/true\"]"]);
 }
 
 #[test]
-fn each_line_of_a_key_that_adds_up_counts() {
-    service(
+fn every_line_of_a_cumulative_key_counts() {
+    check_service(
         "ReadWritePaths=/a\nReadWritePaths=/b\nProtectHome=yes\nProtectHome=no\nReadOnlyPaths=/c\nReadOnlyPaths=/d",
         &[
             "# left: ReadWritePaths=/a (a.service:3): no equivalent key in a tree",
@@ -83,13 +83,14 @@ fn each_line_of_a_key_that_adds_up_counts() {
             "read_only_paths = [\"/c\", \"/d\"]",
         ],
     );
-    let taken_back = tree("# a.service\n[Service]\nExecStart=/a\nReadWritePaths=/a\nReadWritePaths=\n").text;
+    let taken_back =
+        import_units("# a.service\n[Service]\nExecStart=/a\nReadWritePaths=/a\nReadWritePaths=\n").text;
     assert!(!taken_back.contains("# left:"), "{taken_back}");
-    service(
+    check_service(
         "CapabilityBoundingSet=CAP_CHOWN\nCapabilityBoundingSet=CAP_KILL",
         &["capabilities = [\"CAP_CHOWN\", \"CAP_KILL\"]"],
     );
-    service(
+    check_service(
         "CapabilityBoundingSet=CAP_CHOWN CAP_KILL\nCapabilityBoundingSet=~CAP_KILL",
         &["capabilities = [\"CAP_CHOWN\"]"],
     );
@@ -97,26 +98,27 @@ fn each_line_of_a_key_that_adds_up_counts() {
 
 #[test]
 fn a_service_with_a_user_gets_no_capability_that_systemd_does_not_give_it() {
-    service(
+    check_service(
         "User=u\nCapabilityBoundingSet=CAP_CHOWN\nAmbientCapabilities=CAP_CHOWN",
         &["capabilities = [\"CAP_CHOWN\"]"],
     );
-    let text = tree("# a.service\n[Service]\nExecStart=/a\nUser=u\nCapabilityBoundingSet=CAP_CHOWN").text;
+    let text =
+        import_units("# a.service\n[Service]\nExecStart=/a\nUser=u\nCapabilityBoundingSet=CAP_CHOWN").text;
     assert!(!text.contains("\ncapabilities") && text.contains("# left: CapabilityBoundingSet"), "{text}");
-    service("DynamicUser=yes", &["user = \"a\""]);
+    check_service("DynamicUser=yes", &["user = \"a\""]);
 }
 
 #[test]
-fn a_reload_is_everything_that_reloads() {
-    service("ExecReload=/bin/kill -HUP $MAINPID", &["reload.signal = \"SIGHUP\""]);
-    service(
+fn all_reload_commands_are_imported() {
+    check_service("ExecReload=/bin/kill -HUP $MAINPID", &["reload.signal = \"SIGHUP\""]);
+    check_service(
         "ExecReload=/bin/a -t\nExecReload=/bin/kill -USR1 $MAINPID",
         &["reload.command = [\"/bin/sh\", \"-c\", \"/bin/a -t && kill -USR1 $MAINPID\"]"],
     );
 }
 
 #[test]
-fn all_addresses_of_a_socket_are_there_in_their_order_and_called_as_before() {
+fn socket_addresses_keep_their_order_and_descriptor_names() {
     check(
         "# a.socket\n[Socket]\nListenDatagram=53\nListenStream=/run/a\nListenStream=127.0.0.1:53\nSocketMode=0600\n\
          # a.service\n[Service]\nExecStart=/bin/a",
@@ -131,7 +133,7 @@ fn all_addresses_of_a_socket_are_there_in_their_order_and_called_as_before() {
 }
 
 #[test]
-fn an_alias_is_the_unit() {
+fn a_dependency_on_an_alias_resolves_to_the_unit() {
     check(
         "# a.service\n[Service]\nExecStart=/bin/a\n[Install]\nAlias=db.service\n\
          # b.service\n[Unit]\nWants=db.service\nAfter=db.service\n[Service]\nExecStart=/bin/b",
@@ -140,7 +142,7 @@ fn an_alias_is_the_unit() {
 }
 
 #[test]
-fn who_is_restarted_with_another_is_so_without_a_restart_of_its_own() {
+fn a_dependent_without_restart_is_restarted_only_with_its_group() {
     check(
         "# a.service\n[Service]\nExecStart=/bin/a\nRestart=always\n\
          # b.service\n[Unit]\nRequires=a.service\nAfter=a.service\n[Service]\nExecStart=/bin/b",
@@ -149,8 +151,8 @@ fn who_is_restarted_with_another_is_so_without_a_restart_of_its_own() {
 }
 
 #[test]
-fn directories_that_systemd_makes_are_named_to_the_service() {
-    service(
+fn runtime_and_state_directories_are_created_and_exported() {
+    check_service(
         "RuntimeDirectory=a b\nStateDirectory=c",
         &[
             "environment = { RUNTIME_DIRECTORY = \"/run/a:/run/b\", STATE_DIRECTORY = \"/var/lib/c\" }",

@@ -3,15 +3,15 @@
 //! Each pitfall has a name, a description of its effect, and a remedy. The effects were observed on a real
 //! systemd.
 
+mod dependencies;
 mod order;
+mod parsing;
 mod process;
-mod reading;
 mod refused;
 mod restarts;
 mod shell;
 #[cfg(test)]
 mod tests;
-mod together;
 pub mod verifier;
 
 use std::collections::BTreeMap;
@@ -59,10 +59,10 @@ pub struct Finding {
 /// Returns all pitfalls, grouped by subject.
 pub fn all() -> impl Iterator<Item = &'static Pitfall> {
     let all = [
-        reading::ALL,
+        parsing::ALL,
         refused::ALL,
         verifier::ALL,
-        together::ALL,
+        dependencies::ALL,
         order::ALL,
         restarts::ALL,
         shell::ALL,
@@ -73,16 +73,17 @@ pub fn all() -> impl Iterator<Item = &'static Pitfall> {
 
 /// Checks the requested units and returns the findings, sorted by unit and position.
 pub fn lint(graph: &UnitGraph) -> Vec<Finding> {
-    let mut findings = Findings { graph, found: Vec::new(), directories: together::by_directory(graph) };
+    let mut findings =
+        Findings { graph, found: Vec::new(), directories: dependencies::units_by_runtime_directory(graph) };
     for at in (0..graph.units.len()).filter(|at| graph.units[*at].asked && !graph.units[*at].loaded.masked) {
-        reading::unit(&mut findings, at);
-        refused::unit(&mut findings, at);
-        together::unit(&mut findings, at);
-        order::unit(&mut findings, at);
-        restarts::unit(&mut findings, at);
-        process::unit(&mut findings, at);
+        parsing::check_unit(&mut findings, at);
+        refused::check_unit(&mut findings, at);
+        dependencies::check_unit(&mut findings, at);
+        order::check_unit(&mut findings, at);
+        restarts::check_unit(&mut findings, at);
+        process::check_unit(&mut findings, at);
     }
-    order::circles(&mut findings);
+    order::check_cycles(&mut findings);
     let mut found = findings.found;
     sort(graph, &mut found);
     found
@@ -113,7 +114,7 @@ impl<'s> Findings<'s> {
     }
 
     /// Adds a finding. The pitfall's remedy becomes the hint if the diagnostic has none.
-    fn say(&mut self, pitfall: &'static Pitfall, at: usize, mut diagnostic: Diagnostic) {
+    fn report(&mut self, pitfall: &'static Pitfall, at: usize, mut diagnostic: Diagnostic) {
         diagnostic.hint =
             diagnostic.hint.or_else(|| Some(pitfall.remedy.to_owned()).filter(|remedy| !remedy.is_empty()));
         let unit = self.graph.name(at).to_owned();
@@ -121,12 +122,18 @@ impl<'s> Findings<'s> {
     }
 
     /// Adds a finding located at an assignment's value.
-    fn value(&mut self, pitfall: &'static Pitfall, at: usize, a: &Assignment, message: impl Into<String>) {
-        self.say(pitfall, at, a.whole(Severity::Warning, message));
+    fn report_at_value(
+        &mut self,
+        pitfall: &'static Pitfall,
+        at: usize,
+        a: &Assignment,
+        message: impl Into<String>,
+    ) {
+        self.report(pitfall, at, a.whole(Severity::Warning, message));
     }
 
     /// Adds a finding located at a key's value, or at the unit if the key is not set.
-    fn key(
+    fn report_at_key(
         &mut self,
         pitfall: &'static Pitfall,
         at: usize,
@@ -137,7 +144,7 @@ impl<'s> Findings<'s> {
             Some(assignment) => assignment.whole(Severity::Warning, message),
             None => self.graph.about(at, message),
         };
-        self.say(pitfall, at, diagnostic);
+        self.report(pitfall, at, diagnostic);
     }
 }
 

@@ -32,7 +32,7 @@ const PART_OF_HOLE: Pitfall = Pitfall {
             stopping the first leaves the last running.",
     remedy: "list every unit of the chain in PartOf=, not only the nearest",
 };
-const ORDER_CIRCLE: Pitfall = Pitfall {
+const ORDER_CYCLE: Pitfall = Pitfall {
     name: "order-circle",
     level: Level::Error,
     means: "The units form an ordering cycle. systemd drops one of the start jobs, and which one it drops \
@@ -40,7 +40,7 @@ const ORDER_CIRCLE: Pitfall = Pitfall {
     remedy: "remove one After= or Before=",
 };
 
-const NOT_PULLED: Pitfall = Pitfall {
+const NETWORK_NOT_PULLED: Pitfall = Pitfall {
     name: "network-not-pulled",
     level: Level::Warning,
     means: "After=network-online.target waits only if another dependency starts that target. Without one, \
@@ -49,18 +49,18 @@ const NOT_PULLED: Pitfall = Pitfall {
 };
 
 pub const ALL: &[&Pitfall] =
-    &[&ORDER_MISSING, &WANTS_UNORDERED, &AFTER_HOLE, &PART_OF_HOLE, &ORDER_CIRCLE, &NOT_PULLED];
+    &[&ORDER_MISSING, &WANTS_UNORDERED, &AFTER_HOLE, &PART_OF_HOLE, &ORDER_CYCLE, &NETWORK_NOT_PULLED];
 
-pub fn unit(findings: &mut Findings<'_>, at: usize) {
-    missing(findings, at);
-    after_hole(findings, at);
-    part_of_hole(findings, at);
-    not_pulled(findings, at);
+pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
+    check_missing_order(findings, at);
+    check_after_gap(findings, at);
+    check_part_of_gap(findings, at);
+    check_network_online(findings, at);
 }
 
 /// Checks that `network-online.target` is pulled in. Unlike the other ordering targets, it is not started at
 /// boot by default.
-fn not_pulled(findings: &mut Findings<'_>, at: usize) {
+fn check_network_online(findings: &mut Findings<'_>, at: usize) {
     const ONLINE: &str = "network-online.target";
     let graph = findings.graph;
     let Some(edge) = graph.edges_from(at, &["After"]).find(|edge| edge.name == ONLINE && edge.at.is_some())
@@ -82,11 +82,12 @@ fn not_pulled(findings: &mut Findings<'_>, at: usize) {
             left.extend(pulled.to.filter(|to| seen.insert(*to)));
         }
     }
-    let message = format!("neither {} nor its dependencies start {ONLINE}, so this line has no effect", graph.name(at));
-    findings.say(&NOT_PULLED, at, graph.at(edge, message));
+    let message =
+        format!("neither {} nor its dependencies start {ONLINE}, so this line has no effect", graph.name(at));
+    findings.report(&NETWORK_NOT_PULLED, at, graph.at(edge, message));
 }
 
-fn missing(findings: &mut Findings<'_>, at: usize) {
+fn check_missing_order(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     for edge in graph.edges_from(at, &["Requires", "Requisite", "BindsTo", "Wants"]) {
         let Some(to) = edge.to.filter(|to| *to != at) else { continue };
@@ -98,17 +99,17 @@ fn missing(findings: &mut Findings<'_>, at: usize) {
         }
         let (own, other) = (graph.name(at), graph.name(to));
         if edge.key == "Wants" {
-            findings.say(&WANTS_UNORDERED, at, graph.at(edge, format!("{own} does not wait for {other}")));
+            findings.report(&WANTS_UNORDERED, at, graph.at(edge, format!("{own} does not wait for {other}")));
             continue;
         }
         let message =
             format!("{own} does not wait for {other}, and starts even if that unit has failed permanently");
-        findings.say(&ORDER_MISSING, at, graph.at(edge, message));
+        findings.report(&ORDER_MISSING, at, graph.at(edge, message));
     }
 }
 
 /// Returns a unit and all units that restart with it.
-fn group(findings: &Findings<'_>, of: usize) -> BTreeSet<usize> {
+fn restart_group(findings: &Findings<'_>, of: usize) -> BTreeSet<usize> {
     let graph = findings.graph;
     let (mut group, mut left) = (BTreeSet::from([of]), vec![of]);
     while let Some(next) = left.pop() {
@@ -121,7 +122,7 @@ fn group(findings: &Findings<'_>, of: usize) -> BTreeSet<usize> {
     group
 }
 
-fn after_hole(findings: &mut Findings<'_>, at: usize) {
+fn check_after_gap(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     for edge in graph.edges_from(at, &["PartOf", "Requires", "BindsTo"]) {
         let Some(first) = edge.to.filter(|to| *to != at && graph.units[*to].service.is_some()) else {
@@ -134,23 +135,23 @@ fn after_hole(findings: &mut Findings<'_>, at: usize) {
         if graph.is_after(at, first) || graph.is_after(first, at) {
             continue;
         }
-        if path(findings, at, first, &group(findings, first)) {
+        if is_ordered_through(findings, at, first, &restart_group(findings, first)) {
             continue;
         }
         let everywhere = (0..graph.units.len()).filter(|u| graph.units[*u].service.is_some()).collect();
-        if path(findings, at, first, &everywhere) {
+        if is_ordered_through(findings, at, first, &everywhere) {
             let message = format!(
                 "when {} crashes, it and {} stop and start at the same time, because they are ordered only through units that do not restart",
                 graph.name(first),
                 graph.name(at)
             );
-            findings.say(&AFTER_HOLE, at, graph.at(edge, message));
+            findings.report(&AFTER_HOLE, at, graph.at(edge, message));
         }
     }
 }
 
 /// Returns whether `late` is ordered after `early` through a chain of units in `over`.
-fn path(findings: &Findings<'_>, late: usize, early: usize, over: &BTreeSet<usize>) -> bool {
+fn is_ordered_through(findings: &Findings<'_>, late: usize, early: usize, over: &BTreeSet<usize>) -> bool {
     let (mut seen, mut left) = (BTreeSet::from([late]), vec![late]);
     while let Some(next) = left.pop() {
         for (elder, _) in findings.graph.elders(next) {
@@ -165,7 +166,7 @@ fn path(findings: &Findings<'_>, late: usize, early: usize, over: &BTreeSet<usiz
     false
 }
 
-fn part_of_hole(findings: &mut Findings<'_>, at: usize) {
+fn check_part_of_gap(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let own: Vec<&Edge> =
         graph.edges_from(at, &["PartOf", "Requires", "BindsTo", "StopPropagatedFrom"]).collect();
@@ -189,13 +190,13 @@ fn part_of_hole(findings: &mut Findings<'_>, at: usize) {
                 graph.name(first),
                 graph.name(at)
             );
-            findings.say(&PART_OF_HOLE, at, graph.at(edge, message));
+            findings.report(&PART_OF_HOLE, at, graph.at(edge, message));
         }
     }
 }
 
 /// Reports each ordering cycle at its first requested unit.
-pub fn circles(findings: &mut Findings<'_>) {
+pub fn check_cycles(findings: &mut Findings<'_>) {
     let graph = findings.graph;
     for circle in graph.circles() {
         let Some(start) = circle.iter().position(|at| graph.units[*at].asked) else { continue };
@@ -210,6 +211,6 @@ pub fn circles(findings: &mut Findings<'_>) {
             Some(edge) => graph.at(edge, message),
             None => graph.about(at, message),
         };
-        findings.say(&ORDER_CIRCLE, at, diagnostic);
+        findings.report(&ORDER_CYCLE, at, diagnostic);
     }
 }

@@ -131,38 +131,38 @@ pub const ALL: &[&Pitfall] = &[
     &PERCENT,
 ];
 
-pub fn unit(findings: &mut Findings<'_>, at: usize) {
+pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let loaded = &graph.units[at].loaded;
     for assignment in &loaded.assignments {
         if matches!(&*assignment.key, "PIDFile" | "ListenStream" | "ListenDatagram" | "ListenFIFO")
             && assignment.value.starts_with("/var/run/")
         {
-            findings.value(&VAR_RUN, at, assignment, "/var/run is an old name for /run");
+            findings.report_at_value(&VAR_RUN, at, assignment, "/var/run is an old name for /run");
         }
     }
     let Some(service) = &graph.units[at].service else { return };
-    stopping(findings, at, service);
-    starting(findings, at, service);
-    for key in EXECS {
+    check_stop(findings, at, service);
+    check_start(findings, at, service);
+    for key in EXEC_KEYS {
         for (assignment, command) in loaded.commands("Service", key) {
-            exec(findings, at, service, assignment, &command);
+            check_command(findings, at, service, assignment, &command);
         }
     }
     for assignment in loaded.many("Service", "Environment") {
         for word in quoting::split(&assignment.value, quoting::Escapes::C).0 {
             let Ok((_, value)) = quoting::variable(&word) else { continue };
-            if let Some(name) = variable(value).filter(|name| is_set(findings, at, name)) {
+            if let Some(name) = first_variable_name(value).filter(|name| is_set(findings, at, name)) {
                 let message =
                     format!("${name} is not expanded here, so the value contains a literal dollar sign");
-                findings.say(&DOLLAR_LITERAL, at, at_word(assignment, &word, message));
+                findings.report(&DOLLAR_LITERAL, at, warning_at_word(assignment, &word, message));
             }
         }
     }
 }
 
 /// The keys whose values are command lines.
-const EXECS: &[&str] = &[
+const EXEC_KEYS: &[&str] = &[
     "ExecCondition",
     "ExecStartPre",
     "ExecStart",
@@ -172,7 +172,7 @@ const EXECS: &[&str] = &[
     "ExecStopPost",
 ];
 
-fn stopping(findings: &mut Findings<'_>, at: usize, service: &Service) {
+fn check_stop(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let graph = findings.graph;
     let (loaded, own) = (&graph.units[at].loaded, graph.name(at));
     let timeout = loaded
@@ -183,7 +183,7 @@ fn stopping(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let runs = service.kind != "oneshot";
     match (timeout, time) {
         (Some(a), Some(time)) if time.is_zero() && runs => {
-            findings.value(
+            findings.report_at_value(
                 &STOP_ZERO,
                 at,
                 a,
@@ -191,24 +191,24 @@ fn stopping(findings: &mut Findings<'_>, at: usize, service: &Service) {
             );
         }
         (Some(a), Some(time)) if time == INFINITY && runs => {
-            findings.value(&STOP_INFINITY, at, a, format!("{own} may take forever to stop"));
+            findings.report_at_value(&STOP_INFINITY, at, a, format!("{own} may take forever to stop"));
         }
         _ => {}
     }
     match &*loaded.text("Service", "KillMode", "control-group") {
         "process" if runs => {
             let message = format!("the other processes of {own} keep running after its main process exits");
-            findings.key(&KILL_PROCESS, at, ("Service", "KillMode"), message);
+            findings.report_at_key(&KILL_PROCESS, at, ("Service", "KillMode"), message);
         }
         "none" => {
             let message = format!("no process of {own} is killed when it is stopped");
-            findings.key(&KILL_NONE, at, ("Service", "KillMode"), message);
+            findings.report_at_key(&KILL_NONE, at, ("Service", "KillMode"), message);
         }
         _ => {}
     }
 }
 
-fn starting(findings: &mut Findings<'_>, at: usize, service: &Service) {
+fn check_start(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let graph = findings.graph;
     let (loaded, own) = (&graph.units[at].loaded, graph.name(at));
     let guesses = values::boolean(&loaded.text("Service", "GuessMainPID", "yes")) != Some(false);
@@ -218,20 +218,21 @@ fn starting(findings: &mut Findings<'_>, at: usize, service: &Service) {
         } else {
             format!("{own} has no main process: it is restarted only when its last process exits")
         };
-        findings.key(&FORKING_GUESS, at, ("Service", "Type"), message);
+        findings.report_at_key(&FORKING_GUESS, at, ("Service", "Type"), message);
     }
     let needing = graph.naming(at, &["Requires", "Requisite", "BindsTo", "Wants"]).map(|edge| edge.from);
     let behind =
         needing.into_iter().find(|other| graph.is_after(*other, at) && graph.units[*other].service.is_some());
     if let Some(other) = behind.filter(|_| service.kind == "simple") {
-        let message = format!("{} is started even if the program of {own} cannot be executed", graph.name(other));
-        findings.key(&SIMPLE, at, ("Service", "Type"), message);
+        let message =
+            format!("{} is started even if the program of {own} cannot be executed", graph.name(other));
+        findings.report_at_key(&SIMPLE, at, ("Service", "Type"), message);
     }
     let starts = loaded.last("Service", "ExecStart").is_some();
     if service.kind == "oneshot" && !service.remains && starts && loaded.last("Service", "ExecStop").is_some()
     {
         let message = format!("{own} runs ExecStop= as soon as ExecStart= has finished");
-        findings.key(&STOPS_AT_ONCE, at, ("Service", "ExecStop"), message);
+        findings.report_at_key(&STOPS_AT_ONCE, at, ("Service", "ExecStop"), message);
     }
     let watchdog = loaded.last("Service", "WatchdogSec").and_then(|a| values::span(&a.value));
     if watchdog.is_some_and(|time| !time.is_zero() && time != INFINITY)
@@ -240,43 +241,49 @@ fn starting(findings: &mut Findings<'_>, at: usize, service: &Service) {
         && loaded.last("Service", "NotifyAccess").is_none()
     {
         let message = format!("{own} is killed whenever this interval passes without WATCHDOG=1");
-        findings.key(&WATCHDOG, at, ("Service", "WatchdogSec"), message);
+        findings.report_at_key(&WATCHDOG, at, ("Service", "WatchdogSec"), message);
     }
 }
 
-fn exec(findings: &mut Findings<'_>, at: usize, service: &Service, a: &Assignment, command: &Command) {
+fn check_command(
+    findings: &mut Findings<'_>,
+    at: usize,
+    service: &Service,
+    a: &Assignment,
+    command: &Command,
+) {
     let loaded = &findings.unit(at).loaded;
     let words = loaded.words("Service", "Environment");
     let path = words.iter().any(|(_, word)| word.text.starts_with("PATH="));
     if !command.program.contains(['/', '%']) && path && loaded.last("Service", "ExecSearchPath").is_none() {
         let message = format!("{} is not searched for in this unit's PATH", command.program);
         let diagnostic = a.at_value(Severity::Warning, command.range.start..command.range.start + 1, message);
-        findings.say(&BARE_PROGRAM, at, diagnostic);
+        findings.report(&BARE_PROGRAM, at, diagnostic);
     }
-    let script = script(command);
+    let script = shell_script(command);
     if script.is_none() {
-        super::shell::command(findings, at, a, command);
+        super::shell::check_command(findings, at, a, command);
     }
     if a.key == "ExecStart" && service.kind != "oneshot" && service.kind != "forking" {
-        shell(findings, at, service, a, script);
+        check_wrapping_shell(findings, at, service, a, script);
     }
     let program = command.program.rsplit('/').next().unwrap_or_default();
-    let foreign = LANGUAGES.iter().any(|language| program.starts_with(language));
+    let foreign = INTERPRETERS.iter().any(|language| program.starts_with(language));
     for word in &command.argv {
-        percent(findings, at, a, word, command);
+        check_specifiers(findings, at, a, word, command);
         if command.expands() {
             let script = script.is_some_and(|script| script.range == word.range);
-            dollars(findings, at, a, word, script, foreign);
+            check_dollars(findings, at, a, word, script, foreign);
         }
     }
 }
 
 /// Programs with their own language, in which `$` has a meaning.
-const LANGUAGES: &[&str] =
+const INTERPRETERS: &[&str] =
     &["awk", "gawk", "mawk", "jq", "sed", "perl", "php", "ruby", "grep", "egrep", "psql", "node"];
 
 /// Returns the script of a command of the form `sh -c SCRIPT`.
-fn script(command: &Command) -> Option<&Word> {
+fn shell_script(command: &Command) -> Option<&Word> {
     let program = command.program.rsplit('/').next().unwrap_or_default();
     if !matches!(program, "sh" | "bash" | "dash" | "ksh" | "zsh") {
         return None;
@@ -286,7 +293,13 @@ fn script(command: &Command) -> Option<&Word> {
 }
 
 /// Checks for a shell that remains the main process instead of executing the program.
-fn shell(findings: &mut Findings<'_>, at: usize, service: &Service, a: &Assignment, script: Option<&Word>) {
+fn check_wrapping_shell(
+    findings: &mut Findings<'_>,
+    at: usize,
+    service: &Service,
+    a: &Assignment,
+    script: Option<&Word>,
+) {
     let Some(script) = script else { return };
     let loaded = &findings.unit(at).loaded;
     let text = script.text.trim();
@@ -304,7 +317,7 @@ fn shell(findings: &mut Findings<'_>, at: usize, service: &Service, a: &Assignme
     } else {
         return;
     };
-    findings.say(&SHELL, at, at_word(a, script, message.to_owned()));
+    findings.report(&SHELL, at, warning_at_word(a, script, message.to_owned()));
 }
 
 /// Returns whether the last part of a script runs a program, as opposed to a shell keyword or builtin.
@@ -313,36 +326,43 @@ fn is_command(piece: &str) -> bool {
     !matches!(first, "done" | "fi" | "esac" | "}" | ")" | "wait" | "true" | "false" | "exit" | ":" | "echo")
 }
 
-fn dollars(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, script: bool, foreign: bool) {
+fn check_dollars(
+    findings: &mut Findings<'_>,
+    at: usize,
+    a: &Assignment,
+    word: &Word,
+    script: bool,
+    foreign: bool,
+) {
     let loaded = &findings.unit(at).loaded;
     if a.value.get(word.range.clone()).is_some_and(|written| written == "$") {
         return;
     }
     for (range, dollar) in quoting::dollars(&word.text) {
         match dollar {
-            Dollar::Words(name) if !is_name(&name) => {
+            Dollar::Words(name) if !is_variable_name(&name) => {
                 let message =
                     format!("there is no variable named \"{name}\", so the whole argument is dropped");
-                let mut diagnostic = at_word(a, word, message);
+                let mut diagnostic = warning_at_word(a, word, message);
                 diagnostic.hint = foreign.then(|| "write $$ to pass a dollar sign to the program".to_owned());
-                findings.say(&DOLLAR_LOST, at, diagnostic);
+                findings.report(&DOLLAR_LOST, at, diagnostic);
             }
             Dollar::Literal if !script && !foreign => {
-                let name = variable(&word.text[range.start..]);
+                let name = first_variable_name(&word.text[range.start..]);
                 // A word with spaces is probably text in the program's own language.
                 let meant =
                     |name: &String| is_set(findings, at, name) || !word.text.contains(char::is_whitespace);
                 if let Some(name) = name.filter(|name| is_variable(findings, at, name) && meant(name)) {
                     let message = format!("${name} is not expanded in the middle of an argument");
-                    findings.say(&DOLLAR_LITERAL, at, at_word(a, word, message));
+                    findings.report(&DOLLAR_LITERAL, at, warning_at_word(a, word, message));
                 }
             }
-            Dollar::Value(name) if script && sets(&word.text, &name) => {
+            Dollar::Value(name) if script && script_assigns(&word.text, &name) => {
                 let set = loaded.words("Service", "Environment");
                 let set = set.iter().any(|(_, w)| w.text.starts_with(&format!("{name}=")));
                 if !set && loaded.last("Service", "EnvironmentFile").is_none() {
                     let message = format!("${{{name}}} expands to an empty string before the shell runs");
-                    findings.say(&DOLLAR_TAKEN, at, at_word(a, word, message));
+                    findings.report(&DOLLAR_TAKEN, at, warning_at_word(a, word, message));
                 }
             }
             _ => {}
@@ -364,29 +384,29 @@ fn is_variable(findings: &Findings<'_>, at: usize, name: &str) -> bool {
 }
 
 /// Returns whether the script assigns the variable itself.
-fn sets(script: &str, name: &str) -> bool {
+fn script_assigns(script: &str, name: &str) -> bool {
     [format!("{name}="), format!("for {name} "), format!("read {name}")]
         .iter()
         .any(|text| script.contains(text))
 }
 
 /// Returns the variable name after the first `$` in `text`, as in `$NAME` or `${NAME}`.
-fn variable(text: &str) -> Option<String> {
+fn first_variable_name(text: &str) -> Option<String> {
     let behind = &text[text.find('$')? + 1..];
     let name: String = behind
         .trim_start_matches('{')
         .chars()
         .take_while(|c| c.is_ascii_alphanumeric() || *c == '_')
         .collect();
-    is_name(&name).then_some(name)
+    is_variable_name(&name).then_some(name)
 }
 
-fn is_name(text: &str) -> bool {
+fn is_variable_name(text: &str) -> bool {
     text.chars().next().is_some_and(|c| c.is_ascii_alphabetic() || c == '_')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-fn percent(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, command: &Command) {
+fn check_specifiers(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, command: &Command) {
     use super::super::specifiers::Percent;
     let loaded = &findings.unit(at).loaded;
     let (_, found) = loaded.name.expand(&word.text);
@@ -397,10 +417,10 @@ fn percent(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, 
             Percent::Host(c) if date => format!("systemd expands %{c} before the program runs"),
             _ => continue,
         };
-        return findings.say(&PERCENT, at, at_word(a, word, message));
+        return findings.report(&PERCENT, at, warning_at_word(a, word, message));
     }
 }
 
-fn at_word(a: &Assignment, word: &Word, message: String) -> crate::diagnostic::Diagnostic {
+fn warning_at_word(a: &Assignment, word: &Word, message: String) -> crate::diagnostic::Diagnostic {
     a.at_value(Severity::Warning, word.range.clone(), message)
 }

@@ -16,29 +16,29 @@ const REFUSED: Pitfall = Pitfall {
 
 pub const ALL: &[&Pitfall] = &[&REFUSED];
 
-pub fn unit(findings: &mut Findings<'_>, at: usize) {
+pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let unit = findings.unit(at);
     if unit.loaded.files.is_empty() || unit.loaded.refused {
         return;
     }
     match &*unit.loaded.name.kind {
         "service" => {
-            commands(findings, at);
-            forced(findings, at);
+            check_commands(findings, at);
+            check_forced_restart(findings, at);
         }
-        "mount" | "automount" | "swap" => place(findings, at),
-        "timer" => triggers(findings, at, "Timer", "On", timer),
-        "path" => triggers(findings, at, "Path", "", |_, a| {
+        "mount" | "automount" | "swap" => check_mount_name(findings, at),
+        "timer" => check_triggers(findings, at, "Timer", "On", is_timer_trigger),
+        "path" => check_triggers(findings, at, "Path", "", |_, a| {
             (a.key.starts_with("Path") || a.key == "DirectoryNotEmpty") && a.value.starts_with(['/', '%'])
         }),
-        "socket" => service(findings, at),
+        "socket" => check_socket_service(findings, at),
         _ => {}
     }
-    names(findings, at);
+    check_names(findings, at);
 }
 
 /// Checks the number of `ExecStart=` commands, and `Restart=` on a one-shot.
-fn commands(findings: &mut Findings<'_>, at: usize) {
+fn check_commands(findings: &mut Findings<'_>, at: usize) {
     let unit = findings.unit(at);
     let Some(service) = &unit.service else { return };
     let starts = unit.loaded.commands("Service", "ExecStart");
@@ -48,7 +48,7 @@ fn commands(findings: &mut Findings<'_>, at: usize) {
             starts[1].1.range.clone(),
             format!("only Type=oneshot allows a second ExecStart= (this unit has Type={})", service.kind),
         );
-        findings.say(&REFUSED, at, diagnostic);
+        findings.report(&REFUSED, at, diagnostic);
     }
     let name = &unit.loaded.name.full;
     let acts = unit.loaded.last("Unit", "SuccessAction").is_some();
@@ -60,26 +60,26 @@ fn commands(findings: &mut Findings<'_>, at: usize) {
                 format!("{name} has only ExecStop=, and nothing keeps it active until the stop");
             diagnostic.hint = Some("add RemainAfterExit=yes".to_owned());
         }
-        findings.say(&REFUSED, at, diagnostic);
+        findings.report(&REFUSED, at, diagnostic);
     }
     if service.kind == "oneshot" && matches!(&*service.restart, "always" | "on-success") {
         let message = format!("Type=oneshot does not allow Restart={}", service.restart);
-        findings.key(&REFUSED, at, ("Service", "Restart"), message);
+        findings.report_at_key(&REFUSED, at, ("Service", "Restart"), message);
     }
 }
 
 /// Checks that a one-shot does not have `RestartForceExitStatus=`.
-fn forced(findings: &mut Findings<'_>, at: usize) {
+fn check_forced_restart(findings: &mut Findings<'_>, at: usize) {
     let unit = findings.unit(at);
     let oneshot = unit.service.as_ref().is_some_and(|service| service.kind == "oneshot");
     if oneshot && unit.loaded.last("Service", "RestartForceExitStatus").is_some() {
         let message = "Type=oneshot does not allow RestartForceExitStatus=";
-        findings.key(&REFUSED, at, ("Service", "RestartForceExitStatus"), message);
+        findings.report_at_key(&REFUSED, at, ("Service", "RestartForceExitStatus"), message);
     }
 }
 
 /// Checks that a mount, automount or swap unit is named after its path.
-fn place(findings: &mut Findings<'_>, at: usize) {
+fn check_mount_name(findings: &mut Findings<'_>, at: usize) {
     let loaded = &findings.unit(at).loaded;
     let (section, key) = match &*loaded.name.kind {
         "mount" => ("Mount", "Where"),
@@ -91,14 +91,20 @@ fn place(findings: &mut Findings<'_>, at: usize) {
     let stem = loaded.name.full.rsplit_once('.').map_or("", |(stem, _)| stem);
     let named = if stem == "-" { String::new() } else { unescape(stem) };
     if assignment.value.starts_with('/') && written != named {
-        let mut diagnostic = assignment.whole(Severity::Error, format!("this path does not match the unit's name, which implies /{named}"));
-        diagnostic.hint = Some(format!("rename the unit to the output of systemd-escape --path --suffix={} /{written}", loaded.name.kind));
-        findings.say(&REFUSED, at, diagnostic);
+        let mut diagnostic = assignment.whole(
+            Severity::Error,
+            format!("this path does not match the unit's name, which implies /{named}"),
+        );
+        diagnostic.hint = Some(format!(
+            "rename the unit to the output of systemd-escape --path --suffix={} /{written}",
+            loaded.name.kind
+        ));
+        findings.report(&REFUSED, at, diagnostic);
     }
 }
 
 /// Checks that a timer or path unit has a valid trigger.
-fn triggers(
+fn check_triggers(
     findings: &mut Findings<'_>,
     at: usize,
     section: &str,
@@ -109,11 +115,11 @@ fn triggers(
     let mut lines = loaded.assignments.iter().filter(|a| a.section == section && a.key.starts_with(begin));
     if !lines.any(|a| valid(loaded, a)) {
         let message = format!("{} has no valid trigger", loaded.name.full);
-        findings.say(&REFUSED, at, findings.graph.about(at, message));
+        findings.report(&REFUSED, at, findings.graph.about(at, message));
     }
 }
 
-fn timer(loaded: &Loaded, a: &Assignment) -> bool {
+fn is_timer_trigger(loaded: &Loaded, a: &Assignment) -> bool {
     let value = loaded.name.expand(&a.value).0;
     match &*a.key {
         "OnCalendar" => values::is_calendar(&value),
@@ -123,7 +129,7 @@ fn timer(loaded: &Loaded, a: &Assignment) -> bool {
 }
 
 /// Checks that a socket unit's service exists.
-fn service(findings: &mut Findings<'_>, at: usize) {
+fn check_socket_service(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let loaded = &graph.units[at].loaded;
     let stem = loaded.name.full.trim_end_matches(".socket");
@@ -135,12 +141,12 @@ fn service(findings: &mut Findings<'_>, at: usize) {
     let awaits_a_package = loaded.name.full == "syslog.socket";
     if !there(&service) && !loaded.name.is_template() && !awaits_a_package {
         let message = format!("{service} does not exist, so {} cannot be started", loaded.name.full);
-        findings.say(&REFUSED, at, findings.graph.about(at, message));
+        findings.report(&REFUSED, at, findings.graph.about(at, message));
     }
 }
 
 /// Checks for invalid user names, group names and working directories.
-fn names(findings: &mut Findings<'_>, at: usize) {
+fn check_names(findings: &mut Findings<'_>, at: usize) {
     let loaded = &findings.unit(at).loaded;
     for a in &loaded.assignments {
         let value = loaded.name.expand(&a.value).0;
@@ -148,8 +154,10 @@ fn names(findings: &mut Findings<'_>, at: usize) {
             continue;
         }
         let message = match &*a.key {
-            "User" | "Group" if !is_user(&value) => format!("\"{value}\" is not a valid user or group name"),
-            "SupplementaryGroups" => match value.split_whitespace().find(|name| !is_user(name)) {
+            "User" | "Group" if !is_valid_user_name(&value) => {
+                format!("\"{value}\" is not a valid user or group name")
+            }
+            "SupplementaryGroups" => match value.split_whitespace().find(|name| !is_valid_user_name(name)) {
                 Some(name) => format!("\"{name}\" is not a valid group name"),
                 None => continue,
             },
@@ -161,7 +169,7 @@ fn names(findings: &mut Findings<'_>, at: usize) {
         if a.key == "WorkingDirectory" && is_directory(unquoted) {
             diagnostic.hint = Some(format!("the quotes become part of the path; write {unquoted}"));
         }
-        findings.say(&REFUSED, at, diagnostic);
+        findings.report(&REFUSED, at, diagnostic);
     }
 }
 
@@ -172,7 +180,7 @@ fn is_directory(value: &str) -> bool {
 
 /// Returns whether `name` is a valid user or group name: no colon, slash, whitespace or control character, no
 /// leading `-`, and not too long.
-fn is_user(name: &str) -> bool {
+fn is_valid_user_name(name: &str) -> bool {
     let wrong = |c: char| c.is_control() || c.is_whitespace() || ":/".contains(c);
     !name.contains(wrong) && !name.starts_with('-') && !matches!(name, "." | "..") && name.len() <= 256
 }

@@ -97,53 +97,55 @@ pub const ALL: &[&Pitfall] = &[
 ];
 
 /// Faults shorter than this are common, for example while a host boots or a name server restarts.
-const HICCUP: Duration = Duration::from_secs(2);
+const BRIEF_FAULT: Duration = Duration::from_secs(2);
 
-pub fn unit(findings: &mut Findings<'_>, at: usize) {
+pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
-    triggered_once(findings, at);
+    check_triggered_once(findings, at);
     let Some(service) = &graph.units[at].service else { return };
     let (loaded, own) = (&graph.units[at].loaded, graph.name(at));
-    limit(findings, at);
+    check_start_limit(findings, at);
     let old = |key: &&str| loaded.last("Service", key).is_some();
     if let Some(key) = ["StartLimitBurst", "StartLimitInterval"].into_iter().find(old) {
-        findings.key(&OLD_LIMIT, at, ("Service", key), format!("{key}= belongs in [Unit]"));
+        findings.report_at_key(&OLD_LIMIT, at, ("Service", key), format!("{key}= belongs in [Unit]"));
     }
     if service.remains && service.kind != "oneshot" && matches!(&*service.restart, "always" | "on-success") {
         let message = format!(
             "after a clean exit {own} is active (exited), and Restart={} has no effect",
             service.restart
         );
-        findings.key(&REMAINS, at, ("Service", "RemainAfterExit"), message);
+        findings.report_at_key(&REMAINS, at, ("Service", "RemainAfterExit"), message);
     }
-    kill_signal(findings, at);
+    check_kill_signal(findings, at);
     let is_set = |key| loaded.last("Service", key).is_some();
     if graph.release.0 >= 254 && is_set("RestartSteps") != is_set("RestartMaxDelaySec") {
         let key = if is_set("RestartSteps") { "RestartSteps" } else { "RestartMaxDelaySec" };
-        findings.key(&STEPS_ALONE, at, ("Service", key), format!("{key}= alone is ignored"));
+        findings.report_at_key(&STEPS_ALONE, at, ("Service", key), format!("{key}= alone is ignored"));
     }
     if let Some(edge) =
         graph.edges_from(at, &["OnFailure"]).next().filter(|_| service.restarts() && !service.direct)
     {
         let other = &edge.name;
         if graph.release.0 >= 254 {
-            let message = format!("{other} is started at every crash of {own}, not only when systemd stops restarting it");
-            findings.say(&ON_FAILURE_OFTEN, at, graph.at(edge, message));
+            let message = format!(
+                "{other} is started at every crash of {own}, not only when systemd stops restarting it"
+            );
+            findings.report(&ON_FAILURE_OFTEN, at, graph.at(edge, message));
         } else if !service.limit_is_reached() {
             let message = format!("{own} is restarted forever when it crashes, so {other} is never started");
-            findings.say(&ON_FAILURE_NEVER, at, graph.at(edge, message));
+            findings.report(&ON_FAILURE_NEVER, at, graph.at(edge, message));
         }
     }
     if let Some(edge) =
         graph.edges_from(at, &["OnSuccess"]).next().filter(|_| service.restarts() && graph.release.0 < 254)
     {
         let message = format!("{} is also started at each crash of {own}", edge.name);
-        findings.say(&ON_SUCCESS_OFTEN, at, graph.at(edge, message));
+        findings.report(&ON_SUCCESS_OFTEN, at, graph.at(edge, message));
     }
 }
 
 /// Checks for a service that can be triggered only once. The finding is reported at the timer or path unit.
-fn triggered_once(findings: &mut Findings<'_>, at: usize) {
+fn check_triggered_once(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let loaded = &graph.units[at].loaded;
     let (section, again): (&str, &[&str]) = match &*loaded.name.kind {
@@ -159,11 +161,11 @@ fn triggered_once(findings: &mut Findings<'_>, at: usize) {
     let Some(key) = again.iter().find(|key| loaded.last(section, key).is_some()) else { return };
     if service.is_some_and(|service| service.remains) {
         let message = format!("{other} has RemainAfterExit=, so it is triggered once and then stays active");
-        findings.key(&TIMER_ONCE, at, (section, key), message);
+        findings.report_at_key(&TIMER_ONCE, at, (section, key), message);
     }
 }
 
-fn limit(findings: &mut Findings<'_>, at: usize) {
+fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let Some(service) = graph.units[at].service.as_ref().filter(|service| service.restarts()) else { return };
     let own = graph.name(at);
@@ -179,7 +181,7 @@ fn limit(findings: &mut Findings<'_>, at: usize) {
         let counted = counted || loaded.last("X-Woodward", "Path").is_some();
         if service.delay.is_zero() && service.kind != "oneshot" && !counted && !loaded.only_sleeps() {
             let message = format!("{own} is restarted endlessly without a pause");
-            findings.key(&RESTART_STORM, at, ("Service", "RestartSec"), message);
+            findings.report_at_key(&RESTART_STORM, at, ("Service", "RestartSec"), message);
         }
         return;
     };
@@ -194,20 +196,25 @@ fn limit(findings: &mut Findings<'_>, at: usize) {
             show(service.delay.saturating_mul(starts)),
             show(interval)
         );
-        findings.key(&LIMIT_NEVER, at, ("Unit", key), message);
+        findings.report_at_key(&LIMIT_NEVER, at, ("Unit", key), message);
     }
     let over = service.delay.saturating_mul(starts);
-    if service.limit_is_reached() && over < HICCUP && service.kind != "oneshot" {
+    if service.limit_is_reached() && over < BRIEF_FAULT && service.kind != "oneshot" {
         let message = if over.is_zero() {
-            format!("even a momentary fault uses up the start limit of {starts} starts, after which {own} stays failed")
+            format!(
+                "even a momentary fault uses up the start limit of {starts} starts, after which {own} stays failed"
+            )
         } else {
-            format!("a fault that lasts {} uses up the start limit of {starts} starts, after which {own} stays failed", show(over))
+            format!(
+                "a fault that lasts {} uses up the start limit of {starts} starts, after which {own} stays failed",
+                show(over)
+            )
         };
-        findings.key(&LIMIT_AT_ONCE, at, restart, message);
+        findings.report_at_key(&LIMIT_AT_ONCE, at, restart, message);
     }
 }
 
-fn kill_signal(findings: &mut Findings<'_>, at: usize) {
+fn check_kill_signal(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let (loaded, own) = (&graph.units[at].loaded, graph.name(at));
     let Some(service) = &graph.units[at].service else { return };
@@ -222,6 +229,6 @@ fn kill_signal(findings: &mut Findings<'_>, at: usize) {
         _ => return,
     };
     if kill == Some(9) {
-        findings.key(&KILL_SIGNAL, at, ("Service", "KillSignal"), message);
+        findings.report_at_key(&KILL_SIGNAL, at, ("Service", "KillSignal"), message);
     }
 }

@@ -25,12 +25,12 @@ const BUILTINS: &[&str] =
     &["cd", "export", "source", ".", "exec", "set", "umask", "ulimit", "eval", "if", "for", "while"];
 
 /// Checks the words of a command line that does not run a shell script.
-pub fn command(findings: &mut Findings<'_>, at: usize, a: &Assignment, command: &Command) {
+pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, command: &Command) {
     let Some(program) = command.argv.first() else { return };
     let mut say = |word: &Word, message: String, hint: &str| {
         let mut diagnostic = a.at_value(Severity::Warning, word.range.clone(), message);
         diagnostic.hint = Some(hint.to_owned()).filter(|hint| !hint.is_empty());
-        findings.say(&SHELL_SYNTAX, at, diagnostic);
+        findings.report(&SHELL_SYNTAX, at, diagnostic);
     };
     let name = command.program.rsplit('/').next().unwrap_or_default();
     let assigns =
@@ -50,14 +50,18 @@ pub fn command(findings: &mut Findings<'_>, at: usize, a: &Assignment, command: 
         if written != word.text && !written.contains('$') {
             continue;
         }
-        if let Some(hint) = syntax(&word.text, last, name) {
-            return say(word, format!("there is no shell, so {name} receives {} as a literal argument", word.text), hint);
+        if let Some(hint) = shell_syntax_hint(&word.text, last, name) {
+            return say(
+                word,
+                format!("there is no shell, so {name} receives {} as a literal argument", word.text),
+                hint,
+            );
         }
     }
 }
 
 /// Returns a hint if `word` would be syntax in a shell.
-fn syntax(word: &str, last: bool, program: &str) -> Option<&'static str> {
+fn shell_syntax_hint(word: &str, last: bool, program: &str) -> Option<&'static str> {
     const SCRIPT: &str = "wrap the whole line in /bin/sh -c '...'";
     const COMMENT: &str = "put the comment on its own line";
     if word.contains(char::is_whitespace) {
@@ -72,12 +76,12 @@ fn syntax(word: &str, last: bool, program: &str) -> Option<&'static str> {
         "&" if last => Some("remove it; a service does not need to be put in the background"),
         "#" => Some(COMMENT),
         _ if word.starts_with('#') && !last && !colour() => Some(COMMENT),
-        _ if redirects(word) => {
+        _ if is_redirection(word) => {
             Some("use StandardOutput=append:FILE, or wrap the whole line in /bin/sh -c '...'")
         }
         _ if ["$(", "`", "=$(", "=`"].iter().any(|begin| word.starts_with(begin)) => Some(SCRIPT),
         _ if word.contains("=$(") => Some(SCRIPT),
-        _ if has_default(word) => {
+        _ if has_parameter_expansion(word) => {
             Some("set Environment=NAME=default, which EnvironmentFile= overrides, and use ${NAME}")
         }
         _ if word.starts_with("~/") => Some("use %h for the home directory of the service manager's user"),
@@ -87,14 +91,14 @@ fn syntax(word: &str, last: bool, program: &str) -> Option<&'static str> {
 }
 
 /// Returns whether `word` is a redirection, such as `>`, `2>&1` or `>>/var/log/app.log`.
-fn redirects(word: &str) -> bool {
+fn is_redirection(word: &str) -> bool {
     let arrow = word.trim_start_matches(|c: char| c.is_ascii_digit() || c == '&');
     let target = arrow.trim_start_matches(['>', '<']);
     arrow != target && (target.is_empty() || target.starts_with(['/', '&']))
 }
 
 /// Returns whether `word` uses shell parameter expansion, such as `${NAME:-default}`.
-fn has_default(word: &str) -> bool {
+fn has_parameter_expansion(word: &str) -> bool {
     word.match_indices("${").any(|(at, _)| {
         let behind = word[at + 2..].trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
         behind.starts_with([':', '-', '+', '#', '%', '/'])

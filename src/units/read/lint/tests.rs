@@ -9,7 +9,7 @@ use crate::units::Release;
 
 /// Lints units given as text, in which `# NAME` begins each unit. Returns the findings as
 /// `NAME:LINE:COLUMN PITFALL`.
-fn found(release: u32, text: &str) -> Vec<String> {
+fn lint_text(release: u32, text: &str) -> Vec<String> {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory("");
     let mut names = Vec::new();
@@ -298,12 +298,12 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
     ];
     let (mut named, mut wrong) = (BTreeSet::new(), Vec::new());
     for (release, with, expected, without) in cases {
-        let got = found(*release, with);
+        let got = lint_text(*release, with);
         if !got.contains(&(*expected).to_owned()) {
             wrong.push(format!("{with}\nexpected {expected}, found {got:#?}"));
         }
         let name = expected.split(' ').next_back().expect("a name");
-        let got = found(*release, without);
+        let got = lint_text(*release, without);
         if got.iter().any(|finding| finding.ends_with(&format!(" {name}"))) {
             wrong.push(format!("{without}\nfound {got:#?}"));
         }
@@ -317,9 +317,9 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
 }
 
 #[test]
-fn what_is_syntax_to_a_shell_alone_is_found() {
+fn shell_syntax_outside_a_shell_is_found() {
     let finds = |line: &str| {
-        let found = found(252, &unit("s.service", "", &format!("ExecStop={line}")));
+        let found = lint_text(252, &unit("s.service", "", &format!("ExecStop={line}")));
         found.iter().any(|finding| finding.ends_with(" shell-syntax"))
     };
     for line in [
@@ -354,8 +354,8 @@ fn what_is_syntax_to_a_shell_alone_is_found() {
 }
 
 #[test]
-fn dollars_of_other_languages_are_theirs() {
-    let found = |line: &str| found(252, &unit("s.service", "", line));
+fn dollar_signs_in_other_languages_are_not_reported() {
+    let found = |line: &str| lint_text(252, &unit("s.service", "", line));
     for line in [
         "ExecStop=/bin/jq -e '.boot == $id' --arg id 7 /run/state.json",
         "ExecStop=/usr/bin/awk '{ total += 1 } END { print NR, $NF, $total }' /etc/passwd",
@@ -369,7 +369,7 @@ fn dollars_of_other_languages_are_theirs() {
 }
 
 #[test]
-fn what_systemd_refuses_is_an_error() {
+fn units_that_systemd_refuses_are_errors() {
     let run = "[Service]\nExecStart=/bin/a\n";
     for (name, text) in [
         ("a.service", format!("{run}WorkingDirectory=\"/srv/app\"")),
@@ -383,7 +383,7 @@ fn what_systemd_refuses_is_an_error() {
         ("inbox.path", "[Path]\nPathExists=srv/inbox".to_owned()),
         ("web.socket", "[Socket]\nListenStream=8080".to_owned()),
     ] {
-        let found = found(252, &format!("# {name}\n{text}\n"));
+        let found = lint_text(252, &format!("# {name}\n{text}\n"));
         assert!(found.iter().any(|finding| finding.ends_with(" refused")), "{name} {text}: {found:?}");
     }
     for (name, text) in [
@@ -393,24 +393,24 @@ fn what_systemd_refuses_is_an_error() {
         ("a.service", format!("{run}WorkingDirectory=-/srv/app\nUser=www-data\nSupplementaryGroups=a b")),
         ("a.service", format!("{run}WorkingDirectory=~\nUMask=0027\nNice=5\nTTYPath=/dev/tty1")),
     ] {
-        assert_eq!(found(252, &format!("# {name}\n{text}\n")), Vec::<String>::new(), "{name} {text}");
+        assert_eq!(lint_text(252, &format!("# {name}\n{text}\n")), Vec::<String>::new(), "{name} {text}");
     }
 }
 
 #[test]
-fn values_are_judged_by_the_kind_that_the_manual_gives_them() {
+fn values_are_checked_against_their_documented_type() {
     for line in
         ["PrivateTmp=maybe", "RuntimeMaxSec=soon", "UMask=9", "RootDirectory=srv", "LogRateLimitBurst=many"]
     {
-        let found = found(252, &unit("s.service", "", line));
+        let found = lint_text(252, &unit("s.service", "", line));
         assert!(found.iter().any(|finding| finding.ends_with(" bad-value")), "{line}: {found:?}");
     }
     // The additional values that newer releases accept are not known, so they are not reported.
-    assert_eq!(found(257, &unit("s.service", "", "PrivateTmp=disconnected")), Vec::<String>::new());
+    assert_eq!(lint_text(257, &unit("s.service", "", "PrivateTmp=disconnected")), Vec::<String>::new());
 }
 
 #[test]
-fn units_that_exclude_each_other_are_no_circle() {
+fn mutually_exclusive_units_do_not_form_a_cycle() {
     let pair = |more: &str| {
         let one = |name: &str, other: &str| {
             unit(
@@ -421,7 +421,7 @@ fn units_that_exclude_each_other_are_no_circle() {
         };
         one("day", "night") + &one("night", "day")
     };
-    let circle = |text: &str| found(252, text).iter().any(|finding| finding.ends_with(" order-circle"));
+    let circle = |text: &str| lint_text(252, text).iter().any(|finding| finding.ends_with(" order-circle"));
     assert!(circle(&pair("")));
     assert!(!circle(&pair("Conflicts=OTHER.service")));
     // Nor do units that are pulled in by conflicting targets.

@@ -39,7 +39,7 @@ struct Line<'t> {
     /// The syslog priority: 3 is an error, 4 a warning and 5 a notice.
     priority: u8,
     /// The file or unit name that the line is about.
-    about: &'t str,
+    subject: &'t str,
     line: Option<u32>,
     message: &'t str,
 }
@@ -56,10 +56,10 @@ pub fn heard(
 ) -> Vec<Finding> {
     let mut heard: Vec<Finding> = Vec::new();
     for line in diagnostic.lines().filter_map(parse) {
-        let of_file = line.line.and_then(|number| place(line.about).map(|(file, _)| (file, number)));
+        let of_file = line.line.and_then(|number| place(line.subject).map(|(file, _)| (file, number)));
         let unit = graph.units.iter().find(|unit| {
             let file = of_file.as_ref().is_some_and(|(file, _)| unit.loaded.files.contains(file));
-            unit.asked && (file || is_called(&unit.loaded.name.full, line.about))
+            unit.asked && (file || refers_to_unit(&unit.loaded.name.full, line.subject))
         });
         let Some(unit) = unit else { continue };
         let name = &unit.loaded.name.full;
@@ -120,11 +120,11 @@ fn parse(line: &str) -> Option<Line<'_>> {
     };
     // The final "fatal error" line only repeats the earlier ones.
     let follows = message.contains("fatal error, unit will not be started");
-    (priority <= 5 && !follows).then_some(Line { priority, about: file, line: number, message })
+    (priority <= 5 && !follows).then_some(Line { priority, subject: file, line: number, message })
 }
 
 /// Returns whether `about` refers to the unit `name`. For a template, the verifier invents an instance name.
-fn is_called(name: &str, about: &str) -> bool {
+fn refers_to_unit(name: &str, about: &str) -> bool {
     let template = name.split_once('@').filter(|(_, rest)| rest.starts_with('.'));
     name == about
         || template.is_some_and(|(prefix, ending)| {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_verifier_says_is_a_finding_unless_it_is_one_already() {
+    fn verifier_output_becomes_findings_without_duplicates() {
         let unit = "[Service]\nExecStart=/bin/a\nCPUWeight=x\nFoo=1\n";
         let diagnostic = "<28>/srv/units/a.service:3: Invalid CPU weight 'x', ignoring.\n\
                     <28>/srv/units/a.service:4: Unknown key 'Foo' in section [Service], ignoring.\n\
@@ -182,8 +182,10 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_that_was_made_up_is_the_template() {
-        assert!(is_called("a@.service", "a@i.service") && is_called("a.service", "a.service"));
-        assert!(!is_called("a@.service", "b@i.service") && !is_called("a@x.service", "a@i.service"));
+    fn an_invented_instance_refers_to_its_template() {
+        assert!(refers_to_unit("a@.service", "a@i.service") && refers_to_unit("a.service", "a.service"));
+        assert!(
+            !refers_to_unit("a@.service", "b@i.service") && !refers_to_unit("a@x.service", "a@i.service")
+        );
     }
 }

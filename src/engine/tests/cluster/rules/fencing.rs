@@ -12,33 +12,34 @@ fn world(fencing: Fencing) -> World {
     world
 }
 
-fn fences(world: &World) -> usize {
+fn fence_attempts(world: &World) -> usize {
     world.effects.iter().filter(|(_, _, effect)| matches!(effect, Effect::Fence { .. })).count()
 }
 
 #[test]
-fn required_waits_for_the_fence_and_the_others_do_not() {
+fn only_groups_with_required_fencing_wait_for_it() {
     let mut world = world(Fencing::Required);
     world.fence = Err("no answer".into());
     world.run(4000);
     assert_eq!((world.owner("web").0, world.owner("db").0), (Some("h2"), Some("h1")));
-    assert_eq!(fences(&world), 1, "by one node alone");
+    assert_eq!(fence_attempts(&world), 1, "by one node alone");
     world.run(25_000);
-    assert_eq!(fences(&world), 3, "again and again");
+    assert_eq!(fence_attempts(&world), 3, "again and again");
     world.fence = Ok(());
     world.run(11_000);
-    assert_eq!(world.runs("db"), Some("h2"));
+    assert_eq!(world.runs_on("db"), Some("h2"));
     assert!(matches!(world.owner("db").1, Some(Why::Dead { fenced: Some(true), .. })));
 }
 
 #[test]
-fn a_failure_that_goes_on_is_recorded_once_and_known_while_it_is_tried_again() {
+fn a_repeated_fencing_failure_is_logged_once_and_stays_visible() {
     let mut world = world(Fencing::Required);
     world.fence = Err("no answer".into());
-    while fences(&world) < 3 {
+    while fence_attempts(&world) < 3 {
         world.run(10);
     }
-    let failures = |world: &World| world.told(|fact| matches!(fact, Fact::Fenced { result: Err(_), .. }));
+    let failures =
+        |world: &World| world.count_facts(|fact| matches!(fact, Fact::Fenced { result: Err(_), .. }));
     assert_eq!(failures(&world), 1);
     let known = world.view("h2").fences.first().map(|(_, fenced)| fenced.clone());
     assert_eq!(known, Some(Fenced::Failed("no answer".into())));
@@ -48,7 +49,7 @@ fn a_failure_that_goes_on_is_recorded_once_and_known_while_it_is_tried_again() {
 }
 
 #[test]
-fn best_effort_goes_on_whatever_comes_of_it() {
+fn best_effort_fencing_does_not_block_the_takeover() {
     let mut world = world(Fencing::BestEffort);
     world.fence = Err("no answer".into());
     world.run(4000);
@@ -57,63 +58,63 @@ fn best_effort_goes_on_whatever_comes_of_it() {
 }
 
 #[test]
-fn a_person_can_say_that_it_is_off() {
+fn an_operator_can_confirm_that_a_node_is_off() {
     let mut world = world(Fencing::Required);
     world.fence = Err("no answer".into());
     world.run(4000);
     world.kill("h1");
-    world.ask("h3", Request::Confirm { node: name("h1"), order: order() }).expect("it is dead");
+    world.request("h3", Request::Confirm { node: name("h1"), order: by_ana() }).expect("it is dead");
     world.run(1000);
     assert_eq!(world.owner("db").0, Some("h2"));
-    let alive = world.ask("h3", Request::Confirm { node: name("h2"), order: order() });
+    let alive = world.request("h3", Request::Confirm { node: name("h2"), order: by_ana() });
     assert_eq!(alive, Err("h2 is alive".into()));
 }
 
 #[test]
-fn a_node_that_rejoins_proves_that_nothing_of_it_runs() {
+fn a_node_that_rejoins_no_longer_needs_fencing() {
     let mut world = world(Fencing::Required);
     world.fence = Err("no answer".into());
     world.run(4000);
     world.node("h1").frozen = false;
     world.run(1000);
-    assert_eq!(world.runs("db"), Some("h1"));
+    assert_eq!(world.runs_on("db"), Some("h1"));
     assert_eq!(world.owner("db").1, Some(Why::Rejoined));
 }
 
 #[test]
-fn a_node_that_lost_its_power_after_it_was_back_is_given_time_to_boot() {
+fn a_node_fenced_just_after_rejoining_gets_time_to_boot() {
     let mut world = world(Fencing::Required);
-    while fences(&world) == 0 {
+    while fence_attempts(&world) == 0 {
         world.run(10);
     }
     world.node("h1").frozen = false;
-    while world.runs("db").is_none() {
+    while world.runs_on("db").is_none() {
         world.run(10);
     }
     world.node("h1").frozen = true;
     world.run(4000);
     assert_eq!(
-        (fences(&world), world.owner("db").0),
+        (fence_attempts(&world), world.owner("db").0),
         (1, Some("h1")),
         "back before the agent was done, it boots now"
     );
     world.node("h1").frozen = false;
     world.run(1000);
-    assert_eq!(world.runs("db"), Some("h1"));
+    assert_eq!(world.runs_on("db"), Some("h1"));
     world.node("h1").frozen = true;
     world.run(4000);
-    assert_eq!((fences(&world), world.runs("db")), (2, Some("h2")), "another death");
+    assert_eq!((fence_attempts(&world), world.runs_on("db")), (2, Some("h2")), "another death");
 }
 
 #[test]
-fn a_node_that_was_back_too_late_and_lost_its_power_again_is_given_longer_to_boot() {
+fn a_node_fenced_twice_after_rejoining_gets_longer_to_boot() {
     // The node rejoins while the fence agent is running, and then loses power.
     let back_too_late = |world: &mut World, fenced: usize| {
-        while fences(world) < fenced {
+        while fence_attempts(world) < fenced {
             world.run(10);
         }
         world.node("h1").frozen = false;
-        while world.runs("db").is_none() {
+        while world.runs_on("db").is_none() {
             world.run(10);
         }
         world.kill("h1");
@@ -125,27 +126,27 @@ fn a_node_that_was_back_too_late_and_lost_its_power_again_is_given_longer_to_boo
         let took = back_too_late(&mut world, 2).since(first).as_millis() as u64;
         // The node takes as long to boot as before.
         world.run(took + 1000);
-        assert_eq!((fences(&world), world.owner("db").0), (2, Some("h1")), "it still boots");
+        assert_eq!((fence_attempts(&world), world.owner("db").0), (2, Some("h1")), "it still boots");
         world.node("h1").frozen = !comes_back;
         world.run(10_000);
-        assert_eq!((fences(&world), world.runs("db")), (fenced, Some(node)));
+        assert_eq!((fence_attempts(&world), world.runs_on("db")), (fenced, Some(node)));
     }
 }
 
 #[test]
-fn if_whoever_fences_dies_another_does_it() {
+fn another_node_fences_if_the_fencing_node_dies() {
     let mut world = world(Fencing::Required);
     world.fence = Err("no answer".into());
     world.run(3500);
-    assert_eq!(fences(&world), 1);
+    assert_eq!(fence_attempts(&world), 1);
     world.kill("h2");
     world.fence = Ok(());
     world.run(75_000);
-    assert_eq!(world.runs("db"), Some("h3"));
+    assert_eq!(world.runs_on("db"), Some("h3"));
 }
 
 #[test]
-fn who_has_the_tree_fences_at_once_when_the_one_who_ended_the_term_has_not() {
+fn a_node_with_the_tree_fences_if_the_challenger_lacks_it() {
     let db = Group { fencing: Fencing::Required, ..group("db", "h1 h3") };
     let web = group("web", "h2 h1");
     let mut world = World::empty();
@@ -155,24 +156,24 @@ fn who_has_the_tree_fences_at_once_when_the_one_who_ended_the_term_has_not() {
     world.run(5000);
     world.kill("h1");
     world.run(4000);
-    assert_eq!(world.runs("db"), Some("h3"));
+    assert_eq!(world.runs_on("db"), Some("h3"));
 }
 
 #[test]
-fn what_does_not_end_is_started_by_nobody_else_unless_its_node_can_be_fenced() {
+fn a_stuck_group_moves_only_if_its_node_can_be_fenced() {
     for (fencing, node) in [(Fencing::None, "h1"), (Fencing::Required, "h2")] {
         let db = Group { fencing, ..group("db", "h1 h2") };
         let mut world = World::new("h1 h2", &[db]);
         world.run(5000);
         let epoch = world.nodes["h1"].running[&name("db")];
-        world.tell("h1", Event::Stuck { group: name("db"), epoch });
+        world.send_event("h1", Event::Stuck { group: name("db"), epoch });
         world.run(5000);
         assert_eq!(world.owner("db").0, Some(node), "{fencing:?}");
     }
 }
 
 #[test]
-fn a_persons_word_about_a_dead_node_reaches_whoever_waits_for_it() {
+fn a_confirmation_on_any_node_reaches_the_node_that_waits() {
     let db = Group { fencing: Fencing::Required, ..group("db", "h1 h2") };
     let mut world = World::empty();
     world.boot("h1", std::slice::from_ref(&db));
@@ -184,34 +185,34 @@ fn a_persons_word_about_a_dead_node_reaches_whoever_waits_for_it() {
     world.run(5000);
     let fence = |world: &World| world.view("h2").fences.first().map(|(_, fenced)| fenced.clone());
     assert_eq!(fence(&world), Some(Fenced::Failed("no answer".into())));
-    assert_eq!(world.runs("db"), None);
-    world.ask("h3", Request::Confirm { node: name("h1"), order: order() }).expect("it is dead");
+    assert_eq!(world.runs_on("db"), None);
+    world.request("h3", Request::Confirm { node: name("h1"), order: by_ana() }).expect("it is dead");
     world.run(500);
-    assert_eq!(world.runs("db"), Some("h2"));
+    assert_eq!(world.runs_on("db"), Some("h2"));
     // The confirmation applies only to that failure, not to a later one.
     world.boot("h1", &[Group { fencing: Fencing::Required, ..group("db", "h2 h1") }]);
     world.run(10_000);
     world.kill("h2");
     world.run(10_000);
-    assert_eq!(world.runs("db"), None);
+    assert_eq!(world.runs_on("db"), None);
 }
 
 #[test]
-fn a_group_that_is_to_move_and_does_not_end_goes_on_elsewhere_once_its_node_is_fenced() {
+fn a_group_stuck_during_a_move_continues_elsewhere_after_fencing() {
     let db = Group { fencing: Fencing::Required, ..group("db", "h1 h2 h3") };
     let mut world = World::new("h1 h2 h3", &[db]);
     world.run(5000);
     world.kill("h1");
     world.run(6000);
-    assert_eq!(world.runs("db"), Some("h2"));
+    assert_eq!(world.runs_on("db"), Some("h2"));
     world.node("h1").frozen = false;
     world.run(6000);
-    world.ask("h1", Request::Move { group: name("db"), to: None, order: order() }).expect("it can");
+    world.request("h1", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
     let epoch = world.nodes["h2"].running[&name("db")];
     world.run(10);
-    world.tell("h2", Event::Stuck { group: name("db"), epoch });
+    world.send_event("h2", Event::Stuck { group: name("db"), epoch });
     world.run(4000);
     println!("{:?}", world.facts);
-    assert_ne!(world.runs("db"), Some("h2"));
-    assert!(world.runs("db").is_some());
+    assert_ne!(world.runs_on("db"), Some("h2"));
+    assert!(world.runs_on("db").is_some());
 }

@@ -6,7 +6,7 @@ use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Group, Request};
 
 /// Returns groups with random node lists, some of which have `apart` or `with` rules.
-fn groups(random: &mut Random, nodes: &[&str]) -> Vec<Group> {
+fn random_groups(random: &mut Random, nodes: &[&str]) -> Vec<Group> {
     let names = ["a", "b", "c", "d", "e"];
     let mut groups = Vec::new();
     for (n, own) in names.iter().enumerate().take(1 + random.below(names.len())) {
@@ -31,27 +31,27 @@ fn groups(random: &mut Random, nodes: &[&str]) -> Vec<Group> {
 }
 
 #[test]
-fn what_is_foreseen_of_a_death_happens() {
+fn the_preview_of_a_node_failure_matches_the_outcome() {
     let nodes = ["h1", "h2", "h3", "h4"];
     let mut moved = 0;
     for seed in 1..=600 {
         let mut random = Random::new(seed);
-        let groups = groups(&mut random, &nodes);
+        let groups = random_groups(&mut random, &nodes);
         let mut world = World::new(&nodes.join(" "), &groups);
         world.run(10_000);
         let drained = random.chance(30).then(|| random.pick(&nodes));
         if let Some(node) = drained {
-            world.ask("h1", Request::Drain { node: name(node), order: order() }).expect("a word");
+            world.request("h1", Request::Drain { node: name(node), order: by_ana() }).expect("a word");
             world.run(5_000);
         }
         let dead = random.pick(&nodes);
         let witness = nodes.into_iter().find(|node| *node != dead).expect("another node");
         let foreseen = world.nodes[witness].cluster.view().foresee(&[name(dead)]);
-        let before: Vec<_> = groups.iter().map(|g| world.runs(&g.name).map(str::to_owned)).collect();
+        let before: Vec<_> = groups.iter().map(|g| world.runs_on(&g.name).map(str::to_owned)).collect();
         world.kill(dead);
         world.run(10_000);
         for (group, before) in groups.iter().zip(before) {
-            let now = world.runs(&group.name);
+            let now = world.runs_on(&group.name);
             let found = foreseen.iter().find(|found| found.group == group.name);
             match (&before, found) {
                 (Some(node), Some(found)) if node == dead => {

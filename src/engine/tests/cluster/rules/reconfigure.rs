@@ -16,7 +16,7 @@ fn configure(world: &mut World, node: &str, change: impl FnOnce(&mut Config)) {
     change(&mut config);
     let now = world.now;
     world.node(node).cluster.configure(now, config);
-    world.tell(node, Event::Tick);
+    world.send_event(node, Event::Tick);
 }
 
 fn retime(world: &mut World, timing: Timing) {
@@ -38,8 +38,8 @@ fn running(timing: Timing) -> World {
 
 fn assert_undisturbed(world: &World, timing: Timing) {
     assert_eq!((world.nodes["h1"].cluster.timing(), published(world)), (timing, timing));
-    assert_eq!((world.runs("db"), world.given("db")), (Some("h1"), 1));
-    assert_eq!(world.told(|fact| matches!(fact, Fact::TermOver { .. })), 0);
+    assert_eq!((world.runs_on("db"), world.assignments("db")), (Some("h1"), 1));
+    assert_eq!(world.count_facts(|fact| matches!(fact, Fact::TermOver { .. })), 0);
 }
 
 #[test]
@@ -72,10 +72,10 @@ fn a_partition_at_any_point_of_a_timing_change_never_runs_a_group_twice() {
             if revert {
                 retime(&mut world, old);
             }
-            world.node("h1").cut = true;
+            world.node("h1").partitioned = true;
             // The world checks after every step that at most one node runs the group.
             world.run(30_000);
-            assert_eq!(world.runs("db"), Some("h2"), "{old:?} to {new:?}, cut after {delay} ms");
+            assert_eq!(world.runs_on("db"), Some("h2"), "{old:?} to {new:?}, cut after {delay} ms");
         }
     }
 }
@@ -83,11 +83,11 @@ fn a_partition_at_any_point_of_a_timing_change_never_runs_a_group_twice() {
 #[test]
 fn a_longer_hold_is_not_used_until_it_is_published() {
     let mut world = running(Timing::NORMAL);
-    world.node("h1").cut = true;
+    world.node("h1").partitioned = true;
     retime(&mut world, Timing::CALM);
     world.run(4000);
-    assert_eq!(world.runs("db"), Some("h2"));
-    world.node("h1").cut = false;
+    assert_eq!(world.runs_on("db"), Some("h2"));
+    world.node("h1").partitioned = false;
     // A read that was lost in the partition is repeated after the new, longer timeout.
     world.run(60_000);
     assert_eq!(published(&world), Timing::CALM, "the next term begins with it");
@@ -97,7 +97,9 @@ fn a_longer_hold_is_not_used_until_it_is_published() {
 fn a_timing_change_during_a_pause_takes_effect_after_it() {
     for new in [Timing::FAST, Timing::CALM] {
         let mut world = running(Timing::NORMAL);
-        world.ask("h2", Request::Pause { lasts: ms(15_000), order: order() }).expect("all nodes are alive");
+        world
+            .request("h2", Request::Pause { lasts: ms(15_000), order: by_ana() })
+            .expect("all nodes are alive");
         world.run(2000);
         retime(&mut world, new);
         world.run(30_000);
@@ -115,5 +117,5 @@ fn a_node_that_is_added_to_the_list_can_take_over_without_rejoining() {
     world.run(1000);
     world.kill("h1");
     world.run(4000);
-    assert_eq!(world.runs("db"), Some("h2"));
+    assert_eq!(world.runs_on("db"), Some("h2"));
 }

@@ -5,7 +5,7 @@ use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Effect, Event, Fact, Group, Request, Write};
 
 #[test]
-fn all_groups_of_a_dead_node_are_given_in_one_transaction_after_its_wait() {
+fn all_groups_of_a_dead_node_are_reassigned_in_one_transaction() {
     let groups: Vec<Group> = (1..=5).map(|n| group(&format!("g{n}"), "h1 h2 h3")).collect();
     let mut world = World::new("h1 h2 h3", &groups);
     world.run(10_100);
@@ -13,9 +13,9 @@ fn all_groups_of_a_dead_node_are_given_in_one_transaction_after_its_wait() {
     world.kill("h1");
     world.run(4000);
     for group in &groups {
-        assert_eq!(world.runs(&group.name), Some("h2"), "{}", group.name);
+        assert_eq!(world.runs_on(&group.name), Some("h2"), "{}", group.name);
         assert!(matches!(world.owner(&group.name).1, Some(Why::Dead { fenced: None, .. })));
-        let took = world.started(&group.name).since(died).as_millis();
+        let took = world.last_start(&group.name).since(died).as_millis();
         assert!((2400..=3000).contains(&took), "{took} ms");
     }
     let takeovers = world.effects.iter().filter(|(at, _, effect)| {
@@ -26,7 +26,7 @@ fn all_groups_of_a_dead_node_are_given_in_one_transaction_after_its_wait() {
 }
 
 #[test]
-fn a_frozen_node_that_wakes_is_fenced_and_joins_anew() {
+fn a_frozen_node_loses_its_lease_and_rejoins_when_it_wakes() {
     let groups = [group("db", "h1 h2")];
     let mut world = World::new("h1 h2", &groups);
     world.run(5000);
@@ -35,16 +35,16 @@ fn a_frozen_node_that_wakes_is_fenced_and_joins_anew() {
     assert_eq!(world.owner("db").0, Some("h2"));
     world.node("h1").frozen = false;
     world.run(1000);
-    assert_eq!(world.runs("db"), Some("h2"));
-    assert_eq!(world.told(|fact| matches!(fact, Fact::TermOver { .. })), 1);
-    assert_eq!(world.told(|fact| matches!(fact, Fact::Joined { .. })), 3);
+    assert_eq!(world.runs_on("db"), Some("h2"));
+    assert_eq!(world.count_facts(|fact| matches!(fact, Fact::TermOver { .. })), 1);
+    assert_eq!(world.count_facts(|fact| matches!(fact, Fact::Joined { .. })), 3);
     world.kill("h2");
     world.run(4000);
-    assert_eq!(world.runs("db"), Some("h1"), "it is able again");
+    assert_eq!(world.runs_on("db"), Some("h1"), "it is able again");
 }
 
 #[test]
-fn frozen_for_less_than_hold_nothing_happens() {
+fn a_freeze_shorter_than_the_lease_has_no_effect() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
     for _ in 0..20 {
@@ -53,37 +53,37 @@ fn frozen_for_less_than_hold_nothing_happens() {
         world.node("h1").frozen = false;
         world.run(700);
     }
-    assert_eq!(world.given("db"), 1);
+    assert_eq!(world.assignments("db"), 1);
 }
 
 #[test]
-fn a_watcher_that_was_frozen_itself_takes_nothing_from_who_beats() {
+fn a_node_that_was_frozen_does_not_declare_live_nodes_dead() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
     world.node("h2").frozen = true;
     world.run(60_000);
     world.node("h2").frozen = false;
     world.run(5000);
-    assert_eq!((world.runs("db"), world.given("db")), (Some("h1"), 1));
+    assert_eq!((world.runs_on("db"), world.assignments("db")), (Some("h1"), 1));
     let dead = |fact: &Fact| matches!(fact, Fact::NodeDead { node, .. } if &**node == "h1");
-    assert_eq!(world.told(dead), 0, "it slept itself");
+    assert_eq!(world.count_facts(dead), 0, "it slept itself");
 }
 
 #[test]
-fn one_that_dies_while_it_gets_a_group_is_followed_by_the_next() {
+fn a_group_moves_on_if_its_new_node_dies_during_the_start() {
     let mut world = World::new("h1 h2 h3", &[group("db", "h1 h2 h3")]);
     world.trees.insert((name("h2"), name("db")), Tree::Hangs);
     world.run(5000);
     world.kill("h1");
     world.run(3500);
-    assert_eq!(world.runs("db"), Some("h2"));
+    assert_eq!(world.runs_on("db"), Some("h2"));
     world.kill("h2");
     world.run(4000);
-    assert_eq!(world.runs("db"), Some("h3"));
+    assert_eq!(world.runs_on("db"), Some("h3"));
 }
 
 #[test]
-fn a_challenger_without_the_tree_ends_the_term_and_whoever_has_it_takes_the_group() {
+fn a_challenger_without_the_tree_leaves_the_group_to_another_node() {
     let (a, b) = (group("a", "h1 h2"), group("b", "h1 h3"));
     let mut world = World::empty();
     world.boot("h1", &[a.clone(), b.clone()]);
@@ -92,16 +92,16 @@ fn a_challenger_without_the_tree_ends_the_term_and_whoever_has_it_takes_the_grou
     world.run(5000);
     world.kill("h1");
     world.run(4000);
-    assert_eq!((world.runs("a"), world.runs("b")), (Some("h2"), Some("h3")));
+    assert_eq!((world.runs_on("a"), world.runs_on("b")), (Some("h2"), Some("h3")));
 }
 
 #[test]
-fn a_whole_cluster_that_lost_power_goes_on_where_it_was() {
+fn groups_restart_on_their_previous_nodes_after_a_total_power_loss() {
     let groups = [group("db", "h1 h2")];
     let mut world = World::new("h1 h2", &groups);
     world.run(5000);
     world
-        .ask("h1", Request::Move { group: name("db"), to: Some(name("h2")), order: order() })
+        .request("h1", Request::Move { group: name("db"), to: Some(name("h2")), order: by_ana() })
         .expect("it can");
     world.run(1000);
     world.kill("h1");
@@ -111,37 +111,37 @@ fn a_whole_cluster_that_lost_power_goes_on_where_it_was() {
     world.run(100);
     world.boot("h1", &groups);
     world.run(5000);
-    assert_eq!(world.runs("db"), Some("h2"));
+    assert_eq!(world.runs_on("db"), Some("h2"));
     assert_eq!(world.owner("db").1, Some(Why::Rejoined), "under a new epoch");
 }
 
 #[test]
-fn under_maintenance_nothing_is_taken_over_and_afterwards_it_is() {
+fn takeovers_wait_until_maintenance_mode_ends() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
-    world.ask("h2", Request::Maintain { on: true, order: order() }).expect("a word");
+    world.request("h2", Request::Maintain { on: true, order: by_ana() }).expect("a word");
     world.kill("h1");
     world.run(60_000);
-    assert_eq!(world.runs("db"), None);
-    world.ask("h2", Request::Maintain { on: false, order: order() }).expect("a word");
+    assert_eq!(world.runs_on("db"), None);
+    world.request("h2", Request::Maintain { on: false, order: by_ana() }).expect("a word");
     world.run(300);
-    assert_eq!(world.runs("db"), Some("h2"));
+    assert_eq!(world.runs_on("db"), Some("h2"));
 }
 
 #[test]
-fn what_is_stopped_or_done_stays_down_when_its_node_dies() {
+fn a_stopped_or_finished_group_stays_down_when_its_node_dies() {
     let groups = [group("db", "h1 h2")];
     let mut world = World::new("h1 h2", &groups);
     world.run(5000);
     let epoch = world.nodes["h1"].running[&name("db")];
     let how = woodward_engine::cluster::Down::Done;
-    world.tell("h1", Event::Down { group: name("db"), epoch, how });
+    world.send_event("h1", Event::Down { group: name("db"), epoch, how });
     world.run(1000);
     assert!(matches!(world.owner("db"), (None, Some(Why::Stopped(_)))));
     world.kill("h1");
     world.run(20_000);
-    assert_eq!(world.runs("db"), None);
-    world.ask("h2", Request::Start { group: name("db") }).expect("a person wants it");
+    assert_eq!(world.runs_on("db"), None);
+    world.request("h2", Request::Start { group: name("db") }).expect("a person wants it");
     world.run(300);
-    assert_eq!(world.runs("db"), Some("h2"));
+    assert_eq!(world.runs_on("db"), Some("h2"));
 }

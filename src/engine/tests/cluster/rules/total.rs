@@ -10,9 +10,9 @@ use woodward_engine::cluster::{
 use woodward_engine::{ReqId, Time};
 
 /// A seeded xorshift generator for random values and events.
-struct Dice(u64);
+struct Generator(u64);
 
-impl Dice {
+impl Generator {
     fn below(&mut self, n: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -20,26 +20,26 @@ impl Dice {
         self.0 % n
     }
 
-    fn one<T: Clone>(&mut self, of: &[T]) -> T {
+    fn pick<T: Clone>(&mut self, of: &[T]) -> T {
         of[self.below(of.len() as u64) as usize].clone()
     }
 
     fn node(&mut self) -> Name {
-        name(self.one(&["h1", "h2", "h3", "h9"]))
+        name(self.pick(&["h1", "h2", "h3", "h9"]))
     }
 
     fn group(&mut self) -> Name {
-        name(self.one(&["a", "b", "c", "x"]))
+        name(self.pick(&["a", "b", "c", "x"]))
     }
 
     fn why(&mut self) -> Why {
         let (words, node) = (String::from("?"), self.group());
-        self.one(&[
+        self.pick(&[
             Why::First,
             Why::Failback,
             Why::Left,
             Why::Rejoined,
-            Why::Moved(order()),
+            Why::Moved(by_ana()),
             Why::Stopped(words.clone()),
             Why::Broken(words.clone()),
             Why::Rollback(words),
@@ -56,7 +56,7 @@ impl Dice {
         let (node, group) = (self.node(), self.group());
         let epoch = Epoch(self.below(revision + 2));
         let to = (self.below(3) > 0).then(|| self.node());
-        let timing = self.one(&[Timing::FAST, Timing::NORMAL]);
+        let timing = self.pick(&[Timing::FAST, Timing::NORMAL]);
         let groups = vec![name("a"), name("b"), name("c")];
         let member = Member {
             term: Term(self.below(9)),
@@ -69,21 +69,21 @@ impl Dice {
         };
         let owner = Owner { node: to.clone(), from: to.clone(), why: self.why(), by: node.clone(), since: 0 };
         let result = (self.below(2) == 0).then(|| self.result());
-        let phase = self.one(&[Phase::Starting, Phase::Active, Phase::Stopping, Phase::Stopped]);
+        let phase = self.pick(&[Phase::Starting, Phase::Active, Phase::Stopping, Phase::Stopped]);
         let state = State { epoch, phase, start_took: Some(7), stop_took: None, since: 0 };
         let (key, value) = match self.below(14) {
             0 => (Key::Epoch(node), Value::Epoch(Member { fenced: None, ..member })),
             1 => (Key::Epoch(node), Value::Epoch(member)),
             2 | 3 => (Key::Beat(node), Value::Beat(revision)),
-            4 => (Key::Drained(node), Value::Order(order())),
+            4 => (Key::Drained(node), Value::Order(by_ana())),
             5 | 6 => (Key::Owner(group), Value::Owner(owner)),
             7 => (Key::State(group), Value::State(state)),
             8 => (Key::Avoid(group, node), Value::Avoid(Avoid { why: "?".into(), since: 0 })),
-            9 => (Key::Move(group), Value::Move(Wish { to, order: order() })),
+            9 => (Key::Move(group), Value::Move(Wish { to, order: by_ana() })),
             10 => (Key::Probe(group), Value::Probe(Probe { node, epoch, result })),
-            11 => (Key::Off(node), Value::Off(Off { order: order(), term: Term(self.below(9)) })),
-            12 => (Key::Maintenance, Value::Pause(Pause { order: order(), lasts: ms(self.below(9000)) })),
-            _ => (Key::Maintenance, if self.below(9) == 0 { Value::Beat(1) } else { Value::Order(order()) }),
+            11 => (Key::Off(node), Value::Off(Off { order: by_ana(), term: Term(self.below(9)) })),
+            12 => (Key::Maintenance, Value::Pause(Pause { order: by_ana(), lasts: ms(self.below(9000)) })),
+            _ => (Key::Maintenance, if self.below(9) == 0 { Value::Beat(1) } else { Value::Order(by_ana()) }),
         };
         let there = self.below(4) > 0;
         (key, there.then_some(value))
@@ -93,16 +93,16 @@ impl Dice {
         let (node, group) = (self.node(), self.group());
         match self.below(36) {
             0 => Request::Leave,
-            n if n < 6 => Request::Move { group, to: (n < 4).then_some(node), order: order() },
-            n if n < 10 => Request::Drain { node, order: order() },
+            n if n < 6 => Request::Move { group, to: (n < 4).then_some(node), order: by_ana() },
+            n if n < 10 => Request::Drain { node, order: by_ana() },
             n if n < 15 => Request::Undrain { node },
-            n if n < 18 => Request::Maintain { on: n < 16, order: order() },
+            n if n < 18 => Request::Maintain { on: n < 16, order: by_ana() },
             n if n < 22 => Request::Forgive { group, node: (n < 20).then_some(node) },
             n if n < 26 => Request::Start { group },
-            n if n < 30 => Request::Confirm { node, order: order() },
+            n if n < 30 => Request::Confirm { node, order: by_ana() },
             30 | 31 => Request::Restored,
             32 | 33 => Request::Remove { node },
-            _ => Request::Pause { lasts: ms(self.below(9000)), order: order() },
+            _ => Request::Pause { lasts: ms(self.below(9000)), order: by_ana() },
         }
     }
 
@@ -110,8 +110,8 @@ impl Dice {
     /// unrelated.
     fn event(&mut self, asked: &[Effect], revision: &mut u64) -> Event {
         let (group, epoch) = (self.group(), Epoch(self.below(*revision + 2)));
-        let how = self.one(&[Down::Asked, Down::Done, Down::Stopped, Down::GaveUp("?".into())]);
-        if let Some(effect) = (!asked.is_empty() && self.below(3) > 0).then(|| self.one(asked)) {
+        let how = self.pick(&[Down::Asked, Down::Done, Down::Stopped, Down::GaveUp("?".into())]);
+        if let Some(effect) = (!asked.is_empty() && self.below(3) > 0).then(|| self.pick(asked)) {
             match effect {
                 Effect::Read => {
                     *revision += self.below(3);
@@ -126,14 +126,14 @@ impl Dice {
                     *revision = (*revision).max(beyond) + self.below(2);
                     return Event::Answered {
                         id,
-                        answer: self.one(&[Answer::Done(*revision), Answer::Unknown]),
+                        answer: self.pick(&[Answer::Done(*revision), Answer::Unknown]),
                     };
                 }
                 Effect::Commit { id, .. } => {
                     *revision += 1;
                     let answers =
                         [Answer::Done(*revision), Answer::Refused, Answer::Unknown, Answer::Done(*revision)];
-                    return Event::Answered { id, answer: self.one(&answers) };
+                    return Event::Answered { id, answer: self.pick(&answers) };
                 }
                 Effect::Arm { number, .. } => return Event::Armed { number },
                 Effect::End { term } | Effect::Begin { term } if self.below(4) == 0 => {
@@ -164,7 +164,7 @@ impl Dice {
             }
             6 => Event::Lost,
             7 => {
-                Event::Answered { id: self.below(50), answer: self.one(&[Answer::Refused, Answer::Done(1)]) }
+                Event::Answered { id: self.below(50), answer: self.pick(&[Answer::Refused, Answer::Done(1)]) }
             }
             8 => Event::Armed { number: self.below(50) },
             9 => Event::Unguarded,
@@ -178,18 +178,18 @@ impl Dice {
 }
 
 #[test]
-fn any_event_in_any_state_is_answered_and_the_clock_goes_on() {
+fn random_events_never_cause_a_panic_or_a_busy_loop() {
     for seed in 1..400u64 {
-        let mut dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let mut dice = Generator(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let groups = vec![
             Group {
                 fencing: Fencing::Required,
                 start_within: Some(ms(900)),
                 prepares: true,
-                ..earned(group("a", "h2 h1 h3"), true)
+                ..with_auto_failback(group("a", "h2 h1 h3"), true)
             },
             Group { with: vec![name("a")], apart: vec![name("c")], ..group("b", "h1 h2") },
-            earned(group("c", "h2 h1"), false),
+            with_auto_failback(group("c", "h2 h1"), false),
         ];
         let config = Config {
             me: name("h1"),

@@ -6,15 +6,15 @@ use woodward_engine::cluster::{Answer, Down, Effect, Epoch, Event, Request, Term
 use woodward_engine::{ReqId, Time};
 
 #[test]
-fn a_handover_whose_answer_is_lost_is_done_once() {
+fn a_handover_whose_response_is_lost_happens_once() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
-    world.ask("h1", Request::Move { group: name("db"), to: None, order: order() }).expect("it can");
-    world.answers = Some(Answer::Unknown);
+    world.request("h1", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
+    world.forced_answer = Some(Answer::Unknown);
     world.run(1500);
-    world.answers = None;
+    world.forced_answer = None;
     world.run(2000);
-    assert_eq!((world.runs("db"), world.given("db")), (Some("h2"), 2));
+    assert_eq!((world.runs_on("db"), world.assignments("db")), (Some("h2"), 2));
 }
 
 #[test]
@@ -22,17 +22,17 @@ fn a_released_epoch_is_not_run_again_by_the_next_daemon() {
     let mut world = World::new("h1", &[group("db", "h1")]);
     world.run(5000);
     let epoch = world.nodes["h1"].running[&name("db")];
-    world.node("h1").cut = true;
-    world.tell("h1", Event::Down { group: name("db"), epoch, how: Down::GaveUp("x".into()) });
+    world.node("h1").partitioned = true;
+    world.send_event("h1", Event::Down { group: name("db"), epoch, how: Down::GaveUp("x".into()) });
     world.resume("h1");
-    world.node("h1").cut = false;
+    world.node("h1").partitioned = false;
     world.run(1000);
     assert!(world.nodes["h1"].running[&name("db")] > epoch);
     assert_eq!(world.owner("db").1, Some(Why::Rejoined));
 }
 
 #[test]
-fn whatever_comes_late_doubled_or_of_strangers_changes_nothing() {
+fn late_duplicate_or_unrelated_events_change_nothing() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
     let epoch = world.nodes["h1"].running[&name("db")];
@@ -56,33 +56,33 @@ fn whatever_comes_late_doubled_or_of_strangers_changes_nothing() {
         Event::Tick,
     ];
     for event in events {
-        world.tell("h1", event.clone());
+        world.send_event("h1", event.clone());
         world.run(700);
-        assert_eq!((world.runs("db"), world.given("db")), (Some("h1"), 1), "{event:?}");
+        assert_eq!((world.runs_on("db"), world.assignments("db")), (Some("h1"), 1), "{event:?}");
     }
 }
 
 #[test]
-fn what_runs_here_and_is_given_away_by_a_stranger_ends_the_term() {
+fn deleting_the_owner_of_a_running_group_ends_the_lease() {
     let mut world = World::new("h1", &[group("db", "h1")]);
     world.run(5000);
     let at = Time(world.now.0);
     world.register.entries.remove(&woodward_engine::cluster::Key::Owner(name("db")));
     world.register.revision += 1;
-    world.tell("h1", Event::Lost);
+    world.send_event("h1", Event::Lost);
     world.run(3000);
     assert!(world.effects.iter().any(|(then, _, e)| *then >= at && matches!(e, Effect::End { .. })));
-    assert_eq!(world.runs("db"), Some("h1"), "and then it is given anew");
+    assert_eq!(world.runs_on("db"), Some("h1"), "and then it is given anew");
 }
 
 #[test]
 fn every_request_is_answered_once() {
     let mut world = World::new("h1", &[group("db", "h1")]);
-    world.answers = Some(Answer::Unknown);
+    world.forced_answer = Some(Answer::Unknown);
     for id in 0..20 {
-        world.tell(
+        world.send_event(
             "h1",
-            Event::Request { id: ReqId(id), request: Request::Maintain { on: id % 2 == 0, order: order() } },
+            Event::Request { id: ReqId(id), request: Request::Maintain { on: id % 2 == 0, order: by_ana() } },
         );
         world.run(200);
     }

@@ -22,16 +22,16 @@ use crate::values::durations::show;
 use crate::values::quantities::signal_name;
 
 /// The signals that systemd treats as a clean exit.
-pub const CLEAN: [i32; 4] = [1, 2, 13, 15];
+pub const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];
 
 /// Converts one service unit to the keys of a worker.
-pub struct Reader<'s> {
+pub struct ServiceImporter<'s> {
     /// The graph of all units.
     pub graph: &'s UnitGraph,
     /// The index of this service in the graph.
     pub at: usize,
     /// Whether woodward generated the unit, in which case its supervisor counts the restarts.
-    pub own: bool,
+    pub generated: bool,
     /// The resulting tree keys and their values.
     pub lines: Vec<(String, String)>,
     /// The lines that were not carried over.
@@ -39,41 +39,46 @@ pub struct Reader<'s> {
     /// Notes on settings that were carried over with a small difference.
     pub remarks: Vec<String>,
     /// Whether another unit's crash restarts this service.
-    follows: bool,
-    used: BTreeSet<(String, String)>,
+    restarted_by_others: bool,
+    handled_keys: BTreeSet<(String, String)>,
     variables: Variables,
 }
 
-impl<'s> Reader<'s> {
+impl<'s> ServiceImporter<'s> {
     /// Converts the service at index `at`. `follows` is true if another unit's crash restarts it.
-    pub fn new(graph: &'s UnitGraph, at: usize, own: bool, follows: bool) -> Reader<'s> {
-        let mut reader = Reader {
+    pub fn new(
+        graph: &'s UnitGraph,
+        at: usize,
+        generated: bool,
+        restarted_by_others: bool,
+    ) -> ServiceImporter<'s> {
+        let mut reader = ServiceImporter {
             graph,
             at,
-            own,
+            generated,
             lines: Vec::new(),
             left: Vec::new(),
             remarks: Vec::new(),
-            follows,
-            used: BTreeSet::new(),
+            restarted_by_others,
+            handled_keys: BTreeSet::new(),
             variables: Variables::default(),
         };
         let Some(service) = graph.units[at].service.as_ref() else { return reader };
-        reader.about(service);
-        reader.of_one_host();
-        reader.environment();
-        reader.commands(service);
-        reader.restart(service);
-        reader.ready(service);
-        reader.stop();
-        reader.identity();
-        reader.streams();
-        reader.resources();
-        reader.sockets();
-        if own {
-            reader.ours();
+        reader.import_description(service);
+        reader.note_host_specifiers();
+        reader.import_environment();
+        reader.import_commands(service);
+        reader.import_restart(service);
+        reader.import_readiness(service);
+        reader.import_stop();
+        reader.import_identity();
+        reader.import_streams();
+        reader.import_resources();
+        reader.import_sockets();
+        if generated {
+            reader.import_generated_lines();
         }
-        reader.rest();
+        reader.report_unhandled();
         reader
     }
 
@@ -87,74 +92,75 @@ impl<'s> Reader<'s> {
     }
 
     /// Marks a key as handled, so that it is not reported as unsupported.
-    fn used(&mut self, section: &str, key: &str) {
-        self.used.insert((section.to_owned(), key.to_owned()));
+    fn mark_handled(&mut self, section: &str, key: &str) {
+        self.handled_keys.insert((section.to_owned(), key.to_owned()));
     }
 
     /// Marks a `[Service]` key as handled and returns its effective assignment.
     fn take(&mut self, key: &str) -> Option<&'s Assignment> {
-        self.used("Service", key);
+        self.mark_handled("Service", key);
         self.unit().loaded.last("Service", key)
     }
 
     /// Like [`Self::take`], but returns the value with its specifiers expanded.
-    fn text(&mut self, key: &str) -> Option<String> {
+    fn take_text(&mut self, key: &str) -> Option<String> {
         let assignment = self.take(key)?;
-        match self.fill(&assignment.value) {
+        match self.expand_specifiers(&assignment.value) {
             Ok(text) => Some(text),
             Err(why) => {
-                self.leave(assignment, why);
+                self.skip_line(assignment, why);
                 None
             }
         }
     }
 
     /// Expands specifiers. Fails with the reason if one has no known value.
-    fn fill(&self, text: &str) -> Result<String, String> {
+    fn expand_specifiers(&self, text: &str) -> Result<String, String> {
         self.graph.host.fill(&self.unit().loaded, text)
     }
 
     /// Takes a key's value as a time span.
-    fn span(&mut self, key: &str) -> Option<Duration> {
-        self.text(key).and_then(|text| values::span(&text))
+    fn take_duration(&mut self, key: &str) -> Option<Duration> {
+        self.take_text(key).and_then(|text| values::span(&text))
     }
 
     /// Takes the words of all of a key's assignments.
-    fn words(&mut self, key: &str) -> Vec<String> {
-        self.used("Service", key);
+    fn take_words(&mut self, key: &str) -> Vec<String> {
+        self.mark_handled("Service", key);
         let mut found = Vec::new();
         for (assignment, word) in self.unit().loaded.words("Service", key) {
-            match self.fill(&word.text) {
+            match self.expand_specifiers(&word.text) {
                 Ok(text) => found.push(text),
-                Err(why) => self.leave(assignment, why),
+                Err(why) => self.skip_line(assignment, why),
             }
         }
         found
     }
 
     /// Records that a line is not carried over.
-    fn leave(&mut self, assignment: &Assignment, why: impl Into<String>) {
+    fn skip_line(&mut self, assignment: &Assignment, why: impl Into<String>) {
         self.left.push(Left::new(&self.unit().loaded.name.full, assignment, why));
     }
 
-    fn about(&mut self, service: &Service) {
-        self.used("Unit", "Description");
-        self.used("Unit", "Documentation");
+    fn import_description(&mut self, service: &Service) {
+        self.mark_handled("Unit", "Description");
+        self.mark_handled("Unit", "Documentation");
         if let Some(description) = self.unit().loaded.last("Unit", "Description") {
-            let text = self.fill(&description.value).unwrap_or_else(|_| description.value.clone());
+            let text =
+                self.expand_specifiers(&description.value).unwrap_or_else(|_| description.value.clone());
             let path = self.unit().loaded.last("X-Woodward", "Path").map(|a| a.value.clone());
             let text = match &path {
-                Some(path) if text == *path => return self.kind(service),
+                Some(path) if text == *path => return self.import_kind(service),
                 Some(path) => text.strip_prefix(&format!("{path}: ")).unwrap_or(&text).to_owned(),
                 None => text,
             };
             self.set("description", string(&text));
         }
-        self.kind(service);
+        self.import_kind(service);
     }
 
     /// Adds a note if host-specific specifiers are replaced by this host's values.
-    fn of_one_host(&mut self) {
+    fn note_host_specifiers(&mut self) {
         let unit = self.unit();
         let values = unit.loaded.assignments.iter().filter(|a| a.section == "Service").map(|a| &a.value);
         let found =
@@ -163,31 +169,31 @@ impl<'s> Reader<'s> {
                 _ => None,
             });
         let found: BTreeSet<String> = found.collect();
-        if !found.is_empty() && !self.own {
+        if !found.is_empty() && !self.generated {
             let found: Vec<String> = found.into_iter().collect();
             self.remarks.push(format!("{}: replaced by the value on this host", found.join(", ")));
         }
     }
 
-    fn kind(&mut self, service: &Service) {
+    fn import_kind(&mut self, service: &Service) {
         if service.kind == "oneshot" {
             self.set("kind", "\"oneshot\"");
         }
     }
 
-    fn restart(&mut self, service: &Service) {
+    fn import_restart(&mut self, service: &Service) {
         let assignment = self.take("Restart");
         for key in ["RemainAfterExit", "RestartSec", "RestartSteps", "RestartMaxDelaySec", "RestartMode"] {
-            self.used("Service", key);
+            self.mark_handled("Service", key);
         }
         for key in ["StartLimitIntervalSec", "StartLimitInterval", "StartLimitBurst"] {
-            self.used("Unit", key);
-            self.used("Service", key);
+            self.mark_handled("Unit", key);
+            self.mark_handled("Service", key);
         }
         let oneshot = service.kind == "oneshot";
         // A service that restarts only with its group becomes transient, with a limit of zero restarts. A
         // one-shot that does not remain active is left out of this.
-        let follows = self.follows && service.restart == "no" && (!oneshot || service.remains);
+        let follows = self.restarted_by_others && service.restart == "no" && (!oneshot || service.remains);
         let word = match &*service.restart {
             "no" if follows => "transient",
             "no" => "temporary",
@@ -201,7 +207,7 @@ impl<'s> Reader<'s> {
                 if let Some(assignment) = assignment {
                     let why =
                         format!("Restart={other} has no equivalent in a tree; {nearest} is the closest");
-                    self.leave(assignment, why);
+                    self.skip_line(assignment, why);
                 }
                 word
             }
@@ -210,13 +216,13 @@ impl<'s> Reader<'s> {
         if word != if oneshot { "transient" } else { "permanent" } {
             self.set("restart", string(word));
         }
-        self.statuses(service, word);
+        self.import_exit_statuses(service, word);
         if follows {
             self.set("limit", table([("intensity", "0".to_owned()), ("period", "\"1s\"".to_owned())]));
             let text = "after it exits, it starts again with its restart group; under systemd it stays down";
             self.remarks.push(text.to_owned());
         }
-        if self.own || service.restart == "no" {
+        if self.generated || service.restart == "no" {
             return;
         }
         self.set("backoff", self.backoff(service));
@@ -251,24 +257,24 @@ impl<'s> Reader<'s> {
         };
         table([
             ("immediate", "0".to_owned()),
-            ("first", time(service.delay)),
+            ("first", format_delay(service.delay)),
             ("factor", format!("{:.3}", factor.clamp(1.0, 1000.0))),
-            ("max", time(max)),
+            ("max", format_delay(max)),
             ("jitter", "\"0%\"".to_owned()),
         ])
     }
 
     /// Imports the exit status lists: which exits are normal, and which prevent or force a restart.
-    fn statuses(&mut self, service: &Service, word: &str) {
+    fn import_exit_statuses(&mut self, service: &Service, word: &str) {
         let read =
             |words: Vec<String>| words.iter().filter_map(|word| values::status(word)).collect::<Vec<_>>();
-        let mut success = read(self.words("SuccessExitStatus"));
-        let mut force = read(self.words("RestartForceExitStatus"));
-        let prevent = read(self.words("RestartPreventExitStatus"));
-        let clean: Vec<Status> = CLEAN.iter().copied().map(Status::Signal).collect();
+        let mut success = read(self.take_words("SuccessExitStatus"));
+        let mut force = read(self.take_words("RestartForceExitStatus"));
+        let prevent = read(self.take_words("RestartPreventExitStatus"));
+        let clean: Vec<Status> = CLEAN_SIGNALS.iter().copied().map(Status::Signal).collect();
         if service.kind != "oneshot"
             && word == "transient"
-            && !(self.own && clean.iter().all(|s| force.contains(s)))
+            && !(self.generated && clean.iter().all(|s| force.contains(s)))
         {
             success.extend(clean.iter().filter(|status| !force.contains(status)));
         }
@@ -277,7 +283,7 @@ impl<'s> Reader<'s> {
         let both: Vec<Status> = force.iter().copied().filter(asked).collect();
         let signal = self.unit().loaded.last("Service", "KillSignal").and_then(|a| values::signal(&a.value));
         let ours = Status::Signal(signal.unwrap_or(15));
-        let strange = |status: &Status| self.own && *status == ours;
+        let strange = |status: &Status| self.generated && *status == ours;
         success.retain(|status| !both.contains(status) && !strange(status));
         force.retain(|status| !both.contains(status) && !clean.contains(status));
         let lists = [
@@ -303,10 +309,10 @@ impl<'s> Reader<'s> {
         }
     }
 
-    fn ready(&mut self, service: &Service) {
+    fn import_readiness(&mut self, service: &Service) {
         let kind = self.take("Type");
-        let whole = self.span("TimeoutSec");
-        let start = self.span("TimeoutStartSec").or(whole);
+        let whole = self.take_duration("TimeoutSec");
+        let start = self.take_duration("TimeoutStartSec").or(whole);
         let asked = self.lines.iter().any(|(key, _)| key.starts_with("ready."));
         match &*service.kind {
             "notify" | "notify-reload" if !asked => self.set("ready.notify", "true"),
@@ -317,12 +323,12 @@ impl<'s> Reader<'s> {
                     "the program forks into the background; add its option to stay in the foreground"
                 };
                 match kind.or_else(|| self.unit().loaded.last("Service", "BusName")) {
-                    Some(assignment) => self.leave(assignment, why),
+                    Some(assignment) => self.skip_line(assignment, why),
                     None => self.remarks.push(why.to_owned()),
                 }
-                self.used("Service", "BusName");
-                self.used("Service", "PIDFile");
-                self.used("Service", "GuessMainPID");
+                self.mark_handled("Service", "BusName");
+                self.mark_handled("Service", "PIDFile");
+                self.mark_handled("Service", "GuessMainPID");
             }
             _ => {}
         }
@@ -336,23 +342,23 @@ impl<'s> Reader<'s> {
             let settle = self.lines.iter().find(|(key, _)| key == "ready.settle");
             let settle =
                 settle.and_then(|(_, value)| values::span(value.trim_matches('"'))).unwrap_or_default();
-            let time = match self.own && service.kind == "exec" && time != INFINITY {
+            let time = match self.generated && service.kind == "exec" && time != INFINITY {
                 true => time.saturating_sub(Duration::from_secs(1) + settle),
                 false => time,
             };
             let time = if time.is_zero() || time == INFINITY { "infinity".to_owned() } else { show(time) };
             self.set("ready.within", string(&time));
         }
-        if let Some(time) = self.span("WatchdogSec").filter(|time| !time.is_zero()) {
+        if let Some(time) = self.take_duration("WatchdogSec").filter(|time| !time.is_zero()) {
             self.set("health.watchdog", string(&show(time)));
         }
-        self.used("Service", "NotifyAccess");
+        self.mark_handled("Service", "NotifyAccess");
     }
 
-    fn stop(&mut self) {
-        let whole = self.span("TimeoutSec");
-        let signal = self.text("KillSignal").and_then(|text| values::signal(&text));
-        let time = self.span("TimeoutStopSec").or(whole);
+    fn import_stop(&mut self) {
+        let whole = self.take_duration("TimeoutSec");
+        let signal = self.take_text("KillSignal").and_then(|text| values::signal(&text));
+        let time = self.take_duration("TimeoutStopSec").or(whole);
         match time {
             _ if signal == Some(9) => self.set("shutdown", "\"brutal_kill\""),
             Some(time) if time.is_zero() || time == INFINITY => self.set("shutdown", "\"infinity\""),
@@ -368,24 +374,24 @@ impl<'s> Reader<'s> {
             Some("process") => self.set("stop.kill", "\"process\""),
             Some("none") => {
                 if let Some(mode) = mode {
-                    self.leave(mode, "woodward kills all processes that a service leaves behind");
+                    self.skip_line(mode, "woodward kills all processes that a service leaves behind");
                 }
             }
-            Some(_) if self.own => self.set("stop.kill", "\"group\""),
+            Some(_) if self.generated => self.set("stop.kill", "\"group\""),
             _ => {}
         }
-        self.used("Service", "TimeoutStopFailureMode");
+        self.mark_handled("Service", "TimeoutStopFailureMode");
     }
 
     /// Handles the extra lines that woodward writes into generated units.
-    fn ours(&mut self) {
+    fn import_generated_lines(&mut self) {
         let loaded = &self.unit().loaded;
         let harden = loaded.last("Service", "ProtectSystem").is_some();
         if harden {
             self.set("harden", "\"strict\"");
         }
-        for key in OURS {
-            self.used("Service", key);
+        for key in DERIVED_KEYS {
+            self.mark_handled("Service", key);
         }
         let hardening: Vec<String> = loaded
             .assignments
@@ -398,14 +404,14 @@ impl<'s> Reader<'s> {
             })
             .map(|a| a.key.clone())
             .collect();
-        hardening.iter().for_each(|key| self.used("Service", key));
+        hardening.iter().for_each(|key| self.mark_handled("Service", key));
         for key in ["SourcePath", "ConditionPathExists", "OnFailure"] {
-            self.used("Unit", key);
+            self.mark_handled("Unit", key);
         }
     }
 
     /// Reports every key that was not handled.
-    fn rest(&mut self) {
+    fn report_unhandled(&mut self) {
         let unit = self.unit();
         // Every line of a cumulative key counts. For other keys, only the last line does.
         let mut counts: BTreeMap<(&str, &str), Vec<&Assignment>> = BTreeMap::new();
@@ -413,8 +419,8 @@ impl<'s> Reader<'s> {
             let place = (a.section.clone(), a.key.clone());
             let skipped = a.section.starts_with("X-") || a.key.starts_with("X-");
             // Dependencies are evaluated for the whole tree, not here.
-            let dependency = a.section == "Unit" && super::TOGETHER.contains(&&*a.key);
-            if skipped || dependency || self.used.contains(&place) {
+            let dependency = a.section == "Unit" && super::DEPENDENCY_KEYS.contains(&&*a.key);
+            if skipped || dependency || self.handled_keys.contains(&place) {
                 continue;
             }
             let lines = counts.entry((&a.section, &a.key)).or_default();
@@ -444,18 +450,18 @@ impl<'s> Reader<'s> {
                 (_, "OnFailure" | "OnSuccess") => "use a parent supervisor or `after_stop`",
                 _ => "no equivalent key in a tree",
             };
-            self.leave(assignment, why);
+            self.skip_line(assignment, why);
         }
     }
 }
 
 /// Formats a delay as a TOML string of at least one millisecond.
-fn time(time: Duration) -> String {
+fn format_delay(time: Duration) -> String {
     string(&show(time.max(Duration::from_millis(1))))
 }
 
 /// The keys in generated units that follow from other keys or from woodward's defaults.
-const OURS: &[&str] = &[
+const DERIVED_KEYS: &[&str] = &[
     "Slice",
     "ExecCondition",
     "ExecSearchPath",

@@ -1,56 +1,57 @@
 //! Imports a service's process settings: user, limits, standard streams, resources, capabilities and sockets.
 
 use super::super::socket;
-use super::Reader;
+use super::ServiceImporter;
 use super::run::DIRECTORIES;
 use crate::plan::sandbox::CAPABILITIES;
 use crate::tree::write::{list, string, table};
 use crate::units::read::text::BLANKS;
 use crate::units::read::values;
 
-impl Reader<'_> {
-    pub(super) fn identity(&mut self) {
+impl ServiceImporter<'_> {
+    pub(super) fn import_identity(&mut self) {
         for (key, ours) in [("User", "user"), ("Group", "group")] {
-            if let Some(text) = self.text(key) {
+            if let Some(text) = self.take_text(key) {
                 self.set(ours, string(&text));
             }
         }
-        self.dynamic_user();
-        let groups = self.words("SupplementaryGroups");
+        self.import_dynamic_user();
+        let groups = self.take_words("SupplementaryGroups");
         if !groups.is_empty() {
             self.set("supplementary_groups", list(&groups));
         }
-        if let Some(mask) = self.text("UMask") {
+        if let Some(mask) = self.take_text("UMask") {
             self.set("umask", string(&mask));
         }
         for (key, ours) in [("Nice", "nice"), ("OOMScoreAdjust", "oom_score_adjust")] {
-            if let Some(number) = self.text(key) {
+            if let Some(number) = self.take_text(key) {
                 self.set(ours, number);
             }
         }
         if let Some(directory) = self.take("WorkingDirectory") {
             let root = self.unit().loaded.last("Service", "User").is_none();
-            match self.fill(directory.value.trim_start_matches('-')) {
+            match self.expand_specifiers(directory.value.trim_start_matches('-')) {
                 Ok(path) if path.starts_with('/') => self.set("working_directory", string(&path)),
-                Ok(path) if path == "~" && root => match self.fill("%h") {
+                Ok(path) if path == "~" && root => match self.expand_specifiers("%h") {
                     Ok(home) => self.set("working_directory", string(&home)),
-                    Err(why) => self.leave(directory, why),
+                    Err(why) => self.skip_line(directory, why),
                 },
                 Ok(path) if path == "~" => {
-                    self.leave(directory, "specify the path of the user's home directory")
+                    self.skip_line(directory, "specify the path of the user's home directory")
                 }
-                Ok(_) => self.leave(directory, "systemd rejects a path that is not absolute"),
-                Err(why) => self.leave(directory, why),
+                Ok(_) => self.skip_line(directory, "systemd rejects a path that is not absolute"),
+                Err(why) => self.skip_line(directory, why),
             }
         }
-        let limits: Vec<(String, String)> = LIMITS.iter().filter_map(|name| self.limit(name)).collect();
+        let limits: Vec<(String, String)> =
+            RLIMITS.iter().filter_map(|name| self.import_rlimit(name)).collect();
         if !limits.is_empty() {
             self.set("limits", table(limits));
         }
         let mut directories = Vec::new();
         for (key, root, _) in DIRECTORIES {
             directories.extend(
-                self.words(key)
+                self.take_words(key)
                     .iter()
                     .map(|name| format!("{root}/{}", name.split(':').next().unwrap_or(name))),
             );
@@ -63,8 +64,8 @@ impl Reader<'_> {
         }
     }
 
-    pub(super) fn limit(&mut self, name: &str) -> Option<(String, String)> {
-        let text = self.text(&format!("Limit{}", name.to_uppercase()))?;
+    pub(super) fn import_rlimit(&mut self, name: &str) -> Option<(String, String)> {
+        let text = self.take_text(&format!("Limit{}", name.to_uppercase()))?;
         let one = |text: &str| match values::size(text) {
             Some(u64::MAX) => Some("infinity".to_owned()),
             Some(number) => Some(number.to_string()),
@@ -74,17 +75,19 @@ impl Reader<'_> {
         Some((name.to_owned(), string(&both?.join(":"))))
     }
 
-    pub(super) fn streams(&mut self) {
+    pub(super) fn import_streams(&mut self) {
         let output = self.take("StandardOutput");
         match output.map(|a| (a, &*a.value)) {
             None | Some((_, "journal" | "inherit")) => {}
             Some((_, "null")) => self.set("output", "\"null\""),
             Some((a, value)) => match value.split_once(':') {
-                Some(("file" | "append" | "truncate", path)) => match self.fill(path) {
+                Some(("file" | "append" | "truncate", path)) => match self.expand_specifiers(path) {
                     Ok(path) => self.set("output", table([("file", string(&path))])),
-                    Err(why) => self.leave(a, why),
+                    Err(why) => self.skip_line(a, why),
                 },
-                _ => self.leave(a, "a tree can send output only to the journal, to a file or to /dev/null"),
+                _ => {
+                    self.skip_line(a, "a tree can send output only to the journal, to a file or to /dev/null")
+                }
             },
         }
         let same = self.unit().loaded.last("Service", "StandardOutput").map(|a| a.value.clone());
@@ -92,55 +95,61 @@ impl Reader<'_> {
             self.take("StandardError").filter(|a| a.value != "inherit" && same.as_ref() != Some(&a.value))
             && !(error.value == "journal" && same.is_none())
         {
-            self.leave(error, "in a tree, standard error always goes to the same place as standard output");
+            self.skip_line(
+                error,
+                "in a tree, standard error always goes to the same place as standard output",
+            );
         }
         if let Some(input) = self.take("StandardInput").filter(|a| a.value != "null") {
-            self.leave(input, "in a tree, standard input can only be /dev/null or a pipe that stays open");
+            self.skip_line(
+                input,
+                "in a tree, standard input can only be /dev/null or a pipe that stays open",
+            );
         }
     }
 
-    pub(super) fn resources(&mut self) {
+    pub(super) fn import_resources(&mut self) {
         for (key, ours) in [("MemoryMax", "memory_max"), ("MemoryHigh", "memory_high")] {
             let Some(a) = self.take(key) else { continue };
             match values::size(&a.value) {
                 Some(u64::MAX) => self.set(ours, "\"infinity\""),
                 Some(bytes) => self.set(ours, string(&bytes.to_string())),
-                None => self.leave(a, "a percentage of the host's memory is not supported"),
+                None => self.skip_line(a, "a percentage of the host's memory is not supported"),
             }
         }
         for (key, ours) in [("CPUWeight", "cpu_weight"), ("IOWeight", "io_weight")] {
             let Some(a) = self.take(key) else { continue };
             match a.value.parse::<u32>() {
                 Ok(number) => self.set(ours, number.to_string()),
-                Err(_) => self.leave(a, "not a number"),
+                Err(_) => self.skip_line(a, "not a number"),
             }
         }
-        if let Some(quota) = self.text("CPUQuota") {
+        if let Some(quota) = self.take_text("CPUQuota") {
             self.set("cpu_quota", string(&quota));
         }
         if let Some(a) = self.take("TasksMax") {
             match &*a.value {
-                "infinity" if self.own => {}
+                "infinity" if self.generated => {}
                 "infinity" => self.set("tasks_max", "\"infinity\""),
                 number if number.parse::<u64>().is_ok() => self.set("tasks_max", number.to_owned()),
-                _ => self.leave(a, "a percentage of the host's task limit is not supported"),
+                _ => self.skip_line(a, "a percentage of the host's task limit is not supported"),
             }
         }
         for (key, ours) in [("NoNewPrivileges", "no_new_privileges"), ("PrivateTmp", "private_tmp")] {
-            if self.text(key).and_then(|text| values::boolean(&text)) == Some(true) {
+            if self.take_text(key).and_then(|text| values::boolean(&text)) == Some(true) {
                 self.set(ours, "true");
             }
         }
-        let paths = self.words("ReadOnlyPaths");
+        let paths = self.take_words("ReadOnlyPaths");
         if !paths.is_empty() {
             self.set("read_only_paths", list(paths.iter().map(|path| path.trim_start_matches(['-', '+']))));
         }
-        self.capabilities();
+        self.import_capabilities();
     }
 
     /// Imports the capability sets. In a tree, a non-root service is granted every capability that it lists.
     /// In systemd it is granted only the ambient ones, and the bounding set is just an upper limit.
-    fn capabilities(&mut self) {
+    fn import_capabilities(&mut self) {
         let bounding = self.capability_set("CapabilityBoundingSet", true);
         let ambient = self.capability_set("AmbientCapabilities", false);
         let loaded = &self.unit().loaded;
@@ -162,7 +171,7 @@ impl Reader<'_> {
         }
         if !root && bounding.is_some() && bounding != has {
             for a in loaded.many("Service", "CapabilityBoundingSet") {
-                self.leave(a, "this only limits capabilities, whereas `capabilities` in a tree would grant them to the service's `user`");
+                self.skip_line(a, "this only limits capabilities, whereas `capabilities` in a tree would grant them to the service's `user`");
             }
         }
     }
@@ -170,7 +179,7 @@ impl Reader<'_> {
     /// Combines the lines of a capability key as systemd does, or returns `None` if there are none. `all` is
     /// true if the set starts out full.
     fn capability_set(&mut self, key: &str, all: bool) -> Option<Vec<String>> {
-        self.used("Service", key);
+        self.mark_handled("Service", key);
         let mut lines = self.unit().loaded.all("Service", key).peekable();
         lines.peek()?;
         let initial: Vec<bool> = vec![all; CAPABILITIES.len()];
@@ -196,7 +205,7 @@ impl Reader<'_> {
 
     /// Imports `DynamicUser=` as a fixed user. Trees have no dynamic users, and the service must not run as
     /// root instead.
-    fn dynamic_user(&mut self) {
+    fn import_dynamic_user(&mut self) {
         let Some(dynamic) = self.take("DynamicUser").filter(|a| values::boolean(&a.value) == Some(true))
         else {
             return;
@@ -212,11 +221,14 @@ impl Reader<'_> {
                 name
             }
         };
-        self.leave(dynamic, format!("trees have no dynamic users; create the user with `adduser --system --group {name}`"));
+        self.skip_line(
+            dynamic,
+            format!("trees have no dynamic users; create the user with `adduser --system --group {name}`"),
+        );
     }
 
-    pub(super) fn sockets(&mut self) {
-        self.used("Service", "Sockets");
+    pub(super) fn import_sockets(&mut self) {
+        self.mark_handled("Service", "Sockets");
         let (listen, left, sockets) = socket::listen(self.graph, self.at);
         self.left.extend(left);
         if !listen.is_empty() {
@@ -236,7 +248,7 @@ impl Reader<'_> {
 }
 
 /// The resource limits that a tree supports.
-const LIMITS: &[&str] = &[
+const RLIMITS: &[&str] = &[
     "as",
     "core",
     "cpu",

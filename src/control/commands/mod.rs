@@ -1,0 +1,425 @@
+//! Handles the commands that act on a child, such as `start` and `stop`. The request goes to the engine, its
+//! events are streamed to the client, and the outcome comes last. If the client disconnects, the work
+//! continues.
+
+mod guarantee;
+mod reload;
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use axum::extract::{self, ConnectInfo, Path};
+use axum::response::Response;
+use hyper::body::Bytes;
+use tokio::sync::broadcast::{self, error::TryRecvError};
+use tokio::sync::mpsc::Sender;
+use woodward_engine::effect::ErrorKind;
+use woodward_engine::{Reply, Verb};
+
+use self::guarantee::{Progress, StartGuarantee, is_below_any, nearest_held};
+use super::api::DaemonApi;
+use super::follow;
+use super::message::{Problem, Step};
+use super::params::Params;
+use super::server::{Peer, ServerState, resolve_one};
+use super::siblings;
+use super::waiting::RowIndex;
+use crate::record::Line;
+use crate::record::fact::FactLine;
+use crate::record::format::parent;
+use crate::record::kinds::FactKind;
+use crate::runtime::view::State;
+use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
+use crate::values::quantities::{duration, signal};
+
+/// How often the view is checked while a request waits for its outcome.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a start is checked for a dependency that will not come up.
+const BLOCKED_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a `no_wait` request waits for a refusal, which normally comes at once. After this time the
+/// request counts as accepted.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of output lines reported with a failed start.
+const LAST_LINES: usize = 5;
+
+/// A command that a client requests.
+#[derive(Debug)]
+enum ChildCommand {
+    Engine(&'static str, Verb),
+    Instance(Vec<(String, String)>),
+    ServiceAction(&'static str, ServiceAction),
+}
+
+impl ChildCommand {
+    /// Parses the command name from the URL and its query parameters.
+    fn parse<H: DaemonApi>(verb: &str, params: &mut Params, daemon: &H) -> Result<ChildCommand, Problem> {
+        Ok(match verb {
+            "start" => match params.take_prefixed("arg") {
+                args if args.is_empty() => ChildCommand::Engine("start", Verb::Start),
+                args => ChildCommand::Instance(args),
+            },
+            "stop" => ChildCommand::Engine("stop", Verb::Stop { with_dependents: false }),
+            "restart" => ChildCommand::Engine("restart", Verb::Restart { only: params.flag("only")? }),
+            "hold" => {
+                let time = params.parsed("for", "a time such as 2h", |text| duration(text).ok())?;
+                ChildCommand::Engine("hold", Verb::Hold { until: time.map(|time| daemon.now() + time) })
+            }
+            "release" => ChildCommand::Engine("release", Verb::Release),
+            "signal" => {
+                let signal = params.parsed("signal", "a signal such as SIGUSR1", |text| signal(text).ok())?;
+                let signal = signal.ok_or_else(|| {
+                    Problem::new(64, "cannot signal: `signal=` is missing in the query".to_owned())
+                })?;
+                ChildCommand::ServiceAction("signal", ServiceAction::Signal(signal))
+            }
+            "reload" => ChildCommand::ServiceAction("reload", ServiceAction::Reload),
+            other => {
+                return Err(Problem::new(64, format!("unknown command \"{other}\""))
+                    .hint("start, stop, restart, hold, release, signal, reload"));
+            }
+        })
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            ChildCommand::Engine(verb, _) | ChildCommand::ServiceAction(verb, _) => verb,
+            ChildCommand::Instance(_) => "start",
+        }
+    }
+}
+
+/// `POST /v1/COMMAND?path=&text=&by=&no_wait=&only=&for=&arg.NAME=`.
+pub(super) async fn handle_command<H: DaemonApi>(
+    extract::State(server): extract::State<ServerState<H>>,
+    Path(verb): Path<String>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let daemon = server.daemon;
+    let wish = ChildCommand::parse(&verb, &mut params, &daemon)?;
+    let asked = params.required("path")?;
+    let who = peer.requester(&mut params);
+    let wait = !params.flag("no_wait")?;
+    params.finish()?;
+    let path = resolve_one(&daemon, &asked)?;
+    let (sender, response) = follow::json_lines_response();
+    tokio::spawn(async move {
+        let asker = CommandTask { daemon, path, sender };
+        asker.serve(wish, who, wait).await;
+    });
+    Ok(response)
+}
+
+/// Why a command was not carried out.
+enum CommandError {
+    Instance(InstanceError),
+    ServiceAction(ServiceActionError),
+}
+
+impl From<Closed> for CommandError {
+    fn from(closed: Closed) -> CommandError {
+        CommandError::Instance(InstanceError::Closed(closed))
+    }
+}
+
+/// Runs one command and streams its progress to the client.
+struct CommandTask<H> {
+    daemon: H,
+    path: String,
+    sender: Sender<Bytes>,
+}
+
+impl<H: DaemonApi> CommandTask<H> {
+    async fn serve(self, wish: ChildCommand, who: Who, wait: bool) {
+        let verb = wish.name();
+        let plan = self.daemon.plan_of(&self.path);
+        let goes_along = match &wish {
+            ChildCommand::Engine(_, Verb::Restart { only: false }) => {
+                siblings::restarted_together(plan.as_deref(), &self.path)
+            }
+            _ => Vec::new(),
+        };
+        let stays_up = match &wish {
+            ChildCommand::Engine(_, Verb::Stop { .. }) => {
+                siblings::unaffected_dependents(plan.as_deref(), &self.path)
+            }
+            _ => Vec::new(),
+        };
+        let concerned: HashSet<String> =
+            [self.path.clone()].into_iter().chain(goes_along.iter().cloned()).collect();
+        let starts = matches!(wish, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
+        let promise = starts.then(|| StartGuarantee::new(verb, &self.path, &goes_along, &self.daemon.view()));
+        self.send(&Step::Plan { path: self.path.clone(), goes_along, stays_up }).await;
+
+        // Subscribe before sending the request, so that its first event is not missed.
+        let mut facts = self.daemon.follow_facts();
+        let daemon = self.daemon.clone();
+        let path = self.path.clone();
+        let request = tokio::spawn(async move {
+            match wish {
+                ChildCommand::Engine(_, verb) => {
+                    daemon.request(&path, verb, who).await.map_err(CommandError::from)
+                }
+                ChildCommand::Instance(args) => {
+                    daemon.start_instance(&path, &args, who).await.map_err(CommandError::Instance)
+                }
+                ChildCommand::ServiceAction(_, ServiceAction::Reload) => {
+                    let reloaded = reload::reload(&daemon, &path, &who).await;
+                    reloaded.map(|()| Reply::Ok).map_err(CommandError::ServiceAction)
+                }
+                ChildCommand::ServiceAction(_, action) => match daemon.act(&path, action, who).await {
+                    Ok(()) => Ok(Reply::Ok),
+                    Err(error) => Err(CommandError::ServiceAction(error)),
+                },
+            }
+        });
+        let mut told = OutcomeSoFar { promise, ..OutcomeSoFar::default() };
+        let mut checks =
+            tokio::time::interval_at(tokio::time::Instant::now() + BLOCKED_INTERVAL, BLOCKED_INTERVAL);
+        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut blocked = None;
+        let under_way = tokio::time::sleep(REFUSAL_TIMEOUT);
+        tokio::pin!(request, under_way);
+        let reply = loop {
+            tokio::select! {
+                biased;
+                fact = facts.recv() => match fact {
+                    // A refused request produces no event, so any event means that it was accepted.
+                    Ok(fact) if !wait && is_about(&fact, &concerned) => break None,
+                    Ok(fact) => self.forward_event(&fact, &concerned, &mut told).await,
+                    Err(broadcast::error::RecvError::Lagged(_)) => {}
+                    Err(broadcast::error::RecvError::Closed) => break Some(request.await),
+                },
+                reply = &mut request => break Some(reply),
+                () = &mut under_way, if !wait => break None,
+                _ = checks.tick(), if starts && wait => {
+                    if self.sender.is_closed() {
+                        return;
+                    }
+                    // Require two matching checks, because one could fall between two steps of another
+                    // request.
+                    let before = blocked.take();
+                    blocked = told.promise.as_ref().and_then(|promise| promise.blocked(&self.daemon.view()));
+                    if blocked.is_some() && blocked == before {
+                        return self.send(&self.outcome(&self.path, blocked, Vec::new())).await;
+                    }
+                }
+            }
+        };
+        let Some(reply) = reply else {
+            return self.send(&self.outcome(&self.path, None, Vec::new())).await;
+        };
+        let answer = reply.as_ref().ok().and_then(|reply| reply.as_ref().ok());
+        let succeeded = matches!(answer, Some(Reply::Ok | Reply::Ignored));
+        // The supervisor is itself stopping, and takes the child down with it.
+        let stops_with_supervisor = verb == "stop" && answer == Some(&Reply::Error(ErrorKind::Noproc));
+        let generation = self.running_generation();
+        let mut broken = None;
+        loop {
+            self.daemon.caught_up().await;
+            let view = self.daemon.view();
+            loop {
+                match facts.try_recv() {
+                    Ok(fact) => self.forward_event(&fact, &concerned, &mut told).await,
+                    // Some events were lost; still forward the remaining ones.
+                    Err(TryRecvError::Lagged(_)) => {}
+                    Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+                }
+            }
+            if !wait || self.sender.is_closed() {
+                break;
+            }
+            let progress = match &told.promise {
+                Some(promise) if succeeded => promise.progress(&view),
+                _ if stops_with_supervisor
+                    && generation.is_some()
+                    && self.running_generation() == generation =>
+                {
+                    Progress::Pending
+                }
+                _ => Progress::Met,
+            };
+            // A failure counts when two checks in a row have seen it.
+            match (progress, broken.take()) {
+                (Progress::Met, _) => break,
+                (Progress::Pending, _) => {}
+                (Progress::Failed(problem), before) => {
+                    broken = Some(problem);
+                    if before.is_some() {
+                        break;
+                    }
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let about = told.instance.as_deref().unwrap_or(&self.path);
+        let problem = match reply {
+            Ok(Ok(_)) if stops_with_supervisor => None,
+            Ok(Ok(_)) if succeeded && verb == "release" => self.still_held(),
+            Ok(Ok(_)) if succeeded => broken,
+            Ok(Ok(reply)) => self.refusal(verb, about, &reply, &told),
+            Ok(Err(CommandError::ServiceAction(
+                error @ (ServiceActionError::NoReload(_) | ServiceActionError::NoWorker(_)),
+            ))) => {
+                let hint = match &error {
+                    ServiceActionError::NoReload(_) => {
+                        "add reload = { signal = \"SIGHUP\" } to the service in the tree file"
+                    }
+                    _ => "name one of the services that woodward status lists below it",
+                };
+                Some(Problem::new(64, error.to_string()).hint(hint))
+            }
+            Ok(Err(CommandError::ServiceAction(
+                error @ (ServiceActionError::NotRunning { .. } | ServiceActionError::Failed { .. }),
+            ))) => Some(Problem::new(1, error.to_string()).hint(format!("woodward why {about}"))),
+            Ok(Err(
+                CommandError::Instance(InstanceError::Closed(_))
+                | CommandError::ServiceAction(ServiceActionError::Closed(_)),
+            )) => Some(Problem::new(75, format!("cannot {verb} {about}: the daemon is stopping"))),
+            Ok(Err(CommandError::Instance(error @ InstanceError::Arguments { .. }))) => Some(
+                Problem::new(64, error.to_string())
+                    .hint(format!("woodward start {} --arg NAME=VALUE", self.path)),
+            ),
+            Err(_) => Some(Problem::new(1, format!("cannot {verb} {about}: the daemon lost the request"))),
+        };
+        let lines = match (&problem, &told.failed) {
+            (Some(_), Some((path, generation))) => self.last_lines(path, *generation).await,
+            _ => Vec::new(),
+        };
+        self.send(&self.outcome(about, problem, lines)).await;
+    }
+
+    /// Returns the generation of the requested child while it is running.
+    fn running_generation(&self) -> Option<u64> {
+        let view = self.daemon.view();
+        let row = view.row(&self.path)?;
+        matches!(row.state, State::Starting | State::Up | State::Stopping).then_some(row.generation)
+    }
+
+    /// Returns an error if a hold further up keeps restarts suspended after a release.
+    fn still_held(&self) -> Option<Problem> {
+        let view = self.daemon.view();
+        let held = &nearest_held(parent(&self.path)?, &RowIndex::new(view.rows()))?.path;
+        let problem = Problem::new(1, format!("cannot release {}: {held} is still held", self.path));
+        Some(problem.hint(format!("woodward release {held}")))
+    }
+
+    /// Explains an error from the engine.
+    fn refusal(&self, verb: &str, path: &str, reply: &Reply, told: &OutcomeSoFar) -> Option<Problem> {
+        let Reply::Error(kind) = reply else { return None };
+        let view = self.daemon.view();
+        let rows = RowIndex::new(view.rows());
+        let (why, hint) = match kind {
+            ErrorKind::StartFailed => {
+                let why = told.failure.as_deref().or_else(|| rows.get(path)?.reason.as_deref());
+                (why.unwrap_or(kind.clause()).to_owned(), Some(format!("woodward why {path}")))
+            }
+            // A deploy script's restart must not undo an operator's stop.
+            ErrorKind::Held
+                if verb == "restart"
+                    && rows
+                        .get(path)
+                        .is_some_and(|row| !matches!(row.state, State::Up | State::Starting)) =>
+            {
+                ("it is stopped".to_owned(), Some(format!("woodward start {path}")))
+            }
+            ErrorKind::Held => {
+                if let Some(problem) = told.promise.as_ref().and_then(|promise| promise.refusal(&view)) {
+                    return Some(problem);
+                }
+                let held = nearest_held(path, &rows).map_or(path, |row| &row.path);
+                let name = if held == path { "it" } else { held };
+                (format!("{name} is held"), Some(format!("woodward release {held}")))
+            }
+            ErrorKind::Noproc if !path.contains('/') => ("the tree is not running".to_owned(), None),
+            _ => (kind.clause().to_owned(), hint(*kind, path, &rows)),
+        };
+        Some(Problem { hint, ..Problem::new(1, format!("cannot {verb} {path}: {why}")) })
+    }
+
+    /// Returns the last output of this generation only. The next generation may already be writing.
+    async fn last_lines(&self, path: &str, generation: u64) -> Vec<Line> {
+        let path = [path.to_owned()];
+        self.daemon.read_out(&path).await;
+        let lines = self.daemon.lines(&path, usize::MAX);
+        let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
+        own[own.len().saturating_sub(LAST_LINES)..].iter().map(|line| (***line).clone()).collect()
+    }
+
+    fn outcome(&self, path: &str, problem: Option<Problem>, lines: Vec<Line>) -> Step {
+        let row = self.daemon.view().row(path).cloned().map(Box::new);
+        Step::Outcome { path: path.to_owned(), row, problem, lines }
+    }
+
+    async fn forward_event(&self, fact: &FactLine, concerned: &HashSet<String>, told: &mut OutcomeSoFar) {
+        if is_about(fact, concerned) {
+            told.record(fact);
+            self.send(&Step::Fact(fact.clone())).await;
+        }
+    }
+
+    async fn send(&self, step: &Step) {
+        // A client that has disconnected is not an error.
+        let _ = self.sender.send(follow::json_line(step)).await;
+    }
+}
+
+/// Returns whether the event is about one of the `concerned` paths or a path below them. The set keeps this
+/// fast with ten thousand siblings.
+fn is_about(fact: &FactLine, concerned: &HashSet<String>) -> bool {
+    is_below_any(&fact.path, concerned)
+}
+
+/// What the events so far imply for the outcome.
+#[derive(Default)]
+struct OutcomeSoFar {
+    /// What a start or restart still has to achieve.
+    promise: Option<StartGuarantee>,
+    /// The path of the new instance of a template.
+    instance: Option<String>,
+    /// The path and generation of the last service that failed to start.
+    failed: Option<(String, u64)>,
+    /// The reason for that failure.
+    failure: Option<String>,
+}
+
+impl OutcomeSoFar {
+    fn record(&mut self, fact: &FactLine) {
+        match fact.kind() {
+            FactKind::Starting
+                if self.promise.is_none() && self.instance.is_none() && fact.path.contains('#') =>
+            {
+                self.instance = Some(fact.path.clone());
+            }
+            FactKind::Ready => {
+                if let Some(promise) = &mut self.promise {
+                    promise.became_ready.insert(fact.path.clone());
+                }
+            }
+            FactKind::StartFailed => {
+                self.failed = Some((fact.path.clone(), fact.generation));
+                self.failure = Some(fact.outcome().to_owned());
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the command that helps after an error from the engine.
+fn hint(kind: ErrorKind, path: &str, rows: &RowIndex<'_>) -> Option<String> {
+    match kind {
+        ErrorKind::Overtaken => Some(format!("woodward why {path}")),
+        ErrorKind::Noproc => {
+            // Only the topmost supervisor that is down can be started.
+            let is_down = |path: &&str| {
+                rows.get(path).is_some_and(|row| !matches!(row.state, State::Up | State::Starting))
+            };
+            let down = std::iter::successors(parent(path), |path| parent(path)).take_while(is_down);
+            let above = down.last().or(parent(path))?;
+            Some(format!("woodward start {above}, or woodward why {above}"))
+        }
+        ErrorKind::Restarting => Some(format!("woodward status {path}")),
+        ErrorKind::SimpleOneForOne => Some(format!("woodward start {path} --arg NAME=VALUE")),
+        _ => None,
+    }
+}

@@ -1,0 +1,65 @@
+//! Records the definition of each service that outlives the program, so that the next program can tell which
+//! ones have changed.
+//!
+//! The file is written before anything is started. Variables inherited from the program's own environment are
+//! left out, so that a different login restarts nothing.
+
+use std::collections::{BTreeMap, HashSet};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use crate::plan::{Plan, WorkerPlan};
+use crate::runtime::applied::Applied;
+
+const FILE: &str = "services.json";
+
+/// The fingerprint of each service, by path. They are written once the changed services have been restarted.
+pub(super) struct Fingerprints {
+    state: PathBuf,
+    services: BTreeMap<String, String>,
+}
+
+/// Finds the services whose definition differs from `plan`. Their old fingerprints stay on disk until
+/// [`Fingerprints::write`], because this program may exit before it has restarted them.
+pub(super) fn compare(state: &Path, plan: &Plan) -> io::Result<(Applied, Fingerprints)> {
+    let own: HashSet<(String, String)> = crate::os::own_environment().collect();
+    let services = plan.workers.iter().filter(|worker| !worker.task);
+    let wanted: BTreeMap<String, String> =
+        services.clone().map(|worker| (worker.path.clone(), fingerprint(worker, &own))).collect();
+    let had = std::fs::read(state.join(FILE)).unwrap_or_default();
+    let mut had: BTreeMap<String, String> = serde_json::from_slice(&had).unwrap_or_default();
+    had.retain(|path, had| wanted.get(path).is_some_and(|wanted| wanted != had));
+    let former = services.filter(|worker| had.contains_key(&worker.path));
+    let former = former.map(|worker| (worker.path.clone(), worker.clone())).collect();
+    let kept = Fingerprints { state: state.to_owned(), services: wanted };
+    let mut now = kept.services.clone();
+    now.extend(had);
+    write(state, &now)?;
+    Ok((Applied::with_former_plans(former), kept))
+}
+
+impl Fingerprints {
+    /// Saves the fingerprints of this program's services for the next program.
+    pub(super) fn write(&self) -> io::Result<()> {
+        write(&self.state, &self.services)
+    }
+}
+
+fn write(state: &Path, services: &BTreeMap<String, String>) -> io::Result<()> {
+    let new = state.join(format!("{FILE}.new"));
+    let mut options = std::fs::OpenOptions::new();
+    // Only the owner may read the file, because it contains environment values.
+    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+    file.write_all(&serde_json::to_vec(services)?)?;
+    std::fs::rename(new, state.join(FILE))
+}
+
+/// Returns a text that covers the parts of a service's definition whose change requires a restart.
+fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
+    let given: Vec<_> = worker.environment.iter().filter(|variable| !own.contains(*variable)).collect();
+    let WorkerPlan { command, identity, working_directory, directories, stdin, sandbox, listen, .. } = worker;
+    format!(
+        "{command:?} {given:?} {identity:?} {working_directory:?} {directories:?} {stdin:?} {sandbox:?} {listen:?}"
+    )
+}

@@ -1,0 +1,143 @@
+//! Tracks which other nodes are alive, by the time of their last heartbeat on this node's clock.
+//!
+//! A node that has sent no heartbeat for its announced `wait` is *silent*: its lease has expired, and its
+//! groups may be taken over. A node that is listed in the cluster state but has not been seen to send a
+//! heartbeat is *doubtful*, and is not assigned any group yet.
+
+use super::machine::Cluster;
+use super::place::Presence;
+use super::{Effect, Fact, Name, Sight};
+use crate::time::Time;
+use std::time::Duration;
+
+/// The number of consecutive missed heartbeats after which a node counts as unresponsive.
+const MAX_MISSED_HEARTBEATS: u32 = 10;
+
+/// The heartbeat history of another node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Peer {
+    /// When the node's heartbeat key or epoch key last changed.
+    pub at: Time,
+    /// Since when the heartbeats have arrived without a gap longer than half of the node's `hold`.
+    pub steady: Time,
+    /// A heartbeat has actually been observed, not only read from the store.
+    pub proved: bool,
+    /// The node is silent, and this has been reported.
+    pub silent: bool,
+}
+
+impl Cluster {
+    /// Gives the other nodes more time if this node woke up `late`, because it has not yet seen the
+    /// heartbeats that they sent meanwhile.
+    pub(super) fn compensate_for_late_wakeup(&mut self, late: Duration) {
+        if late >= self.config.timing.beat {
+            for seen in self.peers.values_mut().filter(|seen| !seen.silent) {
+                seen.at = seen.at + late;
+            }
+        }
+    }
+
+    /// Records a change of a node's heartbeat key or, if `epoch` is true, of its epoch key.
+    pub(super) fn record_heartbeat(
+        &mut self,
+        node: &Name,
+        epoch: bool,
+        live: bool,
+        effects: &mut Vec<Effect>,
+    ) {
+        let now = self.now;
+        let gap = self.register.member(node).map_or(Duration::ZERO, |member| member.timing.hold / 2);
+        // A change between two reads proves that the node is alive. Two keys from the same read prove
+        // nothing.
+        let known = self.peers.get(node).is_some_and(|seen| seen.at < now);
+        let seen = self.peers.entry(node.clone()).or_insert(Peer {
+            at: now,
+            steady: now,
+            proved: false,
+            silent: false,
+        });
+        if epoch || now.since(seen.at) > gap {
+            seen.steady = now;
+        }
+        seen.at = now;
+        let now_proved = live || (!epoch && (seen.proved || known));
+        let proved = std::mem::replace(&mut seen.proved, now_proved);
+        if std::mem::take(&mut seen.silent) {
+            effects.push(Effect::Fact(Fact::NodeBack { node: node.clone() }));
+            self.dirty = true;
+        }
+        self.dirty |= !proved;
+    }
+
+    /// Records that a node's term has ended, so its earlier heartbeats no longer count.
+    pub(super) fn record_peer_term_end(&mut self, node: &Name) {
+        if let Some(seen) = self.peers.get_mut(node) {
+            seen.proved = false;
+        }
+    }
+
+    /// Marks and reports the nodes that have become silent.
+    pub(super) fn detect_silent_nodes(&mut self, effects: &mut Vec<Effect>) {
+        if !self.watch.is_known() {
+            return;
+        }
+        let (now, register) = (self.now, &self.register);
+        for (node, seen) in &mut self.peers {
+            let stands = register.member(node).is_some_and(|member| member.fenced.is_none());
+            let Some(wait) = register.wait_for(node).filter(|_| stands) else { continue };
+            if !seen.silent && seen.at + wait <= now {
+                seen.silent = true;
+                seen.proved = false;
+                let silent = now.since(seen.at).as_millis() as u64;
+                effects.push(Effect::Fact(Fact::NodeDead { node: node.clone(), silent }));
+                self.dirty = true;
+            }
+        }
+    }
+
+    pub(super) fn liveness_deadline(&self) -> Option<Time> {
+        if !self.watch.is_known() {
+            return None;
+        }
+        let watched = self.peers.iter().filter(|(_, seen)| !seen.silent);
+        let moments = watched.filter_map(|(node, seen)| {
+            self.register.member(node).filter(|member| member.fenced.is_none())?;
+            Some(seen.at + self.register.wait_for(node)?)
+        });
+        moments.min()
+    }
+
+    /// Returns whether a node has missed many heartbeats. It may not count as dead yet, because `wait` is
+    /// long during a pause.
+    pub(super) fn is_unresponsive(&self, node: &Name) -> bool {
+        let beat = self.register.member(node).map_or(Duration::ZERO, |member| member.timing.beat);
+        self.peers.get(node).is_some_and(|seen| seen.at + beat * MAX_MISSED_HEARTBEATS <= self.now)
+    }
+
+    /// Returns what is known about whether a node is alive, as placement needs it.
+    pub(super) fn presence(&self, node: &Name) -> Presence {
+        let Some(member) = self.register.member(node) else { return Presence::Absent };
+        match (&member.fenced, self.peers.get(node)) {
+            _ if *node == self.config.me => match self.active_term() {
+                Some(_) if self.leaving.is_none() => Presence::Alive,
+                _ => Presence::Absent,
+            },
+            (Some(by), _) if by == node => Presence::Absent,
+            (Some(_), _) => Presence::Fenced,
+            (None, Some(seen)) if seen.silent => Presence::Silent,
+            (None, Some(seen)) if seen.proved => Presence::Alive,
+            (None, _) => Presence::Doubtful,
+        }
+    }
+
+    /// Returns a node's heartbeat status for display.
+    pub(super) fn heartbeat_status(&self, node: &Name) -> Sight {
+        let at = self.peers.get(node).map_or(self.now, |seen| seen.at);
+        match self.presence(node) {
+            Presence::Alive | Presence::Doubtful => Sight::Fresh { at },
+            Presence::Silent => Sight::Silent { at },
+            Presence::Fenced => Sight::Fenced,
+            Presence::Absent => Sight::Absent,
+        }
+    }
+}

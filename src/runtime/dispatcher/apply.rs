@@ -1,0 +1,360 @@
+//! The dispatcher's part of an apply: it assigns keys to the new plan, previews the changes, saves the
+//! configuration and hands the plan to the engine.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use woodward_engine::trial::Trial;
+use woodward_engine::view::State;
+use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, Verb, spec};
+
+use super::super::Who;
+use super::super::apply::{
+    ApplyResponse, Changed, Forecast, Novelty, PathForecast, Proposal, Purpose, Refused, What,
+};
+use super::super::groups::Happening;
+use super::super::running_plan::{RunningPlan, WorkerRef};
+use super::super::table::KeyedPlan;
+use super::{Dispatcher, ReplyChannel, ShutdownState};
+use crate::os::clock;
+use crate::plan::diff::{self, Change, Effect};
+use crate::plan::{Plan, WorkerPlan};
+use crate::record::fact::FactLine;
+use crate::record::format::is_within;
+use crate::tree::{self};
+
+/// A running instance of a template, with its plan under the new template.
+pub(super) struct ReplannedInstance {
+    path: String,
+    key: Key,
+    plan: WorkerPlan,
+    is_same: bool,
+}
+
+impl Dispatcher {
+    /// Applies or previews a proposal, and sends the response.
+    pub(super) fn apply(
+        &mut self,
+        proposal: Proposal,
+        dry: bool,
+        who: Who,
+        answer: oneshot::Sender<ApplyResponse>,
+    ) {
+        let verdict = self.try_to_apply(proposal, dry, who);
+        // The client may have disconnected.
+        let _ = answer.send(verdict);
+    }
+
+    fn try_to_apply(&mut self, proposal: Proposal, dry: bool, who: Who) -> ApplyResponse {
+        let Proposal { plan, source, options, overrides, purpose, novelty, already_run, .. } = proposal;
+        let id = plan.tree.id.to_string();
+        let is_new = !self.plans.load().iter().any(|plan| *plan.tree.id == *id);
+        if is_new && self.trees.shutdown != ShutdownState::NotRequested {
+            return Err(Refused::Closed);
+        }
+        if self.is_group(&id) != plan.failover.is_some() {
+            let why = "[failover] cannot be added to or removed from a running tree";
+            return Err(Refused::Broken(format!("cannot apply {id}: {why}; nothing was changed")));
+        }
+        let instances = self.replan_instances(&plan, purpose)?;
+        let running = Arc::new(RunningPlan::new((*plan).clone()));
+        // A new key makes the engine retry what the last apply has parked, since the fix may be outside the tree file.
+        let is_retried = |worker: &WorkerRef| purpose != Purpose::Set && self.has_failed_trial(&worker.path);
+        let renewal =
+            self.table.assign_keys(running, |worker| self.waits_for_old_probe(worker) || is_retried(worker));
+        // A placeholder is enough for the preview, which only checks whether the keys differ.
+        let placeholder = Key(u32::MAX);
+        let changed = || instances.iter().filter(|instance| !instance.is_same);
+        let apply =
+            Apply { tree: renewal.tree(), instances: changed().map(|i| (i.key, placeholder)).collect() };
+        let prospects = match self.engine.foresee(&id, &apply) {
+            Ok(prospects) => prospects,
+            Err(_) if is_new => self.engine.foresee_addition(apply.tree),
+            // The group is not active here, so the apply affects no process on this node.
+            Err(_) if self.is_inactive_group(&id) => Vec::new(),
+            Err(kind) => {
+                return Err(Refused::Broken(format!("cannot apply {id}: {kind:?}; nothing was changed")));
+            }
+        };
+        let forecast = self.forecast(&id, &plan, &instances, prospects);
+        if dry {
+            return Ok((forecast, None));
+        }
+        let mut applied = (*self.applied.load_full()).clone();
+        // A release that never came up is not worth going back to: after several failed attempts an undo restores the last good one.
+        let follows_failure = purpose == Purpose::Files
+            && applied.can_undo(&id)
+            && forecast.paths.iter().any(|path| self.has_failed_trial(&path.path));
+        match novelty {
+            Novelty::First if !follows_failure => applied.save_for_undo(&id),
+            Novelty::First | Novelty::Further => applied.also_changes(&id),
+            Novelty::None => {}
+        }
+        if purpose == Purpose::Undo {
+            applied.mark_undone();
+        }
+        if let Some(set) = overrides {
+            applied.set_overrides(&source.file, set);
+        }
+        applied.store_tree(source, &options);
+        applied.retain_outdated(|generation| self.live.contains_key(&Gen(generation)));
+        for path in forecast.paths.iter().filter(|path| path.generation != 0 && !path.supervisor) {
+            if path.changed.iter().any(|changed| changed.change.effect == Effect::Restart) {
+                applied.mark_outdated(&path.path, path.generation);
+            } else if path.what == What::Stay && self.is_plan_known(path) {
+                applied.mark_current(&path.path, path.generation);
+            }
+        }
+        applied.keep()?;
+        self.applied.store(Arc::new(applied));
+        self.requests.requester = Some(who);
+        let started = plan.workers.iter().filter(|_| is_new).map(|worker| (worker.path.clone(), Trial::Next));
+        self.engine.expect_trials(
+            started.chain(already_run.into_iter().map(|path| (path, Trial::AlreadyRun))).collect(),
+        );
+        let done = self.switch_to_plan(renewal, instances, &forecast);
+        self.engine.expect_trials(Vec::new());
+        Ok((forecast, Some(done)))
+    }
+
+    /// Switches to the new plan and hands it to the engine. Returns a receiver for the engine's reply.
+    fn switch_to_plan(
+        &mut self,
+        renewal: KeyedPlan,
+        instances: Vec<ReplannedInstance>,
+        forecast: &Forecast,
+    ) -> oneshot::Receiver<Reply> {
+        let (plan, tree) = (renewal.plan().clone(), renewal.tree());
+        let id: Box<str> = tree.id.clone();
+        self.table.commit(renewal);
+        let mut keys = Vec::new();
+        for ReplannedInstance { key, plan, is_same, path } in instances {
+            if is_same {
+                self.table.replan_instance(key, plan);
+                continue;
+            }
+            let args = self.table.worker(key).map(|entry| entry.arguments.to_vec()).unwrap_or_default();
+            let above = path.rsplit_once('/').map_or("", |(above, _)| above);
+            let template = self.table.template(above).map(|(key, _)| key);
+            if let Some(new) = template.and_then(|t| self.table.add_instance(t, plan, args.clone())) {
+                keys.push((key, new));
+            }
+        }
+        let plans = self.plans.load_full();
+        let now = |old: &Arc<RunningPlan>| if *old.tree.id == *id { plan.clone() } else { old.clone() };
+        let is_new = !plans.iter().any(|old| old.tree.id == id);
+        self.plans.store(Arc::new(plans.iter().map(now).chain(is_new.then(|| plan.clone())).collect()));
+        self.restart_reasons = forecast
+            .paths
+            .iter()
+            .map(|path| {
+                let changed = path.changed.iter().filter(|changed| changed.change.effect == Effect::Restart);
+                (path.path.clone(), changed.map(|changed| changed.change.key.clone()).collect())
+            })
+            .filter(|(_, keys): &(String, Vec<String>)| !keys.is_empty())
+            .collect();
+        let who = self.requests.requester.clone().unwrap_or_default();
+        let by = if who.by.is_empty() { String::new() } else { format!("; by {who}") };
+        let text = format!("applied: {}{by}", forecast.count());
+        let fact = FactLine::note(clock::wall(), 0, &id, 0, "applied", text);
+        self.record.fact(fact.wanted_by(&who));
+        self.replan_live(&id);
+        if self.is_group(&id) {
+            self.groups.report(&id, 0, Happening::Replanned);
+        }
+        let (answer, done) = oneshot::channel();
+        if self.is_inactive_group(&id) {
+            // The client may have disconnected.
+            let _ = answer.send(Reply::Ok);
+            return done;
+        }
+        let request = self.requests.register(ReplyChannel::Plain(answer));
+        let verb = match is_new {
+            true => Verb::AddTree(Box::new(tree)),
+            false => Verb::Apply(Box::new(Apply { tree, instances: keys })),
+        };
+        self.feed_engine(Event::Request { id: request, path: id, verb });
+        done
+    }
+
+    /// Passes the changes that need no restart to the running generations. The health monitor picks up its
+    /// own changes from the changed rows.
+    fn replan_live(&mut self, id: &str) {
+        let table = &self.table;
+        for live in self.live.values().filter(|live| is_within(&live.worker.child.path, id)) {
+            let Some(entry) = table.worker(live.key) else { continue };
+            let before = live.worker.plan();
+            if !before.ptr_eq(&entry.plan) {
+                live.worker.replan(entry.plan.clone());
+                if before.resources != entry.plan.resources {
+                    live.worker.update_limits();
+                }
+            }
+        }
+    }
+
+    /// Marks a generation as outdated if it starts with an earlier plan, because the apply has not reached
+    /// its supervisor yet.
+    pub(super) fn note_if_outdated(&mut self, generation: Gen, path: PathId, key: Key) {
+        if self.restart_reasons.is_empty() {
+            return;
+        }
+        let path = self.engine.path(path);
+        if self.table.find(&path).is_some_and(|planned| planned != key) {
+            let mut applied = (*self.applied.load_full()).clone();
+            applied.mark_outdated(&path, generation.0);
+            if let Err(error) = applied.keep() {
+                let text =
+                    format!("cannot record that it still runs with its previous configuration: {error}");
+                let fact = FactLine::note(clock::wall(), 0, &path, generation.0, "not_kept", text);
+                self.record.fact(fact);
+            }
+            self.applied.store(Arc::new(applied));
+        }
+    }
+
+    /// Returns whether this daemon knows which plan a running service was started with. For an outdated
+    /// service that it has adopted, it knows only that the service is outdated.
+    fn is_plan_known(&self, path: &PathForecast) -> bool {
+        self.live
+            .get(&Gen(path.generation))
+            .is_some_and(|live| self.table.is_key_of_path(&path.path, live.key))
+    }
+
+    fn has_failed_trial(&self, path: &str) -> bool {
+        self.engine.find(path).is_some_and(|id| self.engine.has_failed_trial(id))
+    }
+
+    /// Returns whether a service must restart because it is still waiting for a readiness condition that has
+    /// changed.
+    fn waits_for_old_probe(&self, worker: &WorkerRef) -> bool {
+        let row = self.engine.find(&worker.path).and_then(|id| self.engine.row(id));
+        row.is_some_and(|row| {
+            let plan = row.key.and_then(|key| self.table.worker(key)).map(|entry| &entry.plan);
+            row.state == State::Starting && plan.is_some_and(|plan| plan.ready != worker.ready)
+        })
+    }
+
+    /// Instantiates the new templates for each running instance that has its own arguments.
+    fn replan_instances(&self, plan: &Plan, purpose: Purpose) -> Result<Vec<ReplannedInstance>, Refused> {
+        let templates: HashMap<&str, &WorkerPlan> =
+            plan.workers.iter().map(|worker| (worker.path.as_str(), worker)).collect();
+        let mut instances = Vec::new();
+        for row in self.engine.rows() {
+            let path = self.engine.path(row.path);
+            let Some((template, _)) = path.split_once('#').filter(|(path, _)| is_within(path, &plan.tree.id))
+            else {
+                continue;
+            };
+            let Some((key, entry)) = row.key.and_then(|key| Some((key, self.table.worker(key)?))) else {
+                continue;
+            };
+            // An instance without its own arguments runs the template's plan.
+            let Some(new) = templates.get(template).filter(|_| !self.table.is_key_of_path(template, key))
+            else {
+                continue;
+            };
+            let plan = tree::instantiate(new, &entry.arguments)
+                .map_err(|why| Refused::Instance { path: path.clone(), why })?;
+            let is_retried = purpose != Purpose::Set && self.engine.has_failed_trial(row.path);
+            let is_same = !is_retried && diff::is_same(&entry.plan.to_plan(), &plan);
+            instances.push(ReplannedInstance { path, key, plan, is_same });
+        }
+        Ok(instances)
+    }
+
+    /// Combines the engine's preview of each path with the keys that have changed.
+    pub(super) fn forecast(
+        &self,
+        id: &str,
+        plan: &Plan,
+        instances: &[ReplannedInstance],
+        prospects: Vec<Prospect>,
+    ) -> Forecast {
+        let plans = self.plans.load();
+        let old = plans.iter().find(|plan| *plan.tree.id == *id);
+        let head = old.map(|plan| plan.header());
+        let old = old.map(|plan| plan.tree());
+        let (before, after) = (old.as_ref().map(specs).unwrap_or_default(), specs(&plan.tree));
+        let workers: HashMap<&str, &WorkerPlan> =
+            plan.workers.iter().map(|worker| (worker.path.as_str(), worker)).collect();
+        let made: HashMap<&str, &WorkerPlan> =
+            instances.iter().map(|instance| (instance.path.as_str(), &instance.plan)).collect();
+        let paths = prospects.into_iter().map(|prospect| {
+            let path = prospect.path;
+            let planned = path.split('#').next().unwrap_or(&path);
+            let mut changes = Vec::new();
+            if let Some(entry) = prospect.key.and_then(|key| self.table.worker(key))
+                && let Some(new) = made.get(&*path).or_else(|| workers.get(planned))
+            {
+                changes.extend(diff::worker(&entry.plan.to_plan(), new));
+            }
+            if let (Some(old), Some(new)) = (before.get(planned), after.get(planned)) {
+                changes.extend(spec_changes(old, new));
+            }
+            if let Some(old) = &head
+                && !workers.contains_key(planned)
+            {
+                changes.extend(diff::non_engine_keys(old, plan, planned));
+            }
+            let (what, with) = match prospect.what {
+                Outlook::Stays => (What::Stay, None),
+                Outlook::Restarts(with) => (What::Restart, with),
+                Outlook::Starts => (What::Start, None),
+                Outlook::Stops => (What::Stop, None),
+            };
+            if matches!(what, What::Start | What::Stop) {
+                changes.clear();
+            }
+            let changed = changes.into_iter().map(|change| Changed { place: None, change }).collect();
+            let is_worker = workers.contains_key(planned) || prospect.key.is_some();
+            PathForecast {
+                supervisor: !is_worker,
+                path,
+                what,
+                with,
+                changed,
+                values: Vec::new(),
+                generation: prospect.generation.0,
+                in_turn: prospect.in_turn,
+            }
+        });
+        Forecast { tree: id.to_owned(), paths: paths.collect() }
+    }
+}
+
+/// The engine's specification of a root or of a child.
+enum Spec<'p> {
+    Root(&'p spec::Tree),
+    Child(&'p spec::Child),
+}
+
+fn specs(tree: &spec::Tree) -> BTreeMap<String, Spec<'_>> {
+    fn collect<'p>(above: &str, supervisor: &'p spec::Supervisor, into: &mut BTreeMap<String, Spec<'p>>) {
+        for child in tree::outline::children(supervisor) {
+            let path = format!("{above}/{}", child.id);
+            if let spec::Kind::Supervisor(below) = &child.kind {
+                collect(&path, below, into);
+            }
+            into.insert(path, Spec::Child(child));
+        }
+    }
+    let mut all = BTreeMap::from([(tree.id.to_string(), Spec::Root(tree))]);
+    collect(&tree.id, &tree.root, &mut all);
+    all
+}
+
+fn spec_changes(old: &Spec<'_>, new: &Spec<'_>) -> Vec<Change> {
+    match (old, new) {
+        (Spec::Root(old), Spec::Root(new)) => {
+            let mut changes = diff::supervisor(&old.root, &new.root);
+            if old.shutdown != new.shutdown {
+                changes.push(Change { key: "shutdown".to_owned(), effect: Effect::Now });
+            }
+            changes
+        }
+        (Spec::Child(old), Spec::Child(new)) => diff::child(old, new),
+        _ => Vec::new(),
+    }
+}

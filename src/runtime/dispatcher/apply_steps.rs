@@ -1,0 +1,136 @@
+//! The parts of an apply that the engine does not carry out: one-shots that run first, and the removal of a tree.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use woodward_engine::effect::TreeEnd;
+use woodward_engine::{Exit, Gen, Incident};
+
+use super::super::Who;
+use super::super::apply::{Forecast, Refused};
+use super::super::inbox::ApplyStep;
+use super::super::worker::{Child, WorkerEvent, WorkerState};
+use super::{Dispatcher, ShutdownState};
+use crate::os::clock;
+use crate::plan::WorkerPlan;
+use crate::record::fact::FactLine;
+
+/// How long the `after_stop` hooks of a one-shot that runs first may take.
+const AFTER_STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A one-shot that runs first, and where its result goes.
+pub(super) type RunsFirst = (Gen, oneshot::Sender<Result<Exit, String>>);
+
+impl Dispatcher {
+    /// Carries out one step. A failed `send` only means that the apply was abandoned.
+    pub(super) fn apply_step(&mut self, step: ApplyStep) {
+        match step {
+            ApplyStep::Run { .. } if self.trees.shutdown != ShutdownState::NotRequested => {}
+            ApplyStep::Run { plan, started, ended } => {
+                let generation = Gen(self.engine.last_generation().0 + 1);
+                if started.send(generation).is_ok() {
+                    self.runs_first = Some((generation, ended));
+                    self.run_first(&plan, generation);
+                }
+            }
+            ApplyStep::Kill(generation) => self.kill_first(generation),
+            ApplyStep::Remove { tree, dry, who, answer } => {
+                drop(answer.send(self.remove_tree(&tree, dry, &who)))
+            }
+            ApplyStep::Forget { tree, answer } => {
+                let _ = answer.send(self.forget_tree(&tree));
+            }
+            #[cfg(feature = "full")]
+            ApplyStep::Unfinished { tree, answer } => {
+                let rows = self.engine.rows().into_iter().filter(|row| self.engine.is_unfinished(row.path));
+                let paths = rows.map(|row| self.engine.path(row.path));
+                let _ =
+                    answer.send(paths.filter(|path| crate::record::format::is_within(path, &tree)).collect());
+            }
+        }
+    }
+
+    /// Starts a one-shot that the engine does not know about. Its process has its own path, so that it cannot
+    /// collide with a restart of the old version and a later daemon stops it. Its output goes to the log of
+    /// the real path.
+    fn run_first(&mut self, plan: &WorkerPlan, generation: Gen) {
+        self.engine.reserve_generations(generation);
+        // If the generation cannot be reserved, the next regular start reports it.
+        let _ = self.generation_bound.reserve(generation);
+        let key = self.table.add_former_plan(plan.clone());
+        let Some(entry) = self.table.worker(key) else { return };
+        let stream = self.record.stream(plan, &plan.path).ok();
+        let path = format!("{}#apply", plan.path).into();
+        let child = Arc::new(Child::new(path, entry.plan.clone(), Some(AFTER_STOP_TIMEOUT), stream));
+        self.children.insert(child.path.clone(), child.clone());
+        let worker = WorkerState::new(self.context.clone(), child, generation, true, Incident::default());
+        self.register_worker(worker, key, Incident::default());
+        self.queue_start(generation);
+    }
+
+    fn kill_first(&mut self, generation: Gen) {
+        if let Some(live) = self.live.get(&generation) {
+            live.worker.kill();
+            self.advance_worker(generation);
+        }
+    }
+
+    /// Kills the one-shot that runs first, if there is one, because the daemon is stopping.
+    pub(super) fn abandon_first(&mut self) {
+        if let Some((generation, _)) = self.runs_first.take() {
+            self.kill_first(generation);
+        }
+    }
+
+    /// Forwards the result if this is the final event of a one-shot that runs first.
+    pub(super) fn forward_first_result(&mut self, generation: Gen, event: &WorkerEvent) {
+        if self.runs_first.as_ref().is_none_or(|(first, _)| *first != generation) {
+            return;
+        }
+        let result = match event {
+            WorkerEvent::Ended(exit) => Ok(*exit),
+            WorkerEvent::Failed(error) => Err(error.text.clone()),
+            _ => return,
+        };
+        if let Some((_, ended)) = self.runs_first.take() {
+            let _ = ended.send(result);
+        }
+    }
+
+    /// Removes a tree from the saved configuration. If the daemon dies now, the next one stops what is left
+    /// of the tree.
+    fn remove_tree(&mut self, id: &str, dry: bool, who: &Who) -> Result<Forecast, Refused> {
+        let plan = self.plans.load().iter().find(|plan| *plan.tree.id == *id).map(|plan| plan.header());
+        let plan = plan.ok_or(Refused::Closed)?;
+        let forecast = self.forecast(id, &plan, &[], self.engine.foresee_removal(id));
+        if !dry {
+            let mut applied = (*self.applied.load_full()).clone();
+            applied.save_for_undo(id);
+            applied.remove(id);
+            applied.keep()?;
+            self.applied.store(Arc::new(applied));
+            let text = format!("removed: {}; by {who}", forecast.count());
+            self.record.fact(FactLine::note(clock::wall(), 0, id, 0, "applied", text).wanted_by(who));
+        }
+        Ok(forecast)
+    }
+
+    /// Forgets a removed tree. Returns `false` if it has not stopped.
+    fn forget_tree(&mut self, id: &str) -> bool {
+        let root = self.engine.find(id);
+        if !self.engine.forget_tree(clock::now(), id, &mut self.new_effects) {
+            return false;
+        }
+        self.collect_effects();
+        self.table.remove(id);
+        let plans = self.plans.load_full();
+        self.plans.store(Arc::new(plans.iter().filter(|plan| *plan.tree.id != *id).cloned().collect()));
+        self.trees.not_ready.retain(|tree| Some(*tree) != root);
+        // A failure of the removed tree no longer decides the daemon's exit code.
+        self.trees.ends.retain(|(tree, how)| tree != id || *how == TreeEnd::Stopped);
+        self.save_everything();
+        self.publish();
+        true
+    }
+}

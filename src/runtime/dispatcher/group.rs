@@ -1,0 +1,183 @@
+//! The dispatcher's handling of failover groups. See [`crate::runtime::groups`].
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use woodward_engine::effect::{ErrorKind, TreeEnd};
+use woodward_engine::view::State;
+use woodward_engine::{Fact, Gen, PathId, Reply, Verb, What};
+
+use super::super::groups::{Happening, root};
+use super::{Dispatcher, ShutdownState, Who};
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::record::format::leaf;
+
+/// The failover groups that are active on this node, by name.
+#[derive(Default)]
+pub(super) struct ActiveGroups(HashMap<Arc<str>, ActiveGroup>);
+
+/// One activation of a group, from its start until its tree has terminated.
+struct ActiveGroup {
+    epoch: u64,
+    /// Whether its services are killed instead of being stopped in order.
+    killing: bool,
+    /// The operator who stopped the group.
+    stopped_by: Option<Who>,
+    /// A description of the last failure of one of its children.
+    last_failure: String,
+}
+
+impl ActiveGroup {
+    fn new(epoch: u64) -> ActiveGroup {
+        ActiveGroup { epoch, killing: false, stopped_by: None, last_failure: String::new() }
+    }
+}
+
+impl ActiveGroups {
+    /// Marks the groups that an earlier daemon left running as active.
+    pub(super) fn adopted(groups: Vec<(Arc<str>, u64)>) -> ActiveGroups {
+        ActiveGroups(groups.into_iter().map(|(group, epoch)| (group, ActiveGroup::new(epoch))).collect())
+    }
+
+    pub(super) fn contains(&self, group: &str) -> bool {
+        self.0.contains_key(group)
+    }
+}
+
+impl Dispatcher {
+    /// Returns whether a tree is a failover group.
+    pub(super) fn is_group(&self, tree: &str) -> bool {
+        self.plans.load().iter().any(|plan| *plan.tree.id == *tree && plan.failover.is_some())
+    }
+
+    /// Returns whether a tree is a failover group that is not active on this node.
+    pub(super) fn is_inactive_group(&self, tree: &str) -> bool {
+        self.is_group(tree) && !self.active.contains(tree)
+    }
+
+    pub(super) fn has_groups(&self) -> bool {
+        self.plans.load().iter().any(|plan| plan.failover.is_some())
+    }
+
+    /// Returns whether a request to stop this generation must kill it at once.
+    pub(super) fn stop_means_kill(&self, generation: Gen) -> bool {
+        let of_group = || {
+            let live = self.live.get(&generation)?;
+            self.active.0.get(root(&live.worker.child.path))
+        };
+        self.trees.shutdown == ShutdownState::Killing || of_group().is_some_and(|group_run| group_run.killing)
+    }
+
+    pub(super) fn activate_group(&mut self, group: &Arc<str>, epoch: u64) {
+        let tree = self.table.trees().into_iter().find(|tree| *tree.id == **group);
+        let Some(tree) = tree
+            .filter(|_| self.trees.shutdown == ShutdownState::NotRequested && !self.active.contains(group))
+        else {
+            let words = "the daemon is stopping".to_owned();
+            return self.groups.report(
+                group,
+                epoch,
+                Happening::Ended { how: TreeEnd::Stopped, by: None, words },
+            );
+        };
+        self.active.0.insert(group.clone(), ActiveGroup::new(epoch));
+        self.request(group, Verb::AddTree(Box::new(tree)));
+    }
+
+    pub(super) fn deactivate(&mut self, group: &str, epoch: u64, kill: bool) {
+        let Some(group_run) = self.active.0.get_mut(group).filter(|group_run| group_run.epoch == epoch)
+        else {
+            let (how, words) = (TreeEnd::Stopped, String::new());
+            return self.groups.report(group, epoch, Happening::Ended { how, by: None, words });
+        };
+        group_run.killing |= kill;
+        if kill {
+            let of_group = |live: &&super::LiveGeneration| root(&live.worker.child.path) == group;
+            self.live.values().filter(of_group).for_each(|live| live.worker.kill());
+        }
+        self.request(group, Verb::StopTree);
+    }
+
+    /// Stops all active groups at once, because the lease has expired and their processes have been killed.
+    pub(super) fn handle_lease_expiry(&mut self) {
+        let active: Vec<(Arc<str>, u64)> =
+            self.active.0.iter().map(|(group, group_run)| (group.clone(), group_run.epoch)).collect();
+        active.iter().for_each(|(group, epoch)| self.deactivate(group, *epoch, true));
+    }
+
+    /// Intercepts an operator's start or stop of a group's root, because the cluster must learn of a stop and
+    /// decides on a start. Returns the request for the engine, or `None` if it has been answered here.
+    pub(super) fn intercept_group_request(
+        &mut self,
+        path: &str,
+        verb: Verb,
+        who: &Who,
+        answer: oneshot::Sender<Reply>,
+    ) -> Option<(Verb, oneshot::Sender<Reply>)> {
+        if !matches!(verb, Verb::Start | Verb::Stop { .. }) || !self.is_group(path) {
+            return Some((verb, answer));
+        }
+        match (&verb, self.active.0.get_mut(path)) {
+            (Verb::Stop { .. }, Some(group_run)) => {
+                group_run.stopped_by = Some(who.clone());
+                let text = format!("stopped by {who}");
+                let fact = FactLine::note(clock::wall(), 0, path, 0, "stopped_by_hand", text);
+                self.record.fact(fact.wanted_by(who));
+                Some((Verb::StopTree, answer))
+            }
+            (Verb::Start, None) => {
+                self.groups.report(path, 0, Happening::Wanted { by: who.clone() });
+                // The client may have disconnected.
+                let _ = answer.send(Reply::Ok);
+                None
+            }
+            (Verb::Stop { .. }, None) => {
+                // The client may have disconnected.
+                let _ = answer.send(Reply::Error(ErrorKind::Noproc));
+                None
+            }
+            _ => Some((verb, answer)),
+        }
+    }
+
+    /// Reports a fact to the cluster task if it concerns an active group.
+    pub(super) fn report_group_fact(&mut self, fact: &Fact, path: &str) {
+        let Some(group_run) = self.active.0.get_mut(root(path)) else { return };
+        match fact.what {
+            What::Ready if root(path) == path => self.groups.report(path, group_run.epoch, Happening::Ready),
+            What::Restart { .. } => {
+                self.groups.report(root(path), group_run.epoch, Happening::Restarted);
+            }
+            What::Stuck => self.groups.report(root(path), group_run.epoch, Happening::Stuck),
+            What::LimitExceeded { .. } | What::StartFailed { .. } | What::Ended { asked: false, .. } => {
+                if let Some(reason) = self.annotations.reason(path).filter(|_| root(path) != path) {
+                    group_run.last_failure = format!("{}: {reason}", leaf(path));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Reports that a group's tree has terminated. Returns `false` if the tree is not an active group.
+    pub(super) fn group_ended(&mut self, tree: &str, how: TreeEnd) -> bool {
+        let Some(ActiveGroup { epoch, stopped_by: by, last_failure: words, .. }) = self.active.0.remove(tree)
+        else {
+            return false;
+        };
+        self.groups.report(tree, epoch, Happening::Ended { how, by, words });
+        true
+    }
+
+    /// Reports the adopted groups that are already up, since no new `Ready` fact will come for them.
+    pub(super) fn report_adopted_groups(&mut self) {
+        for (group, group_run) in &self.active.0 {
+            let root = self.engine.find(group).and_then(|id: PathId| self.engine.row(id));
+            match root.map(|row| row.state) {
+                Some(State::Up) => self.groups.report(group, group_run.epoch, Happening::Ready),
+                _ => continue,
+            }
+        }
+    }
+}

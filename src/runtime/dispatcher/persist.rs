@@ -1,0 +1,263 @@
+//! Writes the dispatcher's state to the state log. See [`crate::runtime::state_log`].
+//!
+//! The changes from each decision are collected in one record. It is written before any start is sent to the
+//! keeper, so that no unrecorded generation runs, and again at the end of the turn. Only then are exits
+//! acknowledged to the keeper, which stores them until that point.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use woodward_engine::{Effect, PathId};
+
+use super::{Dispatcher, Gen, LiveGeneration};
+use crate::os::clock;
+use crate::os::notify::NotifyServer;
+use crate::record::fact::FactLine;
+use crate::runtime::state_log::{LogRecord, RETRY_DELAY, SavedEnd, SavedPath};
+
+/// Changes that have not been written to the state log yet.
+#[derive(Default)]
+pub(super) struct Unsaved {
+    /// The changes, except for removed paths.
+    record: LogRecord,
+    /// The removed paths, each with the number of entries that `record.paths` had at the time of the removal.
+    removed: Vec<(String, usize)>,
+    /// The exits to acknowledge to the keeper once they are in the state log.
+    unacknowledged: Vec<(Arc<str>, Gen)>,
+}
+
+impl Unsaved {
+    /// Queues the acknowledgement of an exit until the next write.
+    pub(super) fn acknowledge_later(&mut self, path: Arc<str>, generation: Gen) {
+        self.unacknowledged.push((path, generation));
+    }
+
+    /// Records that a tree has terminated.
+    pub(super) fn add_tree_end(&mut self, tree: String, how: SavedEnd) {
+        self.record.ends.push((tree, how));
+    }
+
+    fn append(&mut self, later: &mut Unsaved) {
+        let noted = self.record.paths.len();
+        let gone = std::mem::take(&mut later.removed);
+        self.removed.extend(gone.into_iter().map(|(path, before)| (path, noted + before)));
+        self.record.append(&mut later.record);
+        self.unacknowledged.append(&mut later.unacknowledged);
+    }
+
+    fn remove_path(&mut self, path: String) {
+        self.removed.push((path, self.record.paths.len()));
+    }
+
+    /// Returns the record to write. A reader applies removals first, so entries from before a removal are
+    /// dropped here. Otherwise an instance that was added and removed in one turn would be restored and
+    /// started.
+    fn finish_record(&mut self) -> &mut LogRecord {
+        let gone = std::mem::take(&mut self.removed);
+        if !gone.is_empty() {
+            let last: HashMap<&str, usize> = gone.iter().map(|(path, at)| (path.as_str(), *at)).collect();
+            let mut noted = 0;
+            self.record.paths.retain(|path| {
+                noted += 1;
+                last.get(&*path.path).is_none_or(|&before| noted > before)
+            });
+        }
+        self.record.gone.extend(gone.into_iter().map(|(path, _)| path));
+        &mut self.record
+    }
+
+    fn clear(&mut self) {
+        self.record.clear();
+        self.removed.clear();
+    }
+}
+
+impl Dispatcher {
+    /// Queues the engine's new effects and stages the paths that it has changed. If the effects include a
+    /// start, it writes the state log at once.
+    pub(super) fn collect_effects(&mut self) {
+        let starts = self.new_effects.iter().any(|effect| matches!(effect, Effect::Start { .. }));
+        self.effects.extend(self.new_effects.drain(..));
+        let mut changed = std::mem::take(&mut self.changed);
+        self.engine.take_changed(&mut changed);
+        self.publisher.add_engine_changes(&changed);
+        for id in changed.drain(..) {
+            if self.state_log.is_enabled() {
+                self.stage_path(id);
+            }
+        }
+        self.changed = changed;
+        if starts {
+            self.write_state_log();
+        }
+    }
+
+    fn stage_path(&mut self, id: PathId) {
+        match self.engine.saved(id) {
+            Some(saved) => self.uncommitted.record.paths.push(self.to_saved_path(saved, Some(id))),
+            None => self.uncommitted.remove_path(self.engine.path(id)),
+        }
+    }
+
+    fn to_saved_path(&self, saved: woodward_engine::adopt::SavedPath, id: Option<PathId>) -> SavedPath {
+        let id = id.or_else(|| self.engine.find(&saved.path));
+        let trial = id.map(|id| self.engine.trial(id)).unwrap_or_default();
+        let key = saved.child.as_ref().and_then(|child| child.key);
+        let arguments = key.and_then(|key| self.table.worker(key)).map(|entry| entry.arguments.to_vec());
+        SavedPath::from_engine(saved, arguments.unwrap_or_default()).with_trial(trial)
+    }
+
+    /// Writes the staged changes, and then acknowledges the exits among them.
+    pub(super) fn write_state_log(&mut self) {
+        self.commit();
+        let entry = self.committed.finish_record();
+        if !entry.is_empty() {
+            entry.generation = self.engine.last_generation().0;
+            entry.incident = self.engine.last_incident().0;
+            let written = self.state_log.write(entry);
+            entry.clear();
+            if written.is_err() {
+                self.schedule_retry();
+            }
+            self.report_write_error(written);
+        }
+        self.acknowledge();
+    }
+
+    /// Discards the staged changes when all trees have terminated, because there is nothing left for another
+    /// daemon to take over.
+    pub(super) fn discard_unsaved(&mut self) {
+        self.commit();
+        self.committed.clear();
+        self.acknowledge();
+    }
+
+    fn acknowledge(&mut self) {
+        for (path, generation) in self.committed.unacknowledged.drain(..) {
+            self.context.os.acknowledge(&path, generation.0);
+        }
+    }
+
+    /// Marks the changes from the previous input as safe to write, now that it has been handled without a
+    /// panic.
+    pub(super) fn commit(&mut self) {
+        self.committed.append(&mut self.uncommitted);
+    }
+
+    /// Writes the changes from earlier inputs, and discards those from the current one.
+    pub(super) fn save_committed(&mut self) {
+        self.uncommitted = Unsaved::default();
+        self.write_state_log();
+    }
+
+    /// Writes all changes at the end of a turn, and rewrites the log if necessary.
+    pub(super) fn save_changes(&mut self) {
+        if self.state_log.is_enabled() {
+            self.uncommitted.record.annotations.extend(self.annotations.take_changed(false));
+            let spoken = std::mem::take(&mut self.unsaved_notifications);
+            let words = spoken.iter().filter_map(|spoken| self.live.get(spoken)?.notified().cloned());
+            self.uncommitted.record.notified.extend(words);
+        }
+        self.write_state_log();
+        if self.state_log.is_removed() {
+            // The applied configuration may be gone too, and the next daemon would then read the current tree
+            // files.
+            let _ = self.applied.load().keep();
+            self.save_everything();
+        } else if self.state_log.needs_rewrite() {
+            self.save_everything();
+        }
+    }
+
+    /// Rewrites the state log with the complete state.
+    pub(super) fn save_everything(&mut self) {
+        if !self.state_log.is_enabled() {
+            return;
+        }
+        let saved = self.engine.save();
+        let all = LogRecord {
+            generation: saved.last_generation.0,
+            incident: saved.last_incident.0,
+            paths: saved.paths.into_iter().map(|saved| self.to_saved_path(saved, None)).collect(),
+            gone: Vec::new(),
+            annotations: self.annotations.take_changed(true),
+            ends: self.trees.ends.iter().map(|(tree, how)| (tree.clone(), (*how).into())).collect(),
+            notified: self
+                .live
+                .values()
+                .filter_map(LiveGeneration::notified)
+                .filter(|said| said.has_content())
+                .cloned()
+                .collect(),
+        };
+        self.committed.clear();
+        self.uncommitted.clear();
+        match self.state_log.rewrite(&all) {
+            Ok(false) => {}
+            Ok(true) => {
+                // The disk may have been full, so the applied configuration is saved again too.
+                let _ = self.applied.load().keep();
+                let text = "the run state is being saved again".to_owned();
+                self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "kept_again", text));
+            }
+            Err(error) => self.report_write_error(Err(error)),
+        }
+        if self.state_log.has_failed() {
+            self.schedule_retry();
+        }
+    }
+
+    /// Requests a turn after the retry delay, since no input may arrive for days.
+    fn schedule_retry(&self) {
+        let inbox = self.inbox.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(RETRY_DELAY).await;
+            inbox.request_turn();
+        });
+    }
+
+    /// Watches the run directory, so that deleted files are recreated.
+    pub(super) fn watch_run_state(&mut self) {
+        let inbox = self.inbox.clone();
+        let notify = self.context.notify.as_ref().map(NotifyServer::restorer);
+        self.state_log.watch(move || {
+            notify.iter().for_each(|restore| restore());
+            inbox.request_turn();
+        });
+    }
+
+    fn report_write_error(&self, written: io::Result<()>) {
+        if let Err(error) = written {
+            let text = format!("cannot save the run state: {error}");
+            self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "not_kept", text));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_instance_added_and_removed_in_one_turn_stays_removed() {
+        let mut turn = Unsaved::default();
+        for (path, is_there) in
+            [("t/w#1", true), ("t/w#2", false), ("t/w#1", true), ("t/w#1", false), ("t/w#2", true)]
+        {
+            let mut event = Unsaved::default();
+            match is_there {
+                true => {
+                    let mut saved = SavedPath::default();
+                    (saved.path, saved.generation) = (path.to_owned(), 1);
+                    event.record.paths.push(saved);
+                }
+                false => event.remove_path(path.to_owned()),
+            }
+            turn.append(&mut event);
+        }
+        let entry = turn.finish_record();
+        assert_eq!(entry.paths.iter().map(|saved| &*saved.path).collect::<Vec<_>>(), ["t/w#2"]);
+        assert_eq!(entry.gone, ["t/w#2", "t/w#1"]);
+    }
+}

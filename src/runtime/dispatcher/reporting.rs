@@ -1,0 +1,203 @@
+//! The dispatcher's output: it turns the engine's facts into recorded events, and its rows into the published
+//! view.
+
+use std::sync::Arc;
+
+use woodward_engine::{Exit, Fact, FailedStart, Reason, Time, What};
+
+use super::super::rows::RuntimeDetails;
+use super::super::sockets;
+use super::super::worker::StartError;
+use super::Dispatcher;
+use crate::os::clock;
+use crate::record::Stream;
+use crate::record::fact::{Extras, FactContext, FactLine};
+use crate::record::format::is_within;
+use crate::record::kinds::FactKind;
+use crate::runtime::running_plan::RunningPlan;
+use crate::secrets::hide;
+
+/// A fact from the engine that has not been formatted yet, with the time at which it happened.
+pub(super) struct PendingFact {
+    fact: Fact,
+    /// The wall-clock time, in milliseconds since the Unix epoch.
+    at: u64,
+    now: Time,
+}
+
+/// Returns the event for processes that were killed after the main process exited. After a successful exit,
+/// the service most likely daemonized, so the event explains that.
+fn leftovers_event(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
+    let (at, incident, path, generation) = (line.at, line.incident, &line.path, line.generation);
+    let normal = matches!(
+        fact.what,
+        What::Ended { exit: Exit::Code(0), .. }
+            | What::StartFailed { why: FailedStart::Ended(Exit::Code(0)) }
+    );
+    if normal {
+        let text = format!("killed its background processes: {who}; a service must stay in the foreground");
+        return FactLine::note(at, incident, path, generation, "background_killed", text);
+    }
+    let text = format!("killed its remaining processes: {who}");
+    FactLine::note(at, incident, path, generation, "leftovers_killed", text)
+}
+
+/// Returns whether the event reports a failed start or an exit other than an orderly stop.
+fn is_unexpected_exit(what: What) -> bool {
+    matches!(
+        what,
+        What::StartFailed { .. }
+            | What::Ended { asked: false, .. }
+            | What::Ended { reason: Reason::Sick | Reason::NotReady, .. }
+    )
+}
+
+/// Returns the secrets to mask for the tree that contains `path`.
+pub(super) fn secrets<'a>(plans: &'a [Arc<RunningPlan>], path: &str) -> &'a [String] {
+    plans.iter().find(|plan| is_within(path, &plan.tree.id)).map_or(&[], |plan| &plan.secrets)
+}
+
+impl Dispatcher {
+    /// Queues a fact for recording. Formatting is slower than deciding, so a start that follows it is sent
+    /// first.
+    pub(super) fn queue_fact(&mut self, fact: Fact) {
+        if fact.what == What::Starting {
+            self.starting = Some((fact.generation, fact.incident));
+        }
+        self.pending_facts.push(PendingFact { fact, at: clock::wall(), now: clock::now() });
+    }
+
+    /// Records the queued facts in order.
+    pub(super) fn record_pending_facts(&mut self) {
+        let mut untold = std::mem::take(&mut self.pending_facts);
+        untold.drain(..).for_each(|untold| self.record_fact(&untold));
+        self.pending_facts = untold;
+    }
+
+    /// Records a fact as an event, with the details that only the dispatcher knows.
+    fn record_fact(&mut self, PendingFact { fact, at, now }: &PendingFact) {
+        let left_behind = match fact.what {
+            What::Ended { .. } | What::StartFailed { .. } => {
+                self.live.get_mut(&fact.generation).and_then(|live| live.details.as_mut()?.leftovers.take())
+            }
+            _ => None,
+        };
+        let live = self.live.get(&fact.generation);
+        let path = self.engine.path(fact.path);
+        let delay = (fact.what == What::Started).then(|| self.annotations.take_delay(&path)).flatten();
+        let mut extras =
+            Extras { who: self.requests.requester.as_ref(), backoff: delay, ..Extras::default() };
+        let mut error = None;
+        let mut budget = None;
+        if let Some(live) = live {
+            let remarks = live.details.as_ref();
+            error = match fact.what {
+                What::StartFailed { why: FailedStart::TooLate }
+                | What::Ended { reason: Reason::NotReady, .. } => {
+                    live.worker.readiness_failure().map(StartError::from)
+                }
+                What::StartFailed { .. } | What::Ended { .. } => {
+                    remarks.and_then(|remarks| remarks.error.clone())
+                }
+                What::Sick => {
+                    remarks.and_then(|remarks| remarks.health_failure.clone()).map(StartError::from)
+                }
+                _ => None,
+            };
+            extras.pid = live.worker.pid();
+            extras.by_hand = remarks.and_then(|remarks| remarks.manual_signal);
+        }
+        let plans = self.plans.load();
+        let secrets = secrets(&plans, &path);
+        if let Some(error) = &mut error {
+            (error.text, error.short) = (hide(secrets, &error.text), hide(secrets, &error.short));
+        }
+        let row = self.engine.row(fact.path);
+        if let Some(entry) = row.as_ref().and_then(|row| self.table.worker(row.key?)) {
+            extras.worker = Some(&entry.plan);
+            extras.settle = entry.settle;
+            extras.within = entry.within;
+            budget = entry.limit;
+        }
+        if let What::ByApply { .. } = fact.what {
+            extras.changed = self.restart_reasons.get(&path).map_or(&[], |keys| keys.as_slice());
+        }
+        extras.error = error.as_ref().map(|error| self.annotations.error_text_to_record(&path, error));
+        let engine = &self.engine;
+        let scene = FactContext { at: *at, now: *now, path: &|id| engine.path(id) };
+        let mut line = FactLine::of(fact, &scene, &extras);
+        // A shutdown has no event of its own, so its reason goes on the request to stop each tree.
+        if let Some(who) = extras.who.filter(|who| who.text.is_some())
+            && line.is(FactKind::Asked)
+            && !line.path.contains('/')
+        {
+            line.text = format!("{} by {who}", line.text);
+            line = line.wanted_by(who);
+        }
+        if fact.what == What::Ready {
+            // The text names the probe, which may contain a secret.
+            line.text = hide(secrets, &line.text);
+        }
+        if let Some(child) = live.map(|live| &live.worker.child) {
+            if let Some(stream) = child.stream.as_ref().filter(|_| is_unexpected_exit(fact.what)) {
+                line.keep_last_lines(stream, |text| hide(secrets, text));
+            }
+            // `logs` finds the file through these fields when no daemon is running.
+            if let Some((file, stamp)) =
+                child.stream.as_ref().filter(|_| fact.what == What::Started).and_then(Stream::file)
+            {
+                line = line.with("log_file", file.to_string_lossy()).with("log_stamp", stamp.name());
+            }
+        }
+        if let (What::LimitExceeded { .. }, None, Some((above, _))) =
+            (fact.what, budget, line.path.rsplit_once('/'))
+        {
+            budget = self.table.supervisor_budget(above);
+        }
+        let leftovers = left_behind.map(|who| leftovers_event(fact, &line, &who));
+        if leftovers.as_ref().is_some_and(|fact| fact.is(FactKind::BackgroundKilled)) {
+            self.annotations.mark_daemonized(&line.path);
+        }
+        let short = match fact.what {
+            What::ByApply { .. } => Some(&*line.text),
+            _ => error.as_ref().map(|error| &*error.short),
+        };
+        self.annotations.update(&line.path, fact, engine, budget, short, self.requests.requester.as_ref());
+        if let (What::TreeEnded { .. }, Some(cause)) = (fact.what, self.annotations.gave_up(&line.path)) {
+            line = line.with("cause", cause);
+        }
+        if fact.what == What::Ready && self.trees.not_ready.contains(&fact.path) {
+            self.trees.not_ready.retain(|tree| *tree != fact.path);
+        }
+        self.report_group_fact(fact, &line.path);
+        self.record.fact(line);
+        leftovers.into_iter().for_each(|fact| self.record.fact(fact));
+    }
+
+    pub(super) fn publish(&mut self) {
+        let Dispatcher { engine, publisher, annotations, table, live, children, plans, .. } = self;
+        let plans = plans.load();
+        let mut vanished = Vec::new();
+        publisher.publish(
+            engine,
+            |engine, row| {
+                let live = live.get(&row.generation);
+                let running = RuntimeDetails {
+                    pid: live.and_then(|live| live.worker.pid()),
+                    status: live.and_then(|live| live.notified()?.text()),
+                    probe_failure: live.and_then(|live| live.worker.readiness_failure()),
+                    health: live.and_then(|live| Some(live.watched.as_ref()?.health_record.clone())),
+                    dropped: children
+                        .get(&*engine.path(row.path))
+                        .and_then(|c| c.stream.as_ref())
+                        .map_or(0, |s| s.dropped()),
+                };
+                annotations
+                    .build_row(engine, row, table, running, |path, text| hide(secrets(&plans, path), text))
+            },
+            |path| vanished.push(path.to_owned()),
+        );
+        vanished.iter().for_each(|path| self.forget(path));
+        sockets::close_unused(&self.context.os, &self.engine, &self.table, self.children.values());
+    }
+}

@@ -1,0 +1,372 @@
+//! Takes over from the state log and the running processes, when a daemon starts and after a panic in a turn.
+//!
+//! After a panic, the engine's state cannot be trusted. The input that caused it is recorded and skipped. A
+//! new engine is built from the state log, which has the state before that input, and from the workers, whose
+//! processes are not disturbed. Queued inputs are still handled, but requests that were waiting for the old
+//! engine fail.
+//!
+//! After three panics within [`PANIC_PERIOD`], the actor fails, the daemon exits and the keeper starts a new
+//! one.
+
+use std::any::Any;
+use std::collections::{HashMap, HashSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use ractor::ActorProcessingErr;
+use tokio::sync::oneshot;
+use woodward_engine::adopt::{self, Fate, SavedState};
+use woodward_engine::{Engine, Gen, Incident, Key, Verb, spec};
+
+use super::{CurrentInput, Dispatcher};
+use crate::os::{self, ProcessEvent, Role, Scope, clock};
+use crate::plan::KillMode;
+use crate::record::fact::FactLine;
+use crate::runtime::groups::root;
+use crate::runtime::health::HealthMonitor;
+use crate::runtime::state_log::RestoredState;
+use crate::runtime::task::panic_message;
+use crate::runtime::worker::WorkerState;
+use crate::tree::{self};
+
+/// The daemon exits after this many panics within [`PANIC_PERIOD`].
+const MAX_PANICS: usize = 3;
+/// The time window in which panics are counted.
+const PANIC_PERIOD: Duration = Duration::from_secs(10);
+
+impl Dispatcher {
+    /// Prepares the first turn: adopts the running services and starts the rest of each tree.
+    pub(super) fn start_or_take_over(&mut self, remembered: RestoredState) {
+        self.engine.reserve_generations(self.generation_bound.bound());
+        let mut saved = self.restore_state(remembered);
+        // Tasks died with the previous program, which must not count as a crash.
+        let is_task = |path: &str| {
+            let worker = self.table.find(path).and_then(|key| self.table.worker(key));
+            worker.is_some_and(|worker| worker.plan.task)
+        };
+        saved.paths.iter_mut().filter(|saved| is_task(&saved.path)).for_each(|saved| saved.child = None);
+        let found = self.adopt_processes(&mut saved);
+        self.reopen_logs(&saved);
+        self.add_all_trees(&saved, found);
+        self.report_adopted_groups();
+        self.save_everything();
+        self.watch_run_state();
+    }
+
+    /// Restores the dispatcher's own part of the saved state, and returns the engine's part.
+    fn restore_state(&mut self, remembered: RestoredState) -> adopt::Saved {
+        let RestoredState { generation, incident, paths, annotations, ends, notified } = remembered;
+        self.restored_notifications = notified;
+        annotations.into_values().for_each(|saved| self.annotations.restore(saved));
+        self.trees.ends = ends.into_iter().map(|(tree, how)| (tree, how.into())).collect();
+        let mut saved = adopt::Saved {
+            last_generation: Gen(generation),
+            last_incident: Incident(incident),
+            paths: Vec::new(),
+        };
+        let mut trials = Vec::new();
+        for (path, kept) in paths {
+            trials.extend(kept.trial().map(|trial| (path.clone(), trial)));
+            let mut key = None;
+            if kept.is_instance() {
+                match self.recreate_instance(&path, &kept.arguments) {
+                    Ok(made) => key = made,
+                    Err(why) => {
+                        let text = format!("cannot recreate this instance: {why}");
+                        self.record.fact(FactLine::note(clock::wall(), 0, &path, 0, "not_kept", text));
+                        continue;
+                    }
+                }
+            }
+            saved.paths.push(kept.restore(key));
+        }
+        self.engine.expect_trials(trials);
+        saved
+    }
+
+    /// Recreates the plan of an instance from its template and arguments.
+    fn recreate_instance(
+        &mut self,
+        path: &str,
+        arguments: &[(String, String)],
+    ) -> Result<Option<Key>, String> {
+        let pool = path.rsplit_once('/').map_or("", |(pool, _)| pool);
+        let (template, plan) = self.table.template(pool).ok_or("its template no longer exists")?;
+        let plan = tree::instantiate(&plan, arguments)?;
+        Ok(self.table.add_instance(template, plan, arguments.to_vec()))
+    }
+
+    /// Hands all trees except inactive groups to the engine, and stops the found processes that belong to
+    /// none of them.
+    fn add_all_trees(&mut self, saved: &adopt::Saved, mut found: Vec<adopt::Found>) {
+        for tree in self.table.trees() {
+            if self.is_inactive_group(&tree.id) {
+                continue;
+            }
+            let (of_it, rest) = found.into_iter().partition(|f| f.path.split('/').next() == Some(&*tree.id));
+            found = rest;
+            self.add_or_adopt_tree(tree, saved, of_it);
+        }
+        self.engine.expect_trials(Vec::new());
+        for found in found {
+            self.live.remove(&found.generation);
+            self.evict(&found.path, found.generation);
+        }
+    }
+
+    fn add_or_adopt_tree(&mut self, tree: spec::Tree, saved: &adopt::Saved, found: Vec<adopt::Found>) {
+        if found.is_empty() && !saved.paths.iter().any(|path| *path.path == *tree.id) {
+            return self.request(&tree.id.clone(), Verb::AddTree(Box::new(tree)));
+        }
+        let left = self.engine.adopt(clock::now(), tree, saved, found, &mut self.new_effects);
+        self.collect_effects();
+        for found in left.into_iter().flatten() {
+            self.live.remove(&found.generation);
+            self.evict(&found.path, found.generation);
+        }
+    }
+
+    /// Adopts the processes that an earlier daemon started. Each main process gets a worker, which also
+    /// reports an exit that happened in between. Hooks that were still running are killed.
+    fn adopt_processes(&mut self, saved: &mut adopt::Saved) -> Vec<adopt::Found> {
+        let found = self.context.os.found();
+        let last = found.iter().map(|found| found.generation).max().unwrap_or(0);
+        self.engine.reserve_generations(Gen(last));
+        let mains_found = found.iter().filter(|found| found.role == Role::Main);
+        keep_unlogged_starts(saved, mains_found.map(|found| (&*found.path, found.generation)));
+        let memory: HashMap<&str, &adopt::SavedPath> =
+            saved.paths.iter().map(|path| (path.path.as_str(), path)).collect();
+        let mut mains = Vec::new();
+        for os::Found { path, generation, role, pid, ended } in found {
+            if role != Role::Main {
+                self.context.os.signal(&path, generation, role, libc::SIGKILL, Scope::Main);
+                continue;
+            }
+            let saved = memory.get(&*path);
+            if ended.is_some() && saved.is_some_and(|saved| is_exit_logged(saved, generation)) {
+                // The exit is in the state log, but the earlier daemon died before acknowledging it.
+                self.context.os.dismiss(&path, generation);
+                continue;
+            }
+            let saved = saved.filter(|saved| saved.generation.0 == generation);
+            let child = saved.and_then(|saved| saved.child.as_ref());
+            let key = child.and_then(|child| child.key);
+            let pid = (pid > 0 && ended.is_none()).then_some(pid);
+            let state = child.map(|child| child.state);
+            mains.push(self.adopt_process((path.to_string(), Gen(generation), pid), key, state));
+        }
+        // A lazy service that is only listening has no process to find, so it is restored from the saved
+        // state.
+        let running: HashSet<String> = mains.iter().map(|found| found.path.clone()).collect();
+        for (path, saved) in memory {
+            let is_up =
+                saved.child.as_ref().is_some_and(|child| child.state == (SavedState::Up { ready: true }));
+            if !is_up || running.contains(path) {
+                continue;
+            }
+            let Some(key) = self.table.find(path) else { continue };
+            if self.table.worker(key).is_none_or(|worker| !worker.plan.lazy) {
+                continue;
+            }
+            if let Some(child) = self.make_child(path, key) {
+                let worker = WorkerState::adopted_listening(self.context.clone(), child, saved.generation);
+                self.register_worker(worker, key, Incident::default());
+                self.resume_worker(saved.generation);
+                let (path, generation) = (path.to_owned(), saved.generation);
+                mains.push(adopt::Found { path, generation, key: None, fate: Fate::Ready });
+            }
+        }
+        mains
+    }
+
+    /// Reopens the output of services that are down, so that an operator can still read their last lines.
+    fn reopen_logs(&mut self, saved: &adopt::Saved) {
+        for path in saved.paths.iter().map(|saved| &*saved.path) {
+            if !self.children.contains_key(path)
+                && self.record.has_lines(path)
+                && let Some(key) = self.table.find(path)
+            {
+                self.make_child(path, key);
+            }
+        }
+    }
+
+    fn adopt_process(
+        &mut self,
+        (path, generation, pid): (String, Gen, Option<i32>),
+        key: Option<Key>,
+        state: Option<SavedState>,
+    ) -> adopt::Found {
+        let planned = key.or_else(|| self.table.find(&path));
+        let plan = planned.and_then(|key| self.table.worker(key)).map(|entry| entry.plan.to_plan());
+        // The engine restarts a service whose key differs from the planned one.
+        let former = self.applied.load().former_plan(&path, generation.0, plan.as_ref());
+        let former = former.map(|plan| self.table.add_former_plan(plan));
+        let mut fate = Fate::Ready;
+        if let Some(key) = former.or(planned)
+            && let Some(child) = self.make_child(&path, key)
+        {
+            let is_ready = match state {
+                Some(SavedState::Starting | SavedState::Up { ready: false }) => false,
+                Some(SavedState::Up { ready: true } | SavedState::Stopping { .. }) => true,
+                _ => !child.can_repeat_readiness(),
+            };
+            if !is_ready {
+                fate = Fate::Started;
+            }
+            let worker = WorkerState::adopted(self.context.clone(), child, generation, pid, is_ready);
+            self.register_worker(worker, key, Incident::default());
+            self.resume_worker(generation);
+        }
+        adopt::Found { path, generation, key: former, fate }
+    }
+
+    /// Stops a process that is in no plan: with SIGTERM, and with SIGKILL after a timeout.
+    fn evict(&self, path: &str, generation: Gen) {
+        let (path, generation, os) = (path.to_owned(), generation.0, self.context.os.clone());
+        let (tell, mut gone) = oneshot::channel();
+        let mut tell = Some(tell);
+        let sink = move |event| {
+            if let (ProcessEvent::Emptied, Some(tell)) = (event, tell.take()) {
+                // The task below holds the receiver for as long as the runtime exists.
+                let _ = tell.send(());
+            }
+        };
+        os.adopt(&path, generation, KillMode::Mixed, Box::new(sink));
+        os.signal(&path, generation, Role::Main, libc::SIGTERM, Scope::All);
+        let text = match self.is_inactive_group(root(&path)) {
+            true => "stopped: the lease of this node has expired".to_owned(),
+            false => "stopped: it is no longer in any tree".to_owned(),
+        };
+        self.record.fact(FactLine::note(clock::wall(), 0, &path, generation, "evicted", text));
+        let within = self.evict_within;
+        tokio::spawn(async move {
+            if tokio::time::timeout(within, &mut gone).await.is_err() {
+                os.kill(&path, generation);
+                // There is nothing more to do, whatever the result.
+                let _ = gone.await;
+            }
+            os.forget_generation(&path, generation);
+        });
+    }
+
+    /// Recovers from a panic in a turn. After too many panics, it returns an error, which stops the actor.
+    pub(super) fn recover_from_panic(
+        &mut self,
+        mut panic: Box<dyn Any + Send>,
+    ) -> Result<(), ActorProcessingErr> {
+        loop {
+            let why = panic_message(&*panic);
+            let now = clock::now();
+            self.panics.push_back(now);
+            self.panics.retain(|&at| now.since(at) < PANIC_PERIOD);
+            if self.panics.len() >= MAX_PANICS {
+                self.record_panic(&why, "repeated failures: the daemon exits and a new daemon takes over");
+                self.record.keep();
+                self.inbox.close();
+                return Err(why.into());
+            }
+            self.record_panic(&why, "the daemon skips it and continues");
+            match catch_unwind(AssertUnwindSafe(|| self.rebuild())) {
+                Ok(()) => return Ok(()),
+                Err(again) => panic = again,
+            }
+        }
+    }
+
+    fn record_panic(&self, why: &str, then: &str) {
+        let (path, generation, what) = match &self.current_input {
+            CurrentInput::Deadlines => (String::new(), Gen(0), "a deadline"),
+            CurrentInput::Request(path) => (path.to_string(), Gen(0), "a request"),
+            CurrentInput::WorkerEvent(generation) => {
+                let live = self.live.get(generation);
+                let path = live.map_or_else(String::new, |live| live.worker.child.path.to_string());
+                (path, *generation, "a service event")
+            }
+            CurrentInput::Other(what) => (String::new(), Gen(0), *what),
+        };
+        let text = format!("internal error while handling {what}: {why}; {then}");
+        self.record.fact(FactLine::note(clock::wall(), 0, &path, generation.0, "kernel_failed", text));
+    }
+
+    /// Builds a new engine from the state that was saved before the input that caused the panic.
+    fn rebuild(&mut self) {
+        self.save_committed();
+        let remembered = self.state_log.read_back();
+        self.engine = Engine::new();
+        self.effects.clear();
+        self.new_effects.clear();
+        self.changed.clear();
+        self.pending_facts.clear();
+        self.starting = None;
+        self.publisher.reset();
+        self.monitor = HealthMonitor::default();
+        self.live.values_mut().for_each(|live| live.watched = None);
+        (self.trees.running, self.trees.not_ready) = (Vec::new(), Vec::new());
+        // Dropping the channels tells the waiting clients that their replies are lost.
+        self.requests.waiting.clear();
+        self.requests.requester = None;
+        for generation in std::mem::take(&mut self.finished) {
+            self.live.remove(&generation);
+        }
+        let ends = std::mem::take(&mut self.trees.ends);
+        let saved = self.restore_state(remembered);
+        if !self.state_log.is_enabled() {
+            self.trees.ends = ends;
+        }
+        let last = self.live.keys().max().copied().unwrap_or_default();
+        self.engine.reserve_generations(self.generation_bound.bound().max(last));
+        self.engine.reserve_incidents(Incident(self.record.last_incident()));
+        let found = |(&generation, live): (&Gen, &super::LiveGeneration)| {
+            let (path, fate) = (live.worker.child.path.to_string(), live.worker.fate());
+            // Restoring the state has given the instances new keys.
+            let key = (!path.contains('#')).then_some(live.key);
+            adopt::Found { path, generation, key, fate }
+        };
+        let found = self.live.iter().map(found).collect();
+        self.add_all_trees(&saved, found);
+        // Append first, so that the old file is up to date if the rewrite fails.
+        self.write_state_log();
+        self.save_everything();
+        let me = self.context.actor.clone();
+        self.inbox.open(me);
+        self.inbox.request_turn();
+    }
+}
+
+/// Keeps running the generations that are missing from the state log because they started while the disk was
+/// full. The saved state of their predecessors is dropped. So is a saved stop or parking at or above them,
+/// which their start must have lifted.
+fn keep_unlogged_starts<'a>(saved: &mut adopt::Saved, found: impl Iterator<Item = (&'a str, u64)>) {
+    let last = saved.last_generation.0;
+    let later: HashSet<&str> =
+        found.filter(|&(_, generation)| generation > last).map(|(path, _)| path).collect();
+    let above = |path: &&'a str| path.rsplit_once('/').map(|(above, _)| above);
+    let wanted: HashSet<&str> =
+        later.iter().flat_map(|&path| std::iter::successors(Some(path), above)).collect();
+    for path in saved.paths.iter_mut().filter(|saved| wanted.contains(&*saved.path)) {
+        if later.contains(&*path.path) || path.stopped || path.parked.is_some() {
+            path.child = None;
+        }
+        (path.stopped, path.parked) = (false, None);
+    }
+}
+
+/// Returns whether the saved state already accounts for the exit of this generation.
+fn is_exit_logged(saved: &adopt::SavedPath, generation: u64) -> bool {
+    let state = saved.child.as_ref().map(|child| child.state);
+    let runs =
+        matches!(state, Some(SavedState::Starting | SavedState::Up { .. } | SavedState::Stopping { .. }));
+    saved.generation.0 > generation || (saved.generation.0 == generation && !runs)
+}
+
+/// Panics on a request for the path in `WOODWARD_DEBUG_PANIC`, for integration tests. It does nothing in a
+/// release build.
+pub(super) fn panic_if_requested(path: &str) {
+    #[cfg(debug_assertions)]
+    if std::env::var("WOODWARD_DEBUG_PANIC").is_ok_and(|at| at == path) {
+        panic!("a fault on purpose");
+    }
+    #[cfg(not(debug_assertions))]
+    let _ = path;
+}

@@ -1,0 +1,125 @@
+//! Finds the deviations of native units that arise from supervision, as opposed to a single service's
+//! settings.
+
+use woodward_engine::spec::{Exhausted, Shutdown, Supervisor};
+
+use super::layout::{Layout, NodeIndex, NodeKind};
+use crate::units::{Deviates, Deviation, Options, Scope, escape};
+
+/// Returns the deviations of one node.
+pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Deviates> {
+    let mut found = Vec::new();
+    let mut says = |deviation, text: String| {
+        found.push(Deviates { deviation, path: layout.nodes[at].path.clone(), text });
+    };
+    if let NodeKind::Supervisor(supervisor) = layout.nodes[at].kind {
+        of_supervisor(layout, at, supervisor, &mut says);
+        if supervisor.exhausted == Exhausted::Reboot && options.scope == Scope::User {
+            says(
+                Deviation::UserManager,
+                "`exhausted`: the tree stops, and the host keeps running".to_owned(),
+            );
+        }
+    }
+    if let NodeKind::Worker(worker) = layout.nodes[at].kind
+        && worker.essential
+    {
+        says(
+            Deviation::NoExitStatus,
+            "this essential service stops the tree when it exits, but its exit status is not passed on"
+                .to_owned(),
+        );
+    }
+    if layout.is_template(at) && super::gate::backoff(&layout.nodes[at]).is_some() {
+        says(Deviation::DelayIsFixed, "the instances of this template restart without backoff".to_owned());
+    }
+    match layout.supervisor_of(at) {
+        // These apply to the whole tree, so report them once, at the root.
+        None => {
+            let text = "a child stopped with systemctl starts again when a supervisor above it restarts";
+            says(Deviation::StopDoesNotLast, text.to_owned());
+            let text =
+                "systemctl start of a supervisor starts its stopped children, even if it is already running";
+            says(Deviation::StartReachesBelow, text.to_owned());
+        }
+        // `PartOf=` propagates stops as well as restarts.
+        Some(_) => {
+            let along = layout.unit_names(layout.also_restarts(at));
+            if !along.is_empty() && parks_at_own_limit(layout, at) {
+                let text = format!("the crash that parks this service also restarts {along} one last time");
+                says(Deviation::ParkingRestartsTheGroup, text);
+            }
+            if !along.is_empty() {
+                says(
+                    Deviation::StopTakesAlong,
+                    format!("stopping this child with systemctl also stops {along}"),
+                );
+            }
+            if can_be_parked(layout, at)
+                && layout.supervisor_of(at).is_some_and(|(_, above)| layout.nodes[at].is_significant(above))
+            {
+                let text = "once parked, it still counts as running for auto_shutdown";
+                says(Deviation::ParkingIsNoEnd, text.to_owned());
+            }
+            if can_be_parked(layout, at) {
+                let text = "a parked child starts again when a supervisor above it restarts";
+                says(Deviation::ParkingDoesNotLast, text.to_owned());
+            }
+        }
+    }
+    found
+}
+
+fn of_supervisor(
+    layout: &Layout<'_>,
+    at: NodeIndex,
+    supervisor: &Supervisor,
+    says: &mut impl FnMut(Deviation, String),
+) {
+    let place = &layout.nodes[at];
+    let shutdown = match place.child {
+        Some(child) => child.shutdown,
+        None => layout.shutdown_timeout.map_or(Shutdown::Infinity, Shutdown::Time),
+    };
+    match shutdown {
+        Shutdown::Infinity => {}
+        Shutdown::BrutalKill => says(
+            Deviation::NoDeadline,
+            "this supervisor's children are stopped gracefully, although it has shutdown = brutal_kill"
+                .to_owned(),
+        ),
+        Shutdown::Time(time) => {
+            let text = format!(
+                "this supervisor's shutdown timeout of {} is not enforced, so its children may take longer to stop",
+                escape::time(time)
+            );
+            says(Deviation::NoDeadline, text);
+        }
+    }
+    if supervisor.exhausted == Exhausted::Failover {
+        says(Deviation::NoFailover, "it stops on this node and does not move to another".to_owned());
+    } else if place.parent.is_none() && layout.is_clustered {
+        let text = "it starts on every node that has its units, possibly on several at once, regardless of the cluster";
+        says(Deviation::NoFailover, text.to_owned());
+    }
+}
+
+/// Returns whether a node below the root can be parked.
+fn can_be_parked(layout: &Layout<'_>, at: NodeIndex) -> bool {
+    match layout.nodes[at].kind {
+        NodeKind::Supervisor(supervisor) => supervisor.exhausted == Exhausted::Park,
+        NodeKind::Worker(worker) | NodeKind::Template(worker) => {
+            parks_at_own_limit(layout, at) || !worker.ends.prevent.is_empty()
+        }
+    }
+}
+
+/// Returns whether a node is parked when it exceeds its own restart limit.
+fn parks_at_own_limit(layout: &Layout<'_>, at: NodeIndex) -> bool {
+    match layout.nodes[at].kind {
+        NodeKind::Supervisor(_) => false,
+        NodeKind::Worker(worker) | NodeKind::Template(worker) => {
+            worker.limit.as_ref().is_some_and(|limit| limit.exhausted == Exhausted::Park)
+        }
+    }
+}

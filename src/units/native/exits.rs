@@ -1,0 +1,71 @@
+//! Implements `auto_shutdown` and `essential`, by which a child's exit also stops its supervisor or the tree.
+//!
+//! Both apply only when the child exits on its own and is not restarted. `ExecStopPost=` runs
+//! `woodward units ended` after every exit. If the unit has no job at that time, systemd did not stop it. The
+//! command's arguments are patterns that say which exits are final; the first match decides.
+
+use woodward_engine::spec::{AutoShutdown, Ends, Restart, Status};
+
+use super::gate;
+use super::layout::{Layout, Node, NodeIndex, NodeKind};
+use super::worker::{CLEAN_SIGNALS, format_status};
+use crate::units::{Options, Section, Unit, escape};
+
+/// Adds the lines that stop the supervisor or the tree after a child's final exit.
+pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
+    let place = &layout.nodes[at];
+    let Some((parent, supervisor)) = layout.supervisor_of(at) else { return };
+    let mut line = |ended: NodeIndex, others: &[NodeIndex], key, rule| {
+        let others = others.iter().map(|&other| format!("with={}", layout.nodes[other].unit));
+        let words: Vec<String> = others.chain(final_exit_patterns(place)).collect();
+        let words = escape::words(words.iter().map(String::as_str));
+        let command = gate::verb("ended", &layout.nodes[ended], &format!("%n {words}"), options);
+        unit.set(Section::Service, "ExecStopPost", command, key, rule);
+    };
+    if place.is_significant(supervisor) {
+        let others: Vec<NodeIndex> = (layout.nodes[parent].children.iter().copied())
+            .filter(|&other| other != at && layout.nodes[other].is_significant(supervisor))
+            .filter(|_| supervisor.auto_shutdown == AutoShutdown::AllSignificant)
+            .collect();
+        let rule = "a significant child that exits and is not restarted stops its supervisor";
+        line(parent, &others, "auto_shutdown", rule);
+    }
+    if let NodeKind::Worker(worker) = place.kind
+        && worker.essential
+    {
+        line(0, &[], "essential", "the tree stops when this service exits and is not restarted");
+    }
+}
+
+/// Returns the patterns that classify a child's exits: `final=` for those without a restart, and `lives=` for
+/// the others. A pattern is `SERVICE_RESULT:EXIT_CODE:EXIT_STATUS`. An empty list means that every exit is
+/// final.
+fn final_exit_patterns(place: &Node<'_>) -> Vec<String> {
+    let none = Ends::default();
+    let ends = match place.kind {
+        NodeKind::Worker(worker) | NodeKind::Template(worker) => &worker.ends,
+        NodeKind::Supervisor(_) => &none,
+    };
+    let pattern = |status: &Status| match *status {
+        Status::Code(code) => format!("*:exited:{code}"),
+        Status::Signal(_) => format!("*:killed:{}", format_status(*status).trim_start_matches("SIG")),
+    };
+    let mut words: Vec<String> = Vec::new();
+    words.extend(ends.prevent.iter().map(|status| format!("final={}", pattern(status))));
+    words.extend(ends.force.iter().map(|status| format!("lives={}", pattern(status))));
+    match place.child.map(|child| child.restart) {
+        Some(Restart::Temporary) => return Vec::new(),
+        Some(Restart::Transient) => {
+            // systemd also reports the stop signal as a success, but it is a crash here.
+            let ours = [libc::SIGKILL, ends.stop_signal].into_iter().filter(|signal| *signal > 0);
+            let crashes = (CLEAN_SIGNALS.into_iter().chain(ours).map(Status::Signal)).filter(|status| {
+                !ends.success.contains(status) && !matches!(place.kind, NodeKind::Supervisor(_))
+            });
+            words.extend(crashes.map(|status| format!("lives={}", pattern(&status))));
+            words.push("final=success:*".into());
+        }
+        Some(Restart::Permanent) | None => {}
+    }
+    words.push("lives=*".into());
+    words
+}

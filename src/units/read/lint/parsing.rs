@@ -1,0 +1,180 @@
+//! Pitfalls in parsing: lines, keys, values and dependencies that systemd ignores or misreads.
+
+use super::super::super::release::Release;
+use super::super::graph::{DEPENDENCIES, RESTARTS, TYPES};
+use super::super::keys::{self, Wrong};
+use super::super::text::Assignment;
+use super::super::values;
+use super::{Findings, Level, Pitfall};
+use crate::diagnostic::Severity;
+use crate::values::nearest;
+
+const UNREADABLE: Pitfall = Pitfall {
+    name: "unreadable",
+    level: Level::Error,
+    means: "systemd cannot parse a line, word, quote or escape and ignores it. In a command line, this \
+            makes systemd reject the unit.",
+    remedy: "",
+};
+const UNKNOWN_KEY: Pitfall = Pitfall {
+    name: "unknown-key",
+    level: Level::Error,
+    means: "No systemd release has this key. systemd ignores the line and reports it only in the journal.",
+    remedy: "",
+};
+const WRONG_SECTION: Pitfall = Pitfall {
+    name: "wrong-section",
+    level: Level::Error,
+    means: "The key is in the wrong section and is ignored, for example StartLimitIntervalSec= in \
+            [Service].",
+    remedy: "",
+};
+const NEWER_KEY: Pitfall = Pitfall {
+    name: "younger-key",
+    level: Level::Error,
+    means: "The key was added in a later systemd release. This release ignores it.",
+    remedy: "",
+};
+const BAD_VALUE: Pitfall = Pitfall {
+    name: "bad-value",
+    level: Level::Error,
+    means: "This systemd release does not know the value. The line is ignored and the default applies.",
+    remedy: "",
+};
+const NO_INSTANCE: Pitfall = Pitfall {
+    name: "template-without-instance",
+    level: Level::Warning,
+    means: "A dependency names a template without an instance. systemd uses the dependent unit's own name \
+            as the instance.",
+    remedy: "write the instance: name@instance.service, or name@%i.service in a template",
+};
+const MISSING_UNIT: Pitfall = Pitfall {
+    name: "nobody",
+    level: Level::Warning,
+    means: "A required unit has no unit file. Every start fails with \"Unit not found\".",
+    remedy: "use Wants= if the unit may be missing",
+};
+
+pub const ALL: &[&Pitfall] =
+    &[&UNREADABLE, &UNKNOWN_KEY, &WRONG_SECTION, &NEWER_KEY, &BAD_VALUE, &NO_INSTANCE, &MISSING_UNIT];
+
+pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
+    let loaded = &findings.unit(at).loaded;
+    for diagnostic in loaded.diagnostics.iter().cloned().chain(loaded.problems()) {
+        findings.report(&UNREADABLE, at, diagnostic);
+    }
+    for assignment in &loaded.assignments {
+        check_key(findings, at, assignment);
+        check_value(findings, at, assignment);
+    }
+    check_dependencies(findings, at);
+}
+
+fn check_key(findings: &mut Findings<'_>, at: usize, assignment: &Assignment) {
+    let (release, loaded) = (findings.graph.release, &findings.unit(at).loaded);
+    let Some(wrong) = keys::wrong(&loaded.name.kind, assignment, release) else { return };
+    let Some(mut diagnostic) = keys::check(&loaded.name.kind, assignment, release) else { return };
+    let pitfall = match wrong {
+        Wrong::Younger(_) => &NEWER_KEY,
+        Wrong::Unknown(_) => &UNKNOWN_KEY,
+        Wrong::Section | Wrong::Elsewhere(_) => &WRONG_SECTION,
+    };
+    let instead = match &*assignment.key {
+        "StartLimitIntervalSec" => "; the interval stays 10s",
+        "RestartMode" => "; restarts still propagate to dependent units",
+        "RestartSteps" | "RestartMaxDelaySec" => "; the delay does not grow",
+        _ => "",
+    };
+    diagnostic.message += instead;
+    findings.report(pitfall, at, diagnostic);
+}
+
+/// The keys that are boolean in every release. Other boolean keys gain further values over time.
+const BOOLEANS: &[&str] = &[
+    "RemainAfterExit",
+    "DefaultDependencies",
+    "StopWhenUnneeded",
+    "RefuseManualStart",
+    "RefuseManualStop",
+    "SendSIGKILL",
+    "SendSIGHUP",
+    "GuessMainPID",
+    "NoNewPrivileges",
+    "DynamicUser",
+    "IgnoreSIGPIPE",
+    "Accept",
+    "Persistent",
+];
+
+fn check_value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
+    let (release, loaded) = (findings.graph.release, &findings.unit(at).loaded);
+    let value = loaded.name.expand(&a.value).0;
+    if value.is_empty() || value.contains('%') || keys::wrong(&loaded.name.kind, a, release).is_some() {
+        return;
+    }
+    let words: Option<Vec<&str>> = match &*a.key {
+        "Type" if a.section == "Service" => {
+            Some(TYPES.iter().filter(|(_, since)| *since <= release.0).map(|(name, _)| *name).collect())
+        }
+        "Restart" => Some(RESTARTS.to_vec()),
+        "KillMode" => Some(vec!["control-group", "mixed", "process", "none"]),
+        "NotifyAccess" => Some(vec!["none", "main", "exec", "all"]),
+        "OOMPolicy" => Some(vec!["continue", "stop", "kill"]),
+        "ExitType" => Some(vec!["main", "cgroup"]),
+        "RestartMode" if release.0 >= 257 => Some(vec!["normal", "direct", "debug"]),
+        "RestartMode" => Some(vec!["normal", "direct"]),
+        _ => None,
+    };
+    if let Some(words) = words {
+        if !words.contains(&&*value) {
+            let mut diagnostic =
+                a.whole(Severity::Error, format!("systemd {release} ignores {}={value}", a.key));
+            if let Some((_, since)) = TYPES.iter().find(|(name, _)| *name == value && a.key == "Type") {
+                diagnostic.message += ": the service runs as Type=simple, without a notify socket";
+                diagnostic.hint = Some(format!("it was added in systemd {since}"));
+            } else {
+                diagnostic.hint =
+                    nearest(&value, words.iter().copied()).map(|near| format!("did you mean {near}?"));
+                diagnostic.allowed = Some(words.join(", "));
+            }
+            findings.report(&BAD_VALUE, at, diagnostic);
+        }
+        return;
+    }
+    let wrong = match keys::kind(&a.section, &a.key) {
+        "boolean" => {
+            let settled = release <= Release::default() || BOOLEANS.contains(&&*a.key);
+            settled && values::boolean(&value).is_none()
+        }
+        "time" => values::span(&value).is_none(),
+        "signal" => values::signal(&value).is_none(),
+        "mode" => u32::from_str_radix(&value, 8).is_err(),
+        "number" => value.parse::<i64>().is_err() && !value.starts_with("0x"),
+        "path" => !value.starts_with('/'),
+        _ if a.key == "OnCalendar" => !values::is_calendar(&value),
+        _ => false,
+    };
+    if wrong {
+        let message = format!("systemd ignores {}={value}: the value is invalid", a.key);
+        findings.report_at_value(&BAD_VALUE, at, a, message);
+    }
+}
+
+fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
+    let graph = findings.graph;
+    for edge in graph.edges_from(at, DEPENDENCIES) {
+        if let Some((assignment, range)) = &edge.at
+            && assignment.value.get(range.clone()).is_some_and(|text| text.contains("@."))
+            && graph.units[at].loaded.name.instance.is_none()
+        {
+            let message = format!("no instance is given, so this means {}", edge.name);
+            findings.report(&NO_INSTANCE, at, graph.at(edge, message));
+        }
+        let known = ["service", "socket", "timer", "path"].iter().any(|end| edge.name.ends_with(end));
+        let template = graph.units[at].loaded.name.is_template();
+        if matches!(edge.key, "Requires" | "BindsTo") && edge.to.is_none() && known && !template {
+            let message = format!("{} does not exist, so this unit cannot be started", edge.name);
+            findings.report(&MISSING_UNIT, at, graph.at(edge, message));
+        }
+    }
+}
