@@ -102,6 +102,7 @@ mod simulate;
 #[cfg(feature = "full")]
 #[doc(hidden)]
 pub mod store;
+mod sync;
 #[cfg(feature = "full")]
 mod systemd;
 #[doc(hidden)]

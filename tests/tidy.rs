@@ -6,9 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The rooms of `src/`, each knowing only those before it. `engine`, `keeper` and `capi` are crates of their own.
-const ROOMS: [&str; 36] = [
+const ROOMS: [&str; 37] = [
     "engine",
     "keeper",
+    "sync",
     "secrets",
     "input",
     "values",

@@ -18,7 +18,7 @@ mod webhook;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::os::{ExitStatus, Os};
 use crate::runtime::command;
+use crate::sync::Locked;
 use notification::Notification;
 use webhook::Webhook;
 
@@ -176,7 +177,7 @@ impl Alerter {
     /// Queues the notification on every channel, unless it repeats a recent one. Does not block.
     pub(crate) fn send(&self, notification: &Notification) {
         {
-            let mut sent = lock(&self.sent);
+            let mut sent = self.sent.locked();
             let now = Instant::now();
             sent.retain(|_, at| now.duration_since(*at) < REPEAT_AFTER);
             if notification.repeats && sent.insert(notification.subject.clone(), now).is_some() {
@@ -202,7 +203,7 @@ impl Alerter {
     pub(crate) async fn finish(self, within: Duration) -> bool {
         let Some(channels) = Arc::into_inner(self.channels) else { return false };
         let deliveries: Vec<JoinHandle<()>> =
-            channels.into_iter().filter_map(|way| lock(&way.delivery).take()).collect();
+            channels.into_iter().filter_map(|way| way.delivery.locked().take()).collect();
         // Once its queue is dropped, each delivery task exits after its last message.
         let _ = timeout(within, async {
             for delivery in deliveries {
@@ -224,10 +225,6 @@ fn rejoin_addresses(parts: &[String]) -> Vec<String> {
         }
     }
     whole
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A message that has not been delivered yet.

@@ -59,7 +59,7 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
         for tree in endpoint.daemon.trees.iter().filter(|_| args.json) {
             let problem = ended.as_ref().err().map(|failure| Problem {
                 hint: failure.hint.clone(),
-                ..Problem::new(failure.code.number(), failure.message.clone())
+                ..Problem::with_code(failure.code, failure.message.clone())
             });
             let step = Step::Outcome { path: tree.clone(), row: None, problem, lines: Vec::new() };
             wait::print(&format!("{}\n", serde_json::json!(step)));

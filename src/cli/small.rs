@@ -306,16 +306,3 @@ fn understood<T: serde::de::DeserializeOwned>(answer: &[u8]) -> Result<T, Failur
     serde_json::from_slice(answer)
         .map_err(|why| Failure::new(Code::TryAgain, format!("cannot parse the daemon's response: {why}")))
 }
-
-impl From<Problem> for Failure {
-    fn from(problem: Problem) -> Failure {
-        let code = match problem.code {
-            64 => Code::Usage,
-            69 => Code::NoDaemon,
-            75 => Code::TryAgain,
-            77 => Code::NotPermitted,
-            _ => Code::Failed,
-        };
-        Failure { code, message: problem.error, hint: problem.hint }
-    }
-}

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use woodward_engine::Time;
@@ -14,6 +14,7 @@ use crate::os::net::address::{self, AddressSnapshot};
 use crate::os::net::{Net, NetError, Presence};
 use crate::os::{TreeGroup, clock};
 use crate::plan::failover::{Address, Failover};
+use crate::sync::Locked;
 
 /// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If the
 /// virtual address came first, the host's would become a secondary address, which the kernel deletes when the
@@ -377,7 +378,7 @@ impl Network {
     }
 
     fn lock(&self) -> MutexGuard<'_, Groups> {
-        self.0.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.groups.locked()
     }
 }
 

@@ -10,6 +10,7 @@ use super::api::DaemonApi;
 use super::message::Problem;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one};
+use crate::report::Code;
 use crate::runtime::faults::{Fault, FaultError, Kind};
 
 /// `GET /v1/chaos`: returns the processes of every generation, or `null` without cgroups.
@@ -33,7 +34,8 @@ pub(super) async fn inject<H: DaemonApi>(
     let (time, pick) = (number("time")?.unwrap_or(0), number("pick")?.unwrap_or(0));
     let origin = (number("seed")?.unwrap_or(0), number("n")?.unwrap_or(0));
     params.finish()?;
-    let kind = kind.ok_or_else(|| Problem::new(64, "invalid request: `fault=` is missing").hint(names))?;
+    let kind = kind
+        .ok_or_else(|| Problem::with_code(Code::Usage, "invalid request: `fault=` is missing").hint(names))?;
     let path = resolve_one(&server.daemon, &asked)?;
     let fault = Fault { path, kind, time: Duration::from_millis(time), pick, origin };
     Ok(json(StatusCode::OK, &server.daemon.inject(&fault).map_err(refused)?))
@@ -42,9 +44,9 @@ pub(super) async fn inject<H: DaemonApi>(
 fn refused(error: FaultError) -> Problem {
     match error {
         FaultError::NotAllowed => {
-            Problem::new(77, error.to_string()).hint("woodward run --set chaos=on FILE")
+            Problem::with_code(Code::NotPermitted, error.to_string()).hint("woodward run --set chaos=on FILE")
         }
-        FaultError::NotUp(..) | FaultError::Busy(..) => Problem::new(75, error.to_string()),
-        FaultError::Failed(..) => Problem::new(1, error.to_string()),
+        FaultError::NotUp(..) | FaultError::Busy(..) => Problem::with_code(Code::TryAgain, error.to_string()),
+        FaultError::Failed(..) => Problem::with_code(Code::Failed, error.to_string()),
     }
 }

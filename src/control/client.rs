@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::message::{Daemon, Found, Problem};
 use super::places::Host;
 use super::resolve;
+use crate::report::Code;
 
 /// A daemon that does not respond within this time is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,7 +36,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub const MISSING: u8 = USAGE;
 const USAGE: u8 = 64;
 /// The exit code when no daemon could be reached.
-const NO_DAEMON: u8 = 69;
 /// The exit code for a temporary failure.
 const TRY_AGAIN: u8 = 75;
 /// The exit code when permission was denied.
@@ -63,7 +63,7 @@ impl Client {
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| Problem::new(1, format!("cannot query a daemon: {error}")))?;
+            .map_err(|error| Problem::with_code(Code::Failed, format!("cannot query a daemon: {error}")))?;
         let Answers { endpoints, silent } = runtime.block_on(look(socket, host))?;
         Ok(Client { runtime, endpoints, silent })
     }
@@ -109,7 +109,7 @@ impl Client {
                 if let Some(silent) = &self.silent {
                     return Err(silent.clone());
                 }
-                let problem = Problem::new(USAGE, format!("cannot find {asked}: no such path"));
+                let problem = Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
                 Err(match nearest {
                     Some(path) => problem.hint(format!("did you mean {path}?")),
                     None => problem.hint("list all paths with woodward status"),
@@ -118,7 +118,7 @@ impl Client {
             _ => {
                 let paths: Vec<String> = all.into_iter().map(|(_, path)| path).collect();
                 let error = format!("{asked} is ambiguous; it matches:{}", resolve::listed(&paths));
-                Err(Problem { paths, ..Problem::new(USAGE, error).hint("use a longer path") })
+                Err(Problem { paths, ..Problem::with_code(Code::Usage, error).hint("use a longer path") })
             }
         }
     }
@@ -325,7 +325,7 @@ impl RequestError {
                     ErrorKind::ConnectionRefused => "no process is listening on it".to_owned(),
                     _ => error.to_string(),
                 };
-                Problem::new(NO_DAEMON, format!("cannot reach a daemon at {socket}: {why}"))
+                Problem::with_code(Code::NoDaemon, format!("cannot reach a daemon at {socket}: {why}"))
                     .hint("start one with woodward run FILE, or choose another --socket")
             }
             RequestError::TimedOut(time, pid) => {
@@ -336,15 +336,16 @@ impl RequestError {
                         "if it stays unresponsive, run kill -9 {pid}; the keeper starts a new daemon and services keep running"
                     )
                 });
-                Problem { hint, ..Problem::new(TRY_AGAIN, error) }
+                Problem { hint, ..Problem::with_code(Code::TryAgain, error) }
             }
             RequestError::Disconnected => {
-                Problem::new(TRY_AGAIN, format!("lost the connection to the daemon at {socket}"))
+                Problem::with_code(Code::TryAgain, format!("lost the connection to the daemon at {socket}"))
                     .hint("try again; after a crash or an upgrade, a new daemon starts within moments")
             }
-            RequestError::InvalidResponse(why) => {
-                Problem::new(TRY_AGAIN, format!("invalid response from the daemon at {socket}: {why}"))
-            }
+            RequestError::InvalidResponse(why) => Problem::with_code(
+                Code::TryAgain,
+                format!("invalid response from the daemon at {socket}: {why}"),
+            ),
         }
     }
 }
@@ -369,9 +370,8 @@ async fn discover_all(host: &Host) -> Result<Answers, Problem> {
             if let Some(id) = one.daemon.trees.iter().find(|id| other.daemon.trees.contains(id)) {
                 let (one, other) = (one.socket.display(), other.socket.display());
                 let error = format!("{id} is ambiguous: both {one} and {other} have a tree with that id");
-                return Err(
-                    Problem::new(USAGE, error).hint("choose one with --socket PATH or WOODWARD_SOCKET")
-                );
+                return Err(Problem::with_code(Code::Usage, error)
+                    .hint("choose one with --socket PATH or WOODWARD_SOCKET"));
             }
         }
     }
@@ -385,7 +385,7 @@ async fn discover_all(host: &Host) -> Result<Answers, Problem> {
     }
     let looked: Vec<String> = host.searched().iter().map(|dir| dir.display().to_string()).collect();
     let error = format!("cannot reach a daemon: no woodward runs here (looked in {})", looked.join(", "));
-    Err(Problem::new(NO_DAEMON, error).hint(match others.first() {
+    Err(Problem::with_code(Code::NoDaemon, error).hint(match others.first() {
         Some(socket) => {
             format!("{} belongs to another user; run the command as that user or as root", socket.display())
         }
@@ -512,7 +512,10 @@ fn classify_error(error: hyper::Error) -> RequestError {
 /// Sends one request on a new connection. An unsuccessful response is turned into its [`Problem`].
 async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
     if let Err(exceeded) = crate::input::limits::REQUEST_URL.check(uri.len()) {
-        return Err(RequestError::Refused(Problem::new(64, format!("cannot send the request: {exceeded}"))));
+        return Err(RequestError::Refused(Problem::with_code(
+            Code::Usage,
+            format!("cannot send the request: {exceeded}"),
+        )));
     }
     let stream = loop {
         match UnixStream::connect(socket).await {

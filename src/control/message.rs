@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::Line;
 use crate::record::fact::FactLine;
+use crate::report::{Code, Failure};
 use crate::runtime::apply::Forecast;
 use crate::runtime::view::Row;
 
@@ -27,9 +28,22 @@ impl Problem {
         Problem { error: error.into(), hint: None, code, paths: Vec::new() }
     }
 
+    /// Creates a problem without a hint. [`Problem::new`] is the released form, which takes the number.
+    pub(crate) fn with_code(code: Code, error: impl Into<String>) -> Problem {
+        Problem::new(code.number(), error)
+    }
+
     /// Adds a hint.
     pub fn hint(self, hint: impl Into<String>) -> Problem {
         Problem { hint: Some(hint.into()), ..self }
+    }
+}
+
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Failure {
+        let known = [Code::Usage, Code::NoDaemon, Code::TryAgain, Code::NotPermitted, Code::Config];
+        let code = known.into_iter().find(|code| code.number() == problem.code).unwrap_or(Code::Failed);
+        Failure { code, message: problem.error, hint: problem.hint }
     }
 }
 

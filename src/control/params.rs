@@ -4,6 +4,7 @@ use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
 
 use super::message::Problem;
+use crate::report::Code;
 
 /// The query parameters that have not been consumed yet, in their original order.
 #[derive(Debug)]
@@ -15,7 +16,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Params {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Params, Problem> {
         match Query::<Vec<(String, String)>>::from_request_parts(parts, state).await {
             Ok(Query(pairs)) => Ok(Params(pairs)),
-            Err(error) => Err(Problem::new(64, format!("cannot read the query: {error}"))),
+            Err(error) => Err(Problem::with_code(Code::Usage, format!("cannot read the query: {error}"))),
         }
     }
 }
@@ -29,8 +30,9 @@ impl Params {
 
     /// Like [`Params::take`], but fails if the parameter is missing or empty.
     pub(super) fn required(&mut self, name: &str) -> Result<String, Problem> {
-        self.take(name)
-            .ok_or_else(|| Problem::new(64, format!("invalid request: `{name}=` is missing in the query")))
+        self.take(name).ok_or_else(|| {
+            Problem::with_code(Code::Usage, format!("invalid request: `{name}=` is missing in the query"))
+        })
     }
 
     /// Removes the parameter `name` and converts it with `parse`. `wanted` describes a valid value in the
@@ -44,7 +46,9 @@ impl Params {
         let Some(value) = self.take(name) else { return Ok(None) };
         match parse(&value) {
             Some(parsed) => Ok(Some(parsed)),
-            None => Err(Problem::new(64, format!("cannot read {name}={value}: expected {wanted}"))),
+            None => {
+                Err(Problem::with_code(Code::Usage, format!("cannot read {name}={value}: expected {wanted}")))
+            }
         }
     }
 
@@ -54,7 +58,10 @@ impl Params {
         match self.0.remove(at).1.as_str() {
             "" | "1" | "true" => Ok(true),
             "0" | "false" => Ok(false),
-            other => Err(Problem::new(64, format!("cannot read {name}={other}: expected true or false"))),
+            other => Err(Problem::with_code(
+                Code::Usage,
+                format!("cannot read {name}={other}: expected true or false"),
+            )),
         }
     }
 
@@ -75,9 +82,10 @@ impl Params {
     pub(super) fn finish(self) -> Result<(), Problem> {
         match self.0.first() {
             None => Ok(()),
-            Some((name, _)) => {
-                Err(Problem::new(64, format!("invalid request: unknown `{name}=` in the query")))
-            }
+            Some((name, _)) => Err(Problem::with_code(
+                Code::Usage,
+                format!("invalid request: unknown `{name}=` in the query"),
+            )),
         }
     }
 }

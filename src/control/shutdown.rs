@@ -10,6 +10,7 @@ use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{Peer, ServerState};
+use crate::report::Code;
 
 pub(super) async fn shut_down<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
@@ -19,14 +20,16 @@ pub(super) async fn shut_down<H: DaemonApi>(
     let who = peer.requester(&mut params);
     params.finish()?;
     if server.upgrades.is_none() {
-        let problem = Problem::new(64, "cannot shut down: woodward is embedded in another program");
+        let problem =
+            Problem::with_code(Code::Usage, "cannot shut down: woodward is embedded in another program");
         return Err(problem.hint("stop that program, or stop services with woodward stop PATH"));
     }
     if let Some(own_unit) = &server.own_unit {
         own_unit.prepare_shutdown().await.map_err(|(unit, why)| {
             let message =
                 format!("systemd would restart {unit}, and does not allow this daemon to stop it: {why}");
-            Problem::new(77, format!("cannot shut down: {message}")).hint(unit.command("stop"))
+            Problem::with_code(Code::NotPermitted, format!("cannot shut down: {message}"))
+                .hint(unit.command("stop"))
         })?;
     }
     let mut facts = server.daemon.follow_facts();

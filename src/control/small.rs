@@ -24,6 +24,7 @@ use super::resolve;
 use super::upgrade::Upgrades;
 use crate::input::limits::SMALL_REQUEST;
 use crate::record::format::is_within;
+use crate::report::Code;
 use crate::runtime::Handle;
 use crate::settings::Setting;
 
@@ -71,13 +72,16 @@ async fn converse(handle: &Handle, mut stream: tokio::net::UnixStream, group: Op
     let own = geteuid().as_raw();
     let may = peer.uid() == own || peer.uid() == 0 || group.is_some_and(|group| group.as_raw() == peer.gid());
     let (status, body) = if let Err(exceeded) = SMALL_REQUEST.check(asked.len()) {
-        refuse(431, Problem::new(64, format!("cannot accept the request: {exceeded}")))
+        refuse(431, Problem::with_code(Code::Usage, format!("cannot accept the request: {exceeded}")))
     } else if may {
         handle.caught_up().await;
         answer(handle, &String::from_utf8_lossy(&asked))
     } else {
         let error = format!("access denied for uid {}: this daemon belongs to another user", peer.uid());
-        refuse(403, Problem::new(77, error).hint("run the command as that user or as root"))
+        refuse(
+            403,
+            Problem::with_code(Code::NotPermitted, error).hint("run the command as that user or as root"),
+        )
     };
     let head = format!(
         "HTTP/1.1 {status} woodward\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
@@ -100,10 +104,10 @@ fn answer(handle: &Handle, request: &str) -> (u16, Vec<u8>) {
         match (asked.is_empty(), paths.as_slice()) {
             (true, _) => Ok(String::new()),
             (false, [path]) => Ok((*path).to_owned()),
-            (false, []) => Err(Problem::new(64, format!("cannot find {asked}: no such path"))),
+            (false, []) => Err(Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"))),
             (false, _) => {
                 let listed = paths.join(", ");
-                Err(Problem::new(64, format!("{asked} is ambiguous; it matches: {listed}")))
+                Err(Problem::with_code(Code::Usage, format!("{asked} is ambiguous; it matches: {listed}")))
             }
         }
     };
@@ -136,7 +140,8 @@ fn answer(handle: &Handle, request: &str) -> (u16, Vec<u8>) {
             let error = format!("cannot handle {method} {place}: this is the small build of woodward");
             refuse(
                 422,
-                Problem::new(1, error).hint("use /v1, /v1/status or /v1/up, or install the full build"),
+                Problem::with_code(Code::Failed, error)
+                    .hint("use /v1, /v1/status or /v1/up, or install the full build"),
             )
         }
     }
@@ -174,7 +179,8 @@ fn decode(text: &str) -> String {
 /// [`Problem`].
 pub fn get(socket: &Path, address: &str) -> Result<Vec<u8>, Problem> {
     let at = socket.display();
-    let cannot = |e: io::Error| Problem::new(69, format!("cannot reach a daemon at {at}: {e}"));
+    let cannot =
+        |e: io::Error| Problem::with_code(Code::NoDaemon, format!("cannot reach a daemon at {at}: {e}"));
     let mut stream = UnixStream::connect(socket).map_err(cannot)?;
     let answer = (|| {
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -183,8 +189,10 @@ pub fn get(socket: &Path, address: &str) -> Result<Vec<u8>, Problem> {
         stream.read_to_end(&mut answer)?;
         io::Result::Ok(answer)
     })();
-    let answer = answer.map_err(|e| Problem::new(75, format!("no response from the daemon at {at}: {e}")))?;
-    let broken = || Problem::new(75, format!("invalid response from the daemon at {at}"));
+    let answer = answer.map_err(|e| {
+        Problem::with_code(Code::TryAgain, format!("no response from the daemon at {at}: {e}"))
+    })?;
+    let broken = || Problem::with_code(Code::TryAgain, format!("invalid response from the daemon at {at}"));
     let end = answer.windows(4).position(|end| end == b"\r\n\r\n").ok_or_else(broken)?;
     let body = &answer[end + 4..];
     if answer.starts_with(b"HTTP/1.1 200 ") {

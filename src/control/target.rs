@@ -102,22 +102,8 @@ pub fn query_each<Q, T>(
     }
 }
 
-impl From<Problem> for Failure {
-    fn from(problem: Problem) -> Failure {
-        let code = match problem.code {
-            64 => Code::Usage,
-            69 => Code::NoDaemon,
-            75 => Code::TryAgain,
-            77 => Code::NotPermitted,
-            78 => Code::Config,
-            _ => Code::Failed,
-        };
-        Failure { code, message: problem.error, hint: problem.hint }
-    }
-}
-
 /// Returns the error for a response that cannot be parsed. It comes from another version of woodward, or from
 /// another program.
 pub fn invalid_response(error: &serde_json::Error) -> Problem {
-    Problem::new(75, format!("cannot parse the daemon's response: {error}"))
+    Problem::with_code(Code::TryAgain, format!("cannot parse the daemon's response: {error}"))
 }

@@ -17,6 +17,7 @@ use super::message::Problem;
 use super::params::Params;
 #[cfg(feature = "full")]
 use super::server::{ServerState, json};
+use crate::report::Code;
 
 /// A request to upgrade, with the channel for its reply.
 #[derive(Debug)]
@@ -38,7 +39,7 @@ pub(super) async fn upgrade<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let file = PathBuf::from(params.required("file")?);
     params.finish()?;
-    let gone = || Problem::new(75, "cannot upgrade: the daemon is shutting down");
+    let gone = || Problem::with_code(Code::TryAgain, "cannot upgrade: the daemon is shutting down");
     let upgrades = server.upgrades.as_ref().ok_or_else(gone)?;
     let (answer, answered) = oneshot::channel();
     upgrades.send(Upgrade { file, answer }).map_err(|_| gone())?;

@@ -13,6 +13,7 @@ use super::server::{ServerState, json, resolve_one, resolve_one_or_all};
 use crate::os::clock;
 use crate::record::availability::{self, Asked};
 use crate::record::steady::steady;
+use crate::report::Code;
 
 /// `GET /v1/availability?path=&since=`. `since` is in milliseconds since the Unix epoch.
 pub(super) async fn availability<H: DaemonApi>(
@@ -46,6 +47,8 @@ async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(
         move || compute(&Asked { facts: &facts, path: &path, since, now: clock::wall(), live: true });
     match tokio::task::spawn_blocking(compute).await {
         Ok(found) => Ok(json(StatusCode::OK, &found)),
-        Err(error) => Err(Problem::new(1, format!("cannot compute the availability: {error}"))),
+        Err(error) => {
+            Err(Problem::with_code(Code::Failed, format!("cannot compute the availability: {error}")))
+        }
     }
 }

@@ -14,6 +14,7 @@ use super::server::{ServerState, json, resolve_one_or_all};
 use crate::os::usage::Usage;
 use crate::record::format::is_within;
 use crate::record::tally::Restarted;
+use crate::report::Code;
 use crate::runtime::view::Row;
 
 /// The resource usage and counters of one service or supervisor.
@@ -53,6 +54,6 @@ pub(super) async fn usage<H: DaemonApi>(
     };
     match tokio::task::spawn_blocking(read).await {
         Ok(found) => Ok(json(StatusCode::OK, &found)),
-        Err(error) => Err(Problem::new(1, format!("cannot read resource usage: {error}"))),
+        Err(error) => Err(Problem::with_code(Code::Failed, format!("cannot read resource usage: {error}"))),
     }
 }

@@ -565,14 +565,14 @@ async fn handle_signals(
                 Some(_) => {}
                 None => return,
             },
-            () = &mut patience, if !told => {
+            () = &mut notice_timer, if !told => {
                 let waited_for = stopping_services(&handle);
                 told = !waited_for.is_empty();
                 if told {
                     print_stderr(format_args!("waiting for {waited_for}; send the signal again to kill"));
                 }
                 // Try again later, in case no service was stopping or the view did not show it yet.
-                patience.as_mut().reset(tokio::time::Instant::now() + SLOW_SHUTDOWN_NOTICE);
+                notice_timer.as_mut().reset(tokio::time::Instant::now() + SLOW_SHUTDOWN_NOTICE);
             }
         }
     }

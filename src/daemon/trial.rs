@@ -59,7 +59,9 @@ pub fn run(args: super::Args) -> ExitCode {
 
 /// Runs the trial of the binary `file`. Returns the open file if it can take over, and the reason otherwise.
 pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
-    let cannot = |why: String| Problem::new(1, format!("cannot upgrade to {}: {why}", file.display()));
+    let cannot = |why: String| {
+        Problem::with_code(Code::Failed, format!("cannot upgrade to {}: {why}", file.display()))
+    };
     let path = file.to_owned();
     let open = move || {
         // Without this flag, opening a named pipe waits for a writer.

@@ -11,7 +11,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 use super::preamble::{MAX_LINE, Preamble, format_response, is_name};
 use crate::report::{Code, Failure, print_stderr};
+use crate::sync::Locked;
 
 /// The timeout for receiving the preamble, and for connecting to the resource.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -269,7 +270,7 @@ fn outdated_message(epoch: u64, group: &str, newest: u64) -> String {
 }
 
 fn lock(newest: &Mutex<TokenStore>) -> MutexGuard<'_, TokenStore> {
-    newest.lock().unwrap_or_else(PoisonError::into_inner)
+    newest.locked()
 }
 
 /// The newest fencing token of each group.

@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::task::{Context, Poll, Waker};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -21,6 +21,8 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::signal::SigSet;
 use nix::sys::stat::{FileStat, fstatat};
+
+use crate::sync::Locked;
 
 /// How long a check that can only produce a warning waits for a file system.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,10 +48,6 @@ static STUCK: Mutex<Vec<(Blocker, Instant, JoinHandle<()>)>> = Mutex::new(Vec::n
 static TURNS: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
 /// The number of background calls that have outlasted [`GRACE`] and still run.
 static OVERDUE: AtomicUsize = AtomicUsize::new(0);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Looks a path up in the kernel's caches only. `None`: a file system would have to be asked.
 fn lookup(path: &Path, follow: bool) -> Option<io::Result<FileStat>> {
@@ -157,7 +155,7 @@ pub(crate) fn within<T: Send + 'static>(
         return call(path);
     }
     {
-        let mut stuck = lock(&STUCK);
+        let mut stuck = STUCK.locked();
         stuck.retain(|(.., thread)| !thread.is_finished());
         if stuck.iter().any(|(at, since, _)| since.elapsed() >= timeout && *at == blocker(path)) {
             return Err(timed_out());
@@ -177,7 +175,7 @@ pub(crate) fn within<T: Send + 'static>(
             result
         }
         Err(_) => {
-            lock(&STUCK).push((blocker(path), since, thread));
+            STUCK.locked().push((blocker(path), since, thread));
             Err(timed_out())
         }
     }
@@ -189,7 +187,7 @@ struct Turn(String, tokio::sync::OwnedMutexGuard<()>);
 impl Turn {
     async fn take(key: String) -> Turn {
         let mutex = {
-            let mut turns = lock(&TURNS);
+            let mut turns = TURNS.locked();
             let entry = turns.entry(key.clone()).or_default();
             let mutex = entry.upgrade().unwrap_or_default();
             *entry = Arc::downgrade(&mutex);
@@ -201,7 +199,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let mut turns = lock(&TURNS);
+        let mut turns = TURNS.locked();
         if Arc::strong_count(tokio::sync::OwnedMutexGuard::mutex(&self.1)) == 1 {
             turns.remove(&self.0);
         }

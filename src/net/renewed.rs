@@ -11,13 +11,14 @@ use std::fmt::{self, Display};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use crate::os::clock;
+use crate::sync::Locked;
 
 /// How long [`Reloadable::latest`] waits for the files to be read.
 const TIMEOUT: Duration = Duration::from_millis(100);
@@ -109,7 +110,7 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// Returns the current value without checking the files.

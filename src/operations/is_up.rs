@@ -262,8 +262,10 @@ mod tests {
 
     #[test]
     fn an_unresponsive_daemon_prevents_success() {
-        let silent =
-            Problem::new(75, "cannot hear from the daemon at /run/woodward/acs.sock: silent for 10s");
+        let silent = Problem::with_code(
+            Code::TryAgain,
+            "cannot hear from the daemon at /run/woodward/acs.sock: silent for 10s",
+        );
         let code = |missing: &[&str], silent| {
             let missing: Vec<String> = missing.iter().map(|path| (*path).to_owned()).collect();
             let up = Up { up: missing.is_empty(), missing };

@@ -25,7 +25,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use nix::sys::stat::fstat;
@@ -35,6 +35,7 @@ use super::cgroup_cache::CachedCgroup;
 use super::process_tree;
 use super::stage::is_warden;
 use crate::plan::resources::without_leaf;
+use crate::sync::Locked;
 
 /// The leaf cgroup for a cgroup's own processes once it has enabled controllers for its children.
 const LEAF: &str = "aside";
@@ -366,7 +367,7 @@ impl Group {
     }
 
     fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.0.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.shared.locked()
     }
 
     /// Creates the cgroup if necessary, and opens its directory for a start.

@@ -6,11 +6,13 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::fd::{FromRawFd, OwnedFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::stat::Mode;
+
+use crate::sync::Locked;
 
 /// The maximum number of cached cgroups. The oldest is evicted first. Each one uses two descriptors.
 const MAX_CACHED: usize = 128;
@@ -57,7 +59,7 @@ impl CachedCgroup {
 }
 
 fn lock_cache() -> MutexGuard<'static, VecDeque<Arc<CachedCgroup>>> {
-    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+    CACHE.locked()
 }
 
 /// Returns how many cgroups may be cached now. That is zero when the process is running out of descriptors.

@@ -14,7 +14,7 @@ use std::fmt;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::io::unix::AsyncFd;
@@ -35,6 +35,7 @@ use super::socket::{Descriptor, malformed, receive, set_nonblocking};
 use super::stage::Outcome;
 use super::{ExitStatus, Found, Launch, ProcessEvent, Role, Sink, SpawnError, program};
 use crate::plan::KillMode;
+use crate::sync::Locked;
 
 pub(super) struct Client {
     pub channel: Arc<AsyncFd<OwnedFd>>,
@@ -287,7 +288,7 @@ impl Client {
     }
 
     pub fn on_leftovers(&self, callback: Arc<LeftoversCallback>) {
-        *self.leftovers.lock().unwrap_or_else(PoisonError::into_inner) = Some(callback);
+        *self.leftovers.locked() = Some(callback);
     }
 
     pub fn orphans(&self) -> u64 {
@@ -691,7 +692,7 @@ impl Client {
         let kill = !child.all_signalled;
         drop(table);
         if let Some(told) = left.describe().filter(|_| kill) {
-            let hear = self.leftovers.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let hear = self.leftovers.locked().clone();
             hear.inspect(|hear| hear(generation, told));
         }
         let (inbox, path) = (self.inbox.clone(), path.clone());

@@ -23,7 +23,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -43,6 +43,7 @@ use super::{Os, Program, SpawnError};
 use super::{address_holders, prepare, program};
 use crate::input::hang;
 use crate::plan::{Address, Identity, Listen};
+use crate::sync::Locked;
 
 /// The name prefix of descriptors that are not a service's listening socket.
 const INTERNAL_PREFIX: char = '@';
@@ -65,7 +66,7 @@ impl HeldSockets {
     }
 
     fn lock(&self) -> MutexGuard<'_, ByName> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.locked()
     }
 }
 

@@ -18,7 +18,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -33,6 +33,7 @@ use super::client::Client;
 use super::socket::Descriptor;
 use super::tree_group::TreeGroup;
 use super::{Os, process_tree};
+use crate::sync::Locked;
 
 /// If a timer fires this much too late, this process was stalled. It then waits once more before it blames
 /// the keeper.
@@ -299,7 +300,7 @@ impl LeaseTracker {
     }
 
     fn lock(&self) -> MutexGuard<'_, TrackerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// Handles a lease status report from the keeper, and emits an event for each change.

@@ -11,11 +11,12 @@ use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 
 use super::SpawnError;
 use super::cgroup::{Cgroups, Group, escape};
 use crate::plan::resources::{Controller, Home, LEAVES, LIMITS, Resources};
+use crate::sync::Locked;
 
 /// The resource limit state of one woodward instance.
 #[derive(Debug)]
@@ -91,11 +92,11 @@ impl Limits {
     /// Returns whether any service has ever had a limit in this v1 hierarchy. Most trees have none, so starts
     /// can skip the lookup.
     fn uses_hierarchy(&self, own: &Path) -> bool {
-        self.used().lock().unwrap_or_else(PoisonError::into_inner).contains(own)
+        self.used().locked().contains(own)
     }
 
     fn mark_hierarchy_used(&self, own: &Path) {
-        self.used().lock().unwrap_or_else(PoisonError::into_inner).insert(own.to_owned());
+        self.used().locked().insert(own.to_owned());
     }
 
     fn used(&self) -> &Mutex<HashSet<PathBuf>> {
@@ -108,13 +109,13 @@ impl Limits {
     /// Returns the keys of the service's limits that this host cannot enforce. Each change is returned only
     /// once.
     pub fn take_unenforced(&self, path: &str) -> Option<Vec<&'static str>> {
-        let mut noted = self.missing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut noted = self.missing.locked();
         let (told, keys) = noted.get_mut(path)?;
         (!std::mem::replace(told, true)).then(|| keys.clone())
     }
 
     fn set_unenforced(&self, path: &str, missing: Vec<&'static str>) {
-        let mut noted = self.missing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut noted = self.missing.locked();
         if missing.is_empty() {
             noted.remove(path);
         } else if noted.get(path).is_none_or(|(_, keys)| *keys != missing) {

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use woodward_keeper::wire::{self, Order, Targets};
 
@@ -17,6 +17,7 @@ use super::socket::{Descriptor, sealed_memfd, send};
 use super::{Launch, Role, Scope, Sink, SpawnError, clock, limits, stage};
 use crate::plan::KillMode;
 use crate::plan::resources::Resources;
+use crate::sync::Locked;
 
 /// The number of starts that should wait for the keeper at once. It is more than can hang in exec there. Any
 /// further starts pass their images in files, because thousands of images would fragment the keeper's heap.
@@ -25,7 +26,7 @@ const MAX_IN_FLIGHT: usize = 128;
 impl Client {
     pub fn lock(&self) -> MutexGuard<'_, Table> {
         // Sinks run without the lock, so a panic in one cannot leave the table inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// Sends a request. Small requests are batched while the table is corked.

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
+use super::Line;
 use super::fact::FactLine;
 use super::stream::{Source, Stream};
-use super::{Line, lock};
 use crate::os::clock;
+use crate::sync::Locked;
 
 /// The number of lines that are stored with a crash.
 pub(super) const COUNT: usize = 5;
@@ -46,7 +47,7 @@ impl FactLine {
 /// Returns the last lines of a generation that has exited. The logger may not have read them yet and the caller must not wait
 /// for it, so the text comes from the segment. The in-memory log supplies the times of the lines that it already has.
 fn final_lines(source: &Source, generation: u64) -> Vec<Line> {
-    let bytes = lock(&source.reader).final_bytes(generation);
+    let bytes = source.reader.locked().final_bytes(generation);
     let mut known: Vec<Line> = source.last(4 * COUNT, 0).into_iter().map(|(_, line)| line).collect();
     known.retain(|line| line.generation == generation);
     if bytes.is_empty() {

@@ -22,10 +22,11 @@ use woodward_engine::Time;
 use super::rate::TokenBucket;
 use super::sinks::Sinks;
 use super::stream::{Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, Source, split_lines};
-use super::{Line, lock, log_file};
+use super::{Line, log_file};
 use crate::os::clock;
 use crate::os::pipe::LogPipe;
 use crate::plan::RateLimit;
+use crate::sync::Locked;
 
 /// How long lines wait for a full sink before they are dropped. The child itself blocks only if its segment
 /// fills up too.
@@ -107,7 +108,7 @@ impl LineSplitter {
         rate: Option<RateLimit>,
     ) -> LineSplitter {
         // Line numbers continue across daemon restarts.
-        let seq = lock(&source.reader).pipe.first_line();
+        let seq = source.reader.locked().pipe.first_line();
         let bucket = rate.map(|limit| Box::new(TokenBucket::new(limit, clock::now())));
         LineSplitter {
             source,
@@ -129,7 +130,7 @@ impl LineSplitter {
     /// Moves one chunk of output along: from the pipe into the segment, and from there as lines to the sinks.
     pub(super) fn poll(&mut self) -> PollResult {
         let source = self.source.clone();
-        let mut intake = lock(&source.reader);
+        let mut intake = source.reader.locked();
         let moved = match intake.pipe.pump() {
             Ok(moved) if moved > 0 || !intake.pipe.is_full().unwrap_or(false) => moved,
             _ => {
@@ -163,13 +164,13 @@ impl LineSplitter {
             (bytes, done, before) = (rest, *place, 0);
         }
         self.process_bytes(bytes, piece.position);
-        lock(&source.reader).pending = !self.unfinished.is_empty() || self.report_at.is_some();
+        source.reader.locked().pending = !self.unfinished.is_empty() || self.report_at.is_some();
         PollResult::Progress
     }
 
     /// Accounts for the output that the keeper had to discard.
     pub(super) fn collect_keeper_losses(&mut self) {
-        let bytes = lock(&self.source.reader).pipe.take_missed();
+        let bytes = self.source.reader.locked().pipe.take_missed();
         if bytes > 0 {
             // The number of lines is unknown, so count one.
             self.losses.keeper_bytes += bytes;
@@ -299,7 +300,7 @@ impl LineSplitter {
             self.emit_rate_limited(bytes, if held { position - self.unfinished.len() as u64 } else { 0 });
         }
         self.source.notify_waiters(self.origin.generation, &self.unfinished);
-        let mut ring = lock(&self.source.ring);
+        let mut ring = self.source.ring.locked();
         ring.set_read_time(clock::lasting());
         ring.set_unfinished(self.seq, clock::wall(), self.origin.generation, &self.unfinished);
     }
@@ -312,7 +313,7 @@ impl LineSplitter {
         let mut bytes = std::mem::take(&mut self.unfinished);
         bytes.push(b'\n');
         self.emit_rate_limited(bytes, self.position);
-        lock(&self.source.ring).set_unfinished(0, 0, 0, &[]);
+        self.source.ring.locked().set_unfinished(0, 0, 0, &[]);
     }
 
     /// Applies the rate limit to whole lines, or to a piece of a long line, and passes on what remains.
@@ -378,7 +379,7 @@ impl LineSplitter {
         let _ = source.first_line.compare_exchange(0, at, Ordering::Relaxed, Ordering::Relaxed);
         let batch = Batch { source, bytes, offset, lines, seq, next_seq, at, origin, position };
         {
-            let mut ring = lock(&self.source.ring);
+            let mut ring = self.source.ring.locked();
             ring.set_read_time(clock::lasting());
             let worth = ring.fitting_tail(&batch.bytes);
             let skipped = lines - memchr::memchr_iter(b'\n', worth).count() as u64;

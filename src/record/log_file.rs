@@ -13,13 +13,14 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use super::file_writer::{AppendOutcome, LossTrackingFile};
+use super::format;
 use super::permissions::LogPermissions;
 use super::rotate::{RotatingFile, UnfinishedLine};
 use super::spans::Spans;
 use super::stream::Batch;
-use super::{format, lock};
 use crate::os::clock;
 use crate::plan::{Stamp, WorkerPlan};
+use crate::sync::Locked;
 
 /// How long an unfinished line may keep other services from writing to the file. A program that writes a line
 /// in one go needs far less.
@@ -90,7 +91,7 @@ impl LogFile {
     ) -> Arc<LogFileHandle> {
         let (access, stamp) = (Arc::new(LogPermissions::from_plan(worker)), worker.log_file.stamp);
         let share = Arc::new(LogFileHandle { log: self.clone(), max_size, keep, access, stamp });
-        let mut shares = lock(&self.handles);
+        let mut shares = self.handles.locked();
         shares.retain(|share| share.strong_count() > 0);
         shares.push(Arc::downgrade(&share));
         share
@@ -98,12 +99,12 @@ impl LogFile {
 
     /// Returns whether the service with this token may write now.
     pub(super) fn is_free_for(&self, token: u64) -> bool {
-        lock(&self.open_line_owner).is_none_or(|other| other == token)
+        self.open_line_owner.locked().is_none_or(|other| other == token)
     }
 
     /// Notes that the service with this token has begun (`open`) or finished a long line.
     pub(super) fn set_line_open(&self, token: u64, open: bool) {
-        let mut line_of = lock(&self.open_line_owner);
+        let mut line_of = self.open_line_owner.locked();
         match open {
             true => *line_of = Some(token),
             false if *line_of == Some(token) => *line_of = None,
@@ -113,7 +114,7 @@ impl LogFile {
 
     /// Reopens the file if it has been moved, and recreates it if it has been deleted.
     pub(super) fn reopen_if_moved(&self) {
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.locked();
         if writer.has_written {
             // If the file cannot be opened, the next write reports that.
             let _ = writer.file.file.reopen_if_moved();
@@ -121,25 +122,25 @@ impl LogFile {
     }
 
     pub(super) fn name(&self) -> String {
-        lock(&self.writer).file.name()
+        self.writer.locked().file.name()
     }
 
     /// Returns the error of the last failed write.
     pub(super) fn error(&self) -> String {
-        lock(&self.writer).file.error.clone()
+        self.writer.locked().file.error.clone()
     }
 
     /// Simulates a hung disk: writes to this file block until the returned guard is dropped.
     #[cfg(test)]
     pub(super) fn hang(&self) -> impl Sized {
-        lock(&self.writer)
+        self.writer.locked()
     }
 }
 
 impl LogFileHandle {
     /// Appends a batch of the service's output.
     pub(super) fn write(&self, batch: &Batch) -> AppendOutcome {
-        let mut writer = lock(&self.log.writer);
+        let mut writer = self.log.writer.locked();
         let (max_size, keep, access) = self.combined_settings();
         writer.file.file.configure(max_size, keep, access);
         let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
@@ -181,14 +182,14 @@ impl LogFileHandle {
             stamp: self.stamp.name().to_owned(),
             keep: max_size.map(|_| keep),
             writers: 1,
-            spans: lock(&self.log.spans).0.clone(),
+            spans: self.log.spans.locked().0.clone(),
         }
     }
 
     /// Combines the settings of all writers: the smallest size limit, the most rotated files, and the first
     /// configured permissions.
     fn combined_settings(&self) -> (Option<u64>, u32, Arc<LogPermissions>) {
-        let shares = lock(&self.log.handles);
+        let shares = self.log.handles.locked();
         let all: Vec<Arc<LogFileHandle>> = shares.iter().filter_map(Weak::upgrade).collect();
         let max_size = all.iter().filter_map(|share| share.max_size).chain(self.max_size).min();
         let keep = all.iter().map(|share| share.keep).max().unwrap_or(self.keep);

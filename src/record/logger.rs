@@ -14,8 +14,8 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use tokio::sync::oneshot;
 
 use super::line_splitter::{LineSplitter, PollResult};
-use super::lock;
 use crate::os::clock;
+use crate::sync::Locked;
 
 /// The epoll token of the eventfd that wakes the thread.
 const WAKER_TOKEN: u64 = 0;
@@ -116,7 +116,7 @@ impl Logger {
 
     fn send(&self, command: Command) {
         // Sending fails only if the thread has exited, and then there is nothing to do.
-        let _ = lock(&self.commands).send(command);
+        let _ = self.commands.locked().send(command);
         if !self.waker.is_pending.swap(true, Ordering::AcqRel) {
             let _ = self.waker.event.write(1);
         }
@@ -224,7 +224,7 @@ impl LoggerThread {
                     let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLET, token);
                     // This fails only if the kernel is out of memory. The pipe is then read only when a
                     // generation starts or exits.
-                    let _ = self.epoll.add(lock(&splitter.source.reader).pipe.reader(), event);
+                    let _ = self.epoll.add(splitter.source.reader.locked().pipe.reader(), event);
                     self.splitters.insert(token, splitter);
                     // An earlier daemon may have left unread output.
                     ready.insert(token);
@@ -234,7 +234,7 @@ impl LoggerThread {
                     while splitter.poll() == PollResult::Progress {}
                     // Other services must not keep waiting for the end of its last line.
                     splitter.source.set_line_open(false);
-                    let _ = self.epoll.delete(lock(&splitter.source.reader).pipe.reader());
+                    let _ = self.epoll.delete(splitter.source.reader.locked().pipe.reader());
                 }
                 Command::Poll(token) => {
                     ready.insert(token);

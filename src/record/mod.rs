@@ -59,7 +59,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::broadcast;
@@ -68,6 +68,7 @@ use crate::os::pipe::LogPipe;
 use crate::os::{Os, clock};
 use crate::plan::{Output, Probe, WorkerPlan};
 use crate::settings::Settings;
+use crate::sync::Locked;
 use event_store::EventStore;
 use fact::FactLine;
 use kinds::FactKind;
@@ -274,12 +275,12 @@ impl Record {
 
     /// Returns the events in memory at or below `path`, oldest first. An empty path selects all.
     pub fn facts(&self, path: &str) -> Vec<Arc<FactLine>> {
-        lock(&self.0.store).within(path).into_iter().map(Arc::new).collect()
+        self.0.store.locked().within(path).into_iter().map(Arc::new).collect()
     }
 
     /// Like [`Record::facts`], but corrects the timestamps for later changes of the wall clock.
     pub fn steady_facts(&self, path: &str) -> Vec<Arc<FactLine>> {
-        lock(&self.0.store).within_clock_corrected(path).into_iter().map(Arc::new).collect()
+        self.0.store.locked().within_clock_corrected(path).into_iter().map(Arc::new).collect()
     }
 
     /// Returns the events of all daemons from the history, or the events in memory if there is no history.
@@ -297,7 +298,7 @@ impl Record {
         };
         match read {
             Some(Ok(facts)) if !facts.is_empty() => facts,
-            _ => lock(&self.0.store).within(""),
+            _ => self.0.store.locked().within(""),
         }
     }
 
@@ -309,7 +310,7 @@ impl Record {
     /// Returns the highest known incident number of this or an earlier daemon of this boot. New incidents
     /// must have higher numbers.
     pub fn last_incident(&self) -> u64 {
-        lock(&self.0.store).last_incident()
+        self.0.store.locked().last_incident()
     }
 
     /// Returns the sequence number up to which this or an earlier daemon of this boot has sent alerts.
@@ -327,7 +328,7 @@ impl Record {
     /// Returns the counters of one child since this daemon started.
     #[cfg(feature = "full")]
     pub fn counts(&self, path: &str) -> Counts {
-        lock(&self.0.tally).counts(path)
+        self.0.tally.locked().counts(path)
     }
 
     /// Subscribes to future events.
@@ -339,7 +340,7 @@ impl Record {
     /// seconds.
     pub fn why(&self, path: &str, view: &View, zone: i32) -> Why {
         let facts = {
-            let ledger = lock(&self.0.store);
+            let ledger = self.0.store.locked();
             let mut incidents: Vec<u64> = ledger.within(path).iter().map(|fact| fact.incident).collect();
             // Incident 0 holds the events that belong to no incident, such as injected faults.
             incidents.push(0);
@@ -372,16 +373,16 @@ impl Record {
     /// Returns the descriptor to which a child writes its output, or `None` if the output is not captured or
     /// the child was never started.
     pub fn writer(&self, path: &str) -> Option<Arc<OwnedFd>> {
-        let source = lock(&self.0.streams).by_path.get(path)?.clone();
+        let source = self.0.streams.locked().by_path.get(path)?.clone();
         Some(source.writer())
     }
 
     /// Forgets a removed child: reads its remaining output and removes its pipes.
     pub fn forget(&self, path: &str) {
         #[cfg(feature = "full")]
-        lock(&self.0.tally).forget(path);
+        self.0.tally.locked().forget(path);
         for pipe in [path.to_owned(), StreamName::Stderr.pipe_name(path)] {
-            if let Some(source) = lock(&self.0.streams).by_path.remove(pipe.as_str()) {
+            if let Some(source) = self.0.streams.locked().by_path.remove(pipe.as_str()) {
                 self.0.logger.remove(source.token);
                 LogPipe::remove(&self.0.places.run, &pipe);
             }
@@ -391,13 +392,13 @@ impl Record {
     /// Resolves when [`Record::lines`] has everything that these children have written so far, even if they
     /// have just exited.
     pub async fn read_out(&self, paths: &[String]) {
-        let tokens = lock(&self.0.streams).within(paths).map(|source| source.token).collect();
+        let tokens = self.0.streams.locked().within(paths).map(|source| source.token).collect();
         let _ = tokio::time::timeout(TIMEOUT, self.0.logger.drain(tokens)).await;
     }
 
     /// Returns the last `n` lines of the children at or below `paths`, oldest first.
     pub fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>> {
-        let streams = lock(&self.0.streams);
+        let streams = self.0.streams.locked();
         let (mut lines, mut since) = (Vec::new(), 0);
         let keep_last = |lines: &mut Vec<(ring::ReadTime, Line)>| {
             // Sort by monotonic time first, because the wall clock may have been set back.
@@ -419,7 +420,7 @@ impl Record {
 
     /// Returns the number of lines of one child that have been dropped.
     pub fn dropped(&self, path: &str) -> u64 {
-        let streams = lock(&self.0.streams);
+        let streams = self.0.streams.locked();
         let errors = StreamName::Stderr.pipe_name(path);
         let both = [path, &errors].into_iter().filter_map(|pipe| streams.by_path.get(pipe));
         both.map(|source| source.dropped.load(Ordering::Relaxed)).sum()
@@ -452,7 +453,7 @@ impl Record {
     /// Saves the times of the last lines for the daemon that replaces this one.
     pub(crate) fn save_line_times(&self) {
         let mut times = LineTimes::default();
-        lock(&self.0.streams).by_path.iter().for_each(|(pipe, source)| times.add(pipe, source));
+        self.0.streams.locked().by_path.iter().for_each(|(pipe, source)| times.add(pipe, source));
         times.save(&self.0.places.run);
     }
 
@@ -508,7 +509,7 @@ impl Inner {
         } else {
             path.to_owned()
         };
-        let mut streams = lock(&self.streams);
+        let mut streams = self.streams.locked();
         if let Some(source) = streams.by_path.get(pipe.as_str()) {
             source.set_ready_probe(worker.ready.as_ref());
             return Ok(Some(source.clone()));
@@ -543,15 +544,15 @@ impl Inner {
         line.text = crate::secrets::hide(&[], &line.text);
         line.fields.values_mut().for_each(crate::secrets::hide_json);
         #[cfg(feature = "full")]
-        lock(&self.tally).count(&line, clock::now());
-        let mut ledger = lock(&self.store);
+        self.tally.locked().count(&line, clock::now());
+        let mut ledger = self.store.locked();
         line.seq = ledger.next_seq();
         // Send under the lock, so that followers and sinks see events in order. A send error only means that
         // there are no followers.
         if self.facts.receiver_count() > 0 {
             let _ = self.facts.send(Arc::new(line.clone()));
         }
-        let mut fresh = lock(&self.pending);
+        let mut fresh = self.pending.locked();
         if fresh.facts.is_empty() {
             let usual = fresh.previous_size;
             fresh.facts.reserve(usual.0);
@@ -564,17 +565,12 @@ impl Inner {
 
     fn flush_events(&self) {
         // Hold this lock to the end, so that batches from different threads stay in order.
-        let mut recent = lock(&self.recent);
-        let (facts, lines) = lock(&self.pending).take();
+        let mut recent = self.recent.locked();
+        let (facts, lines) = self.pending.locked().take();
         if facts.is_empty() {
             return;
         }
         recent.append(&lines);
         self.sinks.send_events(facts, lines);
     }
-}
-
-/// Locks a mutex and ignores poisoning. A panic under these locks leaves no inconsistent state.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -16,6 +16,7 @@ use super::permissions::{self, LogPermissions};
 use super::rotated_files::{self, DirectoryKind};
 use super::spans::Spans;
 use crate::os::clock;
+use crate::sync::Locked;
 
 /// A file that is opened on first use and reopened after an error. It is rotated only between lines.
 #[derive(Debug)]
@@ -204,7 +205,7 @@ impl RotatingFile {
             return Ok(0);
         };
         if let Some((spans, at)) = index.filter(|_| open.regular && !goes_on) {
-            super::lock(&spans).record(open.id.1, open.size, at);
+            spans.locked().record(open.id.1, open.size, at);
         }
         let mut written = 0;
         while written < fit {

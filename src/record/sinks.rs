@@ -18,9 +18,10 @@ use super::logger::Logger;
 use super::recent::InheritedEvent;
 use super::sink_thread::SinkThread;
 use super::stream::{Batch, Sink};
-use super::{EventCallback, Places, history, lock, mounts};
+use super::{EventCallback, Places, history, mounts};
 use crate::plan::{Output, WorkerPlan};
 use crate::settings;
+use crate::sync::Locked;
 
 type FileThread = Arc<SinkThread<file_writer::Job>>;
 
@@ -118,7 +119,7 @@ impl Sinks {
 
     /// Returns the log file at this path and its thread. Other services may already write to it.
     fn get_or_open_log(&self, file: &Path) -> io::Result<(Arc<LogFile>, FileThread)> {
-        let mut logs = lock(&self.logs);
+        let mut logs = self.logs.locked();
         // Prune only occasionally. With thousands of services, pruning every time takes as long as starting
         // them.
         if logs.len().is_power_of_two() {
@@ -137,7 +138,7 @@ impl Sinks {
 
     /// Asks every log file to reopen itself if it has been moved or deleted.
     pub(super) fn reopen_moved_files(&self) {
-        for (log, device) in lock(&self.logs).values() {
+        for (log, device) in self.logs.locked().values() {
             if let Some(log) = log.upgrade() {
                 device.send(file_writer::Job::Reopen(log), 0);
             }
@@ -148,7 +149,7 @@ impl Sinks {
     /// system is not accessed, because it may hang.
     fn thread_for(&self, file: &Path) -> io::Result<FileThread> {
         let mount = mounts::mount_point(file);
-        let mut devices = lock(&self.files);
+        let mut devices = self.files.locked();
         if let Some(device) = devices.get(&mount) {
             return Ok(device.clone());
         }
@@ -253,7 +254,7 @@ impl Sinks {
 
     /// Resolves when the lines queued so far are in their log files.
     pub(super) async fn files_flushed(&self) {
-        let devices: Vec<_> = lock(&self.files).values().cloned().collect();
+        let devices: Vec<_> = self.files.locked().values().cloned().collect();
         for device in devices {
             let _ = device.flushed().await;
         }

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::spans::Span;
 use super::stream::Sink;
-use super::{Record, TIMEOUT, lock};
+use super::{Record, TIMEOUT};
 use crate::os::clock;
 use crate::plan::{Output, WorkerPlan};
+use crate::sync::Locked;
 
 /// Where one output stream of a service is stored.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -50,7 +51,7 @@ impl Record {
     pub(crate) async fn stores(&self, paths: &[String], planned: Vec<&WorkerPlan>) -> Vec<Store> {
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.files_flushed()).await;
         let uid = nix::unistd::geteuid().as_raw();
-        let streams = lock(&self.0.streams);
+        let streams = self.0.streams.locked();
         let mut writers: HashMap<&Path, usize> = HashMap::new();
         let mut stores = Vec::new();
         let idle = planned.into_iter().filter(|worker| !streams.by_path.contains_key(worker.path.as_str()));

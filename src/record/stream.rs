@@ -18,15 +18,16 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 
+use super::Line;
 use super::console::StdStream;
 use super::file_writer;
 use super::log_file::LogFileHandle;
 use super::logger::Logger;
 use super::ring::{ReadTime, Ring};
 use super::sink_thread::SinkThread;
-use super::{Line, lock};
 use crate::os::pipe::LogPipe;
 use crate::plan::{Probe, Stamp};
+use crate::sync::Locked;
 
 /// The output of one child. It is cheap to clone, and all clones refer to the same stream.
 #[derive(Clone, Debug)]
@@ -103,7 +104,7 @@ impl Stream {
 
     fn mark(&self, next: impl Fn(OutputOrigin) -> OutputOrigin) {
         for source in self.sources() {
-            if lock(&source.reader).mark(&next) {
+            if source.reader.locked().mark(&next) {
                 self.logger.poll(source.token);
             }
         }
@@ -309,7 +310,7 @@ struct Waiter {
 
 impl Source {
     pub(super) fn writer(&self) -> Arc<OwnedFd> {
-        lock(&self.reader).pipe.writer()
+        self.reader.locked().pipe.writer()
     }
 
     /// Returns `stdout` or `stderr`, if the streams are kept separate.
@@ -319,7 +320,7 @@ impl Source {
 
     /// Returns the last `n` lines read at or after `since`.
     pub(super) fn last(&self, n: usize, since: ReadTime) -> Vec<(ReadTime, Line)> {
-        let mut lines = lock(&self.ring).last(n, since, &self.path);
+        let mut lines = self.ring.locked().last(n, since, &self.path);
         lines.iter_mut().for_each(|(_, line)| line.stream = self.stream());
         lines
     }
@@ -327,7 +328,7 @@ impl Source {
     /// Sets the readiness probe, so that the text of a `ready.log` probe is searched for.
     pub(super) fn set_ready_probe(&self, ready: Option<&Probe>) {
         let text = if let Some(Probe::Log(text)) = ready { Some(text) } else { None };
-        let mut waiters = lock(&self.waiters);
+        let mut waiters = self.waiters.locked();
         if waiters.ready_text.as_ref() != text {
             (waiters.ready_text, waiters.ready_generation) = (text.cloned(), None);
         }
@@ -336,13 +337,13 @@ impl Source {
     async fn wait_for(&self, generation: u64, text: &str) {
         let (done, found) = oneshot::channel();
         {
-            let mut waiters = lock(&self.waiters);
+            let mut waiters = self.waiters.locked();
             if waiters.ready_generation == Some(generation) && waiters.ready_text.as_deref() == Some(text) {
                 return;
             }
             waiters.all.push(Waiter { generation, text: text.to_owned(), done });
         }
-        if lock(&self.ring).contains(generation, text) {
+        if self.ring.locked().contains(generation, text) {
             return;
         }
         if found.await.is_err() {
@@ -354,7 +355,7 @@ impl Source {
     /// Wakes the waiters whose text occurs in `bytes`, and removes those that have been cancelled.
     pub(super) fn notify_waiters(&self, generation: u64, bytes: &[u8]) {
         let has = |text: &str| memchr::memmem::find(bytes, text.as_bytes()).is_some();
-        let Waiters { all, ready_text, ready_generation } = &mut *lock(&self.waiters);
+        let Waiters { all, ready_text, ready_generation } = &mut *self.waiters.locked();
         if *ready_generation != Some(generation) && ready_text.as_deref().is_some_and(has) {
             *ready_generation = Some(generation);
         }
@@ -430,7 +431,7 @@ impl Drop for Batch {
         if self.position > 0 {
             // If the position cannot be stored, the only effect is that lines are repeated after a daemon
             // crash.
-            let _ = lock(&self.source.reader).pipe.consumed(self.position, self.next_seq);
+            let _ = self.source.reader.locked().pipe.consumed(self.position, self.next_seq);
         }
     }
 }

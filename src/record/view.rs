@@ -1,11 +1,12 @@
 //! The published view: a snapshot of all supervisors and services, which `status` reads without waiting for
 //! the dispatcher.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
 use super::format::{clock, from_rfc3339, rfc3339};
+use crate::sync::Locked;
 
 /// One supervisor or service, as `status --json` prints it. Keys may be added, but are never renamed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -203,7 +204,7 @@ impl HealthRecord {
     }
 
     fn lock(&self) -> MutexGuard<'_, Checks> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Returns the reason for the last failed check, or an empty string.

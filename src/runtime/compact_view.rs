@@ -5,13 +5,14 @@
 
 use std::borrow::Cow;
 use std::num::NonZero;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use woodward_engine::Exit;
 
 use super::view::{Kind, Limit, Row, State, View};
 use crate::record::condition::Count;
 use crate::record::format::{exit, rfc3339};
+use crate::sync::Locked;
 
 /// One published version of the view.
 #[derive(Default)]
@@ -53,7 +54,7 @@ impl CompactView {
 
     /// Returns the full view. Concurrent callers share one copy.
     pub(super) fn view(&self) -> Arc<View> {
-        let mut made = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.cached.locked();
         if let Some(view) = made.upgrade() {
             return view;
         }

@@ -20,7 +20,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -31,6 +31,7 @@ use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::span;
 use crate::record::view::{Row, State};
+use crate::sync::Locked;
 
 /// The maximum duration of a fault.
 pub const LONGEST: Duration = Duration::from_secs(60);
@@ -420,7 +421,7 @@ impl Faults {
     }
 
     fn lock(&self) -> MutexGuard<'_, ActiveFaults> {
-        self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.table.locked()
     }
 }
 

@@ -8,7 +8,7 @@
 //! per connection.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use ractor::ActorRef;
 use tokio::sync::oneshot;
@@ -19,6 +19,7 @@ use super::branch::Branch;
 use super::worker::WorkerEvent;
 use super::{InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::plan::WorkerPlan;
+use crate::sync::Locked;
 
 /// The message that makes the dispatcher run a turn.
 pub(super) struct Turn;
@@ -170,7 +171,7 @@ impl Inbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

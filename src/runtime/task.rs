@@ -9,10 +9,12 @@ use std::error::Error;
 use std::fmt::{self, Debug};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle};
+
+use crate::sync::Locked;
 
 /// The result of a task. `Ok` is a normal exit, and an error is a crash.
 pub type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
@@ -85,12 +87,12 @@ pub(super) struct TaskHandle {
 impl Tasks {
     /// Registers the function of the task at `path`.
     pub fn add(&mut self, path: &str, body: Body) {
-        lock(&self.0.bodies).insert(path.into(), body);
+        self.0.bodies.locked().insert(path.into(), body);
     }
 
     /// Returns whether a function is registered for `path`.
     pub(crate) fn contains(&self, path: &str) -> bool {
-        lock(&self.0.bodies).contains_key(path)
+        self.0.bodies.locked().contains_key(path)
     }
 
     /// Sets the runtime on which all tasks and checks run.
@@ -101,19 +103,21 @@ impl Tasks {
     /// Registers a check. `name` starts with [`CHECK_PREFIX`]; a check that belongs to one child has that
     /// child's path in front of it.
     pub(crate) fn add_check(&self, name: &str, ask: CheckFn) {
-        lock(&self.0.checks).insert(name.into(), ask);
+        self.0.checks.locked().insert(name.into(), ask);
     }
 
     /// Removes the task function and the checks of a child that no longer exists.
     pub(super) fn forget(&self, path: &str) {
-        lock(&self.0.bodies).remove(path);
-        lock(&self.0.checks)
+        self.0.bodies.locked().remove(path);
+        self.0
+            .checks
+            .locked()
             .retain(|name, _| name.strip_prefix(path).is_none_or(|rest| !rest.starts_with(CHECK_PREFIX)));
     }
 
     /// Returns the function of a task. An instance uses that of its template.
     pub(super) fn get(&self, path: &str) -> Option<Body> {
-        lock(&self.0.bodies).get(template(path)).cloned()
+        self.0.bodies.locked().get(template(path)).cloned()
     }
 
     fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
@@ -126,7 +130,7 @@ impl Tasks {
     /// Runs the check `name` for the child at `path`. The child's own check takes precedence over a global
     /// one.
     pub(super) async fn run_check(&self, path: &str, name: &str) -> Result<(), String> {
-        let checks = || lock(&self.0.checks);
+        let checks = || self.0.checks.locked();
         let own = checks().get(&*format!("{}{name}", template(path))).cloned();
         let Some(ask) = own.or_else(|| checks().get(name).cloned()) else {
             return Err(format!("this program has no check {name}"));
@@ -156,13 +160,9 @@ fn template(path: &str) -> &str {
     path.split('#').next().unwrap_or(path)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Debug for Tasks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(lock(&self.0.bodies).keys()).finish()
+        f.debug_set().entries(self.0.bodies.locked().keys()).finish()
     }
 }
 

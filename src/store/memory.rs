@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use woodward_engine::cluster::{Answer, Condition, Key, Transaction, Value, Write};
 
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
+use crate::sync::Locked;
 
 /// A handle to an in-memory store. [`Memory::cut_off`] affects a handle and its clones, but not a handle from
 /// [`Memory::another`].
@@ -90,7 +91,7 @@ impl Memory {
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.locked()
     }
 }
 

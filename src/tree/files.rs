@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
 use crate::diagnostic::source::is_toml;
 use crate::input::{self, hang};
+use crate::sync::Locked;
 use crate::values::encoding::{from_path, to_path};
 
 /// A source of tree files that records what is read from it. Clones share the record.
@@ -137,7 +138,7 @@ impl Files {
     }
 
     fn lock(&self) -> MutexGuard<'_, Seen> {
-        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
+        self.snapshot.locked()
     }
 }
 

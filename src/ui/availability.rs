@@ -7,7 +7,7 @@ use crate::record::availability::{Availability, Figures, Goal, Share};
 use crate::record::format::{about, clock as time_of_day, day, is_within, leaf};
 use crate::values::durations::compact;
 
-/// Causes shown.
+/// The maximum number of causes listed.
 const MAX_CAUSES: usize = 8;
 
 /// Formats one page for each tree, or for the requested child.

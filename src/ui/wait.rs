@@ -5,7 +5,7 @@
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::control::waiting::{Blocker, RowIndex, is_in_transition, next_change};
 use crate::record::format::{is_within, parent, printable, span};
 use crate::report::{self, Code, Failure};
 use crate::runtime::view::{Row, State};
+use crate::sync::Locked;
 use crate::values::quantities;
 
 /// The time after which a command reports what it is waiting for.
@@ -85,24 +86,24 @@ impl WaitMonitor {
 
     /// The command now waits for the children at and below `paths`, or for all children if `paths` is empty.
     pub(crate) fn waiting_for_paths(&self, socket: &Path, paths: Vec<String>) {
-        *lock(&self.subject) = Some(Subject::Paths(socket.to_owned(), paths));
+        *self.subject.locked() = Some(Subject::Paths(socket.to_owned(), paths));
     }
 
     /// The command now waits for `text`, which completes the words "waiting for …".
     pub(crate) fn waiting_for(&self, text: impl Into<String>) {
-        *lock(&self.subject) = Some(Subject::Text(text.into()));
+        *self.subject.locked() = Some(Subject::Text(text.into()));
     }
 }
 
 impl Drop for WaitMonitor {
     fn drop(&mut self) {
-        *lock(&self.subject) = None;
+        *self.subject.locked() = None;
     }
 }
 
 /// Prints progress on standard output. A message about waiting does not break into a line that this function has left open.
 pub(crate) fn print(text: &str) {
-    let mut open = lock(&OPEN_LINE);
+    let mut open = OPEN_LINE.locked();
     match text.rsplit_once('\n') {
         Some((_, rest)) => rest.clone_into(&mut open),
         None => open.push_str(text),
@@ -139,9 +140,9 @@ struct Watcher {
 impl Watcher {
     /// Says what the command is waiting for, unless that is among the messages already `reported`.
     fn report(&self, reported: &mut Vec<String>) {
-        let Some(subject) = lock(&self.subject).clone() else { return };
+        let Some(subject) = self.subject.locked().clone() else { return };
         let text = subject.describe();
-        if !reported.contains(&text) && lock(&self.subject).is_some() {
+        if !reported.contains(&text) && self.subject.locked().is_some() {
             say(&format!("waiting for {text}"), true);
             reported.push(text.clone());
         }
@@ -154,7 +155,7 @@ impl Watcher {
     }
 
     fn time_out(&self, timeout: Duration) {
-        let Some(subject) = lock(&self.subject).clone() else { return };
+        let Some(subject) = self.subject.locked().clone() else { return };
         let why = format!("timed out after {} waiting for {}", span(timeout), subject.describe());
         let failure = Failure::new(Code::TryAgain, format!("cannot {}: {why}", self.action));
         self.exit(&failure.hint(self.hint));
@@ -162,7 +163,7 @@ impl Watcher {
 
     /// Exits the process, unless the command has finished in the meantime.
     fn exit(&self, failure: &Failure) {
-        let subject = lock(&self.subject);
+        let subject = self.subject.locked();
         if subject.is_some() {
             say(&failure.render(), false);
             std::process::exit(failure.code.number().into());
@@ -218,13 +219,9 @@ fn block_on<T>(future: impl Future<Output = T>) -> Option<T> {
 
 /// Prints a message on a line of its own on standard error. `resume`: repeat the interrupted line on a terminal.
 fn say(text: &str, resume: bool) {
-    let open = lock(&OPEN_LINE);
+    let open = OPEN_LINE.locked();
     report::print_stderr(format_args!("{}{text}", if open.is_empty() { "" } else { "\n" }));
     if resume && std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
         report::print(&open);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

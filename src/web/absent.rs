@@ -6,7 +6,7 @@
 //! it followed itself.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -17,6 +17,7 @@ use crate::record::fact::FactLine;
 use crate::record::format::{is_within, rfc3339};
 use crate::record::kinds::FactKind;
 use crate::record::view::{Kind, Row, State, blank};
+use crate::sync::Locked;
 
 /// The history is read again after this time, and whenever a tree comes or goes.
 const HISTORY_LIFETIME: Duration = Duration::from_secs(5);
@@ -57,7 +58,7 @@ impl AbsentTrees {
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.locked()
     }
 
     /// Notes the trees that daemons answer for.

@@ -28,6 +28,7 @@ use super::attempts::LoginThrottle;
 use super::sessions::{Session, Sessions, constant_time_eq, random_secret};
 use crate::control::message::Problem;
 use crate::net::renewed::Reloadable;
+use crate::report::Code;
 
 /// The header in which the page sends its session's CSRF token with every change.
 const TOKEN_HEADER: &str = "x-woodward-token";
@@ -158,12 +159,15 @@ impl Access {
         if !self.is_allowed_host(strip_port(host)) {
             let error = format!("cannot serve {host:?}: it is not a host name of this console");
             let hint = "add the name to the setting web_names, or connect by IP address";
-            return Err(refused(StatusCode::MISDIRECTED_REQUEST, Problem::new(77, error).hint(hint)));
+            return Err(refused(
+                StatusCode::MISDIRECTED_REQUEST,
+                Problem::with_code(Code::NotPermitted, error).hint(hint),
+            ));
         }
         let elsewhere = || {
             let error = "cannot accept a cross-origin request";
             let hint = "if you use a proxy, make it forward the Host header unchanged";
-            refused(StatusCode::FORBIDDEN, Problem::new(77, error).hint(hint))
+            refused(StatusCode::FORBIDDEN, Problem::with_code(Code::NotPermitted, error).hint(hint))
         };
         let changes = !matches!(*method, Method::GET | Method::HEAD);
         if let Some(origin) = text(header::ORIGIN).filter(|_| changes) {
@@ -226,13 +230,19 @@ impl Access {
             let (name, own) = (&visitor.name, visitor.role.name());
             let error = format!("cannot do that as {own}: it requires the role {}", role.name());
             let hint = format!("grant it with `woodward web --add-user {name} --role {}`", role.name());
-            return Err(refused(StatusCode::FORBIDDEN, Problem::new(77, error).hint(hint)));
+            return Err(refused(
+                StatusCode::FORBIDDEN,
+                Problem::with_code(Code::NotPermitted, error).hint(hint),
+            ));
         }
         let token = headers.get(TOKEN_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let shown = visitor.session.as_ref().is_some_and(|session| constant_time_eq(&session.token, token));
         if changes && !visitor.has_credentials && !shown {
-            let problem = Problem::new(77, "cannot do that: the page was loaded in an earlier session")
-                .hint("reload the page");
+            let problem = Problem::with_code(
+                Code::NotPermitted,
+                "cannot do that: the page was loaded in an earlier session",
+            )
+            .hint("reload the page");
             return Err(refused(StatusCode::FORBIDDEN, problem));
         }
         Ok(())
@@ -268,12 +278,15 @@ impl Access {
             }
             None if self.has_accounts() => Err(refused(
                 StatusCode::UNAUTHORIZED,
-                Problem::new(77, "cannot log in: wrong name or password"),
+                Problem::with_code(Code::NotPermitted, "cannot log in: wrong name or password"),
             )),
             None => Err(refused(
                 StatusCode::UNAUTHORIZED,
-                Problem::new(77, "cannot log in: this link is not valid for the running console")
-                    .hint("open the link that woodward web printed when it started"),
+                Problem::with_code(
+                    Code::NotPermitted,
+                    "cannot log in: this link is not valid for the running console",
+                )
+                .hint("open the link that woodward web printed when it started"),
             )),
         }
     }

@@ -13,7 +13,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
@@ -22,6 +22,7 @@ use serde::Serialize;
 
 use crate::report::print_stderr;
 use crate::settings::file;
+use crate::sync::Locked;
 use crate::values::encoding;
 
 /// What a user may do. Each role includes the permissions of those before it.
@@ -104,7 +105,7 @@ impl Accounts {
 
     /// Returns the current accounts, after rereading the file if it has changed.
     fn current(&self) -> Arc<Vec<Account>> {
-        let mut known = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.cache.locked();
         let stamp = file_version(&self.file).ok();
         if stamp != known.0 {
             known.0 = stamp;

@@ -6,12 +6,13 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Mutex as Turn, Semaphore};
 
 use crate::report::print_stderr;
+use crate::sync::Locked;
 
 /// The delay after a wrong password.
 const FAILURE_DELAY: Duration = Duration::from_millis(500);
@@ -64,7 +65,7 @@ impl LoginThrottle {
     }
 
     fn client_locks(&self) -> std::sync::MutexGuard<'_, ClientLocks> {
-        self.client_locks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.client_locks.locked()
     }
 }
 
@@ -73,7 +74,7 @@ struct LockCleanup(Arc<Mutex<ClientLocks>>);
 
 impl Drop for LockCleanup {
     fn drop(&mut self) {
-        let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.0.locked();
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
     }
 }

@@ -13,7 +13,7 @@
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -38,6 +38,8 @@ use crate::control::usage::ChildUsage;
 use crate::os::clock;
 use crate::record::condition::{Report, Status};
 use crate::record::view::{Health, Row};
+use crate::report::Code;
+use crate::sync::Locked;
 
 /// Events come in bursts, so the status is refreshed only after collecting them for this long.
 const EVENT_BATCH_TIME: Duration = Duration::from_millis(80);
@@ -71,8 +73,10 @@ impl Live {
 
     /// Like [`Live::new`], with a way to look up trees whose daemon has exited.
     pub(crate) fn with_history(socket: Option<PathBuf>, host: Host, history: Option<History>) -> Arc<Live> {
-        let daemons =
-            Mutex::new(Err(Problem::new(75, "cannot show the status yet: the console has just started")));
+        let daemons = Mutex::new(Err(Problem::with_code(
+            Code::TryAgain,
+            "cannot show the status yet: the console has just started",
+        )));
         Arc::new(Live {
             socket,
             host,
@@ -111,7 +115,7 @@ impl Live {
 
     /// Like [`Live::endpoints`], but also says why other daemons did not answer.
     pub async fn answers(&self) -> Result<Answers, Problem> {
-        let known = self.daemons.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.daemons.locked().clone();
         // An additional socket may belong to a daemon that was being replaced during the last search.
         let is_all = |known: &Answers| {
             self.socket.is_some()
@@ -132,7 +136,7 @@ impl Live {
                 Some(answers) => Ok(answers),
                 None => client::look(self.socket.as_deref(), &self.host).await,
             };
-            self.daemons.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
+            self.daemons.locked().clone_from(&found);
             match found {
                 Ok(answers) => match self.follow(&answers).await {
                     Ok(others) => known = others,
@@ -339,7 +343,7 @@ impl Live {
         is_let_in: &(dyn Fn() -> bool + Send + Sync),
     ) -> Result<(), http_body_util::channel::SendError> {
         page.send_data(Bytes::from_static(b"retry: 1000\n\n")).await?;
-        let away = self.daemons.lock().unwrap_or_else(PoisonError::into_inner).as_ref().err().cloned();
+        let away = self.daemons.locked().as_ref().err().cloned();
         if let Some(problem) = away {
             page.send_data(self.away_frame(&problem).await).await?;
         }
@@ -388,8 +392,11 @@ fn tree_ids(endpoints: &[Endpoint]) -> Vec<String> {
 }
 
 fn daemon_exited(socket: &Path) -> Problem {
-    Problem::new(69, format!("cannot reach the daemon at {}: it has exited", socket.display()))
-        .hint("start it with `woodward run` or `systemctl start woodward`")
+    Problem::with_code(
+        Code::NoDaemon,
+        format!("cannot reach the daemon at {}: it has exited", socket.display()),
+    )
+    .hint("start it with `woodward run` or `systemctl start woodward`")
 }
 
 /// Returns the row without its health check counts. They change constantly, and must not trigger an update.
@@ -473,7 +480,10 @@ mod tests {
                     Some("/v1") => (200, daemon.to_string()),
                     Some("/v1/status") => (200, "[]".to_owned()),
                     Some("/v1/up") => (200, r#"{"up":true,"missing":[]}"#.to_owned()),
-                    _ => (422, serde_json::to_string(&Problem::new(64, "cannot answer")).unwrap()),
+                    _ => (
+                        422,
+                        serde_json::to_string(&Problem::with_code(Code::Usage, "cannot answer")).unwrap(),
+                    ),
                 };
                 let head = format!("HTTP/1.1 {status} x\r\ncontent-length: {}\r\n\r\n", body.len());
                 // The client may have disconnected.
@@ -550,7 +560,7 @@ mod tests {
         // In `before`, the daemon hung after it was found. In `answers`, it is already known to hang.
         let mut before = answers.clone();
         before.endpoints.insert(0, Endpoint { socket: hangs, ..answers.endpoints[0].clone() });
-        answers.silent = Some(Problem::new(75, "cannot hear from the daemon"));
+        answers.silent = Some(Problem::with_code(Code::TryAgain, "cannot hear from the daemon"));
         for answers in [before, answers] {
             assert_eq!(ask("status", "", &answers).await, Ok(200));
             assert_eq!(ask("up", "", &answers).await, Err(75));

@@ -5,13 +5,14 @@
 //! services.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use serde::Serialize;
 
 use crate::control::usage::ChildUsage;
 use crate::os::usage::Waited;
+use crate::sync::Locked;
 
 /// The interval between two samples.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
@@ -58,7 +59,7 @@ impl UsageHistory {
     /// is kept, because its daemon is down and operators will want to see the hour before that.
     pub fn add(&self, children: &[ChildUsage], at: u64) {
         let told: HashSet<&str> = children.iter().map(|child| tree_of(&child.path)).collect();
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.locked();
         let mut before = std::mem::take(&mut *all);
         let is_recent = |last: &Sample| at.saturating_sub(last.at) < MAX_AGE;
         let is_away = |path: &str, samples: &VecDeque<Sample>| {
@@ -77,7 +78,7 @@ impl UsageHistory {
 
     /// Returns the samples of a child, oldest first.
     pub fn samples(&self, path: &str) -> Vec<Sample> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.locked();
         all.get(path).map(|samples| samples.iter().copied().collect()).unwrap_or_default()
     }
 }

@@ -16,6 +16,7 @@ use super::merged::MergedQuery;
 use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
 use crate::control::message::{Problem, Up};
 use crate::record::format::is_within;
+use crate::report::Code;
 
 /// An endpoint that the console forwards.
 #[derive(Debug)]
@@ -106,7 +107,10 @@ pub async fn relay(
 ) -> Result<Response, Problem> {
     let (tree, mut params): (Vec<_>, Vec<_>) = query.into_iter().partition(|(name, _)| name == "tree");
     if let Some((name, _)) = params.iter().find(|(name, _)| !route.params.contains(&name.as_str())) {
-        return Err(Problem::new(64, format!("cannot handle the request: unknown `{name}=` in the query")));
+        return Err(Problem::with_code(
+            Code::Usage,
+            format!("cannot handle the request: unknown `{name}=` in the query"),
+        ));
     }
     let below = route.address.ends_with('/').then(|| &address[route.address.len()..]);
     let path = params.iter().find(|(name, _)| name == "path").map(|(_, path)| path.as_str());
@@ -115,7 +119,7 @@ pub async fn relay(
         let trees: Vec<&str> =
             endpoints.iter().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
         let error = format!("cannot tell which tree is meant: {}", trees.join(", "));
-        return Err(Problem::new(64, error)
+        return Err(Problem::with_code(Code::Usage, error)
             .hint(format!("name the tree, as in apply?tree={}", trees.first().unwrap_or(&""))));
     }
     if below.or(path).is_none()
@@ -149,8 +153,9 @@ pub async fn relay(
         return query_all(MergedQuery { address, params: &params }, &there, away).await;
     }
     // If no daemon has the resource, an unresponsive one may have it.
-    let mut last = away
-        .unwrap_or_else(|| Problem::new(64, "cannot handle the request: no daemon provides this resource"));
+    let mut last = away.unwrap_or_else(|| {
+        Problem::with_code(Code::Usage, "cannot handle the request: no daemon provides this resource")
+    });
     for endpoint in &there {
         match client::open(route.method.clone(), &endpoint.socket, &uri).await {
             Ok(answer) => {

@@ -28,6 +28,7 @@ use super::live::Live;
 use super::{metrics, page, relay};
 use crate::control::client::MISSING;
 use crate::control::message::Problem;
+use crate::report::Code;
 
 /// The content security policy: nothing from other hosts, no inline scripts or styles, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -98,7 +99,9 @@ async fn require_login(
             true => (StatusCode::UNAUTHORIZED, "log in; a scraper must use HTTP basic authentication"),
             false => (StatusCode::FORBIDDEN, "open the link that woodward web printed when it started"),
         };
-        let problem = Problem::new(77, "cannot handle the request: you are not logged in").hint(hint);
+        let problem =
+            Problem::with_code(Code::NotPermitted, "cannot handle the request: you are not logged in")
+                .hint(hint);
         return refused(status, problem).into_response();
     };
     request.extensions_mut().insert(visitor);
@@ -107,7 +110,10 @@ async fn require_login(
 
 async fn not_found(request: Request) -> Refusal {
     let error = format!("cannot serve {}: no such endpoint", request.uri().path());
-    refused(StatusCode::NOT_FOUND, Problem::new(64, error).hint("try /, /metrics or /v1/status"))
+    refused(
+        StatusCode::NOT_FOUND,
+        Problem::with_code(Code::Usage, error).hint("try /, /metrics or /v1/status"),
+    )
 }
 
 async fn index(headers: HeaderMap) -> Response {

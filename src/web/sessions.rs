@@ -4,11 +4,12 @@
 //! hours without a request.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use woodward_engine::Time;
 
 use crate::os::clock;
+use crate::sync::Locked;
 
 /// A session expires when it has not been used for this long.
 const SESSION_LIFETIME: std::time::Duration = std::time::Duration::from_secs(12 * 3600);
@@ -64,7 +65,7 @@ impl Sessions {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Session>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

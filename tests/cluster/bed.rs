@@ -234,14 +234,14 @@ pub trait PollResult {
 }
 
 impl PollResult for bool {
-    type Of = ();
+    type Value = ();
     fn into_option(self) -> Option<()> {
         self.then_some(())
     }
 }
 
 impl<T> PollResult for Option<T> {
-    type Of = T;
+    type Value = T;
     fn into_option(self) -> Option<T> {
         self
     }

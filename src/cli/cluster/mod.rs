@@ -264,7 +264,7 @@ mod tests {
             ("cannot remove gas01: gas01 is alive: stop woodward there first", false),
         ];
         for (error, is_old) in said {
-            let failure = explain_refusal(Problem::new(64, error));
+            let failure = explain_refusal(Problem::with_code(Code::Usage, error));
             assert_eq!(failure.message.contains("older than this program"), is_old, "{error}");
             assert_eq!(
                 (failure.hint.as_deref() == Some("run `woodward upgrade`"), failure.code),

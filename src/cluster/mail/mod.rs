@@ -4,7 +4,7 @@
 mod notification;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -13,6 +13,7 @@ use woodward_engine::cluster::{Fact, Name};
 pub use crate::alert::Settings;
 use crate::alert::{Alerter, REPEAT_AFTER};
 use crate::os::{Os, clock};
+use crate::sync::Locked;
 
 /// An etcd outage that is shorter than this, such as a leader election, causes no alert.
 const MIN_OUTAGE: Duration = Duration::from_secs(5);
@@ -53,7 +54,7 @@ impl Mail {
             Fact::StoreAway { left } => self.schedule_outage_alert(*left),
             // After an outage that outlasted its lease, a node rejoins instead of reporting `StoreBack`.
             Fact::StoreBack | Fact::Joined { .. } => {
-                let before = std::mem::replace(&mut lock(&self.outage).0, Outage::No);
+                let before = std::mem::replace(&mut self.outage.locked().0, Outage::No);
                 if before == Outage::Reported {
                     self.send(&Fact::StoreBack);
                 }
@@ -73,7 +74,7 @@ impl Mail {
         static ABSENCES: AtomicU64 = AtomicU64::new(0);
         let absence = ABSENCES.fetch_add(1, Ordering::Relaxed);
         let patience = {
-            let (away, told) = &mut *lock(&self.outage);
+            let (away, told) = &mut *self.outage.locked();
             if *away != Outage::No {
                 return;
             }
@@ -83,7 +84,7 @@ impl Mail {
         let mail = self.clone();
         tokio::spawn(async move {
             sleep(patience).await;
-            let mut away = lock(&mail.outage);
+            let mut away = mail.outage.locked();
             if away.0 == Outage::Unreported(absence) {
                 *away = (Outage::Reported, Some(Instant::now()));
                 drop(away);
@@ -100,8 +101,4 @@ impl Mail {
             self.post.send(&notification);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

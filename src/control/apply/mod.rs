@@ -26,6 +26,7 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, span};
 use crate::record::kinds::FactKind;
+use crate::report::Code;
 use crate::runtime::apply::{Forecast, Refused, Reload, Wanted};
 use crate::runtime::set::Set;
 use crate::runtime::{Who, apply_first};
@@ -62,8 +63,8 @@ pub(super) async fn apply<H: DaemonApi>(
             Request::Remove(tree)
         }
         _ => {
-            return Err(Problem::new(
-                64,
+            return Err(Problem::with_code(
+                Code::Usage,
                 "cannot apply: `undo` and `remove` cannot be combined with each other or with `rollback`, nor `remove` with `file`",
             ));
         }
@@ -85,8 +86,9 @@ pub(super) async fn set<H: DaemonApi>(
 
 fn check_removal<H: DaemonApi>(daemon: &H, tree: &str) -> Result<(), Problem> {
     let plans = daemon.heads();
-    let refuse =
-        |why: &str, hint: String| Err(Problem::new(64, format!("cannot remove {tree}: {why}")).hint(hint));
+    let refuse = |why: &str, hint: String| {
+        Err(Problem::with_code(Code::Usage, format!("cannot remove {tree}: {why}")).hint(hint))
+    };
     match plans.iter().find(|plan| *plan.tree.id == *tree) {
         None => {
             let ids: Vec<&str> = plans.iter().map(|plan| &*plan.tree.id).collect();
@@ -114,8 +116,8 @@ async fn respond<H: DaemonApi>(
     let who = peer.requester(&mut params);
     params.finish()?;
     if rollback && !wait {
-        return Err(Problem::new(
-            64,
+        return Err(Problem::with_code(
+            Code::Usage,
             "cannot apply: a rollback has to wait for the outcome, and `no_wait` is set",
         ));
     }
@@ -252,7 +254,7 @@ impl<H: DaemonApi> ApplyTask<H> {
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                     let path = first.as_ref().map_or("", |fact| &fact.path);
                     let why = self.timed_out(&format!("{path} to finish"));
-                    break Problem::new(75, format!("cannot apply: {why}; it was killed, and nothing was changed"));
+                    break Problem::with_code(Code::TryAgain, format!("cannot apply: {why}; it was killed, and nothing was changed"));
                 }
             }
         };
@@ -312,7 +314,8 @@ impl<H: DaemonApi> ApplyTask<H> {
         if self.includes_unfinished {
             expected.add(self.daemon.unfinished(tree.clone()).await);
         }
-        let interrupted = |why: &str| Problem::new(75, format!("cannot finish applying {tree}: {why}"));
+        let interrupted =
+            |why: &str| Problem::with_code(Code::TryAgain, format!("cannot finish applying {tree}: {why}"));
         let mut is_carried_out = false;
         loop {
             tokio::select! {
@@ -344,13 +347,13 @@ impl<H: DaemonApi> ApplyTask<H> {
                 }
                 Progress::Waiting(_) => {}
                 Progress::Failed { why, history, path, generation } => {
-                    let problem = Problem::new(1, format!("applied, but not up: {why}"));
+                    let problem = Problem::with_code(Code::Failed, format!("applied, but not up: {why}"));
                     let problem = problem.hint(format!("find the cause with woodward why {path}"));
                     let lines = self.last_lines(&path, generation).await;
                     return Err(Failure { problem, lines, needs_undo: true, culprit: Some((path, history)) });
                 }
                 Progress::TreeDown(why) => {
-                    let problem = Problem::new(1, format!("applied, but not up: {why}"));
+                    let problem = Problem::with_code(Code::Failed, format!("applied, but not up: {why}"));
                     return Err(problem.hint(format!("start it with woodward start {tree}")).into());
                 }
             }
@@ -428,20 +431,23 @@ impl<H: DaemonApi> ApplyTask<H> {
 fn problem_for_refusal(refused: &Refused) -> Problem {
     let error = refused.to_string();
     match refused {
-        Refused::Closed => Problem::new(75, error),
-        Refused::Broken(_) => Problem::new(78, error),
-        Refused::NotRunning { file, running, .. } => Problem::new(64, error).hint(format!(
+        Refused::Closed => Problem::with_code(Code::TryAgain, error),
+        Refused::Broken(_) => Problem::with_code(Code::Config, error),
+        Refused::NotRunning { file, running, .. } => Problem::with_code(Code::Usage, error).hint(format!(
             "start it with woodward run {file}, or restore its id; this daemon runs {}",
             running.join(", ")
         )),
-        Refused::Instance { path, .. } => Problem::new(78, format!("{error}; nothing was changed"))
-            .hint(format!("fix the template, or run woodward stop {path}")),
-        Refused::Hook { .. } => {
-            Problem::new(1, error).hint("fix the cause and apply again; there is nothing to undo")
+        Refused::Instance { path, .. } => {
+            Problem::with_code(Code::Config, format!("{error}; nothing was changed"))
+                .hint(format!("fix the template, or run woodward stop {path}"))
         }
-        Refused::NothingBefore => Problem::new(64, error)
+        Refused::Hook { .. } => Problem::with_code(Code::Failed, error)
+            .hint("fix the cause and apply again; there is nothing to undo"),
+        Refused::NothingBefore => Problem::with_code(Code::Usage, error)
             .hint("to change the configuration, edit the tree file and run woodward apply"),
-        Refused::NotSet { path, .. } => Problem::new(64, error).hint(format!("woodward status {path}")),
-        Refused::NotKept(_) => Problem::new(1, format!("{error}; nothing was changed")),
+        Refused::NotSet { path, .. } => {
+            Problem::with_code(Code::Usage, error).hint(format!("woodward status {path}"))
+        }
+        Refused::NotKept(_) => Problem::with_code(Code::Failed, format!("{error}; nothing was changed")),
     }
 }

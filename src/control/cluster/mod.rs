@@ -24,6 +24,7 @@ use crate::os::clock;
 use crate::record::Who;
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
+use crate::report::Code;
 use condition::ClusterReport;
 use sheet::{Foretold, Sheet};
 
@@ -92,7 +93,7 @@ pub(super) async fn preview<H: DaemonApi>(
     };
     if let Some(stranger) = dead.iter().find(|node| !known(node)) {
         let error = format!("cannot predict the failure of {stranger}: there is no node with that name");
-        return Err(Problem::new(64, error).hint("woodward cluster status"));
+        return Err(Problem::with_code(Code::Usage, error).hint("woodward cluster status"));
     }
     let foretold: Vec<Foretold> =
         view.foresee(&dead).iter().map(|foreseen| Foretold::of(&view, foreseen)).collect();
@@ -114,7 +115,9 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let Who { by, text } = peer.requester(&mut params);
     let order = Order { by, text };
     params.finish()?;
-    let missing = |what: &str| Problem::new(64, format!("cannot {verb}: `{what}=` is missing in the query"));
+    let missing = |what: &str| {
+        Problem::with_code(Code::Usage, format!("cannot {verb}: `{what}=` is missing in the query"))
+    };
     let group = || group.clone().ok_or_else(|| missing("group"));
     let named = || node.clone().ok_or_else(|| missing("node"));
     let (request, what) = match verb.as_str() {
@@ -129,30 +132,36 @@ pub(super) async fn handle_command<H: DaemonApi>(
         "restored" => (Request::Restored, Name::from("etcd")),
         "pause" => match lasts {
             Some(Ok(lasts)) => (Request::Pause { lasts, order }, Name::from("the cluster")),
-            _ => return Err(Problem::new(64, "cannot pause: `lasts=` must be a number of milliseconds")),
+            _ => {
+                return Err(Problem::with_code(
+                    Code::Usage,
+                    "cannot pause: `lasts=` must be a number of milliseconds",
+                ));
+            }
         },
         other => {
-            return Err(Problem::new(64, format!("cannot {other}: unknown cluster command")).hint(COMMANDS));
+            return Err(Problem::with_code(Code::Usage, format!("cannot {other}: unknown cluster command"))
+                .hint(COMMANDS));
         }
     };
     match tokio::time::timeout(TIMEOUT, handle.request(request)).await {
         Ok(Ok(())) => Ok(json(StatusCode::OK, &())),
         Ok(Err(why)) => {
             let verb = if verb == "restored" { "confirm" } else { verb.as_str() };
-            let problem = Problem::new(1, format!("cannot {verb} {what}: {why}"));
+            let problem = Problem::with_code(Code::Failed, format!("cannot {verb} {what}: {why}"));
             Err(problem.hint("woodward cluster status"))
         }
         Err(_) => {
             let error =
                 format!("cannot {verb} {what} yet: etcd does not respond; the request may still take effect");
-            Err(Problem::new(75, error).hint("woodward cluster status"))
+            Err(Problem::with_code(Code::TryAgain, error).hint("woodward cluster status"))
         }
     }
 }
 
 fn cluster_handle<H: DaemonApi>(server: &ServerState<H>) -> Result<Handle, Problem> {
     server.cluster.clone().ok_or_else(|| {
-        Problem::new(64, "cannot run cluster commands: this node is not part of a cluster")
+        Problem::with_code(Code::Usage, "cannot run cluster commands: this node is not part of a cluster")
             .hint("add a [failover] table to a tree and set `etcd` in woodward.toml")
     })
 }

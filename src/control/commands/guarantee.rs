@@ -10,6 +10,7 @@ use std::iter::successors;
 use super::super::message::Problem;
 use super::super::waiting::{Blocker, RowIndex, describe, is_in_transition};
 use crate::record::format::{is_within, parent};
+use crate::report::Code;
 use crate::runtime::view::{Kind, Row, State, View};
 
 /// The children that have to come up for a `start` or `restart` to succeed.
@@ -100,7 +101,7 @@ impl StartGuarantee {
                 (_, Blocker::InTransition(_)) => None,
             })?;
         let why = format!("it could not start again, because its dependency {}", describe(cause));
-        let problem = Problem::new(1, format!("cannot {} {}: {why}", self.verb, self.path));
+        let problem = Problem::with_code(Code::Failed, format!("cannot {} {}: {why}", self.verb, self.path));
         Some(problem.hint(format!("woodward start {}", cause.path)))
     }
 
@@ -121,7 +122,7 @@ impl StartGuarantee {
             Some(held) if row.state == State::Stopped => format!("woodward release {}", held.path),
             _ => format!("woodward start {}", cause.path),
         };
-        Problem::new(1, format!("cannot {} {}: {why}", self.verb, self.path)).hint(hint)
+        Problem::with_code(Code::Failed, format!("cannot {} {}: {why}", self.verb, self.path)).hint(hint)
     }
 }
 

@@ -28,6 +28,7 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::parent;
 use crate::record::kinds::FactKind;
+use crate::report::Code;
 use crate::runtime::view::State;
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::values::quantities::{duration, signal};
@@ -68,13 +69,16 @@ impl ChildCommand {
             "signal" => {
                 let signal = params.parsed("signal", "a signal such as SIGUSR1", |text| signal(text).ok())?;
                 let signal = signal.ok_or_else(|| {
-                    Problem::new(64, "cannot signal: `signal=` is missing in the query".to_owned())
+                    Problem::with_code(
+                        Code::Usage,
+                        "cannot signal: `signal=` is missing in the query".to_owned(),
+                    )
                 })?;
                 ChildCommand::ServiceAction("signal", ServiceAction::Signal(signal))
             }
             "reload" => ChildCommand::ServiceAction("reload", ServiceAction::Reload),
             other => {
-                return Err(Problem::new(64, format!("unknown command \"{other}\""))
+                return Err(Problem::with_code(Code::Usage, format!("unknown command \"{other}\""))
                     .hint("start, stop, restart, hold, release, signal, reload"));
             }
         })
@@ -267,20 +271,28 @@ impl<H: DaemonApi> CommandTask<H> {
                     }
                     _ => "name one of the services that woodward status lists below it",
                 };
-                Some(Problem::new(64, error.to_string()).hint(hint))
+                Some(Problem::with_code(Code::Usage, error.to_string()).hint(hint))
             }
             Ok(Err(CommandError::ServiceAction(
                 error @ (ServiceActionError::NotRunning { .. } | ServiceActionError::Failed { .. }),
-            ))) => Some(Problem::new(1, error.to_string()).hint(format!("woodward why {about}"))),
+            ))) => Some(
+                Problem::with_code(Code::Failed, error.to_string()).hint(format!("woodward why {about}")),
+            ),
             Ok(Err(
                 CommandError::Instance(InstanceError::Closed(_))
                 | CommandError::ServiceAction(ServiceActionError::Closed(_)),
-            )) => Some(Problem::new(75, format!("cannot {verb} {about}: the daemon is stopping"))),
+            )) => Some(Problem::with_code(
+                Code::TryAgain,
+                format!("cannot {verb} {about}: the daemon is stopping"),
+            )),
             Ok(Err(CommandError::Instance(error @ InstanceError::Arguments { .. }))) => Some(
-                Problem::new(64, error.to_string())
+                Problem::with_code(Code::Usage, error.to_string())
                     .hint(format!("woodward start {} --arg NAME=VALUE", self.path)),
             ),
-            Err(_) => Some(Problem::new(1, format!("cannot {verb} {about}: the daemon lost the request"))),
+            Err(_) => Some(Problem::with_code(
+                Code::Failed,
+                format!("cannot {verb} {about}: the daemon lost the request"),
+            )),
         };
         let lines = match (&problem, &told.failed) {
             (Some(_), Some((path, generation))) => self.last_lines(path, *generation).await,
@@ -300,7 +312,8 @@ impl<H: DaemonApi> CommandTask<H> {
     fn still_held(&self) -> Option<Problem> {
         let view = self.daemon.view();
         let held = &nearest_held(parent(&self.path)?, &RowIndex::new(view.rows()))?.path;
-        let problem = Problem::new(1, format!("cannot release {}: {held} is still held", self.path));
+        let problem =
+            Problem::with_code(Code::Failed, format!("cannot release {}: {held} is still held", self.path));
         Some(problem.hint(format!("woodward release {held}")))
     }
 
@@ -334,7 +347,7 @@ impl<H: DaemonApi> CommandTask<H> {
             ErrorKind::Noproc if !path.contains('/') => ("the tree is not running".to_owned(), None),
             _ => (kind.clause().to_owned(), hint(*kind, path, &rows)),
         };
-        Some(Problem { hint, ..Problem::new(1, format!("cannot {verb} {path}: {why}")) })
+        Some(Problem { hint, ..Problem::with_code(Code::Failed, format!("cannot {verb} {path}: {why}")) })
     }
 
     /// Returns the last output of this generation only. The next generation may already be writing.

@@ -27,6 +27,7 @@ use super::{apply, chaos, commands, follow, resolve, show, shutdown, upgrade, up
 use crate::cluster;
 use crate::record::Who;
 use crate::record::format::{is_within, printable};
+use crate::report::Code;
 use crate::runtime::own_unit::OwnUnit;
 use crate::settings::Setting;
 
@@ -210,7 +211,7 @@ async fn authorize(
         if !may {
             let error = format!("access denied for {}: this daemon belongs to another user", peer.name());
             let hint = "run the command as that user, as root, or as a member of the group in the `socket_group` setting";
-            return Problem::new(77, error).hint(hint).into_response();
+            return Problem::with_code(Code::NotPermitted, error).hint(hint).into_response();
         }
         request.extensions_mut().insert(ConnectInfo(peer));
     }
@@ -219,8 +220,9 @@ async fn authorize(
         Ok(response) => response,
         Err(error) => {
             tracing::error!(%error, "internal error while handling a request");
-            let problem = Problem::new(1, "cannot handle the request: internal error in woodward")
-                .hint("please report this bug, with the daemon's standard error");
+            let problem =
+                Problem::with_code(Code::Failed, "cannot handle the request: internal error in woodward")
+                    .hint("please report this bug, with the daemon's standard error");
             json(StatusCode::INTERNAL_SERVER_ERROR, &problem)
         }
     }
@@ -289,7 +291,7 @@ pub(super) fn resolve_one<H: DaemonApi>(daemon: &H, asked: &str) -> Result<Strin
     match paths.len() {
         1 => Ok(paths.swap_remove(0)),
         0 => {
-            let problem = Problem::new(64, format!("cannot find {asked}: no such path"));
+            let problem = Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
             Err(match nearest {
                 Some(path) => problem.hint(format!("did you mean {path}?")),
                 None => problem.hint("woodward status"),
@@ -297,7 +299,7 @@ pub(super) fn resolve_one<H: DaemonApi>(daemon: &H, asked: &str) -> Result<Strin
         }
         _ => {
             let error = format!("{asked} is ambiguous; it matches: {}", paths.join(", "));
-            Err(Problem { paths, ..Problem::new(64, error).hint("use a longer path") })
+            Err(Problem { paths, ..Problem::with_code(Code::Usage, error).hint("use a longer path") })
         }
     }
 }
@@ -386,13 +388,13 @@ async fn why<H: DaemonApi>(
 }
 
 async fn no_such_route(request: Request) -> Problem {
-    Problem::new(64, format!("cannot handle {}: no such endpoint", request.uri().path()))
+    Problem::with_code(Code::Usage, format!("cannot handle {}: no such endpoint", request.uri().path()))
         .hint("/v1, /v1/status, /v1/why?path=, /v1/events, /v1/logs, /v1/up, /v1/availability; POST /v1/start?path=")
 }
 
 async fn wrong_method(request: Request) -> Problem {
     let error = format!("cannot handle {} {}: method not allowed", request.method(), request.uri().path());
-    Problem::new(64, error)
+    Problem::with_code(Code::Usage, error)
         .hint("use GET to query, and POST for start, stop, restart, hold, release, signal, reload")
 }
 

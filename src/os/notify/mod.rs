@@ -16,7 +16,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixDatagram as StdUnixDatagram;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use tokio::io::Interest;
@@ -25,6 +25,7 @@ use tokio::task::AbortHandle;
 
 use super::Os;
 use crate::plan::WorkerPlan;
+use crate::sync::Locked;
 use message::Message;
 use names::NotifyAddresses;
 
@@ -221,7 +222,7 @@ impl Shared {
     }
 
     fn tasks(&self) -> MutexGuard<'_, Vec<AbortHandle>> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tasks.locked()
     }
 }
 
@@ -234,11 +235,11 @@ impl Drop for Shared {
 
 impl Subscribers {
     fn lock(&self) -> MutexGuard<'_, HashMap<Box<str>, Subscriber>> {
-        self.sinks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sinks.locked()
     }
 
     fn sockets(&self) -> MutexGuard<'_, Vec<Weak<UnixDatagram>>> {
-        self.sockets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sockets.locked()
     }
 
     /// Delivers, defers or rejects a message, depending on its sender. The message's descriptors are closed
@@ -282,12 +283,12 @@ impl Subscribers {
 
     fn reject(&self, message: &Message) {
         self.unauthorized.fetch_add(1, Ordering::Relaxed);
-        let mut on_unauthorized = self.on_unauthorized.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut on_unauthorized = self.on_unauthorized.locked();
         on_unauthorized(UnauthorizedSender { pid: message.pid, uid: message.uid });
     }
 
     fn deferred(&self) -> MutexGuard<'_, Vec<Message>> {
-        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
+        self.deferred.locked()
     }
 
     /// Calls the sink of this generation without holding the lock, because the sink may call `listen` or

@@ -130,7 +130,7 @@ async fn lines_stay_in_order_after_the_clock_is_set_back() {
     let record = open_record(dir.path(), false);
     for (path, now, at, text) in [("t/a", 1000, 7_200_000, "before"), ("t/b", 2000, 3_600_000, "after")] {
         let stream = record.stream(&worker(Output::Auto), path).expect("a stream");
-        let mut ring = lock(&stream.source.as_ref().expect("captured").ring);
+        let mut ring = stream.source.as_ref().expect("captured").ring.locked();
         ring.set_read_time(woodward_engine::Time(now));
         ring.push(1, at, 1, text.as_bytes());
     }
@@ -147,7 +147,7 @@ async fn the_last_lines_are_selected_across_many_services() {
     let record = open_record(dir.path(), false);
     for service in 0..20u64 {
         let stream = record.stream(&worker(Output::Auto), &format!("t/{service}")).expect("a stream");
-        let mut ring = lock(&stream.source.as_ref().expect("captured").ring);
+        let mut ring = stream.source.as_ref().expect("captured").ring.locked();
         for line in 0..10 {
             let at = service * 7 % 20 + line * 3;
             ring.set_read_time(woodward_engine::Time(at * 64));

@@ -19,13 +19,14 @@ pub mod token;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use tokio::sync::mpsc::UnboundedSender;
 use woodward_engine::effect::TreeEnd;
 
 use super::inbox::Input;
 use super::{Handle, Who};
+use crate::sync::Locked;
 
 /// The fencing token that is passed to the services of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,7 +136,7 @@ impl Groups {
     }
 
     fn expired(&self) -> MutexGuard<'_, HashSet<Arc<str>>> {
-        self.0.expired.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.expired.locked()
     }
 
     /// Returns the name and epoch of each group that has a token. It is empty unless this node is in a
@@ -169,7 +170,7 @@ impl Groups {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Token>> {
-        self.0.tokens.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.tokens.locked()
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::unistd::{SysconfVar, sysconf};
@@ -18,6 +18,7 @@ use woodward_engine::Time;
 use super::NotReady;
 use crate::os::clock;
 use crate::record::format::about;
+use crate::sync::Locked;
 
 /// How many bytes at the start of a file are searched for the text.
 const MAX_SEARCHED: u64 = 16 << 20;
@@ -35,7 +36,7 @@ struct PathGuard(PathBuf, OwnedMutexGuard<()>);
 impl PathGuard {
     async fn lock(path: &Path) -> PathGuard {
         let turn = {
-            let mut all = PATH_LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = PATH_LOCKS.locked();
             all.get_or_insert_default().entry(path.to_owned()).or_default().clone()
         };
         PathGuard(path.to_owned(), turn.lock_owned().await)
@@ -44,7 +45,7 @@ impl PathGuard {
 
 impl Drop for PathGuard {
     fn drop(&mut self) {
-        let mut all = PATH_LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = PATH_LOCKS.locked();
         // If only the map and this guard refer to the lock, no other task is waiting for it.
         if Arc::strong_count(OwnedMutexGuard::mutex(&self.1)) == 2
             && let Some(all) = &mut *all
@@ -190,7 +191,7 @@ pub(crate) async fn still_fresh(
     let stamp = access_path(path, |path| std::fs::metadata(path)?.modified()).await;
     let stamp = stamp.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
     let written = stamp.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let mut last = last.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = last.0.locked();
     let look = Observation::new(written, Duration::from_millis(clock::wall()), clock::now(), *last);
     *last = Some(look);
     if look.age <= max_age {

@@ -10,7 +10,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -20,6 +20,7 @@ use super::{Shared, User};
 use crate::net::renewed::Reloadable;
 use crate::net::tls::{Files, Tls, TlsError};
 use crate::settings;
+use crate::sync::Locked;
 
 /// The interval at which the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -56,10 +57,6 @@ impl fmt::Debug for Login {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn warn(text: &str) {
     tracing::warn!("{text}");
 }
@@ -92,13 +89,13 @@ impl Credentials {
     /// Brings the next check of the files forward, because a member has failed and the credentials may be the
     /// cause.
     pub(super) fn check_soon(&self) {
-        if let Some(again) = lock(&self.next_check).as_mut() {
+        if let Some(again) = self.next_check.locked().as_mut() {
             *again = (*again).min(Instant::now() + RETRY_DELAY);
         }
     }
 
     fn claim_due_check(&self) -> bool {
-        lock(&self.next_check).take_if(|again| *again <= Instant::now()).is_some()
+        self.next_check.locked().take_if(|again| *again <= Instant::now()).is_some()
     }
 }
 
@@ -112,14 +109,14 @@ impl Login {
     /// Returns the current password from the file, and the last accepted password if it differs.
     pub(super) async fn passwords(&self) -> (Arc<String>, Option<Arc<String>>) {
         let now = self.password.latest().await;
-        let before = lock(&self.history).accepted.clone().filter(|before| *before != now);
+        let before = self.history.locked().accepted.clone().filter(|before| *before != now);
         (now, before)
     }
 
     /// Records that etcd accepted `password`, and warns once if that is not the password in the file.
     pub(super) fn record_accepted(&self, password: Arc<String>) {
         let now = self.password.current();
-        let mut logins = lock(&self.history);
+        let mut logins = self.history.locked();
         if password != now && logins.refused.replace(now.clone()) != Some(now) {
             warn("etcd refuses the new password in etcd_password_file; the previous password stays in use");
         }
@@ -133,7 +130,7 @@ pub(super) fn check_if_due(shared: &Arc<Shared>) {
         let shared = shared.clone();
         tokio::spawn(async move {
             renew(&shared).await;
-            *lock(&shared.common.credentials.next_check) = Some(Instant::now() + CHECK_INTERVAL);
+            *shared.common.credentials.next_check.locked() = Some(Instant::now() + CHECK_INTERVAL);
         });
     }
 }

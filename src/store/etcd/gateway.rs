@@ -1,6 +1,7 @@
 //! The requests and responses of the JSON gateway of etcd 3.4, 3.5 and 3.6. Keys and values are base64,
 //! 64-bit numbers are strings, and fields with default values are omitted.
 
+use base64ct::{Base64, Encoding};
 use hyper::body::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
@@ -378,36 +379,13 @@ fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error
     from_base64(&text).ok_or_else(|| serde::de::Error::custom("invalid base64"))
 }
 
-const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
 /// Encodes `bytes` as base64 (RFC 4648, section 4).
 pub fn base64(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for three in bytes.chunks(3) {
-        let bits =
-            three.iter().fold(0u32, |bits, byte| bits << 8 | u32::from(*byte)) << (8 * (3 - three.len()));
-        for place in 0..4 {
-            let letter = BASE64_ALPHABET[(bits >> (18 - 6 * place) & 63) as usize];
-            text.push(if place <= three.len() { char::from(letter) } else { '=' });
-        }
-    }
-    text
+    Base64::encode_string(bytes)
 }
 
 fn from_base64(text: &str) -> Option<Vec<u8>> {
-    let text = text.trim_end_matches('=');
-    let mut bytes = Vec::with_capacity(text.len() * 3 / 4);
-    let (mut bits, mut held) = (0u32, 0);
-    for letter in text.bytes() {
-        let six = BASE64_ALPHABET.iter().position(|l| *l == letter)?;
-        bits = bits << 6 | u32::try_from(six).ok()?;
-        held += 6;
-        if held >= 8 {
-            held -= 8;
-            bytes.push((bits >> held & 255) as u8);
-        }
-    }
-    Some(bytes)
+    Base64::decode_vec(text).ok()
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -26,6 +26,7 @@ use super::gateway::{
 use crate::net::http::{self, Connection, Place};
 use crate::net::tls::Tls;
 use crate::store::{Seat, StoreError};
+use crate::sync::Locked;
 
 /// The delay before a refused login or a name lookup is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -146,10 +147,6 @@ impl std::fmt::Debug for RefusedLogin {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Member {
     pub(super) fn new(name: String, place: Place, common: Arc<Common>) -> Member {
         let fixed = place.host.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, place.port));
@@ -169,16 +166,16 @@ impl Member {
 
     /// Returns whether the last request was answered in time.
     pub(super) fn is_healthy(&self) -> bool {
-        lock(&self.state).healthy
+        self.state.locked().healthy
     }
 
     /// Marks the member as unhealthy because a request is taking too long.
     pub(super) fn mark_slow(&self) {
-        lock(&self.state).healthy = false;
+        self.state.locked().healthy = false;
     }
 
     pub(super) fn seat(&self) -> Seat {
-        let known = lock(&self.state);
+        let known = self.state.locked();
         Seat {
             member: self.name.clone(),
             fault: known.fault.as_ref().map(|fault| fault.why.clone()),
@@ -188,11 +185,11 @@ impl Member {
 
     /// Returns the member's ID, if it has ever responded.
     pub(super) fn id(&self) -> Option<u64> {
-        lock(&self.state).id
+        self.state.locked().id
     }
 
     pub(super) fn note_leader(&self, leader: u64) {
-        let mut known = lock(&self.state);
+        let mut known = self.state.locked();
         known.leads = leader != 0 && known.id == Some(leader);
     }
 
@@ -209,7 +206,7 @@ impl Member {
         if fault.is_some() {
             self.common.credentials.check_soon();
         }
-        let mut known = lock(&self.state);
+        let mut known = self.state.locked();
         known.healthy = fault.is_none();
         let outlasts = |fault: &Fault| match path {
             TXN => false,
@@ -251,7 +248,7 @@ impl Member {
         });
         self.record_result(STATUS, header.as_ref().err());
         if let Ok(header) = &header {
-            lock(&self.state).id = Some(header.member_id);
+            self.state.locked().id = Some(header.member_id);
         }
         header
     }
@@ -361,7 +358,7 @@ impl Member {
                 self.common
                     .check_header(header)
                     .map_err(|why| RequestError::Fault(Fault::refused(true, why)))?;
-                lock(&self.state).id = Some(header.member_id);
+                self.state.locked().id = Some(header.member_id);
             }
             Ok(answer)
         } else {
@@ -455,7 +452,7 @@ impl Member {
         let late = || Fault::unreachable(false, "the login timed out");
         let alone = timeout_at(until, self.login_lock.clone().lock_owned()).await.map_err(|_| late())?;
         let (token, refused) = {
-            let known = lock(&self.state);
+            let known = self.state.locked();
             (known.token.clone(), known.refused_login.clone())
         };
         if let Some(token) = token {
@@ -487,7 +484,7 @@ impl Member {
                 (password, answer) = (before, other);
             }
         }
-        let mut known = lock(&self.state);
+        let mut known = self.state.locked();
         match &answer {
             Ok(token) => {
                 known.refused_login = None;
@@ -535,7 +532,7 @@ impl Member {
 
     /// Discards a token that etcd has rejected, unless a newer one has replaced it in the meantime.
     fn discard_token(&self, token: Option<&Arc<str>>) {
-        let mut known = lock(&self.state);
+        let mut known = self.state.locked();
         if known.token.as_ref().filter(|known| !known.is_empty()) == token {
             known.token = None;
         }
@@ -543,13 +540,13 @@ impl Member {
 
     /// Forces a new login before the next request.
     pub(super) fn forget_login(&self) {
-        lock(&self.state).token = None;
+        self.state.locked().token = None;
     }
 
     /// Closes the idle connections, because the member now belongs to a new, confirmed etcd cluster.
     pub(super) fn close_idle_connections(&self) {
-        lock(&self.heartbeat_pool).clear();
-        lock(&self.general_pool).clear();
+        self.heartbeat_pool.locked().clear();
+        self.general_pool.locked().clear();
     }
 
     fn pool(&self, lane: Pool) -> Option<&Mutex<Vec<Connection>>> {
@@ -561,14 +558,14 @@ impl Member {
     }
 
     fn take_idle(&self, lane: Pool) -> Option<Connection> {
-        let mut idle = lock(self.pool(lane)?);
+        let mut idle = self.pool(lane)?.locked();
         idle.retain(Connection::is_ready);
         idle.pop()
     }
 
     fn return_to_pool(&self, lane: Pool, connection: Connection) {
         let Some(idle) = self.pool(lane) else { return };
-        let mut idle = lock(idle);
+        let mut idle = idle.locked();
         if idle.len() < MAX_IDLE {
             idle.push(connection);
         }
@@ -583,7 +580,7 @@ impl Member {
         // The cluster ID is checked before anything is written, because another etcd may now be at this
         // address.
         self.common.count_request(Pool::General, STATUS);
-        let token = lock(&self.state).token.clone().filter(|token| !token.is_empty());
+        let token = self.state.locked().token.clone().filter(|token| !token.is_empty());
         let headers: Vec<_> = token.as_deref().map(|token| ("authorization", token)).into_iter().collect();
         let asked = async {
             for (path, body) in [(STATUS, Bytes::from("{}")), (RANGE, self.common.identify_request.clone())] {
@@ -630,7 +627,7 @@ impl Member {
             let share = Instant::now() + left / u32::try_from(addresses.len() - at).unwrap_or(1);
             match timeout_at(share, Connection::to(&self.place, *address, tls)).await {
                 Ok(Ok(connection)) => {
-                    let mut known = lock(&self.state);
+                    let mut known = self.state.locked();
                     known.unreachable = false;
                     if known.addresses == addresses {
                         known.addresses.rotate_left(at);
@@ -641,7 +638,7 @@ impl Member {
                 Err(_) => why = "cannot connect: timed out".to_owned(),
             }
         }
-        lock(&self.state).unreachable = true;
+        self.state.locked().unreachable = true;
         self.resolve_if_needed();
         Err(why)
     }
@@ -653,7 +650,7 @@ impl Member {
             looked.as_mut().enable();
             self.resolve_if_needed();
             {
-                let known = lock(&self.state);
+                let known = self.state.locked();
                 if !known.addresses.is_empty() {
                     return Ok(known.addresses.clone());
                 }
@@ -673,7 +670,7 @@ impl Member {
     /// rate-limited.
     fn resolve_if_needed(self: &Arc<Self>) {
         {
-            let mut known = lock(&self.state);
+            let mut known = self.state.locked();
             let early = known.next_lookup.is_some_and(|again| Instant::now() < again);
             let useless = known.addresses.is_empty() || known.unreachable;
             if self.numeric || known.resolving || early || !useless {
@@ -684,7 +681,7 @@ impl Member {
         let this = self.clone();
         tokio::spawn(async move {
             let found = lookup_host((this.place.host.as_str(), this.place.port)).await;
-            let mut known = lock(&this.state);
+            let mut known = this.state.locked();
             match found.map(Iterator::collect::<Vec<_>>) {
                 Ok(found) if !found.is_empty() => {
                     known.addresses = found;

@@ -32,7 +32,7 @@ mod watch;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -51,6 +51,7 @@ use super::codec::Prefix;
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
 use crate::net::http::Place;
 use crate::net::tls::{self, TlsError};
+use crate::sync::Locked;
 
 /// After a confirmed restore, revisions continue this far above the highest one that the confirming node has
 /// seen. No other node can be that far ahead.
@@ -170,11 +171,11 @@ impl Common {
     }
 
     fn base(&self) -> Option<RevisionOffset> {
-        *self.base.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.base.locked()
     }
 
     fn set_base(&self, base: RevisionOffset) {
-        *self.base.lock().unwrap_or_else(PoisonError::into_inner) = Some(base);
+        *self.base.locked() = Some(base);
     }
 
     /// Checks that a response comes from the expected etcd cluster, and records its Raft term.

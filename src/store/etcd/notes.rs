@@ -4,12 +4,13 @@
 //! unknown keys.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use serde_json::Value as Json;
 use woodward_engine::cluster::{Key, Name, Value};
 
 use crate::store::codec;
+use crate::sync::Locked;
 
 const FIELD: &str = "note";
 
@@ -22,7 +23,7 @@ impl Notes {
     pub(super) fn update(&self, key: &Key, value: &[u8]) {
         let Key::State(group) = key else { return };
         let note = serde_json::from_slice::<Json>(value).ok().and_then(|state| state.get(FIELD).cloned());
-        let mut notes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = self.0.locked();
         match note {
             Some(note) => notes.insert(group.clone(), note),
             None => notes.remove(group),
@@ -30,7 +31,7 @@ impl Notes {
     }
 
     pub(super) fn get(&self, group: &str) -> Option<Json> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(group).cloned()
+        self.0.locked().get(group).cloned()
     }
 }
 

@@ -71,7 +71,7 @@ fn print_steps(verb: &'static str, path: &str, steps: &[Step]) -> (String, Resul
 #[test]
 fn a_failed_start_prints_the_reason_and_last_log_lines() {
     let failed = "start failed: exit 42 before it was ready";
-    let problem = Problem::new(1, "cannot start acs/manager: exit 42 before it was ready");
+    let problem = Problem::with_code(Code::Failed, "cannot start acs/manager: exit 42 before it was ready");
     let row = Row { next: Some(format::rfc3339(NOW + 400)), ..row("acs/manager", State::Backoff, None) };
     let (text, end) = print_steps(
         "start",
@@ -179,7 +179,9 @@ fn losing_the_daemon_is_reported_as_a_failure() {
 
 #[test]
 fn failures_of_all_trees_are_reported_even_if_the_last_succeeds() {
-    let not_up = |path: &str| Problem::new(1, format!("applied, but not up: {path}")).hint("woodward why it");
+    let not_up = |path: &str| {
+        Problem::with_code(Code::Failed, format!("applied, but not up: {path}")).hint("woodward why it")
+    };
     let steps = [
         outcome(row("a", State::Up, None), Some(not_up("a/x")), &[]),
         outcome(row("b", State::Up, None), Some(not_up("b/y")), &[]),

@@ -183,8 +183,8 @@ fn perform(place: &DaemonLocator, action: &Action) -> Vec<String> {
         let uri = format!("/v1/{}?path={}&no_wait=true", action.command, encode(&path));
         let mut refused = None;
         client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
-            let step: Step =
-                serde_json::from_str(text).map_err(|error| Problem::new(1, error.to_string()))?;
+            let step: Step = serde_json::from_str(text)
+                .map_err(|error| Problem::with_code(Code::Failed, error.to_string()))?;
             if let Step::Outcome { problem: Some(problem), .. } = step {
                 refused = Some(problem.error);
             }

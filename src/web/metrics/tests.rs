@@ -1,6 +1,7 @@
 //! Tests the metrics text for given daemon responses.
 
 use super::*;
+use crate::report::Code;
 
 fn responses(path: &str) -> Told {
     let row = serde_json::json!({
@@ -24,7 +25,10 @@ fn responses(path: &str) -> Told {
         usage: serde_json::from_value(usage).unwrap(),
         cluster: None,
     };
-    Told { all: vec![answer], silent: Some(Problem::new(75, "cannot hear from another\nnor from a third")) }
+    Told {
+        all: vec![answer],
+        silent: Some(Problem::with_code(Code::TryAgain, "cannot hear from another\nnor from a third")),
+    }
 }
 
 #[test]

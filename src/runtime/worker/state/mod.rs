@@ -12,7 +12,7 @@ mod launch;
 mod steps;
 mod task;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use ractor::{ActorId, ActorRef, ActorRuntime};
@@ -34,6 +34,7 @@ use crate::runtime::inbox::{Inbox, Input, Turn};
 use crate::runtime::readiness::{ATTEMPT_TIMEOUT, FileStamp};
 use crate::runtime::running_plan::WorkerRef;
 use crate::runtime::task::{TaskHandle, Tasks};
+use crate::sync::Locked;
 
 /// The services that all workers share.
 pub(in crate::runtime) struct WorkerContext {
@@ -535,13 +536,13 @@ impl WorkerState {
     /// Returns the latest plan. It applies to what can change without a restart, such as the stop command,
     /// the stop signal, `after_stop` and health checks.
     pub(in crate::runtime) fn plan(&self) -> WorkerRef {
-        let later = self.updated_plan.lock().unwrap_or_else(PoisonError::into_inner);
+        let later = self.updated_plan.locked();
         later.as_ref().unwrap_or(&self.child.plan).clone()
     }
 
     /// Replaces the plan of a generation that keeps running.
     pub(in crate::runtime) fn replan(&self, plan: WorkerRef) {
-        *self.updated_plan.lock().unwrap_or_else(PoisonError::into_inner) = Some(plan);
+        *self.updated_plan.locked() = Some(plan);
         if !matches!(
             self.step(),
             Step::Opening
@@ -600,6 +601,6 @@ impl WorkerState {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.locked()
     }
 }

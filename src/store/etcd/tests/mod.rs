@@ -3,7 +3,7 @@
 
 mod renewal;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,6 +15,7 @@ use super::gateway::{RANGE, base64};
 use super::member::{Fault, LOGIN_TIMEOUT};
 use super::{Etcd, Settings, User};
 use crate::store::{Store, StoreError, Watched};
+use crate::sync::Locked;
 
 /// How a fake server responds to a request.
 enum Reply {
@@ -57,7 +58,7 @@ impl Fake {
     async fn serve(self, mut stream: TcpStream, script: Script) {
         while let Some((path, body)) = read_request(&mut stream).await {
             let before = self.count(&path);
-            self.requests.lock().unwrap_or_else(PoisonError::into_inner).push((path.clone(), body.clone()));
+            self.requests.locked().push((path.clone(), body.clone()));
             match script(&path, &body, before) {
                 Reply::Json(text) => write_json(&mut stream, &text).await,
                 Reply::DelayedJson(time, text) => {
@@ -83,12 +84,12 @@ impl Fake {
     }
 
     fn count(&self, path: &str) -> usize {
-        let asked = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let asked = self.requests.locked();
         asked.iter().filter(|(of, _)| of == path).count()
     }
 
     fn bodies(&self, path: &str) -> Vec<String> {
-        let asked = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let asked = self.requests.locked();
         asked.iter().filter(|(of, _)| of == path).map(|(_, body)| body.clone()).collect()
     }
 }

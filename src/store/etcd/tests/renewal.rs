@@ -1,14 +1,10 @@
 //! Tests that rotate passwords and certificates at run time, in etcd and in the client, one side after the
 //! other.
 
-use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use crate::sync::Locked;
 
 /// Retries until the cluster state can be read.
 async fn wait_until_readable(store: &Etcd) {
@@ -31,7 +27,7 @@ async fn a_password_can_be_rotated_in_either_order() {
             Reply::Raw((head + with).into_bytes())
         };
         if path == "/v3/auth/authenticate" {
-            let known = lock(&known);
+            let known = known.locked();
             let right = body.contains(&format!("\"password\":\"{known}\""));
             valid.fetch_or(right, Ordering::SeqCst);
             return if right { Reply::Json(r#"{"token":"t"}"#.to_owned()) } else { refuse(REFUSED) };
@@ -40,7 +36,7 @@ async fn a_password_can_be_rotated_in_either_order() {
     });
     let fake = fake.await;
     let change = |to: &str| {
-        *lock(&password) = to.to_owned();
+        *password.locked() = to.to_owned();
         logged_in.store(false, Ordering::SeqCst);
     };
     let dir = tempfile::tempdir().expect("a directory can be made");
@@ -153,10 +149,10 @@ mod certificates {
         }
 
         async fn serve(self, stream: TcpStream, behind: String) {
-            let acceptor = lock(&self.acceptor).clone();
+            let acceptor = self.acceptor.locked().clone();
             let Ok(mut stream) = acceptor.accept(stream).await else { return };
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-            *lock(&self.client_certificate) = shown.map(CertificateDer::into_owned);
+            *self.client_certificate.locked() = shown.map(CertificateDer::into_owned);
             let mut member = TcpStream::connect(behind).await.expect("it is there");
             let _ = tokio::io::copy_bidirectional(&mut stream, &mut member).await;
         }
@@ -198,7 +194,7 @@ mod certificates {
                 loop {
                     store.0.members.iter().for_each(|member| member.close_idle_connections());
                     wait_until_readable(&store).await;
-                    if lock(&front.client_certificate).as_ref() == Some(&expected) {
+                    if front.client_certificate.locked().as_ref() == Some(&expected) {
                         return;
                     }
                 }
@@ -212,7 +208,7 @@ mod certificates {
         put("second", "key");
         credentials::renew(&store.0).await;
         shown("first").await;
-        *lock(&front.acceptor) = trusting(dir, "other");
+        *front.acceptor.locked() = trusting(dir, "other");
         shown("second").await;
 
         // The certificate is replaced before its key.
