@@ -36,7 +36,7 @@ pub enum Code {
 
 impl Code {
     /// Returns the numeric exit code.
-    pub fn number(self) -> u8 {
+    pub const fn number(self) -> u8 {
         match self {
             Code::Done => 0,
             Code::Failed => 1,

@@ -74,7 +74,7 @@ pub fn main() -> ExitCode {
                 Ok(Code::Done)
             }
             "" => {
-                report::say(HELP.trim_end());
+                report::print_stderr(HELP.trim_end());
                 Ok(Code::Usage)
             }
             _ => Err(Failure::usage(format!("unknown command {verb:?} in the small build"))

@@ -33,13 +33,9 @@ const TIMEOUT_BESIDE_OTHERS: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The exit code for a usage error, which a daemon also returns if it does not have the requested item.
-pub const MISSING: u8 = USAGE;
-const USAGE: u8 = 64;
-/// The exit code when no daemon could be reached.
-/// The exit code for a temporary failure.
-const TRY_AGAIN: u8 = 75;
+pub const MISSING: u8 = Code::Usage.number();
 /// The exit code when permission was denied.
-const NOT_PERMITTED: u8 = 77;
+const NOT_PERMITTED: u8 = Code::NotPermitted.number();
 
 /// A daemon that has responded.
 #[derive(Clone, Debug)]
@@ -377,7 +373,7 @@ async fn discover_all(host: &Host) -> Result<Answers, Problem> {
     }
     if !endpoints.is_empty() {
         // A daemon that denies access belongs to another user, and is ignored.
-        silent.retain(|problem| problem.code == TRY_AGAIN);
+        silent.retain(|problem| problem.code == Code::TryAgain.number());
         return Ok(Answers { endpoints, silent: together(silent) });
     }
     if let Some(problem) = together(silent) {
@@ -616,7 +612,7 @@ mod tests {
         let silent = silent.unwrap();
         let named: Vec<bool> =
             silent.error.lines().map(|line| line.ends_with(".sock: silent for 2s")).collect();
-        assert_eq!((named, silent.code), (vec![true, true], TRY_AGAIN), "{}", silent.error);
+        assert_eq!((named, silent.code), (vec![true, true], Code::TryAgain.number()), "{}", silent.error);
     }
 
     #[tokio::test]
@@ -638,7 +634,7 @@ mod tests {
                 problem.error.starts_with("lost the connection to the daemon") && problem.hint.is_some(),
                 "{problem:?}"
             );
-            assert_eq!(problem.code, TRY_AGAIN);
+            assert_eq!(problem.code, Code::TryAgain.number());
         }
     }
 

@@ -18,7 +18,7 @@ use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 
-use super::bind::Unlink;
+use super::bind::SocketFileGuard;
 use super::message::{Daemon, Problem, Up};
 use super::resolve;
 use super::upgrade::Upgrades;
@@ -47,7 +47,7 @@ pub struct ServerConfig {
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve(handle: Handle, listener: UnixListener, server_config: ServerConfig) -> io::Result<()> {
-    let _unlink = Unlink::of(&listener);
+    let _unlink = SocketFileGuard::of(&listener);
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(PAUSE).await;
@@ -74,7 +74,7 @@ async fn converse(handle: &Handle, mut stream: tokio::net::UnixStream, group: Op
     let (status, body) = if let Err(exceeded) = SMALL_REQUEST.check(asked.len()) {
         refuse(431, Problem::with_code(Code::Usage, format!("cannot accept the request: {exceeded}")))
     } else if may {
-        handle.caught_up().await;
+        handle.wait_until_view_is_current().await;
         answer(handle, &String::from_utf8_lossy(&asked))
     } else {
         let error = format!("access denied for uid {}: this daemon belongs to another user", peer.uid());
@@ -117,7 +117,7 @@ fn answer(handle: &Handle, request: &str) -> (u16, Vec<u8>) {
             pid: std::process::id(),
             host: nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned(),
             started: view.started.clone(),
-            trees: handle.heads().iter().map(|plan| plan.name().to_owned()).collect(),
+            trees: handle.plan_headers().iter().map(|plan| plan.name().to_owned()).collect(),
             dropped: 0,
         }),
         ("GET", "/v1/up") => match within(asked) {

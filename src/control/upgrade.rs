@@ -17,6 +17,7 @@ use super::message::Problem;
 use super::params::Params;
 #[cfg(feature = "full")]
 use super::server::{ServerState, json};
+#[cfg(feature = "full")]
 use crate::report::Code;
 
 /// A request to upgrade, with the channel for its reply.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::layers::Layer;
 use super::{Refused, Setting, keys};
+#[cfg(feature = "config")]
 use crate::diagnostic::source::is_toml;
 #[cfg(feature = "config")]
 use crate::values::encoding;

@@ -182,7 +182,7 @@ impl<H: DaemonApi> ApplyTask<H> {
         for failure in outcomes.iter_mut().filter_map(|(_, failure)| failure.as_mut()) {
             let problem = &mut failure.problem;
             match &rolled_back {
-                _ if !failure.needs_undo && rollback && problem.code == 75 => {
+                _ if !failure.needs_undo && rollback && problem.code == Code::TryAgain.number() => {
                     problem.error.push_str("; no rollback was done");
                     problem.hint =
                         Some("check woodward status, and go back with woodward apply --undo".to_owned());
