@@ -146,7 +146,7 @@ sites: build
 	examples/storage/install
 	tests/beds/cluster/install
 	SITES=1 PROGRAM_UNDER_TEST=$(CURDIR)/target/release/woodward cargo test --package woodward --test main -- \
-		sites::examples:: brings_it_up_on_another cluster::alerts cluster::array cluster::storage --nocapture --test-threads=1
+		sites::examples:: fails_over_when_it_dies cluster::alerts cluster::array cluster::storage --nocapture --test-threads=1
 
 chaos: build
 	examples/mini-acs/install
@@ -165,10 +165,10 @@ needs:
 
 # The quick loop. It leaves out tests that need root or other software, and the slowest of the rest. `make test` runs them all.
 QUICK = cli:: config:: supervision:: recovery:: tidy::
-NOT_QUICK = _as_root supervision::chaos:: supervision::many:: recovery::kills:: keeper_death::killed_at upgrade::replaced \
+NOT_QUICK = _as_root supervision::chaos:: supervision::many:: recovery::kills:: keeper_death::killing_the_keeper upgrade::repeated \
 	no_input_panics hundreds_of_containers a_thousand_children
 # These unit tests need cgroups, network namespaces or a real-time priority.
-ROOT_UNIT_TESTS = os::net::tests:: os::tests:: sidecar::tests::who_passes_on_last_words apply::tests::what_was_saved_holds
+ROOT_UNIT_TESTS = os::net::tests:: os::tests:: the_forwarder_gets_a_real_time_priority saved_overrides_stay_in_effect
 check: lint-rust
 	cargo test --quiet --package woodward-engine --test rules --test oracle
 	cargo test --quiet --lib -- --test-threads=$(TEST_THREADS) $(ROOT_UNIT_TESTS:%=--skip %)
@@ -188,7 +188,7 @@ programs: lint
 # comparison of two cluster engines, which fills the machine, comes last and alone.
 TEST_THREADS ?= 6
 LATER = cluster::alerts:: cluster::array:: cluster::container:: cluster::proof:: cluster::storage:: cluster::nodes:: cluster::engines:: \
-	sites::examples:: kills:: keeper_death::killed_at upgrade::replaced
+	sites::examples:: kills:: keeper_death::killing_the_keeper upgrade::repeated
 ALONE = cluster::engines
 test: needs
 	$(MAKE) --jobs=3 --output-sync=target build small programs
@@ -205,7 +205,7 @@ BLACK_BOX = PROGRAM_UNDER_TEST=$(CURDIR)/target/release/woodward cargo test --pa
 
 # A change of a tree or of how units are made shows in the diff of units/generated.
 units:
-	WOODWARD_UPDATE=1 cargo test --package woodward --test main -- unit_generated:: pacemaker::what
+	WOODWARD_UPDATE=1 cargo test --package woodward --test main -- unit_generated:: pacemaker::the_generated
 
 # Random trees under woodward and as units, compared: TREES of them from SEED on. UNITS_ROOT and UNITS_RELEASE: another systemd.
 SEED ?= 1
@@ -222,7 +222,7 @@ units-newer:
 	cargo build
 	tests/beds/systemd/newer target/debug/woodward
 	UNITS_ROOT=$(CURDIR)/target/roots/trixie UNITS_RELEASE=257 UNITS_TREES=48 \
-		cargo test --package woodward --test main -- units::random_trees_do units::the_trees
+		cargo test --package woodward --test main -- units::random_trees units::the_example_trees
 
 bench: build small
 	benches/run
