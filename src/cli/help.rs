@@ -98,6 +98,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("cluster pause", "Let services run without etcd for up to 30 minutes", "--for 30m -m 'etcd upgrade'"),
     ("cluster pause", "End the pause", "off"),
     ("cluster forgive", "Clear the failures of a group on one node", "shop node1"),
+    ("cluster stop", "Stop a failover group on all nodes, and record why", "shop -m 'new disks'"),
     ("cluster start", "Start a stopped or broken failover group again", "shop"),
     ("cluster confirm", "Confirm that a node is off, after you have checked it yourself", "node1"),
     ("cluster remove", "Remove a retired node from the cluster", "node3"),

@@ -21,13 +21,15 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::os::{ExitStatus, Os};
 use crate::plan::failover::Agent;
 use crate::runtime::command::{self, Completed};
+use crate::secrets;
 
 /// The exit code of `action=status` for a node that is off.
 const OFF: ExitStatus = ExitStatus::Code(2);
 /// The interval between two status queries while waiting for the power to go off.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// An option is secret if its name contains one of these strings.
-const SECRET_NAME_PARTS: [&str; 6] = ["pass", "secret", "token", "key", "auth", "community"];
+/// Fence agents have secret options with names of their own, such as `snmp_priv_passwd`, `hexadecimal_kg` or
+/// `community`. An option also counts as secret if its name contains one of these strings.
+const AGENT_SECRETS: [&str; 7] = ["pass", "secret", "token", "key", "auth", "community", "_kg"];
 
 /// Powers off `node` with the first level of `agents` that succeeds. The error says why each level failed.
 pub async fn fence(os: &Os, node: &str, agents: &[Agent]) -> Result<(), String> {
@@ -207,15 +209,12 @@ impl Options {
 
     /// Masks the secret option values in an agent's output.
     fn mask_secrets(&self, words: &str) -> String {
-        let mut words = words.to_owned();
-        for (name, value) in &self.0 {
-            if !value.is_empty()
-                && SECRET_NAME_PARTS.iter().any(|secret| name.to_lowercase().contains(secret))
-            {
-                words = words.replace(value, "***");
-            }
-        }
-        words
+        let is_secret = |name: &str| {
+            secrets::names_a_secret(name)
+                || AGENT_SECRETS.iter().any(|part| name.to_lowercase().contains(part))
+        };
+        let known = self.0.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| value.clone());
+        secrets::hide(&known.collect::<Vec<_>>(), words)
     }
 }
 
@@ -239,7 +238,7 @@ mod tests {
         );
         assert_eq!(
             options.mask_secrets("login failed with s3cret at 10.0.0.9"),
-            "login failed with *** at 10.0.0.9"
+            "login failed with (not shown) at 10.0.0.9"
         );
     }
 }

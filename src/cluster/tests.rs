@@ -142,7 +142,7 @@ async fn a_hung_lying_or_missing_agent_fails_without_leaking_secrets() {
         "{why}"
     );
     assert!(
-        why.contains("tells: action=off: exit 3: action=off passwd=*** plug=h2 nodename=h2")
+        why.contains("tells: action=off: exit 3: action=off passwd=(not shown) plug=h2 nodename=h2")
             && !why.contains("s3cret"),
         "{why}"
     );

@@ -35,6 +35,9 @@ pub struct Place {
 }
 
 impl Place {
+    /// The error of [`Place::read`] for a URL with `user@`. The caller knows where a login belongs instead.
+    pub(crate) const HAS_LOGIN: &str = "the URL must not contain a user or password";
+
     /// Returns whether requests leave this host without TLS.
     pub(crate) fn is_exposed(&self) -> bool {
         !self.secure && !is_loopback(&self.host)
@@ -43,6 +46,9 @@ impl Place {
     /// Parses `http://host[:port][/path]` or `https://...`. A missing scheme means http. A missing port
     /// defaults to `port`, or to the scheme's port if that is `None`.
     pub fn read(text: &str, port: Option<u16>) -> Result<Place, String> {
+        if text.contains(|c: char| c.is_whitespace() || c.is_control()) {
+            return Err("the URL contains whitespace or a control character".to_owned());
+        }
         let (secure, rest) = match text.split_once("://") {
             Some(("http", rest)) => (false, rest),
             Some(("https", rest)) => (true, rest),
@@ -55,9 +61,7 @@ impl Place {
             None => (rest, "/".to_owned()),
         };
         if host.contains('@') {
-            return Err(
-                "set the user and password with etcd_user and etcd_password_file, not in the URL".to_owned()
-            );
+            return Err(Place::HAS_LOGIN.to_owned());
         }
         let (host, given) = match host.strip_prefix('[') {
             Some(rest) => {
@@ -82,8 +86,7 @@ impl Place {
             }
             None => port.unwrap_or(if secure { 443 } else { 80 }),
         };
-        let odd = |c: char| c.is_whitespace() || c.is_control();
-        if host.is_empty() || host.contains(odd) || path.contains(odd) {
+        if host.is_empty() {
             return Err("the host is missing".to_owned());
         }
         Ok(Place { secure, host: host.to_owned(), port, path })
@@ -231,6 +234,10 @@ mod tests {
             ["", "http://", "ftp://h", "h:0", "h:x", "h:99999", "[::1", "[::1]x", "u:p@h", "a b", "http:///x"]
         {
             assert!(Place::read(wrong, etcd).is_err(), "{wrong}");
+        }
+        assert_eq!(Place::read("https://ana@h/hook", None), Err(Place::HAS_LOGIN.to_owned()));
+        for spaced in ["http://h/a b", "http://h:1 ", " http://h"] {
+            assert!(Place::read(spaced, None).is_err_and(|why| why.contains("whitespace")), "{spaced}");
         }
     }
 }

@@ -178,6 +178,10 @@ impl Config {
         self.notes.push(REQUIREMENTS.to_owned());
         if !self.fences.is_empty() {
             self.notes.push(
+                "a node that only votes needs a fence device too: while it is lost, Pacemaker starts nothing"
+                    .to_owned(),
+            );
+            self.notes.push(
                 "replace the values in capitals with the options of each node's fence device".to_owned(),
             );
         }

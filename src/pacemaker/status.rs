@@ -10,6 +10,7 @@ use roxmltree::{Document, Node as Element};
 
 use super::AGENT;
 use super::tools::{self, run_tool};
+use crate::control::cluster::condition::is_stopped;
 use crate::control::cluster::sheet::{Avoided, Candidate, Foretold, Node, Part, Seen, Sheet, Term, Word};
 use crate::os::clock;
 
@@ -18,7 +19,51 @@ use crate::os::clock;
 pub fn query() -> Option<Sheet> {
     let text = run_tool("crm_mon", &["--output-as=xml", "--show-node-attributes"]).ok()?;
     let here = run_tool("crm_node", &["--name"]).unwrap_or_default();
-    parse_status(&text, here.trim(), clock::wall(), &|tree| tools::token(tree).unwrap_or(0))
+    let mut sheet = parse_status(&text, here.trim(), clock::wall(), &|tree| tools::token(tree).unwrap_or(0))?;
+    if let Ok(constraints) = run_tool("cibadmin", &["--query", "--scope", "constraints"]) {
+        add_bans(&mut sheet.groups, &constraints);
+    }
+    for part in sheet.groups.iter_mut().filter(|part| is_stopped(part)) {
+        if let Some(note) = tools::stop_note(&part.group, part.epoch) {
+            part.why = note;
+        }
+    }
+    Some(sheet)
+}
+
+/// Returns a node that Pacemaker has lost and not fenced yet.
+pub fn unfenced_node(nodes: &[Node]) -> Option<&str> {
+    nodes.iter().find(|node| node.state == Seen::Silent).map(|node| node.name.as_str())
+}
+
+/// Notes on each candidate the location constraints that bar the group from it.
+fn add_bans(groups: &mut [Part], constraints: &str) {
+    let Ok(document) = Document::parse(constraints) else { return };
+    for location in document.descendants().filter(|element| element.has_tag_name("rsc_location")) {
+        let (id, group) = (location.attribute("id").unwrap_or_default(), location.attribute("rsc"));
+        let parts = groups.iter_mut().filter(|part| Some(part.group.as_str()) == group);
+        for candidate in parts.flat_map(|part| &mut part.candidates) {
+            if bars(location, &candidate.node) {
+                candidate.why_not.push(format!("the constraint {id} bars it from there"));
+            }
+        }
+    }
+}
+
+/// Returns whether a location constraint bars `node`. A rule counts only as far as it compares node names.
+fn bars(location: Element<'_, '_>, node: &str) -> bool {
+    let is_ban = |element: &Element<'_, '_>| element.attribute("score") == Some("-INFINITY");
+    let is_met = |test: Element<'_, '_>| {
+        let is_node = test.attribute("value") == Some(node);
+        test.attribute("attribute") == Some("#uname")
+            && test.attribute("operation") == Some(if is_node { "eq" } else { "ne" })
+    };
+    let applies = |rule: Element<'_, '_>| {
+        let mut tests = rule.children().filter(Element::is_element);
+        if rule.attribute("boolean-op") == Some("or") { tests.any(is_met) } else { tests.all(is_met) }
+    };
+    (is_ban(&location) && location.attribute("node") == Some(node))
+        || location.children().filter(is_ban).any(applies)
 }
 
 /// Parses the output of `crm_mon`. `tokens` returns the fencing token of a tree.
@@ -94,6 +139,8 @@ struct TreeResource {
     resource: String,
     node: Option<String>,
     phase: Option<&'static str>,
+    /// Its `target-role` is `Stopped`.
+    is_disabled: bool,
 }
 
 fn trees(root: Element<'_, '_>) -> Vec<TreeResource> {
@@ -124,8 +171,16 @@ fn trees(root: Element<'_, '_>) -> Vec<TreeResource> {
             () if roles.iter().any(|role| role == "Stopping") => "stopping",
             () => "starting",
         });
+        let is_disabled =
+            resource.attribute("target_role").is_some_and(|role| role.eq_ignore_ascii_case("stopped"));
         let name = |element: Element<'_, '_>| element.attribute("id").unwrap_or_default().to_owned();
-        TreeResource { group: name(above.unwrap_or(resource)), resource: name(resource), node, phase }
+        TreeResource {
+            group: name(above.unwrap_or(resource)),
+            resource: name(resource),
+            node,
+            phase,
+            is_disabled,
+        }
     })
     .collect()
 }
@@ -179,7 +234,15 @@ fn parse_group(
     let key = tools::gave_up_attribute(&tree.group);
     let gave_up = |node: &str| words.get(&(node.to_owned(), key.clone())).filter(|text| !text.is_empty());
     let started = tree.node.as_deref().and_then(|node| last_start(root, node, &tree.resource));
+    let lost = unfenced_node(nodes);
     let why = match (&tree.node, nodes.iter().find_map(|node| gave_up(&node.name))) {
+        (None, _) if tree.is_disabled => "stopped by an operator".to_owned(),
+        (None, _) if lost.is_some() => {
+            let lost = lost.unwrap_or_default();
+            format!(
+                "Pacemaker starts nothing until {lost} is known to be powered off; power it off, then run woodward cluster confirm {lost}"
+            )
+        }
         (_, Some(words)) => words.clone(),
         (Some(_), None) => "Pacemaker has placed it there".to_owned(),
         (None, None) => "Pacemaker is not running it on any node".to_owned(),
@@ -192,6 +255,7 @@ fn parse_group(
             Seen::Silent | Seen::Fenced => why_not.push("it is being fenced".to_owned()),
         }
         why_not.extend(node.drained.as_ref().map(|_| "it is drained".to_owned()));
+        why_not.extend((tree.is_disabled && tree.node.is_none()).then(|| "the group is stopped".to_owned()));
         let avoided = gave_up(&node.name).map(|why| Avoided { why: why.clone(), since: 0, left: 0 });
         why_not.extend(avoided.as_ref().map(|avoided| avoided.why.clone()));
         Candidate { node: node.name.clone(), why_not, avoided: None }
@@ -210,7 +274,11 @@ fn parse_group(
         stop_took: None,
         wish: None,
         probe: None,
-        waits: None,
+        waits: tree
+            .node
+            .as_ref()
+            .filter(|on| nodes.iter().any(|node| node.name == **on && node.state == Seen::Silent))
+            .map(|on| format!("cannot be taken over until {on} is known to be powered off")),
         differ: Vec::new(),
         candidates: nodes.iter().map(candidate).collect(),
     }

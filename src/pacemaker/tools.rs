@@ -43,6 +43,24 @@ pub fn set_token(tree: &str, token: u64) -> Result<(), String> {
     run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &token]).map(drop)
 }
 
+/// Records who stopped a tree and why. The note carries the current fencing token, so it is void once the
+/// tree has been started again by any means.
+pub fn set_stop_note(tree: &str, note: &str) -> Result<(), String> {
+    let (name, value) = (stop_note_name(tree), format!("{} {note}", token(tree)?));
+    run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &value]).map(drop)
+}
+
+/// Returns the note that was recorded when the tree was stopped under this fencing token.
+pub fn stop_note(tree: &str, token: u64) -> Option<String> {
+    let name = stop_note_name(tree);
+    let value = run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--query", "--quiet"]);
+    value.ok()?.trim().strip_prefix(&format!("{token} ")).map(str::to_owned)
+}
+
+fn stop_note_name(tree: &str) -> String {
+    format!("woodward-stopped-{}", super::config::resource_id(tree))
+}
+
 fn token_name(tree: &str) -> String {
     format!("woodward-token-{}", super::config::resource_id(tree))
 }

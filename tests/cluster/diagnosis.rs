@@ -21,7 +21,7 @@ const TABLE_MESSAGES: [&str; 15] = [
     "etcd is full",
     "etcd has lost data",
     "no node is able to run it",
-    "waits for fencing of",
+    "is known to be powered off",
     "failed its check",
     "drained by",
     "maintenance by",
@@ -196,10 +196,10 @@ fn a_dead_node_is_not_reported_as_fenced_too_early() {
     assert_eq!(tried.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&tried.stdout).contains("n1 cannot be fenced"));
     night.kill_node(one);
-    let text = night.wait_for(two, "waits for fencing of");
+    let text = night.wait_for(two, "is known to be powered off");
     assert!(text.contains("0 of 1 group up") && !text.contains("fenced by"), "{text}");
     let why = night.why(two);
-    assert_message(&why, "waits for fencing of");
+    assert_message(&why, "is known to be powered off");
     assert!(!why.contains("up for") && why.contains("woodward cluster confirm n1"), "{why}");
     night.nodes[two].client_ok(&["cluster", "confirm", "n1"]);
     night.wait_until_up(two);

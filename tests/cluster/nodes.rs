@@ -242,7 +242,7 @@ within = "1m"
     nodes.nodes[1].wait("the second mail", |_| {
         told("Subject: [woodward woodward] g moves from n0 to n1\n") && told("and it was fenced\n")
     });
-    assert!(told("agent: action=off: exit 1: no route with ***"));
+    assert!(told("agent: action=off: exit 1: no route with (not shown)"));
     let asked = fs::read_to_string(dir.join("asked")).expect("the agent was asked");
     let options = "passwd=s3cret\nplug=n0-ipmi\nnodename=n0\n";
     // The periodic check may have called the agent before this.

@@ -10,9 +10,10 @@ use woodward_engine::Time;
 
 use super::{Connection, as_json};
 use crate::control::client::Client;
-use crate::control::cluster::sheet::{Part, Sheet};
+use crate::control::cluster::sheet::{Part, Seen, Sheet};
 use crate::control::target::Target;
 use crate::os::clock;
+use crate::pacemaker::status::unfenced_node;
 use crate::record::format::about;
 use crate::report::{self, Code, Failure};
 use crate::ui::wait::{self as waiting, Timeout, WaitMonitor};
@@ -23,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// If a request has not appeared in the status after this time, it came and went between two polls. A current
 /// daemon responds only when it has seen the request, but one of the first release sees it a moment later.
-const PROPAGATION_TIME: Duration = Duration::from_secs(3);
+pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(3);
 
 /// The options of a command that can record a reason.
 #[derive(clap::Args)]
@@ -50,15 +51,15 @@ pub struct OutputArgs {
 pub struct WaitArgs {
     /// Return without waiting for the result
     #[arg(long)]
-    no_wait: bool,
+    pub(super) no_wait: bool,
     /// Stop waiting after this time and exit with 75
     #[arg(long = "within", visible_alias = "timeout", value_name = "TIME", default_value = "5m", value_parser = quantities::duration)]
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl WaitArgs {
     /// Starts the messages about waiting. The command reports its own timeout, unless a daemon or Pacemaker blocks it.
-    fn start_wait(&self, action: &str) -> WaitMonitor {
+    pub(super) fn start_wait(&self, action: &str) -> WaitMonitor {
         let timeout = Timeout { timeout: Some(self.timeout + PROPAGATION_TIME) };
         WaitMonitor::start_with_hint(action, &timeout, "check the progress with woodward cluster status")
     }
@@ -118,17 +119,6 @@ pub struct ForgiveArgs {
     output: OutputArgs,
 }
 
-/// Start a group that was stopped or gave up on every node
-#[derive(clap::Args)]
-pub struct StartArgs {
-    /// The failover group
-    group: String,
-    #[command(flatten)]
-    wait: WaitArgs,
-    #[command(flatten)]
-    output: OutputArgs,
-}
-
 /// Confirm that a dead node is off, or that etcd was restored
 #[derive(clap::Args)]
 pub struct ConfirmArgs {
@@ -145,7 +135,8 @@ pub struct ConfirmArgs {
 /// Runs `cluster move`.
 pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     let watch = args.wait.start_wait(&format!("move {}", args.group));
-    let mut member = Connection::find(&args.request.output.target)?;
+    let mut member = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
+    refuse_while_unfenced(&member.status, &format!("move {}", args.group))?;
     let group = member.resolve_group(&args.group)?;
     let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
     let before = member.status.group(&group).cloned();
@@ -196,7 +187,8 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
 /// Runs `cluster drain`.
 pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let watch = args.wait.start_wait(&format!("drain {}", args.node));
-    let mut member = Connection::find(&args.request.output.target)?;
+    let mut member = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
+    refuse_while_unfenced(&member.status, &format!("drain {}", args.node))?;
     let node = member.resolve_node(&args.node)?;
     let moved: Vec<String> = member.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
     submit(&member, "drain", &[("node", Some(&node))], &args.request.message)?;
@@ -217,7 +209,8 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
                 .entry(name.clone())
                 .or_insert_with(|| Progress::new(quiet).with_line_per_step())
                 .update(part);
-            if part.node.as_deref() == Some(&node) || !is_settled(part) {
+            let leaves = part.node.as_deref() == Some(&node) && why_nowhere_to_go(sheet, part).is_none();
+            if leaves || !is_settled(part) {
                 all = false;
                 watch.waiting_for(describe_next_step(part));
             }
@@ -225,6 +218,15 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
         all.then(|| sheet.clone())
     })?;
     let Some(sheet) = done else { return timed_out(&node, "drain", args.wait.timeout) };
+    let stays = |part: &&Part| part.node.as_deref() == Some(&node);
+    if let Some(part) = sheet.groups.iter().filter(|part| moved.contains(&part.group)).find(stays) {
+        let (group, why) = (&part.group, why_nowhere_to_go(&sheet, part).unwrap_or_default());
+        let message =
+            format!("cannot drain {node}: {group} keeps running there, because it has nowhere to go ({why})");
+        return Err(Failure::new(Code::Failed, message).hint(format!(
+            "it moves as soon as another node can run it; to stop it instead, run `woodward cluster stop {group}`, or cancel with `woodward cluster undrain {node}`"
+        )));
+    }
     let down: Vec<&str> = moved
         .iter()
         .filter_map(|name| sheet.group(name))
@@ -236,6 +238,30 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let text = format!("{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}");
     let code = print_result(&mut member, &args.request.output, &text)?;
     Ok(if down.is_empty() { code } else { Code::Failed })
+}
+
+/// Returns why no node other than its owner can run a group, or `None` if one can.
+pub(super) fn why_nowhere_to_go(sheet: &Sheet, part: &Part) -> Option<String> {
+    let is_other = |node: &str| part.node.as_deref() != Some(node);
+    // A node without the group's tree does not know its candidates, only which nodes have the tree.
+    if part.candidates.is_empty() {
+        let mut able = sheet.nodes.iter().filter(|node| node.state == Seen::Alive && node.drained.is_none());
+        let exists = able.any(|node| is_other(&node.name) && node.trees.contains(&part.group));
+        return (!exists).then(|| "no other node that has its tree is available".to_owned());
+    }
+    let others = part.candidates.iter().filter(|one| is_other(&one.node));
+    let reasons = others.map(|one| Some(format!("{}: {}", one.node, one.why_not.first()?)));
+    let reasons = reasons.collect::<Option<Vec<String>>>()?;
+    Some(if reasons.is_empty() { "`nodes` lists no other node".to_owned() } else { reasons.join("; ") })
+}
+
+/// Fails if Pacemaker has lost a node and not fenced it. It then stops resources but starts none.
+pub(super) fn refuse_while_unfenced(sheet: &Sheet, action: &str) -> Result<(), Failure> {
+    let Some(lost) = unfenced_node(&sheet.nodes).filter(|_| sheet.engine.is_some()) else { return Ok(()) };
+    let message =
+        format!("cannot {action}: Pacemaker starts nothing until {lost} is known to be powered off");
+    Err(Failure::new(Code::Failed, message)
+        .hint(format!("wait for its fencing, or power off {lost} and run `woodward cluster confirm {lost}`")))
 }
 
 /// Runs `cluster undrain`.
@@ -271,47 +297,6 @@ pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
     print_result(&mut member, &args.output, &format!("{group} may run on {nodes} again"))
 }
 
-/// Runs `cluster start`.
-pub fn start(args: &StartArgs) -> Result<Code, Failure> {
-    let watch = args.wait.start_wait(&format!("start {}", args.group));
-    let mut member = Connection::find(&args.output.target)?;
-    let group = member.resolve_group(&args.group)?;
-    let before = member.status.group(&group).map_or(0, |part| part.epoch);
-    submit(&member, "start", &[("group", Some(&group))], &None)?;
-    if args.wait.no_wait {
-        return print_result(
-            &mut member,
-            &args.output,
-            &format!("{group}: start requested; not waiting for it"),
-        );
-    }
-    let mut progress = Progress::new(args.output.json);
-    let asked = clock::now();
-    let part = poll_until(&mut member, args.wait.timeout, |sheet| {
-        let part = sheet.group(&group)?;
-        progress.update(part);
-        watch.waiting_for(describe_next_step(part));
-        // The request first leaves the group without a node, in an epoch of its own. That is not the final
-        // result.
-        let up = part.phase.as_deref() == Some("active");
-        let broken = part.node.is_none() && part.why.starts_with("no node is able");
-        // A group that was already running keeps its epoch.
-        let unchanged = up && clock::now() > asked + PROPAGATION_TIME;
-        (part.epoch > before && (up || broken) || unchanged).then(|| part.clone())
-    })?;
-    progress.close();
-    match part {
-        None => timed_out(&group, "start", args.wait.timeout),
-        Some(Part { node: Some(node), epoch, .. }) => {
-            print_result(&mut member, &args.output, &format!("{group} is on {node}, epoch {epoch}"))
-        }
-        Some(part) => {
-            let message = format!("cannot start {group}: {}", part.why);
-            Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")))
-        }
-    }
-}
-
 /// Runs `cluster confirm`.
 pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
     let mut member = Connection::find(&args.output.target)?;
@@ -333,7 +318,7 @@ pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
 }
 
 /// Describes the next step of a group, to follow the words "waiting for".
-fn describe_next_step(part: &Part) -> String {
+pub(super) fn describe_next_step(part: &Part) -> String {
     let group = &part.group;
     match (&part.node, part.phase.as_deref()) {
         (Some(node), Some("active" | "stopping")) => format!("{group} to stop on {node}"),
@@ -382,7 +367,7 @@ pub fn poll_until<T>(
     }
 }
 
-fn timed_out(what: &str, verb: &str, within: Duration) -> Result<Code, Failure> {
+pub(super) fn timed_out(what: &str, verb: &str, within: Duration) -> Result<Code, Failure> {
     let message = format!("timed out waiting for the {verb} of {what} after {}", about(within));
     Err(Failure::new(Code::TryAgain, message)
         .hint("the operation continues; check its progress with `woodward cluster status`"))
@@ -399,7 +384,7 @@ pub fn print_result(member: &mut Connection, output: &OutputArgs, text: &str) ->
 }
 
 /// Prints the phases that a group goes through on one line, and measures its downtime.
-struct Progress {
+pub(super) struct Progress {
     quiet: bool,
     /// Prints each step on its own line, because several groups are reported at once.
     line_per_step: bool,
@@ -410,7 +395,7 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(quiet: bool) -> Progress {
+    pub(super) fn new(quiet: bool) -> Progress {
         Progress { quiet, line_per_step: false, steps: Vec::new(), down_since: None, downtime: None }
     }
 
@@ -418,7 +403,7 @@ impl Progress {
         Progress { line_per_step: true, ..self }
     }
 
-    fn update(&mut self, part: &Part) {
+    pub(super) fn update(&mut self, part: &Part) {
         let now = clock::now();
         let up = part.phase.as_deref() == Some("active");
         match (up, self.down_since) {
@@ -447,7 +432,7 @@ impl Progress {
     }
 
     /// Ends the progress line.
-    fn close(&mut self) {
+    pub(super) fn close(&mut self) {
         if !self.steps.is_empty() && !self.quiet && !self.line_per_step {
             waiting::print("\n");
         }

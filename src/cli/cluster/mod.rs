@@ -7,11 +7,13 @@
 mod act;
 mod admin;
 mod audit;
+mod start_stop;
 mod status;
 mod what_if;
 mod why;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
@@ -41,7 +43,8 @@ enum ClusterCommand {
     Maintenance(act::MaintenanceArgs),
     Pause(admin::PauseArgs),
     Forgive(act::ForgiveArgs),
-    Start(act::StartArgs),
+    Stop(start_stop::StopArgs),
+    Start(start_stop::StartArgs),
     Confirm(act::ConfirmArgs),
     #[command(alias = "forget")]
     Remove(admin::RemoveArgs),
@@ -61,7 +64,8 @@ pub fn run(args: Args) -> ExitCode {
         ClusterCommand::Maintenance(args) => act::maintenance(&args),
         ClusterCommand::Pause(args) => admin::pause(&args),
         ClusterCommand::Forgive(args) => act::forgive(&args),
-        ClusterCommand::Start(args) => act::start(&args),
+        ClusterCommand::Stop(args) => start_stop::stop(&args),
+        ClusterCommand::Start(args) => start_stop::start(&args),
         ClusterCommand::Confirm(args) => act::confirm(&args),
         ClusterCommand::Remove(args) => admin::remove(&args),
         ClusterCommand::Fence(args) => admin::fence(&args),
@@ -79,8 +83,8 @@ struct Connection {
 enum Backend {
     /// A daemon that is a member of an etcd-based woodward cluster.
     Woodward { client: Box<Client>, endpoint: Endpoint },
-    /// The Pacemaker of this host.
-    Pacemaker,
+    /// The Pacemaker of this host. A command waits up to `timeout` for its actions to finish.
+    Pacemaker { timeout: Option<Duration> },
 }
 
 impl Connection {
@@ -89,10 +93,19 @@ impl Connection {
         Connection::find_daemon(target).or_else(|failure| {
             let pacemaker = || {
                 pacemaker::status::query()
-                    .map(|sheet| Connection { backend: Backend::Pacemaker, status: sheet })
+                    .map(|sheet| Connection { backend: Backend::Pacemaker { timeout: None }, status: sheet })
             };
             if target.has_explicit_socket() { None } else { pacemaker() }.ok_or(failure)
         })
+    }
+
+    /// Like [`Connection::find`], for a command that waits for its result.
+    fn find_for_waiting(target: &Target, wait: &act::WaitArgs) -> Result<Connection, Failure> {
+        let mut connection = Connection::find(target)?;
+        if let Backend::Pacemaker { timeout } = &mut connection.backend {
+            *timeout = (!wait.no_wait).then_some(wait.timeout);
+        }
+        Ok(connection)
     }
 
     fn find_daemon(target: &Target) -> Result<Connection, Failure> {
@@ -124,7 +137,7 @@ impl Connection {
     fn refresh(&mut self) -> Result<&Sheet, Failure> {
         self.status = match &self.backend {
             Backend::Woodward { client, endpoint } => client.get(endpoint, "/v1/cluster")?,
-            Backend::Pacemaker => pacemaker::status::query().ok_or_else(|| {
+            Backend::Pacemaker { .. } => pacemaker::status::query().ok_or_else(|| {
                 Failure::new(Code::NoDaemon, "cannot reach Pacemaker: crm_mon does not respond")
             })?,
         };
@@ -135,7 +148,7 @@ impl Connection {
     fn get<T: DeserializeOwned>(&self, uri: &str) -> Result<Option<T>, Failure> {
         match &self.backend {
             Backend::Woodward { client, endpoint } => Ok(Some(client.get(endpoint, uri)?)),
-            Backend::Pacemaker => Ok(None),
+            Backend::Pacemaker { .. } => Ok(None),
         }
     }
 
@@ -148,14 +161,11 @@ impl Connection {
                 let uri = format!("/v1/cluster/{verb}?{}", pairs.join("&"));
                 client.post::<()>(endpoint, &uri).map_err(explain_refusal)
             }
-            Backend::Pacemaker => {
+            Backend::Pacemaker { timeout } => {
                 let get = |name: &str| {
                     words.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
                 };
-                pacemaker::commands::run_command(verb, &get).map_err(|(why, hint)| {
-                    let failure = Failure::new(Code::Failed, why);
-                    hint.map_or(failure.clone(), |hint| failure.hint(hint))
-                })
+                pacemaker::commands::run_command(verb, &get, *timeout)
             }
         }
     }

@@ -64,7 +64,9 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
     for one in foretold {
         let front = format!("{:<name$}  {}", one.group, one.from);
         let (place, text) = match (&one.to, &one.why) {
-            (Some(node), _) => (format!("to {node:<to$}"), describe_takeover(sheet, one)),
+            (Some(node), note) => {
+                (format!("to {node:<to$}"), note.clone().unwrap_or_else(|| describe_takeover(sheet, one)))
+            }
             (None, why) => (
                 "stays down".to_owned(),
                 why.clone().unwrap_or_else(|| "no node is able to run it".to_owned()),

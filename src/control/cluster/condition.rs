@@ -73,11 +73,17 @@ pub(crate) fn is_retired(sheet: &Sheet, part: &Part) -> bool {
         && !sheet.nodes.iter().any(|node| node.trees.contains(&part.group))
 }
 
+/// Returns whether a group is down and stays down until an operator starts it. Daemons of earlier releases
+/// report this only through the first word of the reason.
+pub(crate) fn is_stopped(part: &Part) -> bool {
+    part.node.is_none() && part.why.starts_with("stopped")
+}
+
 fn assess(sheet: &Sheet, part: &Part, published: Option<Verdict>) -> Verdict {
     let Some(name) = &part.node else {
         return match () {
             () if is_retired(sheet, part) => Verdict::new(Stopped, "No node has its tree."),
-            () if part.why.starts_with("stopped") => Verdict::new(Stopped, format!("It was {}.", part.why)),
+            () if is_stopped(part) => Verdict::new(Stopped, format!("It was {}.", part.why)),
             () if sheet.engine.is_none() && sheet.revision == 0 => {
                 Verdict::new(Unknown, "etcd has not responded yet.")
             }

@@ -32,7 +32,8 @@ use sheet::{Foretold, Sheet};
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The commands of `POST /v1/cluster/{verb}`.
-const COMMANDS: &str = "move, drain, undrain, maintenance, pause, forgive, start, confirm, remove, restored";
+const COMMANDS: &str =
+    "move, drain, undrain, maintenance, pause, forgive, stop, start, confirm, remove, restored";
 
 /// `GET /v1/cluster`: returns the cluster status.
 pub(super) async fn show<H: DaemonApi>(
@@ -126,6 +127,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
         "undrain" => (Request::Undrain { node: named()? }, named()?),
         "maintenance" => (Request::Maintain { on, order }, Name::from(if on { "on" } else { "off" })),
         "forgive" => (Request::Forgive { group: group()?, node: node.clone() }, group()?),
+        "stop" => (Request::Stop { group: group()?, order }, group()?),
         "start" => (Request::Start { group: group()? }, group()?),
         "confirm" => (Request::Confirm { node: named()?, order }, named()?),
         "remove" => (Request::Remove { node: named()? }, named()?),

@@ -185,7 +185,7 @@ pub struct Part {
 /// An operator's request to move a failover group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Wish {
-    /// The target node, or `None` for any other node.
+    /// The target node, or `None` for any other node. It is `no node` for a request to stop the group.
     pub to: Option<String>,
     /// The operator who requested the move, and the reason.
     pub by: Word,
@@ -233,7 +233,7 @@ pub struct Foretold {
     pub from: String,
     /// The node that it would move to, or `None` if it would stay down.
     pub to: Option<String>,
-    /// If it would stay down, why each node cannot take it.
+    /// If it would stay down, why each node cannot take it. Otherwise a note if `to` is only an estimate.
     pub why: Option<String>,
     /// Its position in the start order on the new node, starting at 1.
     pub order: usize,
@@ -242,6 +242,13 @@ pub struct Foretold {
     pub predicted: Option<u64>,
     /// The part of that time that the start takes, based on the last start.
     pub start_took: Option<u64>,
+}
+
+impl Wish {
+    /// Returns whether this is a request to stop the group.
+    pub(crate) fn is_stop(&self) -> bool {
+        self.to.as_deref() == Some(woodward_engine::cluster::register::Wish::NO_NODE)
+    }
 }
 
 impl From<&Order> for Word {
@@ -317,11 +324,18 @@ impl Foretold {
     /// Converts the engine's prediction for one group.
     pub fn of(view: &View, foreseen: &Foreseen) -> Foretold {
         let state = view.register.state(&foreseen.group);
+        let why = match &foreseen.to {
+            Err(why) => Some(why.clone()),
+            Ok(_) if view.groups.iter().any(|group| group.name == foreseen.group) => None,
+            Ok(to) => {
+                Some(format!("an estimate, because {} does not have the tree; run this on {to}", view.me))
+            }
+        };
         Foretold {
             group: foreseen.group.to_string(),
             from: foreseen.from.to_string(),
             to: foreseen.to.as_ref().ok().map(Name::to_string),
-            why: foreseen.to.as_ref().err().cloned(),
+            why,
             order: foreseen.order,
             predicted: foreseen.predicted,
             start_took: state.and_then(|state| state.start_took),
@@ -401,10 +415,10 @@ fn pending_fencing(view: &View, rules: &Group) -> Option<String> {
         return None;
     }
     let why = match view.fences.iter().find(|(of, _)| of == node) {
-        Some((_, Fenced::Failed(why))) => format!(": {why}"),
+        Some((_, Fenced::Failed(why))) => format!(" (fencing failed: {why})"),
         _ => String::new(),
     };
-    Some(format!("waits for fencing of {node}{why}"))
+    Some(format!("cannot be taken over until {node} is known to be powered off{why}"))
 }
 
 fn node_status(view: &View, name: &Name, now: Time) -> Node {

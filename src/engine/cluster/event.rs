@@ -189,6 +189,13 @@ pub enum Request {
         /// The node, or `None` for all nodes.
         node: Option<Name>,
     },
+    /// Stop a group and keep it stopped on every node until [`Request::Start`].
+    Stop {
+        /// Name of the group.
+        group: Name,
+        /// Who made the request, and why.
+        order: Order,
+    },
     /// Allow a stopped or broken group to run again.
     Start {
         /// Name of the group.

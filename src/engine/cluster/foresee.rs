@@ -1,9 +1,11 @@
 //! Previews what would happen if nodes died, using the same placement as a real takeover.
 
+use super::group::Failback;
 use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
-use super::register::Why;
+use super::register::{Why, Wish};
 use super::{Fencing, Group, Name, Sight, View};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// What would happen to one group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -41,8 +43,35 @@ impl View {
         Placement::new(&self.register, &self.groups, presence)
     }
 
-    /// Returns what would happen to the groups known to this node if the nodes in `dead` died now, in start
-    /// order.
+    /// Returns the groups whose trees only other nodes have, with as much of their rules as the cluster state
+    /// shows. Their nodes are listed by name, because the order of preference is not published.
+    fn foreign_groups(&self) -> Vec<Group> {
+        let mut nodes_of: BTreeMap<&Name, Vec<Name>> = BTreeMap::new();
+        for (node, _) in &self.seen {
+            for group in self.register.member(node).iter().flat_map(|member| &member.groups) {
+                nodes_of.entry(group).or_default().push(node.clone());
+            }
+        }
+        for own in &self.groups {
+            nodes_of.remove(&own.name);
+        }
+        let group = |(name, nodes): (&Name, Vec<Name>)| Group {
+            name: name.clone(),
+            nodes,
+            failback: Failback::Never,
+            fencing: Fencing::None,
+            with: Vec::new(),
+            apart: Vec::new(),
+            failure_timeout: Duration::ZERO,
+            start_within: None,
+            prepares: false,
+            priority: 0,
+        };
+        nodes_of.into_iter().map(group).collect()
+    }
+
+    /// Returns what would happen to the groups of the nodes in `dead` if those nodes died now, in start
+    /// order. Groups whose trees this node does not have come last, and their new node is only an estimate.
     pub fn foresee(&self, dead: &[Name]) -> Vec<Foreseen> {
         let mut placement = self.placement();
         for node in dead {
@@ -50,7 +79,8 @@ impl View {
         }
         let mut started: BTreeMap<Name, usize> = BTreeMap::new();
         let mut foreseen = Vec::new();
-        for group in &self.groups {
+        let foreign = self.foreign_groups();
+        for (at, group) in self.groups.iter().chain(&foreign).enumerate() {
             let Some(from) = self.register.owner(&group.name).and_then(|(_, owner)| owner.node.clone())
             else {
                 continue;
@@ -59,6 +89,9 @@ impl View {
                 continue;
             }
             let to = match placement.place(group, PlacementOptions::default()) {
+                _ if self.register.wish(&group.name).is_some_and(Wish::is_stop) => {
+                    Err("it is being stopped".into())
+                }
                 _ if self.register.maintenance().is_some() => {
                     Err("takeovers are suspended in maintenance mode".into())
                 }
@@ -72,7 +105,9 @@ impl View {
                 *order += 1;
                 *order
             });
-            let predicted = to.as_ref().ok().and_then(|_| self.predict_downtime(group, &from));
+            let has_rules = at < self.groups.len();
+            let predicted =
+                to.as_ref().ok().filter(|_| has_rules).and_then(|_| self.predict_downtime(group, &from));
             foreseen.push(Foreseen { group: group.name.clone(), from, to, order, predicted });
         }
         foreseen

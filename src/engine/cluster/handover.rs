@@ -2,7 +2,7 @@
 //!
 //! A group leaves in these cases:
 //!
-//! * An operator moves it.
+//! * An operator moves or stops it.
 //! * The node is drained or shuts down.
 //! * The group is not ready in time.
 //! * The group follows a colocated group.
@@ -42,6 +42,9 @@ impl Cluster {
     }
 
     fn reason_to_leave(&mut self, i: usize, epoch: Epoch) -> Option<Handover> {
+        if let Some(why) = self.requested_stop(&self.config.groups[i].name) {
+            return Some(Handover::because(why));
+        }
         if self.leaving.is_some() {
             return Some(Handover::because(Why::Left));
         }
@@ -102,7 +105,8 @@ impl Cluster {
                 continue;
             };
             let group = &self.config.groups[i].name;
-            let Some(wish) = self.register.wish(group).filter(|_| self.may_decide()) else {
+            let Some(wish) = self.register.wish(group).filter(|wish| self.may_decide() && !wish.is_stop())
+            else {
                 self.local_groups[i].forget = None;
                 continue;
             };

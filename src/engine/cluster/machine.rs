@@ -23,6 +23,7 @@
 //! | transactions in flight and their results | `transactions` |
 //! | publishing group states and probe results | `status_writer` |
 //! | operator requests | `requests` |
+//! | stopping a group on all nodes | `stop` |
 //! | previews of node failures | `foresee` |
 
 use super::fencing::FenceAttempt;

@@ -54,6 +54,7 @@ pub mod register;
 mod requests;
 mod retiming;
 mod status_writer;
+mod stop;
 mod term;
 pub mod timing;
 mod transactions;

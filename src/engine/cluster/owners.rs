@@ -111,6 +111,7 @@ impl Cluster {
     }
 
     /// Adds a change of the group's owner to the transaction, on condition that the owner key is unchanged.
+    /// A group that an operator wants stopped gets no owner, whatever `to` is.
     fn assign(
         &self,
         i: usize,
@@ -120,6 +121,12 @@ impl Cluster {
         draft: &mut TransactionDraft,
     ) {
         let group = &self.config.groups[i].name;
+        let (to, why) = self.requested_stop(group).map_or((to, why), |stopped| (None, stopped));
+        if self.register.wish(group).is_some() {
+            // The request is deleted below, so it must not have been replaced or withdrawn in the meantime.
+            let key = Key::Move(group.clone());
+            draft.require(key.clone(), self.register.revision_of(&key));
+        }
         let before = self.register.owner(group);
         let key = Key::Owner(group.clone());
         draft.require(key.clone(), self.register.revision_of(&key));
@@ -156,14 +163,15 @@ impl Cluster {
             if draft.is_full() {
                 return;
             }
+            let stops = self.requested_stop(&self.config.groups[i].name).is_some();
             match &self.local_groups[i].here {
                 GroupState::Released { epoch, then } if self.owned_epoch(i) == Some(*epoch) => {
                     let by_person = matches!(then.why, Why::Moved(_) | Why::Stopped(_) | Why::Left);
-                    if by_person || !maintenance {
+                    if by_person || stops || !maintenance {
                         self.reassign_released(i, *epoch, then, placement, draft);
                     }
                 }
-                GroupState::Absent if self.is_stale_assignment(i) && !maintenance => {
+                GroupState::Absent if self.is_stale_assignment(i) && (stops || !maintenance) => {
                     let why = if self.leaving.is_some() { Why::Left } else { Why::Rejoined };
                     let stays =
                         PlacementOptions { prefer: Some(&self.config.me), ..PlacementOptions::default() };

@@ -9,7 +9,7 @@
 //! | `group/G/owner` | the owner, since when and why; its revision is G's epoch | the node that assigns G |
 //! | `group/G/state` | G's phase, for display and failback; safety never depends on it | the owner |
 //! | `group/G/avoid/N` | why G must not run on N for a while | N, which deletes it when it expires |
-//! | `group/G/move` | a request to move G | an operator; deleted by the owner |
+//! | `group/G/move` | a request to move or stop G | an operator; deleted by the owner |
 //! | `group/G/probe` | a probe request and its result | the owner, then the probed node |
 //! | `maintenance` | who enabled maintenance mode and why; the length of a pause | an operator |
 
@@ -177,6 +177,21 @@ pub struct Wish {
     pub to: Option<Name>,
     /// Who made the request, and why.
     pub order: Order,
+}
+
+impl Wish {
+    /// The target of a request to stop. It is not a valid node name.
+    pub const NO_NODE: &str = "no node";
+
+    /// Returns a request to stop the group and keep it stopped.
+    pub fn stop(order: Order) -> Wish {
+        Wish { to: Some(Wish::NO_NODE.into()), order }
+    }
+
+    /// Returns whether this is a request to stop the group.
+    pub fn is_stop(&self) -> bool {
+        self.to.as_deref() == Some(Wish::NO_NODE)
+    }
 }
 
 /// A record that a group gave up on a node, which is therefore avoided for a while.

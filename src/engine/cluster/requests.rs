@@ -82,6 +82,10 @@ impl Cluster {
                 self.require_group(&group)?;
                 Ok(self.delete_transaction(self.avoid_keys(&group, node.as_ref())))
             }
+            Request::Stop { group, order } => {
+                self.require_group(&group)?;
+                Ok(self.stop_transaction(group, order))
+            }
             Request::Start { group } => self.group_start_transaction(group),
             Request::Confirm { node, order } => self.confirm_transaction(node, order),
             Request::Remove { node } => self.remove_transaction(node),
@@ -94,6 +98,9 @@ impl Cluster {
         let Some((epoch, Owner { node: Some(owner), .. })) = self.register.owner(&group) else {
             return Err(format!("{group} is on no node; run `woodward cluster why {group}`, then start it"));
         };
+        if self.requested_stop(&group).is_some() {
+            return Err(format!("{group} is being stopped"));
+        }
         if to.as_ref() == Some(owner) {
             return Err(format!("{group} is on {owner} already"));
         }
@@ -123,7 +130,10 @@ impl Cluster {
         let key = Key::Owner(group.clone());
         let Some((epoch, owner)) = self.register.owner(&group) else { return Ok(Transaction::default()) };
         if let Some(node) = &owner.node {
-            return Err(format!("{node} has {group} already"));
+            return match self.requested_stop(&group) {
+                Some(_) => self.withdraw_stop_transaction(group, node),
+                None => Err(format!("{node} has {group} already")),
+            };
         }
         let mut transaction = self.delete_transaction(self.avoid_keys(&group, None));
         transaction.conditions.push(Condition::At(key.clone(), epoch.0));

@@ -222,6 +222,10 @@ impl Etcd {
                     let why = format!("unexpected {} after the port", place.path);
                     return Err(OpenError::Member { member, why });
                 }
+                Err(why) if why == Place::HAS_LOGIN => {
+                    let why = format!("{why}; set etcd_user and etcd_password_file instead");
+                    return Err(OpenError::Member { member: crate::secrets::hide_login(&member), why });
+                }
                 Err(why) => return Err(OpenError::Member { member, why }),
             }
         }

@@ -82,7 +82,7 @@ export function cluster() {
     const groups = sheet.groups.map((group) => el("tr", { class: `phase-${group.phase ?? "none"}` },
       el("th", { class: `condition-${group.condition ?? "unknown"}` }, el("span", { class: "dot", "aria-hidden": true }), group.node === sheet.node ? el("a", { href: `#/${group.group}` }, group.group) : group.group),
       el("td", {}, group.node ? `${group.phase ?? "unknown"} on ${group.node}` : "nowhere"),
-      el("td", {}, [group.condition === "degraded" && `degraded: ${group.condition_reason}`, group.why, group.waits, group.wish && `move to ${group.wish.to ?? "another node"} requested by ${group.wish.by.by}`]
+      el("td", {}, [group.condition === "degraded" && `degraded: ${group.condition_reason}`, group.why, group.waits, group.wish && `${group.wish.to === "no node" ? "stop" : `move to ${group.wish.to ?? "another node"}`} requested by ${group.wish.by.by}`]
         .filter(Boolean).join(" · "), group.since ? ` (${moment(group.since)})` : ""),
       el("td", { class: "verbs" }, may("operator") && button(() => move(group), "Move"))));
     const faults = sheet.store.filter((member) => member.fault);

@@ -173,7 +173,7 @@ pub fn page(
             why.push_str(&format!("; avoided for {} more", compact(avoided.left)));
         }
         let able = match (&part.node, &part.waits) {
-            (_, Some(waits)) => &format!("eligible, but the takeover is blocked ({waits})"),
+            (_, Some(waits)) => &format!("eligible, but the group {waits}"),
             (Some(_), None) => "eligible, but the group already has a node",
             (None, None) => "eligible; the group is about to be assigned to a node",
         };
