@@ -38,7 +38,7 @@ pub(crate) enum Condition {
     Healthy,
     /// The child is coming up without the help of an operator.
     Starting,
-    /// The child fails health checks or restarts often, or one of its descendants is down.
+    /// The child fails health checks, cannot be checked or restarts often, or one of its descendants is down.
     Degraded,
     /// The child is down because of a failure, and its supervisor does not restart it.
     Failed,

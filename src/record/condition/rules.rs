@@ -50,6 +50,7 @@ pub(super) fn assess<'a>(rows: impl IntoIterator<Item = Cow<'a, Row>>, now: u64)
         let verdict = forest.own_verdict(at);
         forest.verdicts.push(verdict);
     }
+    forest.degrade_unchecked();
     forest.roll_up();
     forest.nodes.iter().map(|node| node.row.path.clone()).zip(forest.verdicts).collect()
 }
@@ -72,7 +73,8 @@ impl<'a> Forest<'a> {
         let is_plainly_healthy = row.kind != Kind::Supervisor
             && matches!(row.state, State::Up | State::Done)
             && row.restarts < MIN_RESTARTS
-            && failing_checks(&row).is_none();
+            && failing_checks(&row).is_none()
+            && checks_wait_for(&row).is_none();
         if !is_plainly_healthy {
             self.by_path.insert(row.path.clone(), at);
             self.nodes.push(Node {
@@ -250,6 +252,22 @@ impl<'a> Forest<'a> {
             .find_map(|at| self.nodes[at].row.held.as_ref())
     }
 
+    /// Degrades the services whose health checks are suspended for a dependency that stays down. A dependency
+    /// that is only being restarted degrades nothing, so that conditions do not flap.
+    fn degrade_unchecked(&mut self) {
+        for (at, node) in self.nodes.iter().enumerate() {
+            let is_candidate = node.row.state == State::Up && self.verdicts[at].condition == Healthy;
+            let Some(path) = checks_wait_for(&node.row).filter(|_| is_candidate) else { continue };
+            let state = match self.by_path.get(&path).map(|&other| self.verdicts[other].condition) {
+                Some(Failed) => "has failed",
+                Some(Stopped) => "is stopped",
+                _ => continue,
+            };
+            self.verdicts[at] =
+                Verdict::new(Degraded, format!("Its health checks are suspended because {path} {state}."));
+        }
+    }
+
     /// Adds up the service counts, and lets each running supervisor report the problem of its most urgent
     /// descendant.
     fn roll_up(&mut self) {
@@ -289,6 +307,11 @@ impl<'a> Forest<'a> {
             }
         }
     }
+}
+
+/// Returns the dependency for which the health checks of a row are suspended.
+fn checks_wait_for(row: &Row) -> Option<String> {
+    row.health.as_ref()?.now().waits_for
 }
 
 fn failing_checks(row: &Row) -> Option<Verdict> {

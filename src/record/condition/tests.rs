@@ -109,3 +109,21 @@ fn a_client_displays_reported_conditions_and_computes_missing_ones() {
     assert_eq!(read(text.clone()), expected);
     assert_eq!(read(text.replace("\"failed\"", "\"novel\"")).conditions.get(&rows[1]).condition, Unknown);
 }
+
+#[test]
+fn suspended_checks_degrade_only_while_the_dependency_stays_down() {
+    let health = HealthRecord::from(Health { waits_for: Some("t/db".to_owned()), ..Health::default() });
+    for (state, reason, expected) in [
+        (State::Parked, "exit 1", Degraded),
+        (State::Stopped, "stopped by ana", Degraded),
+        (State::Stopped, "exit 0", Degraded),
+        (State::Stopping, "restarted by ana", Healthy),
+        (State::Backoff, "exit 1", Healthy),
+        (State::Starting, "", Healthy),
+        (State::Up, "", Healthy),
+    ] {
+        let web = Row { health: Some(health.clone()), ..row("t/web", State::Up, "") };
+        let rows = [row("t/", State::Up, ""), web, row("t/db", state, reason)];
+        assert_eq!(conditions(&rows)[1], expected, "{state:?}, {reason}");
+    }
+}

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::AbortHandle;
+use woodward_engine::view::State;
 use woodward_engine::{Engine, Gen, PathId, Time};
 
 use super::inbox::Input;
@@ -309,6 +310,13 @@ impl HealthMonitor {
                 }
             }
         }
+        // Another dependency may have become the cause of a suspension, and the condition depends on which.
+        if let Some(cause) = down.filter(|_| watched.watch.is_suspended()).map(|id| engine.path(id))
+            && cause != watched.waited_for
+        {
+            watched.health_record.change(|health| health.waits_for = Some(cause.clone()));
+            watched.waited_for = cause;
+        }
         outcomes
     }
 }
@@ -340,7 +348,8 @@ impl Watched {
     }
 }
 
-/// Returns the first path in `which` that is at or below something that `path` relies on.
+/// Returns the first path in `which` that is at or below something that `path` relies on. Paths that
+/// are parked or stopped come first, because they outlast those that are being restarted.
 fn first_dependency_in(engine: &Engine, path: PathId, which: &HashSet<PathId>) -> Option<PathId> {
     if which.is_empty() {
         return None;
@@ -350,16 +359,16 @@ fn first_dependency_in(engine: &Engine, path: PathId, which: &HashSet<PathId>) -
         return None;
     }
     relied.sort_unstable();
-    let mut found: Vec<PathId> = which
+    which
         .iter()
         .copied()
         .filter(|&id| {
             let above = std::iter::successors(Some(id), |&id| engine.row(id).and_then(|row| row.parent));
             above.into_iter().any(|id| relied.binary_search(&id).is_ok())
         })
-        .collect();
-    found.sort_unstable();
-    found.first().copied()
+        .min_by_key(|&id| {
+            (!engine.row(id).is_some_and(|row| matches!(row.state, State::Parked | State::Stopped)), id)
+        })
 }
 
 /// Prefixes the reason for a failed check with the probe, as in `tcp 127.0.0.1:3201: connection refused`.

@@ -133,6 +133,11 @@ impl Watch {
         (self.missed > 0 || self.grace_used) && !self.suspended
     }
 
+    /// Returns whether the checks are suspended for a dependency.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.suspended
+    }
+
     /// Starts the next check or handles a timeout, when the time from [`Watch::next_due`] has come.
     pub(crate) fn handle_due(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
         if self.watchdog.is_none() && matches!(self.state, State::Waiting(_)) {
@@ -205,6 +210,7 @@ impl Watch {
     /// one runs on schedule.
     pub(crate) fn check_not_run(&mut self, n: u32, now: Time) {
         if matches!(self.state, State::Checking { n: open, .. } if open == n) {
+            self.timed_out = None;
             self.state = State::Waiting(self.next_check_time(now));
         }
     }
@@ -520,5 +526,15 @@ mod tests {
             assert_eq!(round(&mut watch, true, doubt), "missed");
         }
         assert_eq!(round(&mut watch, true, plain), "missed sick");
+    }
+
+    #[test]
+    fn an_inconclusive_late_result_leaves_the_next_check_its_response_grace() {
+        let mut watch = tcp();
+        assert_eq!(watch.handle_due(&at(10_000)), [WatchAction::StartCheck(1)]);
+        assert_eq!(watch.handle_due(&at(13_000)), []);
+        watch.check_not_run(1, Time(13_050));
+        assert_eq!(watch.handle_due(&at(20_000)), [WatchAction::StartCheck(2)]);
+        assert_eq!(watch.handle_due(&at(23_000)), []);
     }
 }
