@@ -175,6 +175,7 @@ fn special_characters_in_names_still_produce_valid_toml() {
         .collect();
     commands.sort_unstable();
     assert_eq!(commands, ["#", "-x", "a\"b", "c\\d", "e$${x}f", "g'h", "i\tk", "ä ö"]);
+    assert_eq!(tree["vars"]["account"].as_str(), Some("a\"$${b}"));
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn variable_line(placement: &Placement, host: &str, main: bool, name: &str, line
     match name {
         "instance" => replace_value(line, "0", &placement.instance.to_string()),
         "account" => match &placement.account {
-            Some(account) => replace_value(line, "\"acs\"", &quoted(account)),
+            Some(account) => replace_value(line, "\"acs\"", &quoted(&account.replace("${", "$${"))),
             None => line.to_owned(),
         },
         "addr" => replace_value(line, "127.0.0.1", host),
@@ -262,7 +262,7 @@ fn container_table(placement: &Placement, container: &PlacedContainer) -> String
     if let Some(account) =
         container.account.as_ref().filter(|account| Some(*account) != placement.account.as_ref())
     {
-        lines.push(("user", quoted(account), "remoteAccount of the project"));
+        lines.push(("user", quoted(&account.replace("${", "$${")), "remoteAccount of the project"));
     }
     if container.lang == Lang::Java {
         lines.push(("success_exit_status", "[143]".to_owned(), "the JVM exits with 143 on SIGTERM"));

@@ -80,6 +80,10 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     totals.add_children(formation.values().map(|count| *count as usize).sum()).map_err(too_much)?;
     let first = variables.get("PORT").or_else(|| asked.environment.get("PORT"));
     let first = foreman.port.or_else(|| first?.trim().parse().ok()).unwrap_or(5000);
+    if u16::try_from(first).is_err() {
+        wrong.push(format!("{shown}: the first port, {first}, is above 65535; choose another with --port"));
+        return Err(wrong);
+    }
     for (at, (name, command)) in types.iter().enumerate() {
         let count = formation.get(name).copied().unwrap_or(0);
         if count == 0 {

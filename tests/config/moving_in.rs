@@ -293,3 +293,13 @@ fn an_edited_tree_is_not_overwritten_without_force() {
     assert!(code == 1 && output.contains("--force") && bed.read("a.toml").contains("mine"), "{output}");
     assert_eq!(import(&bed, &[&args[..], &["--force"]].concat()).0, 0);
 }
+
+#[test]
+fn a_procfile_port_that_is_out_of_range_is_refused() {
+    let bed = Bed::new();
+    bed.write("Procfile", "web: sleep 1\njob: sleep 1\n");
+    bed.write(".env", "PORT=4294967295\n");
+    let (code, output) = import(&bed, &["procfile", "Procfile"]);
+    assert_eq!(code, 78, "{output}");
+    assert_contains_all(&output, &["is above 65535"]);
+}

@@ -318,6 +318,7 @@ impl Project<'_> {
         }
         let engine = self.runtime;
         let lines = made.iter().map(|(name, flags)| {
+            let name = shell_word(name);
             format!(
                 "{engine} network inspect {name} >/dev/null 2>&1 || {engine} network create{flags} {name}"
             )
@@ -340,7 +341,7 @@ impl Project<'_> {
         for (key, value) in given.pairs() {
             match (&**key, value.text()) {
                 ("name" | "external", _) | ("attachable", _) => {}
-                ("driver", Some(driver)) => flags += &format!(" --driver {driver}"),
+                ("driver", Some(driver)) => flags += &format!(" --driver {}", shell_word(driver)),
                 ("internal", Some("true")) => flags += " --internal",
                 ("internal" | "enable_ipv6", Some("false")) => {}
                 ("enable_ipv6", Some("true")) => flags += " --ipv6",
@@ -353,7 +354,7 @@ impl Project<'_> {
                         [("subnet", "subnet"), ("gateway", "gateway"), ("ip-range", "ip_range")]
                     {
                         let texts = all.iter().filter_map(|one| one.get(key)?.text());
-                        texts.for_each(|text| flags += &format!(" --{flag} {text}"));
+                        texts.for_each(|text| flags += &format!(" --{flag} {}", shell_word(text)));
                     }
                 }
                 _ => {
@@ -365,6 +366,12 @@ impl Project<'_> {
         }
         flags
     }
+}
+
+/// Quotes text from the Compose file as one argument in a shell script.
+fn shell_word(text: &str) -> String {
+    // Quoting fails only for NUL, which no argument can contain. The runtime then refuses the empty argument.
+    shlex::try_quote(text).map_or_else(|_| "''".to_owned(), Into::into)
 }
 
 #[cfg(test)]
@@ -444,5 +451,21 @@ mod tests {
     fn replicas_cannot_share_a_container_name() {
         let wrong = imported("  web: {image: nginx, container_name: www, scale: 2}\n").expect_err("refused");
         assert!(wrong[0].contains("web: 2 containers cannot share one container_name"), "{wrong:?}");
+    }
+
+    #[test]
+    fn network_names_are_quoted_for_the_shell() {
+        let services = "  a:\n    image: x\n    networks: [n]\nnetworks:\n  n:\n    name: \"a b;c\"\n    driver: \"d e\"\n";
+        let tree = imported(services).expect("it is valid");
+        let script = tree["child"][0]["command"][2].as_str().expect("a script");
+        assert!(script.ends_with("network create --driver 'd e' 'a b;c'"), "{script}");
+    }
+
+    #[test]
+    fn a_health_interval_that_would_overflow_is_an_error() {
+        let services = "  a:\n    image: x\n    healthcheck: {test: [CMD, x], interval: 18446744073709551615}\n  \
+            b:\n    image: x\n    depends_on: {a: {condition: service_healthy}}\n";
+        let errors = imported(services).expect_err("the interval is too long");
+        assert!(errors[0].contains("healthcheck: interval"), "{errors:?}");
     }
 }

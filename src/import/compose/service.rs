@@ -393,7 +393,8 @@ impl Project<'_> {
             let given = given.get(key);
             let text = given.and_then(Yaml::text);
             let time = text.map_or(Some(Duration::from_secs(default)), duration);
-            time.unwrap_or_else(|| {
+            // The bound keeps the interval from overflowing when it is multiplied by the retries.
+            time.filter(|time| u32::try_from(time.as_secs()).is_ok()).unwrap_or_else(|| {
                 self.error(
                     given.map_or(0, |given| given.line),
                     format!("healthcheck: {key}: expected a duration such as 1m30s"),
