@@ -336,7 +336,7 @@ extern "C" fn woodward_host_restart(
 ) -> c_int {
     let done =
         host(of).map(|host| host.run_command(async |control| control.restart(&from_c_string(path)).await));
-    to_return_code(done.unwrap_or(Ok(())), error, size)
+    to_return_code(done.unwrap_or_else(|| Err("the host is NULL".to_owned())), error, size)
 }
 
 #[unsafe(no_mangle)]
@@ -348,7 +348,7 @@ extern "C" fn woodward_host_stop_child(
 ) -> c_int {
     let done =
         host(of).map(|host| host.run_command(async |control| control.stop_child(&from_c_string(path)).await));
-    to_return_code(done.unwrap_or(Ok(())), error, size)
+    to_return_code(done.unwrap_or_else(|| Err("the host is NULL".to_owned())), error, size)
 }
 
 #[unsafe(no_mangle)]
@@ -360,7 +360,7 @@ extern "C" fn woodward_host_start_child(
 ) -> c_int {
     let done = host(of)
         .map(|host| host.run_command(async |control| control.start_child_again(&from_c_string(path)).await));
-    to_return_code(done.unwrap_or(Ok(())), error, size)
+    to_return_code(done.unwrap_or_else(|| Err("the host is NULL".to_owned())), error, size)
 }
 
 #[unsafe(no_mangle)]

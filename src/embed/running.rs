@@ -125,13 +125,11 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
         steers(control.clone());
     }
     let running = Running { control, end: None, ended, needed: Some(needed), thread_exited };
-    match running.wait_for_first_start(&root, last_old_event).await {
-        Ok(()) => {
-            fingerprints.iter().try_for_each(Fingerprints::write).map_err(io_error("save the run state"))?;
-            Ok(running)
-        }
+    let save = |()| fingerprints.iter().try_for_each(Fingerprints::write).map_err(io_error("save the run state"));
+    match running.wait_for_first_start(&root, last_old_event).await.and_then(save) {
+        Ok(()) => Ok(running),
         Err(error) => {
-            // The start error already explains how the tree terminated.
+            // The caller gets no handle to stop the tree with, and `error` already explains why it terminates.
             let _ = running.stop().await;
             Err(error)
         }

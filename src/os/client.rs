@@ -355,7 +355,10 @@ impl Client {
         let mut table = self.lock();
         if let Some(used) = table.logs.get_mut(slot as usize) {
             *used = false;
-            self.send_request(&mut table, &Order::DropLog { slot }, Vec::new());
+            // The keeper was never given the pipes beyond its table, and treats their slots as malformed.
+            if (slot as usize) < wire::LOGS {
+                self.send_request(&mut table, &Order::DropLog { slot }, Vec::new());
+            }
         }
     }
 

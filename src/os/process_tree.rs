@@ -185,10 +185,26 @@ pub(super) fn pidfd(pid: i32) -> io::Result<OwnedFd> {
 pub fn ends_within(pid: i32, time: Duration) -> bool {
     let pidfd = match pidfd(pid) {
         Ok(pidfd) => pidfd,
-        Err(error) => return error.raw_os_error() == Some(libc::ESRCH),
+        Err(error) => return error.raw_os_error() == Some(libc::ESRCH) || poll_for_exit(pid, time),
     };
     let time = PollTimeout::try_from(time).unwrap_or(PollTimeout::MAX);
     poll(&mut [PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)], time).is_ok_and(|ended| ended > 0)
+}
+
+/// Like [`ends_within`], for when no pidfd can be opened, such as at the descriptor limit.
+fn poll_for_exit(pid: i32, time: Duration) -> bool {
+    const INTERVAL_MS: u16 = 50;
+    let has_exited = || {
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), None) == Err(nix::errno::Errno::ESRCH)
+            || stat(pid).starts_with('Z')
+    };
+    for _ in 0..time.as_millis().div_ceil(INTERVAL_MS.into()) {
+        if has_exited() {
+            return true;
+        }
+        let _ = poll(&mut [], INTERVAL_MS);
+    }
+    has_exited()
 }
 
 /// Returns whether a process is stopped by a signal such as SIGSTOP. A stop by a debugger does not count.

@@ -14,6 +14,7 @@
     reason = "there is no keeper here: a probe command is a child of its asker"
 )]
 
+use std::convert::Infallible;
 use std::ffi::{CString, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -34,9 +35,9 @@ use nix::sys::wait::waitpid;
 use nix::unistd::{ForkResult, Pid, fork, pipe2, setsid, write};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::net::unix::pipe::Receiver;
 
 pub use super::cgroup::{child_of, clear_v1, has_guests, kill_with, lend, lent};
-use super::socket::set_nonblocking;
 
 /// systemd's exit code for a command that could not be executed (`systemd.exec(5)`).
 pub const CANNOT_EXECUTE: u8 = 203;
@@ -47,6 +48,8 @@ pub const OURS: &[&str] = &["NOTIFY_SOCKET", "JOURNAL_STREAM"];
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of bytes that are forwarded at once, which is the capacity of a pipe.
 const BUFFER_SIZE: usize = 64 << 10;
+/// The most bytes that are captured from a command's stdout or stderr.
+const MAX_OUTPUT: usize = 16 << 20;
 
 /// The process in which [`sidecar`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,44 +216,81 @@ pub async fn run(command: &[String]) -> Result<(), String> {
 #[doc(hidden)]
 pub use output as said;
 
-/// Like [`run`], but returns the command's output, which must fit into a pipe.
+/// Like [`run`], but returns the command's output. Output of more than 16 MiB is an error.
 pub async fn output(command: &[String]) -> Result<String, String> {
-    let mut running = Running::start(command, [Stdio::null(), Stdio::piped(), Stdio::inherit()])?;
-    let output = running.child.stdout.take();
-    running.wait_for_success().await?;
-    read_available(output)
+    capture(command, Stdio::inherit()).await
 }
 
 /// Like [`output`], but also captures stderr. If the command fails, the last line of its stderr becomes the
 /// error.
 pub async fn asked(command: &[String]) -> Result<String, String> {
-    let mut running = Running::start(command, [Stdio::null(), Stdio::piped(), Stdio::piped()])?;
-    let (output, errors) = (running.child.stdout.take(), running.child.stderr.take());
-    match running.wait_for_success().await {
-        Ok(()) => read_available(output),
+    capture(command, Stdio::piped()).await
+}
+
+async fn capture(command: &[String], errors: Stdio) -> Result<String, String> {
+    let mut running = Running::start(command, [Stdio::null(), Stdio::piped(), errors])?;
+    let program = running.program.clone();
+    let describe = |error: io::Error| format!("{program}: {error}");
+    let mut output = Capture::new(running.child.stdout.take()).map_err(describe)?;
+    let mut errors = Capture::new(running.child.stderr.take()).map_err(describe)?;
+    // The pipes are read while the command runs, because it would block on a full pipe.
+    let result = tokio::select! {
+        result = running.wait_for_success() => result,
+        never = output.read_forever() => match never {},
+        never = errors.read_forever() => match never {},
+    };
+    match result {
+        Ok(()) if output.has_overflowed => {
+            Err(format!("{program}: its output is longer than {} MiB", MAX_OUTPUT >> 20))
+        }
+        Ok(()) => output.finish().map_err(describe),
         Err(how) => {
-            let errors = read_available(errors)?;
+            let errors = errors.finish().map_err(describe)?;
             Err(errors.lines().rev().find(|line| !line.trim().is_empty()).map_or(how, str::to_owned))
         }
     }
 }
 
-/// Reads the output of a command that has exited.
-fn read_available(from: Option<impl Into<OwnedFd>>) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    if let Some(from) = from {
-        let from: OwnedFd = from.into();
+/// The output that a command has written to one pipe.
+struct Capture {
+    pipe: Option<Receiver>,
+    bytes: Vec<u8>,
+    /// Whether the beginning was discarded to stay within [`MAX_OUTPUT`].
+    has_overflowed: bool,
+}
+
+impl Capture {
+    fn new(pipe: Option<impl Into<OwnedFd>>) -> io::Result<Capture> {
+        let pipe = pipe.map(|pipe| Receiver::from_owned_fd(pipe.into())).transpose()?;
+        Ok(Capture { pipe, bytes: Vec::new(), has_overflowed: false })
+    }
+
+    /// Collects output until the future is dropped.
+    async fn read_forever(&mut self) -> Infallible {
+        while let Some(pipe) = &mut self.pipe
+            && matches!(tokio::io::AsyncReadExt::read_buf(pipe, &mut self.bytes).await, Ok(1..))
+        {
+            if self.bytes.len() > MAX_OUTPUT {
+                self.bytes.drain(..self.bytes.len() - BUFFER_SIZE);
+                self.has_overflowed = true;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Returns the output of a command that has exited.
+    fn finish(mut self) -> io::Result<String> {
         // Do not wait for end of file. A background process that the command left, as ssh does, may hold the
         // pipe open for hours or write forever.
-        let most = BUFFER_SIZE as u64;
-        let read = set_nonblocking(&from).and_then(|()| File::from(from).take(most).read_to_end(&mut bytes));
-        if let Err(error) = read
+        if let Some(pipe) = self.pipe
+            && let Err(error) =
+                File::from(pipe.into_nonblocking_fd()?).take(BUFFER_SIZE as u64).read_to_end(&mut self.bytes)
             && error.kind() != io::ErrorKind::WouldBlock
         {
-            return Err(error.to_string());
+            return Err(error);
         }
+        Ok(String::from_utf8_lossy(&self.bytes).into_owned())
     }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the children of a process's main thread.
@@ -578,12 +618,12 @@ mod tests {
         assert_eq!(kept, "kept\n");
     }
 
-    #[test]
-    fn reading_stops_at_the_capacity_of_a_pipe() {
+    #[tokio::test]
+    async fn reading_stops_at_the_capacity_of_a_pipe() {
         let (reader, writer) = io::pipe().expect("a pipe");
         let writing =
             std::thread::spawn(move || while io::Write::write_all(&mut &writer, &[b'y'; 4096]).is_ok() {});
-        assert!(read_available(Some(reader)).expect("what is there").len() <= BUFFER_SIZE);
+        assert!(Capture::new(Some(reader)).and_then(Capture::finish).expect("what is there").len() <= BUFFER_SIZE);
         writing.join().expect("it has no reader any more");
     }
 
@@ -594,5 +634,13 @@ mod tests {
         let left = said.trim().parse().expect("a number");
         assert!(!crate::os::process_tree::is_zombie(left), "it has ended meanwhile");
         let _ = nix::sys::signal::kill(Pid::from_raw(left), Signal::SIGKILL);
+    }
+
+    #[tokio::test]
+    async fn a_command_may_write_more_than_fits_into_a_pipe() {
+        let run = async |script: &str| asked(&["sh", "-c", script].map(str::to_owned)).await;
+        assert_eq!(run("seq 100000 >&2; seq 100000").await.expect("it succeeds").lines().count(), 100_000);
+        assert_eq!(run("seq 100000 >&2; false").await, Err("100000".to_owned()));
+        assert_eq!(run("head -c 20M /dev/zero").await, Err("sh: its output is longer than 16 MiB".to_owned()));
     }
 }
