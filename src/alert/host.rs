@@ -225,13 +225,8 @@ impl Collector {
             }
             FactKind::Parked => {
                 self.reported_down.insert(path.clone());
-                (
-                    format!(
-                        "{path} is parked: it is down and no longer restarted automatically ({})",
-                        fact.text
-                    ),
-                    true,
-                )
+                let retry = fact.text.strip_prefix("parked, ").unwrap_or("no retry is scheduled");
+                (format!("{path} is parked: {retry}"), true)
             }
             FactKind::Ready if self.reported_down.remove(path) => (format!("{path} is up again"), false),
             FactKind::OutOfMemory => (format!("{path} was {}", fact.text), true),
@@ -329,7 +324,7 @@ mod tests {
         assert_eq!(
             parked.as_deref(),
             Some(
-                "t/a is parked: it is down and no longer restarted automatically (parked until started manually)"
+                "t/a is parked: no retry is scheduled"
             )
         );
         assert_eq!(event(&fact(3, "t/a", "ready", "ready")).as_deref(), Some("t/a is up again"));
@@ -376,7 +371,7 @@ mod tests {
         let (record, mut gathered, events) = begin();
         assert_eq!(
             events,
-            ["t/a is parked: it is down and no longer restarted automatically (parked, next retry in 5m)"]
+            ["t/a is parked: next retry in 5m"]
         );
         record.set_last_alerted_seq(gathered.last_seq);
         assert!(

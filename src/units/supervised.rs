@@ -103,7 +103,7 @@ fn add_description(unit: &mut Unit, plan: &Plan, options: &Options) {
 /// restarting a failed keeper.
 fn add_reboot(unit: &mut Unit, options: &Options, deviations: &mut Vec<Deviates>) {
     if options.scope == Scope::User {
-        let text = "`exhausted = \"reboot\"`: the tree stops, and the host keeps running".to_owned();
+        let text = "a user's systemd instance cannot reboot the host, so `exhausted = \"reboot\"` only stops the tree".to_owned();
         deviations.push(Deviates { deviation: Deviation::UserManager, path: unit.path.clone(), text });
         return;
     }

@@ -237,7 +237,7 @@ static void pick(char *object, const wish *wishes, size_t count) {
 #define PICK(object, wishes) pick(object, wishes, sizeof(wishes) / sizeof *(wishes))
 
 static int problem(woodward_error *error, char *object) {
-  const char *message = "cannot understand the daemon", *hint = "";
+  const char *message = "cannot parse the response", *hint = "";
   long long code = FAILED;
   const wish wishes[] = {
       {"error", &message, NULL, NULL}, {"hint", &hint, NULL, NULL}, {"code", NULL, &code, NULL}};
@@ -306,9 +306,9 @@ static int take_until(struct answer *answer, const char *mark, char **found) {
 
 static int unheard(woodward_error *error, const char *path, int got) {
   if (got < 0 && (errno == EAGAIN || errno == EWOULDBLOCK))
-    return fail(error, TRY_AGAIN, "", "cannot hear from the daemon at %s: silent for %ds", path, PATIENCE);
-  return fail(error, TRY_AGAIN, "", "cannot understand the daemon at %s: %s", path,
-              got < 0 ? strerror(errno) : "it ended in the middle of an answer");
+    return fail(error, TRY_AGAIN, "", "no response from the daemon at %s: silent for %ds", path, PATIENCE);
+  return fail(error, TRY_AGAIN, "", "cannot read the response of the daemon at %s: %s", path,
+              got < 0 ? strerror(errno) : "the connection closed too early");
 }
 
 static int reach(const char *path) {
@@ -336,12 +336,13 @@ static int ask(struct answer *answer, const char *path, const char *method, cons
   *answer = (struct answer){.fd = reach(path), .is_head = 1};
   if (answer->fd < 0) {
     if (errno == EACCES)
-      return fail(error, NOT_PERMITTED, "ask as its user, or as root",
-                  "cannot ask the daemon at %s: it is another user's", path);
+      return fail(error, NOT_PERMITTED, "connect as that user or as root",
+                  "cannot connect to the daemon at %s: it belongs to another user", path);
     const char *why = errno == ENOENT         ? "no such socket"
-                      : errno == ECONNREFUSED ? "nobody listens there any more"
+                      : errno == ECONNREFUSED ? "no process is listening on it"
                                               : strerror(errno);
-    return fail(error, NO_DAEMON, "woodward run FILE, or another socket", "cannot reach a daemon at %s: %s",
+    return fail(error, NO_DAEMON, "start one with woodward run FILE, or choose another socket",
+                "cannot reach a daemon at %s: %s",
                 path, why);
   }
   struct text question = {NULL, 0, 0};
@@ -472,11 +473,12 @@ static int locate(char *found, const char *socket, const char *path, woodward_er
   if (search.daemons == 0)
     return fail(
         error, NO_DAEMON,
-        search.others > 0 ? "one of another user does: ask as its user, or as root" : "woodward run FILE",
+        search.others > 0 ? "another user runs one; connect as that user or as root"
+                          : "start one with woodward run FILE",
         "cannot reach a daemon: no woodward runs here");
   if (search.daemons > 1 && search.found != 1)
-    return fail(error, WRONG_USE, "name a socket, here or in WOODWARD_SOCKET",
-                "cannot tell which of %d daemons is meant%s%s", search.daemons, path != NULL ? " by " : "",
+    return fail(error, WRONG_USE, "pass a socket, or set WOODWARD_SOCKET",
+                "cannot choose among %d daemons%s%s", search.daemons, path != NULL ? " for " : "",
                 path != NULL ? path : "");
   strcpy(found, search.sockets[search.daemons > 1 ? 0 : 1]);
   return 0;

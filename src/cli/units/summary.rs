@@ -226,7 +226,7 @@ impl Report {
             let accepted = if first.accepted { ", accepted" } else { "" };
             let head = format!("{}{accepted}: {}", first.name, first.text);
             out += &wrap_indented(&head, 2);
-            out += &wrap_indented(&paths.join(", "), 4);
+            out += &wrap_indented(&format!("affects: {}", paths.join(", ")), 4);
         }
         for Misfit { unit, key, value } in &self.misfits {
             let what = if key.is_empty() { value.clone() } else { format!("{key}={value}") };

@@ -17,7 +17,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
         if supervisor.exhausted == Exhausted::Reboot && options.scope == Scope::User {
             says(
                 Deviation::UserManager,
-                "`exhausted`: the tree stops, and the host keeps running".to_owned(),
+                "a user's systemd instance cannot reboot the host, so `exhausted = \"reboot\"` only stops the tree".to_owned(),
             );
         }
     }
@@ -58,7 +58,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
             if can_be_parked(layout, at)
                 && layout.supervisor_of(at).is_some_and(|(_, above)| layout.nodes[at].is_significant(above))
             {
-                let text = "once parked, it still counts as running for auto_shutdown";
+                let text = "parking this child does not trigger its supervisor's `auto_shutdown`";
                 says(Deviation::ParkingIsNoEnd, text.to_owned());
             }
             if can_be_parked(layout, at) {
@@ -97,9 +97,9 @@ fn of_supervisor(
         }
     }
     if supervisor.exhausted == Exhausted::Failover {
-        says(Deviation::NoFailover, "it stops on this node and does not move to another".to_owned());
+        says(Deviation::NoFailover, "when the supervisor gives up, its services stop and are not moved to another node".to_owned());
     } else if place.parent.is_none() && layout.is_clustered {
-        let text = "it starts on every node that has its units, possibly on several at once, regardless of the cluster";
+        let text = "systemd ignores `[failover]`, so the tree can run on several nodes at once if they have its units";
         says(Deviation::NoFailover, text.to_owned());
     }
 }

@@ -49,7 +49,7 @@ impl Writer<'_> {
             let names = plan.secret_names.join(", ");
             self.add_deviation(
                 Deviation::SecretInUnit,
-                format!("{names}: systemd would read the file differently"),
+                format!("the values of {names} are copied into the unit, where every user can read them, because systemd would parse `environment_file` differently"),
             );
         }
         match &plan.passes {

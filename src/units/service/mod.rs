@@ -87,7 +87,7 @@ impl Writer<'_> {
         if user {
             self.add_deviation(
                 Deviation::UserManager,
-                format!("`{key}` is omitted: a user's systemd instance lacks the privileges"),
+                format!("`{key}` has no effect, because a user's systemd instance lacks the privileges to apply it"),
             );
         }
         user

@@ -266,7 +266,7 @@ def test_a_daemon_that_dies_while_it_applies_has_not_applied(tmp_path: Path) -> 
     with somebody(tmp_path / "sock", b"HTTP/1.0 200 OK\r\n\r\n" + forecast):
         client = woodward.Client(tmp_path / "sock")
         assert [forecast.tree for forecast in client.apply(dry_run=True)] == ["t"]
-        with pytest.raises(woodward.Error, match="in the middle of an answer"):
+        with pytest.raises(woodward.Error, match="closed too early"):
             client.apply()
 
 
@@ -277,7 +277,7 @@ def test_one_that_cannot_be_understood_keeps_nobody_from_the_others(
     monkeypatch.setenv("WOODWARD_RUNTIME_DIRECTORY", str(tmp_path))
     monkeypatch.setattr("woodward._places._SYSTEM", tmp_path)
     with somebody(tmp_path / "a.sock", b""):
-        with pytest.raises(woodward.Error, match="cannot understand"):
+        with pytest.raises(woodward.Error, match="cannot read the response"):
             woodward.Client().status()
         (tmp_path / "site.sock").symlink_to(site.directory / "sock")
         assert woodward.Client().status()[0].path == "site"

@@ -28,7 +28,7 @@ def run(work: Coroutine[Any, Any, T]) -> T:
         result: T = done.value
         return result
     work.close()
-    raise RuntimeError("a plain client does not wait for a loop")
+    raise RuntimeError("a synchronous client cannot wait for an event loop")
 
 
 class Connection(Protocol):
@@ -102,11 +102,11 @@ class Answer:
         except (TimeoutError, socket.timeout, asyncio.TimeoutError):
             self.close()
             raise Error(
-                f"cannot hear from the daemon at {self._path}: silent for {self.timeout:g}s", None, TRY_AGAIN
+                f"no response from the daemon at {self._path}: silent for {self.timeout:g}s", None, TRY_AGAIN
             ) from None
         except OSError as error:
             self.close()
-            raise Error(f"cannot understand the daemon at {self._path}: {error}", None, TRY_AGAIN) from error
+            raise Error(f"cannot read the response of the daemon at {self._path}: {error}", None, TRY_AGAIN) from error
         self._text += some
         return bool(some)
 
@@ -143,7 +143,7 @@ class Answer:
     def broken(self) -> Error:
         """It ended too early."""
         return Error(
-            f"cannot understand the daemon at {self._path}: it ended in the middle of an answer", None, TRY_AGAIN
+            f"cannot read the response of the daemon at {self._path}: the connection closed too early", None, TRY_AGAIN
         )
 
     def close(self) -> None:
@@ -171,14 +171,14 @@ async def ask(
     try:
         connection = await connect(socket_path, question, timeout)
     except PermissionError:
-        error = f"cannot ask the daemon at {socket_path}: it is another user's"
-        raise Error(error, "ask as its user, or as root", NOT_PERMITTED) from None
+        error = f"cannot connect to the daemon at {socket_path}: it belongs to another user"
+        raise Error(error, "connect as that user or as root", NOT_PERMITTED) from None
     except (TimeoutError, socket.timeout, asyncio.TimeoutError):
-        raise Error(f"cannot hear from the daemon at {socket_path}: it takes no question", None, TRY_AGAIN) from None
+        raise Error(f"cannot reach the daemon at {socket_path}: it accepts no connections", None, TRY_AGAIN) from None
     except OSError as missing:
-        why = {FileNotFoundError: "no such socket", ConnectionRefusedError: "nobody listens there any more"}
+        why = {FileNotFoundError: "no such socket", ConnectionRefusedError: "no process is listening on it"}
         text = why.get(type(missing), str(missing))
-        hint = "woodward run FILE, or another socket"
+        hint = "start one with woodward run FILE, or choose another socket"
         raise NoDaemon(f"cannot reach a daemon at {socket_path}: {text}", hint, 69) from None
     answer = Answer(socket_path, connection, timeout)
     try:

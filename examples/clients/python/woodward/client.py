@@ -317,7 +317,9 @@ class _Core:
             raise silent
         if not living:
             looked = ", ".join(map(str, _places.searched()))
-            hint = f"{others[0]} is another user's: ask as its user, or as root" if others else "woodward run FILE"
+            hint = "start one with woodward run FILE"
+            if others:
+                hint = f"{others[0]} belongs to another user; connect as that user or as root"
             raise NoDaemon(f"cannot reach a daemon: no woodward runs here (looked in {looked})", hint, 69)
         return living
 
@@ -342,7 +344,7 @@ class _Core:
             raise Error(f"cannot find {path}: no such path", f"did you mean {nearest}?" if nearest else None, WRONG_USE)
         paths = [full for _, full in found]
         raise Error(
-            f"cannot tell which {path} is meant: {', '.join(paths)}", "write more of the path", WRONG_USE, paths
+            f"{path} is ambiguous; it matches {', '.join(paths)}", "use a longer path", WRONG_USE, paths
         )
 
     async def _all(self, path: str | None) -> list[tuple[str, str | None]]:
@@ -448,7 +450,7 @@ class _Core:
                 continue
             answer.close()
             return socket
-        raise refused or Error("cannot apply: no daemon", None, TRY_AGAIN)
+        raise refused or Error("cannot apply: no daemon responded", None, TRY_AGAIN)
 
     async def events(self, path: str | None, follow: bool, since: datetime | None, n: int | None) -> _Source[Fact]:
         moment = None if since is None else int(since.timestamp() * 1000)
@@ -465,7 +467,7 @@ class _Core:
             said = [item for socket, full in asked for item in await self._get(socket, address, path=full, **query)]
             return _Source(kind, [read(kind, item) for item in sorted(said, key=lambda item: int(item["at"]))], None)
         if len(asked) > 1:
-            raise Error("cannot follow several daemons at once", "name a path, or the socket of one", WRONG_USE)
+            raise Error("cannot follow several daemons at once", "pass a path, or the socket of one daemon", WRONG_USE)
         (socket, full) = asked[0]
         given: dict[str, Value] = {**query, "path": full, "follow": True}
         answer = await _http.ask(self._connect, socket, "GET", address, given, _PATIENCE)

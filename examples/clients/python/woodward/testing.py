@@ -72,7 +72,7 @@ class Tree(Client):
                 )
             except OSError as error:
                 shutil.rmtree(self.directory)
-                hint = "install woodward, or name the program in WOODWARD_PROGRAM"
+                hint = "install woodward, or set WOODWARD_PROGRAM to its path"
                 raise Error(f"cannot run {self._program}: {error.strerror}", hint, NO_DAEMON) from None
         try:
             self.wait_until_up()
@@ -117,7 +117,7 @@ class Tree(Client):
             raise error
         code = self._daemon.poll()
         if code is not None:
-            raise Error(f"woodward ended with {code}", None, abs(code), (), self.output().splitlines()[-20:])
+            raise Error(f"woodward exited with status {code}", None, abs(code), (), self.output().splitlines()[-20:])
 
     def _late(self, what: str) -> Error:
         lines: list[str] = []
@@ -126,7 +126,11 @@ class Tree(Client):
         except Error:
             pass
         return Error(
-            f"waited {self.within:g}s in vain for {what}", None, TRY_AGAIN, (), lines + self.output().splitlines()[-20:]
+            f"timed out after {self.within:g}s waiting for {what}",
+            None,
+            TRY_AGAIN,
+            (),
+            lines + self.output().splitlines()[-20:],
         )
 
     def close(self) -> None:
