@@ -321,12 +321,7 @@ mod tests {
         assert_eq!(event(&fact(0, "t/a", "ended", "ended: exit 1")), None, "a single crash needs no alert");
         assert_eq!(event(&fact(1, "t/a", "ready", "ready")), None);
         let parked = event(&fact(2, "t/a", "parked", "parked until started manually"));
-        assert_eq!(
-            parked.as_deref(),
-            Some(
-                "t/a is parked: no retry is scheduled"
-            )
-        );
+        assert_eq!(parked.as_deref(), Some("t/a is parked: no retry is scheduled"));
         assert_eq!(event(&fact(3, "t/a", "ready", "ready")).as_deref(), Some("t/a is up again"));
         assert_eq!(event(&fact(4, "t/a", "ready", "ready")), None);
         for at in 0..2 {
@@ -369,10 +364,7 @@ mod tests {
         // Simulate the death of the daemon.
         drop(record);
         let (record, mut gathered, events) = begin();
-        assert_eq!(
-            events,
-            ["t/a is parked: next retry in 5m"]
-        );
+        assert_eq!(events, ["t/a is parked: next retry in 5m"]);
         record.set_last_alerted_seq(gathered.last_seq);
         assert!(
             gathered.alert_for(&fact(clock::wall(), "t/a", "ready", "ready")).is_some(),

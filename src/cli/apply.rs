@@ -139,7 +139,14 @@ pub(super) fn send_and_follow(
                     let path = endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
                     let printer = printer
                         .get_or_insert_with(|| ProgressPrinter::new("apply", path, output.wait, style));
-                    let text = printer.step(&step, clock::wall());
+                    // Without a heading, the lines would appear to come from the release that was just restored.
+                    let heading = match &step {
+                        Step::Outcome { lines, .. } if is_rolling_back && !lines.is_empty() => {
+                            style.for_locale(&printer.close_line()) + "last output of the failed release:\n"
+                        }
+                        _ => String::new(),
+                    };
+                    let text = heading + &printer.step(&step, clock::wall());
                     match step {
                         Step::Outcome { path, row: Some(row), problem, .. }
                             if output.wait && row.state == State::Up =>

@@ -27,7 +27,7 @@ pub struct Args {
     /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
     #[arg(value_name = "PATH")]
     paths: Vec<String>,
-    /// Keep printing new events until interrupted
+    /// Keep printing new events until interrupted, or until the time of --until
     #[arg(short, long)]
     follow: bool,
     /// Show only the last N events [default: all]
@@ -106,20 +106,23 @@ impl Output<'_> {
             let path = if let [path] = &paths[..] { encode(path) } else { String::new() };
             (*endpoint, format!("/v1/events?path={path}&follow=true"))
         });
-        client.stream(&Method::GET, requests.collect(), |text| {
-            match serde_json::from_str::<FactLine>(text) {
-                Ok(fact) if seen.contains(&key(&fact)) || !paths::contains(&paths, &fact.path) => {}
-                Ok(fact) if self.is_shown(&fact) => report::print(&self.format(&fact)),
-                Ok(_) => {}
-                Err(_) => {
-                    let Dropped { dropped } =
-                        serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
-                    let note = format!("({dropped} events were dropped here: this reader was too slow)");
-                    report::print(&format!("{}\n", if self.args.json { text } else { &note }));
+        let closed =
+            client.stream_for(self.filter.time_to_follow(), &Method::GET, requests.collect(), |text| {
+                match serde_json::from_str::<FactLine>(text) {
+                    Ok(fact) if seen.contains(&key(&fact)) || !paths::contains(&paths, &fact.path) => {}
+                    Ok(fact) if self.is_shown(&fact) => report::print(&self.format(&fact)),
+                    Ok(_) => {}
+                    Err(_) => {
+                        let Dropped { dropped } =
+                            serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+                        let note = format!("({dropped} events were dropped here: this reader was too slow)");
+                        report::print(&format!("{}\n", if self.args.json { text } else { &note }));
+                    }
                 }
-            }
-            Ok(())
-        })?;
+                Ok(())
+            });
+        let Some(result) = closed else { return Ok(()) };
+        result?;
         Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon closed the connection"))
     }
 

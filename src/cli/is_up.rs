@@ -5,6 +5,7 @@ use crate::operations::is_up::{gave_up_failure, poll};
 use crate::os::clock;
 use crate::report::{self, Code};
 use crate::values::quantities;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -20,6 +21,9 @@ pub struct Args {
     /// Print what is not up as a JSON object
     #[arg(long)]
     json: bool,
+    /// The directory that was given to `run --state`
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
 }
@@ -29,14 +33,15 @@ pub fn run(args: Args) -> ExitCode {
     let paths: Vec<&str> = args.paths.iter().map(String::as_str).collect();
     let time = args.wait.unwrap_or_default();
     let retries_until = clock::wall().saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-    let found = poll(&paths, time, retries_until, &args.target, || false).map_err(|failure| {
+    let state = args.state.as_deref();
+    let found = poll(&paths, time, retries_until, &args.target, state, || false).map_err(|failure| {
         // If other daemons answer, the path of a tree whose daemon has exited is reported as a usage error.
         let is_absent = matches!(failure.code, Code::NoDaemon | Code::Usage);
-        is_absent.then(|| gave_up_failure(&paths, &args.target)).flatten().unwrap_or(failure)
+        is_absent.then(|| gave_up_failure(&paths, &args.target, state)).flatten().unwrap_or(failure)
     });
     report::end(found.map(|mut found| {
         if paths.is_empty() {
-            found.add_failed_trees(&args.target);
+            found.add_failed_trees(&args.target, state);
         }
         if args.json
             && let Ok(text) = serde_json::to_string(&found.up)

@@ -236,7 +236,13 @@ fn explain_from_history(
     output: Output<'_>,
 ) -> Result<Code, Failure> {
     let known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
-    let Some(seen) = known.iter().map(|last| last.last_seen).max() else { return Err(failure) };
+    let Some(seen) = known.iter().map(|last| last.last_seen).max() else {
+        return Err(offline::with_history_hint(
+            failure,
+            args.state.as_deref(),
+            args.target.has_explicit_socket(),
+        ));
+    };
     let now = clock::wall();
     let (last, path) = match asked {
         Some(asked) => offline::locate(&known, asked)?,

@@ -149,9 +149,20 @@ impl Client {
         &self,
         method: &Method,
         questions: Vec<(&Endpoint, String)>,
-        mut line: impl FnMut(&str) -> Result<(), Problem>,
+        line: impl FnMut(&str) -> Result<(), Problem>,
     ) -> Result<(), Problem> {
-        self.runtime.block_on(async {
+        self.stream_for(Duration::MAX, method, questions, line).unwrap_or(Ok(()))
+    }
+
+    /// Like [`Client::stream`], but returns `None` once `time` has passed.
+    pub(crate) fn stream_for(
+        &self,
+        time: Duration,
+        method: &Method,
+        questions: Vec<(&Endpoint, String)>,
+        mut line: impl FnMut(&str) -> Result<(), Problem>,
+    ) -> Option<Result<(), Problem>> {
+        let streaming = async {
             let (sender, mut receiver) = mpsc::channel(64);
             for (endpoint, uri) in questions {
                 let (sender, method, socket) = (sender.clone(), method.clone(), endpoint.socket.clone());
@@ -167,7 +178,8 @@ impl Client {
                 line(&item?)?;
             }
             Ok(())
-        })
+        };
+        self.runtime.block_on(async { timeout(time, streaming).await.ok() })
     }
 
     /// Sleeps for `time`, for use between polls.

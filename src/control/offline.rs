@@ -59,6 +59,16 @@ pub fn known_trees(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown> {
         .collect()
 }
 
+/// Explains how to reach the history, if [`known_trees`] has not looked for one because a socket was given.
+pub(crate) fn with_history_hint(failure: Failure, state: Option<&Path>, elsewhere: bool) -> Failure {
+    if !elsewhere || state.is_some() || failure.code != Code::NoDaemon {
+        return failure;
+    }
+    failure.hint(
+        "to read the history, add --state DIR if the tree ran with it, and otherwise repeat the command without --socket and WOODWARD_SOCKET; to start a daemon, use woodward run FILE",
+    )
+}
+
 /// Returns the trees that ran lately and are not among `running`. Histories of running trees are not read.
 pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: &[String]) -> Vec<LastKnown> {
     if elsewhere && state.is_none() {

@@ -125,7 +125,8 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
         steers(control.clone());
     }
     let running = Running { control, end: None, ended, needed: Some(needed), thread_exited };
-    let save = |()| fingerprints.iter().try_for_each(Fingerprints::write).map_err(io_error("save the run state"));
+    let save =
+        |()| fingerprints.iter().try_for_each(Fingerprints::write).map_err(io_error("save the run state"));
     match running.wait_for_first_start(&root, last_old_event).await.and_then(save) {
         Ok(()) => Ok(running),
         Err(error) => {

@@ -75,6 +75,11 @@ impl Filter {
         self.until < clock::wall()
     }
 
+    /// Returns how long a follower keeps reading: until `--until`, and a second more for lines in transit.
+    pub(crate) fn time_to_follow(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(self.until.saturating_sub(clock::wall()).saturating_add(1000))
+    }
+
     /// Returns whether any option was given.
     pub fn is_set(&self) -> bool {
         self.has_range() || self.grep.is_some()

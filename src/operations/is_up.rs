@@ -1,6 +1,7 @@
 //! `woodward is-up`: checks or waits until services are up.
 
 use std::collections::{HashMap, HashSet};
+use std::path::Path;
 use std::time::Duration;
 
 use woodward_engine::Time;
@@ -43,16 +44,17 @@ pub(crate) fn wait(
     target: &Target,
     is_over: impl FnMut() -> bool,
 ) -> Result<UpCheck, Failure> {
-    poll(path.as_slice(), time, 0, target, is_over)
+    poll(path.as_slice(), time, 0, target, None, is_over)
 }
 
 /// Like [`wait`], but also waits for retries of parked services and for holds that end before `retries_until`, which is in
-/// milliseconds since 1970.
+/// milliseconds since 1970. `state` is the directory of `run --state`.
 pub(crate) fn poll(
     paths: &[&str],
     time: Duration,
     retries_until: u64,
     target: &Target,
+    state: Option<&Path>,
     mut is_over: impl FnMut() -> bool,
 ) -> Result<UpCheck, Failure> {
     let begin = clock::now();
@@ -73,7 +75,7 @@ pub(crate) fn poll(
             // While woodward starts there may be no daemon yet, and no such path yet.
             Err(failure) if failure.code == Code::NotPermitted => true,
             Err(failure) if failure.code == Code::NoDaemon && time > Duration::ZERO => {
-                if let Some(ended) = progress.exit_failure(paths, target, now) {
+                if let Some(ended) = progress.exit_failure(paths, target, state, now) {
                     return Err(ended);
                 }
                 false
@@ -136,14 +138,20 @@ impl Progress {
 
     /// Returns an error if waiting for an unreachable daemon is pointless, because woodward has exited or a
     /// tree gave up and was not started again.
-    fn exit_failure(&mut self, paths: &[&str], target: &Target, now: Time) -> Option<Failure> {
+    fn exit_failure(
+        &mut self,
+        paths: &[&str],
+        target: &Target,
+        state: Option<&Path>,
+        now: Time,
+    ) -> Option<Failure> {
         self.stuck.clear();
         if now < self.last_response + PROGRESS_INTERVAL || now < self.last_check + PROGRESS_INTERVAL {
             return None;
         }
         self.last_check = now;
         let away = now >= self.last_response + MAX_DAEMON_ABSENCE;
-        match gave_up_failure(paths, target) {
+        match gave_up_failure(paths, target, state) {
             Some(failure) if self.daemon_responded || away => Some(failure),
             None if self.daemon_responded && away => {
                 let message = "cannot wait any longer: woodward has exited";
@@ -155,25 +163,28 @@ impl Progress {
 }
 
 /// Returns the trees that gave up since this host booted and are not among `running`.
-fn failed_since_boot(target: &Target, running: &[String]) -> Vec<LastKnown> {
+fn failed_since_boot(target: &Target, state: Option<&Path>, running: &[String]) -> Vec<LastKnown> {
     let booted = clock::wall().saturating_sub(clock::lasting().0);
-    let mut trees = offline::not_running(&target::host(), None, target.has_explicit_socket(), running);
+    let mut trees = offline::not_running(&target::host(), state, target.has_explicit_socket(), running);
     trees.retain(|last| last.last_seen >= booted && last.report().condition() == Condition::Failed);
     trees
 }
 
 /// Returns the error to report if one of `paths` belongs to a tree that gave up and whose daemon has exited.
-pub(crate) fn gave_up_failure(paths: &[&str], target: &Target) -> Option<Failure> {
+pub(crate) fn gave_up_failure(paths: &[&str], target: &Target, state: Option<&Path>) -> Option<Failure> {
     let is_meant = |last: &&LastKnown| {
         paths.is_empty() || paths.iter().any(|path| offline::locate(std::slice::from_ref(last), path).is_ok())
     };
-    let trees = failed_since_boot(target, &[]);
+    let trees = failed_since_boot(target, state, &[]);
     let last = trees.iter().find(is_meant)?;
     let report = last.report();
     let root = report.iter().next()?;
     let (tree, ago) = (&root.row.path, compact(clock::wall().saturating_sub(last.end_event()?.at)));
     let message = format!("cannot reach {tree}: {}, {ago} ago", page::clause(&root.verdict.reason));
-    Some(Failure::new(Code::NoDaemon, message).hint(format!("woodward why {tree}")))
+    let dir = state.map(Path::to_string_lossy);
+    let option =
+        dir.and_then(|dir| Some(format!(" --state {}", shlex::try_quote(&dir).ok()?))).unwrap_or_default();
+    Some(Failure::new(Code::NoDaemon, message).hint(format!("woodward why {tree}{option}")))
 }
 
 /// Asks the daemons whether `paths` are up. If `with_status` is set, also fetches the status that explains
@@ -221,8 +232,8 @@ impl UpCheck {
     }
 
     /// Counts trees as missing that gave up and whose daemon has exited, although other daemons answer.
-    pub(crate) fn add_failed_trees(&mut self, target: &Target) {
-        let failed = offline::failed(&failed_since_boot(target, &self.trees));
+    pub(crate) fn add_failed_trees(&mut self, target: &Target, state: Option<&Path>) {
+        let failed = offline::failed(&failed_since_boot(target, state, &self.trees));
         self.up.missing.extend(failed.roots().map(|root| root.row.path.clone()));
         self.up.up = self.up.missing.is_empty();
         self.report.extend(failed);

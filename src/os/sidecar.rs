@@ -623,7 +623,9 @@ mod tests {
         let (reader, writer) = io::pipe().expect("a pipe");
         let writing =
             std::thread::spawn(move || while io::Write::write_all(&mut &writer, &[b'y'; 4096]).is_ok() {});
-        assert!(Capture::new(Some(reader)).and_then(Capture::finish).expect("what is there").len() <= BUFFER_SIZE);
+        assert!(
+            Capture::new(Some(reader)).and_then(Capture::finish).expect("what is there").len() <= BUFFER_SIZE
+        );
         writing.join().expect("it has no reader any more");
     }
 
@@ -641,6 +643,9 @@ mod tests {
         let run = async |script: &str| asked(&["sh", "-c", script].map(str::to_owned)).await;
         assert_eq!(run("seq 100000 >&2; seq 100000").await.expect("it succeeds").lines().count(), 100_000);
         assert_eq!(run("seq 100000 >&2; false").await, Err("100000".to_owned()));
-        assert_eq!(run("head -c 20M /dev/zero").await, Err("sh: its output is longer than 16 MiB".to_owned()));
+        assert_eq!(
+            run("head -c 20M /dev/zero").await,
+            Err("sh: its output is longer than 16 MiB".to_owned())
+        );
     }
 }

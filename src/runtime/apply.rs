@@ -599,7 +599,7 @@ fn override_proposal(applied: &Applied, set: &Set, running: &[Arc<Plan>]) -> Res
     }
     if old.is_some_and(|old| set::restarts(old, &plan, &set.path)) {
         return Err(wrong(
-            "its limits are not enforced by a cgroup here, so a change needs a restart: set them in the tree file".to_owned(),
+            "the cgroup controller for this limit is not available to woodward here, so the limit cannot change while the service runs: set it in the tree file".to_owned(),
         ));
     }
     let proposal =

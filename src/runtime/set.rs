@@ -99,14 +99,13 @@ fn child_of(layer: &str, path: &str) -> Table {
     at
 }
 
-/// Returns whether the plans differ only in the limits of the child at `path`. That is not so if the child is
+/// Returns whether the plans differ only in the child at `path`. That is not so if the child is
 /// generated, for example by `each`, because a layer cannot address it.
 pub fn reaches(old: &Plan, new: &Plan, path: &str) -> bool {
     old.workers.len() == new.workers.len()
         && old.workers.iter().zip(&new.workers).all(|(old, new)| {
-            let limits = |change: &diff::Change| LIMITS.iter().any(|limit| limit.key == change.key);
-            old.path == new.path
-                && diff::worker(old, new).iter().all(|change| old.path == path && limits(change))
+            // Any key of the child may differ, because a limit becomes an rlimit where its controller is missing.
+            old.path == new.path && (old.path == path || diff::worker(old, new).is_empty())
         })
 }
 

@@ -77,16 +77,19 @@ fn choose_modes(
                 }
                 more
             }
-            Err(Error::Impossible { path, text }) => {
-                Reasons::from([(enclosing_supervisor(&shown, &path), format!("plain units cannot express {path}: {text}"))])
-            }
+            Err(Error::Impossible { path, text }) => Reasons::from([(
+                enclosing_supervisor(&shown, &path),
+                format!("plain units cannot express {path}: {text}"),
+            )]),
         };
         for (path, reason) in more {
             let ends_all = path != *plan.tree.id && has_essential(plan, &path);
             let (path, reason) = match ends_all {
                 true => (
                     plan.tree.id.to_string(),
-                    format!("{reason}; the whole tree is supervised because {path} contains an essential service"),
+                    format!(
+                        "{reason}; the whole tree is supervised because {path} contains an essential service"
+                    ),
                 ),
                 false => (path, reason),
             };
@@ -119,8 +122,15 @@ fn format_reason(all: &[&Deviates]) -> String {
     others.retain(|name| *name != first.deviation.name());
     others.sort_unstable();
     others.dedup();
-    let also = if others.is_empty() { String::new() } else { format!("; further deviations: {}", others.join(", ")) };
-    format!("with plain units, {} would have the deviation {} ({}){also}", first.path, first.deviation, first.text)
+    let also = if others.is_empty() {
+        String::new()
+    } else {
+        format!("; further deviations: {}", others.join(", "))
+    };
+    format!(
+        "with plain units, {} would have the deviation {} ({}){also}",
+        first.path, first.deviation, first.text
+    )
 }
 
 /// Returns the supervisor to supervise on behalf of `path`: the path itself, or a worker's parent.

@@ -179,3 +179,25 @@ fn following_a_range_that_has_ended_returns() {
     }
     bed.stop();
 }
+
+#[test]
+fn following_ends_at_the_time_of_until() {
+    let bed = up("echo done", "");
+    for (command, text) in [("logs", "done"), ("events", "started")] {
+        let until = woodward::record::format::rfc3339(woodward::os::clock::wall() + 1000);
+        check(&bed, &[command, "-f", "--until", &until], 0, &[text]);
+    }
+    bed.stop();
+}
+
+#[test]
+fn the_history_of_a_tree_that_gave_up_is_found_by_following_the_hints() {
+    let mut bed = Bed::up("id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    kill(bed.pid("t/a"), libc::SIGKILL);
+    bed.wait_for_exit();
+    for command in ["why", "events", "logs"] {
+        check(&bed, &[command], 69, &["add --state DIR"]);
+    }
+    check(&bed, &["is-up", "--state", "state"], 69, &["gave up", "woodward why t --state state"]);
+    check(&bed, &["why", "t", "--state", "state"], 69, &["SIGKILL"]);
+}

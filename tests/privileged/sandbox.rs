@@ -325,6 +325,16 @@ fn unprivileged(tree: &str) -> Bed {
 }
 
 #[test]
+fn set_names_the_missing_controller_without_root() {
+    let bed = unprivileged("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    bed.wait_until_up();
+    let out = bed.client(&["set", "t/a", "memory_max=1G"]);
+    assert_eq!(out.status.code(), Some(64), "{out:?}");
+    assert!(String::from_utf8_lossy(&out.stderr).contains("the cgroup controller for this limit"), "{out:?}");
+    bed.stop();
+}
+
+#[test]
 fn without_root_the_sandbox_uses_landlock_and_user_namespaces() {
     let dir = directory_outside_tmp();
     let path = dir.path().display();

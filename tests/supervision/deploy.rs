@@ -250,3 +250,12 @@ fn a_tree_started_through_a_symlink_follows_the_link() {
     bed.wait("the second release", |bed| bed.read("ran") == "two\n");
     bed.stop();
 }
+
+#[test]
+fn a_rollback_labels_the_output_of_the_failed_release() {
+    let bed = Bed::up(SITE);
+    let text = apply(&bed, &["--rollback", "--var", "run=echo no database; exit 1"], 1);
+    let (_, output) = text.split_once("\nlast output of the failed release:\n").expect(&text);
+    assert!(output.trim_start().starts_with("| no database\n"), "{text}");
+    bed.stop();
+}

@@ -93,3 +93,16 @@ fn a_line_is_traced_to_its_tree_key_or_a_manual_change() {
     check("TimeoutStopSec", 0, "tree", Some("t/b"), Some(5));
     check("TimeoutStopSec", 1, "drop_in", None, None);
 }
+
+#[test]
+fn the_tree_option_stands_in_for_a_missing_source_path() {
+    let tree = repository("supervisors/acs.toml");
+    let units = generated(&tree, &["--mode", "supervised"]);
+    let text = fs::read_to_string(units.path().join("acs.service")).expect("the unit was generated");
+    let kept: Vec<&str> = text.lines().filter(|line| !line.starts_with("SourcePath=")).collect();
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let unit = dir.path().join("acs.service");
+    fs::write(&unit, kept.join("\n") + "\n").expect("written");
+    let explained = woodward(&["explain", &unit.to_string_lossy(), "--tree", &tree.to_string_lossy()]);
+    assert!(explained.contains("ExecStart="), "{explained}");
+}

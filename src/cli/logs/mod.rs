@@ -33,7 +33,7 @@ pub struct Args {
     /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
     #[arg(value_name = "PATH")]
     paths: Vec<String>,
-    /// Keep printing new lines until interrupted
+    /// Keep printing new lines until interrupted, or until the time of --until
     #[arg(short, long)]
     follow: bool,
     /// Show only the last N lines [default: 50, or all lines with --since or --until]
@@ -127,7 +127,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
     let requests = queries
         .iter()
         .map(|(endpoint, paths)| (*endpoint, format!("{}&n={ALL_LINES}&follow=true", uri("logs", paths))));
-    client.stream(&Method::GET, requests.collect(), |text| {
+    let closed = client.stream_for(filter.time_to_follow(), &Method::GET, requests.collect(), |text| {
         match serde_json::from_str::<Line>(text) {
             Ok(line) => {
                 let is_new = seen.get(&key(&line)).is_none_or(|last| comes_after(&line, last));
@@ -144,7 +144,9 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
             }
         }
         Ok(())
-    })?;
+    });
+    let Some(result) = closed else { return Ok(()) };
+    result?;
     Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon closed the connection"))
 }
 

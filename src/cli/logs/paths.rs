@@ -51,7 +51,11 @@ impl Scope<'_> {
             Err(failure) if failure.code == Code::NoDaemon && !self.follow => {
                 let known = known();
                 if known.is_empty() {
-                    return Err(failure);
+                    return Err(offline::with_history_hint(
+                        failure,
+                        self.state,
+                        self.target.has_explicit_socket(),
+                    ));
                 }
                 return Ok(ResolvedScope::Stored { paths: self.in_histories(&known)?, known, failure });
             }

@@ -122,7 +122,8 @@ fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
         .last("Unit", "SourcePath")
         .map(|a| a.value.replace("%%", "%"))
         .or_else(|| Some(owned?.source.clone()))
-        .map(PathBuf::from);
+        .map(PathBuf::from)
+        .or_else(|| args.tree.clone());
     let Some(source) = source else {
         return Err(cannot("it does not name its tree file").hint("give the tree file with --tree TREE"));
     };

@@ -74,7 +74,10 @@ impl Dispatcher {
             // The group is not active here, so the apply affects no process on this node.
             Err(_) if self.is_inactive_group(&id) => Vec::new(),
             Err(kind) => {
-                return Err(Refused::Broken(format!("cannot apply {id}: {kind:?}; nothing was changed")));
+                return Err(Refused::Broken(format!(
+                    "cannot apply {id}: {}; nothing was changed",
+                    kind.clause()
+                )));
             }
         };
         let forecast = self.forecast(&id, &plan, &instances, prospects);

@@ -97,7 +97,10 @@ fn of_supervisor(
         }
     }
     if supervisor.exhausted == Exhausted::Failover {
-        says(Deviation::NoFailover, "when the supervisor gives up, its services stop and are not moved to another node".to_owned());
+        says(
+            Deviation::NoFailover,
+            "when the supervisor gives up, its services stop and are not moved to another node".to_owned(),
+        );
     } else if place.parent.is_none() && layout.is_clustered {
         let text = "systemd ignores `[failover]`, so the tree can run on several nodes at once if they have its units";
         says(Deviation::NoFailover, text.to_owned());

@@ -62,7 +62,10 @@ impl Writer<'_> {
                     );
                 }
                 if plan.log_file != LogFile::default() {
-                    let text = format!("systemd writes {} with its own owner and mode, and adds no prefix to the lines", file.display());
+                    let text = format!(
+                        "systemd writes {} with its own owner and mode, and adds no prefix to the lines",
+                        file.display()
+                    );
                     self.add_deviation(Deviation::LogFile, text);
                 }
                 if max_size.is_some() {
