@@ -15,18 +15,19 @@ pub(crate) mod existing;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
 mod member;
 mod signals;
+mod startup;
+mod status;
 pub(crate) mod trees;
 pub(crate) mod trial;
 
 use std::cell::{Cell, OnceCell};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
-use nix::unistd::Gid;
 use sd_notify::NotifyState;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -34,35 +35,27 @@ use woodward_engine::Exit;
 use woodward_engine::effect::TreeEnd;
 
 use crate::control::{BindError, ServerConfig, Upgrade, bind, serve};
-use crate::diagnostic::Diagnostic;
 use crate::os::notify::{NotifyServer, UnauthorizedSender};
 use crate::os::{self, Os, clock};
-use crate::plan::{Plan, accounts};
 use crate::record::fact::FactLine;
 use crate::record::{Places, Record};
 use crate::report::{Code, Failure, print_stderr};
-use crate::runtime::applied::{Applied, Source};
 use crate::runtime::faults::Faults;
-use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
 #[cfg(feature = "full")]
 use crate::runtime::own_unit::OwnUnit;
 use crate::runtime::task::Tasks;
-use crate::runtime::view::State;
-use crate::runtime::{self, Ends, Handle, KernelConfig, Who};
-use crate::settings::{self, Chaos, Flag, Loaded, Setting, Settings};
-use crate::tree::Options;
+use crate::runtime::{self, Ends, KernelConfig};
+use crate::settings::{Chaos, Flag};
 use member::{Joined, Member};
-use trees::{Trees, cannot_run_with_settings};
+use signals::handle_signals;
+use startup::{
+    InitialTrees, effective_settings, groups_from_external_token, load_initial_trees, load_settings,
+    socket_group,
+};
+use status::{notify_service_manager, trim_memory_after_changes};
+use trees::Trees;
 use trial::Successor;
 
-/// After this much of a shutdown, the daemon prints which services it is waiting for.
-const SLOW_SHUTDOWN_NOTICE: Duration = Duration::from_secs(2);
-/// The minimum interval between two status updates to the service manager. Memory trimming polls at the same
-/// interval.
-const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// While services start or stop, the daemon sends `EXTEND_TIMEOUT_USEC` at this interval, each time for three
-/// intervals.
-const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a failing daemon may take to flush its events. It is short because the next daemon is waiting.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -150,16 +143,6 @@ enum DaemonExit {
     Code(u8),
     /// An upgrade hands over to this binary.
     Replaced(Successor),
-}
-
-/// Checks that the trees and settings can be loaded the way the next daemon of this run would load them.
-pub(crate) fn check_startup(args: &Args) -> Result<(), Failure> {
-    match Applied::kept(&args.run) {
-        Some(applied) => load_applied_trees(&applied)?,
-        None => trees::plans(&args.trees)?,
-    };
-    let loaded = settings::load(&args.set).map_err(cannot_run_with_settings)?;
-    socket_group(&loaded.settings).map(drop)
 }
 
 /// Starts the trees and supervises them until they terminate. Returns the exit code.
@@ -253,9 +236,9 @@ async fn supervise(
     };
     let server = tokio::spawn(serve(handle.clone(), listener, server_config));
     let leave = cluster.map(|cluster| Box::pin(Joined::leave(cluster)));
-    let obey = handle_signals(handle.clone(), signals, os.clone(), args.trees.init, leave, known);
+    let signal_handler = handle_signals(handle.clone(), signals, os.clone(), args.trees.init, leave, known);
     tokio::spawn(trim_memory_after_changes(handle.clone()));
-    let tell = args.notified.then(|| tokio::spawn(notify_service_manager(handle.clone(), os.clone())));
+    let notifier = args.notified.then(|| tokio::spawn(notify_service_manager(handle.clone(), os.clone())));
 
     let end = tokio::select! {
         // If the trees have terminated, their result takes precedence over any other branch that is ready.
@@ -265,7 +248,7 @@ async fn supervise(
             DaemonExit::Code(exit_code(&ends))
         }
         file = wait_for_upgrade(upgrade_requests, os) => DaemonExit::Replaced(file),
-        _ = obey => return Err(Failure::new(Code::TryAgain, "cannot continue: the keeper has exited")),
+        _ = signal_handler => return Err(Failure::new(Code::TryAgain, "cannot continue: the keeper has exited")),
         () = cluster_failed(&mut joined) => {
             return Err(Failure::new(Code::TryAgain, "cannot continue: this node's cluster task failed"));
         }
@@ -275,7 +258,7 @@ async fn supervise(
         notify.close();
     }
     server.abort();
-    tell.inspect(|tell| tell.abort());
+    notifier.inspect(|task| task.abort());
     // Dropping the server removes its socket.
     let _ = server.await;
     #[cfg(feature = "full")]
@@ -302,21 +285,6 @@ async fn supervise(
     }
 }
 
-/// Returns the failover state of a daemon that is not in a woodward cluster. An external cluster manager may
-/// have passed it a fencing token.
-fn groups_from_external_token(plans: &[Plan], run: &Path) -> Groups {
-    let Some(epoch) = std::env::var(GIVEN_TOKEN).ok().and_then(|text| text.parse().ok()) else {
-        return Groups::default();
-    };
-    let node = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    let tokens = plans.iter().filter_map(|plan| {
-        let file = token::place(run, &plan.tree.id);
-        token::write(&file, epoch).ok()?;
-        Some((Arc::from(&*plan.tree.id), Token { epoch, file }))
-    });
-    Groups::given(&node, tokens)
-}
-
 /// Handles upgrade requests until a binary passes its trial run, and returns that binary. Each client gets a
 /// reply.
 async fn wait_for_upgrade(mut requests: UnboundedReceiver<Upgrade>, os: &Os) -> Successor {
@@ -334,138 +302,6 @@ async fn wait_for_upgrade(mut requests: UnboundedReceiver<Upgrade>, os: &Os) -> 
             }
         }
     }
-}
-
-/// The trees that this daemon starts with.
-struct InitialTrees {
-    plans: Vec<Plan>,
-    warnings: Vec<Diagnostic>,
-    applied: Applied,
-    /// Whether this daemon continues an earlier daemon's run. That can be so with no service running, as on a
-    /// standby node or during a backoff.
-    is_successor: bool,
-}
-
-fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
-    let files = applied.sources().iter().map(|source| (source.file.as_path(), source.vars.as_slice()));
-    trees::read(files, &applied.options_as_seen())
-}
-
-/// Loads the trees. A daemon that follows another under the same keeper uses the saved copy of the applied
-/// files; any other daemon reads the files on disk.
-///
-/// Services that are found running are compared with the files as in an apply. The files are then read with
-/// the environment and host name that the run started with, so that a different login or systemd invocation
-/// restarts nothing.
-fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTrees, Failure> {
-    let earlier = Applied::kept(&args.run);
-    if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
-        let (plans, _) = load_applied_trees(applied)?;
-        return Ok(InitialTrees {
-            plans,
-            warnings: Vec::new(),
-            applied: applied.clone(),
-            is_successor: true,
-        });
-    }
-    let options = match earlier.as_ref().filter(|_| running) {
-        Some(earlier) => Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() },
-        None => trees::options(&args.trees),
-    };
-    let files = args.trees.files.iter().map(|file| (file.as_path(), args.trees.vars.as_slice()));
-    let (plans, warnings) = match trees::read(files, &options) {
-        Ok(read) => read,
-        Err(failure) => return fall_back_to_applied(earlier.filter(|_| running), failure),
-    };
-    let of = |(file, plan): (&PathBuf, &Plan)| Source {
-        id: plan.tree.id.to_string(),
-        file: trees::absolute(file),
-        vars: args.trees.vars.clone(),
-    };
-    let sources = args.trees.files.iter().zip(&plans).map(of).collect();
-    let applied = Applied::new(Some(args.run.clone()), &options, sources);
-    let applied = match &earlier {
-        Some(earlier) => applied.after(earlier, &plans),
-        None => applied,
-    };
-    if let Err(e) = applied.keep() {
-        let message = format!("cannot save the loaded configuration in {}: {e}", args.run.display());
-        if !running {
-            return Err(Failure::new(Code::TryAgain, message));
-        }
-        // Running services need supervision even if the disk is full. The next daemon will read the tree
-        // files again.
-        print_stderr(message);
-    }
-    Ok(InitialTrees { plans, warnings, applied, is_successor: running })
-}
-
-/// Falls back to the last applied configuration if the tree files have become invalid, because running
-/// services still need supervision.
-fn fall_back_to_applied(earlier: Option<Applied>, failure: Failure) -> Result<InitialTrees, Failure> {
-    let Some((applied, (plans, _))) = earlier.and_then(|earlier| {
-        let plans = load_applied_trees(&earlier).ok()?;
-        Some((earlier.taken_over(), plans))
-    }) else {
-        return Err(failure);
-    };
-    print_stderr("the last applied configuration stays in effect; fix the file, then run woodward apply");
-    // If saving fails, the next daemon takes this fallback too.
-    let _ = applied.keep();
-    Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true })
-}
-
-/// Loads the settings. If they have become invalid, a daemon that follows another uses the previous daemon's
-/// settings, and also returns a warning.
-fn load_settings(args: &Args, follows: bool) -> Result<(Loaded, Option<String>), Failure> {
-    let kept = args.run.join("settings.json");
-    let why = match settings::load(&args.set) {
-        Ok(loaded) => {
-            // Save a copy. Without it, an invalid settings file would make every later daemon exit until the
-            // file is fixed. The write is atomic, so a full disk leaves the previous copy intact.
-            let new = kept.with_extension("new");
-            let write = |json| std::fs::write(&new, json).and_then(|()| std::fs::rename(&new, &kept));
-            let _ = serde_json::to_vec(&loaded.said).map(write);
-            return Ok((loaded, None));
-        }
-        Err(why) => why,
-    };
-    let last = || settings::again(&serde_json::from_slice::<Vec<Setting>>(&std::fs::read(&kept).ok()?).ok()?);
-    match last().filter(|_| follows) {
-        Some(loaded) => Ok((loaded, Some(format!("keeping the previous settings: {}", why.0.join("; "))))),
-        None => Err(cannot_run_with_settings(why)),
-    }
-}
-
-/// Returns the Unix group that may use the control socket in addition to its owner.
-fn socket_group(settings: &Settings) -> Result<Option<Gid>, Failure> {
-    let name = &settings.socket_group;
-    if name.is_empty() {
-        return Ok(None);
-    }
-    match accounts::group(name) {
-        Ok(Some(group)) => Ok(Some(Gid::from_raw(group))),
-        _ => {
-            let message = format!(
-                "cannot grant access to group {name} (setting `socket_group`): the group does not exist"
-            );
-            Err(Failure::new(Code::Config, message))
-        }
-    }
-}
-
-/// Returns the settings in effect, followed by the paths that are derived from them and from flags.
-fn effective_settings(args: &Args, mut all: Vec<Setting>) -> Vec<Setting> {
-    let text = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
-    let places =
-        [("socket", Some(&args.socket)), ("run state", Some(&args.run)), ("history", args.history.as_ref())];
-    let setting_of = |(key, path): (&str, _)| Setting {
-        key: key.to_owned(),
-        value: text(path),
-        origin: "in use".to_owned(),
-    };
-    all.extend(places.map(setting_of));
-    all
 }
 
 /// Returns a callback that records ignored sd_notify messages. It records only the 1st, 2nd, 4th, 8th and so
@@ -508,219 +344,5 @@ async fn cluster_failed(joined: &mut Option<Joined>) {
     match joined {
         Some(joined) => joined.failed().await,
         None => std::future::pending().await,
-    }
-}
-
-/// Handles the signals that the keeper forwards. The first stop signal makes the node leave its cluster and
-/// starts an orderly shutdown; the second kills everything. Returns when the keeper has exited.
-async fn handle_signals(
-    handle: Handle,
-    mut signals: UnboundedReceiver<i32>,
-    os: Os,
-    init: bool,
-    leave: Option<impl Future<Output = ()> + Unpin>,
-    known: Arc<(Vec<Flag>, Vec<Setting>)>,
-) {
-    loop {
-        match signals.recv().await {
-            Some(signal) if signals::is_shutdown(signal) => break,
-            Some(libc::SIGHUP) => {
-                if init {
-                    signals::forward(&handle, libc::SIGHUP).await;
-                }
-                drop(tokio::spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone())));
-            }
-            Some(signal) if signals::forward(&handle, signal).await => break,
-            Some(_) => {}
-            None => return,
-        }
-    }
-    os.notify(&[NotifyState::Stopping]);
-    let mut kill_requested = false;
-    if let Some(mut leave) = leave {
-        kill_requested = loop {
-            tokio::select! {
-                () = &mut leave => break false,
-                signal = signals.recv() => match signal {
-                    Some(libc::SIGHUP) => {}
-                    Some(signal) if signals::is_shutdown(signal) || signals::forward(&handle, signal).await => break true,
-                    Some(_) => {}
-                    None => return,
-                },
-            }
-        };
-    }
-    handle.shut_down(Who { by: "a signal".to_owned(), text: None });
-    if kill_requested {
-        handle.kill_all();
-    }
-    let notice_timer = tokio::time::sleep(SLOW_SHUTDOWN_NOTICE);
-    tokio::pin!(notice_timer);
-    let mut told = false;
-    loop {
-        tokio::select! {
-            signal = signals.recv() => match signal {
-                Some(libc::SIGHUP) => {}
-                Some(signal) if signals::is_shutdown(signal) || signals::forward(&handle, signal).await => handle.kill_all(),
-                Some(_) => {}
-                None => return,
-            },
-            () = &mut notice_timer, if !told => {
-                let waited_for = stopping_services(&handle);
-                told = !waited_for.is_empty();
-                if told {
-                    print_stderr(format_args!("waiting for {waited_for}; send the signal again to kill"));
-                }
-                // Try again later, in case no service was stopping or the view did not show it yet.
-                notice_timer.as_mut().reset(tokio::time::Instant::now() + SLOW_SHUTDOWN_NOTICE);
-            }
-        }
-    }
-}
-
-/// Handles SIGHUP: applies every tree again from the file it was last read from, prints the result and
-/// notifies the service manager.
-async fn apply_on_sighup(handle: Handle, os: Os, known: Arc<(Vec<Flag>, Vec<Setting>)>) {
-    // systemd ignores a `RELOADING=1` whose timestamp is older than its signal.
-    let now = NotifyState::monotonic_usec_now();
-    os.notify(&[Some(NotifyState::Reloading), now.ok()].into_iter().flatten().collect::<Vec<_>>());
-    match handle.apply(None, Vec::new(), false, Who { by: "SIGHUP".to_owned(), text: None }).await {
-        Ok(reloads) => {
-            for reload in reloads {
-                print_stderr(format_args!("applied {}: {}", reload.forecast.tree, reload.forecast.count()));
-                if let Some(done) = reload.done {
-                    // A tree that terminates in the meantime reports that itself.
-                    let _ = done.await;
-                }
-            }
-        }
-        Err(refused) => {
-            print_stderr(&refused);
-            let text = refused.to_string();
-            let last = text.lines().last().unwrap_or_default().to_owned();
-            handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "apply_refused", last));
-            handle.record().keep();
-        }
-    }
-    let told = tokio::task::spawn_blocking(move || warn_about_changed_settings(&known.0, &known.1));
-    // The task only reads the settings files.
-    let _ = told.await;
-    os.notify(&[NotifyState::Ready]);
-}
-
-/// Warns about settings that have changed on disk, because a daemon reads its settings only at startup.
-fn warn_about_changed_settings(flags: &[Flag], known: &[Setting]) {
-    match settings::load(flags) {
-        Ok(Loaded { said, .. }) => {
-            let is_other = |now: &&Setting| {
-                known.iter().any(|before| before.key == now.key && before.value != now.value)
-            };
-            let changed: Vec<&str> = said.iter().filter(is_other).map(|now| now.key.as_str()).collect();
-            if !changed.is_empty() {
-                let changed = changed.join(", ");
-                print_stderr(format_args!(
-                    "changed settings are not in effect yet: {changed}; run woodward upgrade to apply them"
-                ));
-            }
-        }
-        Err(refused) => print_stderr(format_args!("warning: {refused}")),
-    }
-}
-
-/// Lists the services that are stopping, for example `acs/a, acs/b, acs/c and 7 more`.
-fn stopping_services(handle: &Handle) -> String {
-    let view = handle.view();
-    let mut rows = view.rows().filter(|row| row.state == State::Stopping && row.strategy.is_none());
-    let first: Vec<&str> = rows.by_ref().take(3).map(|row| row.path.as_str()).collect();
-    match rows.count() {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
-    }
-}
-
-/// Reports the status to the service manager with sd_notify, and extends its timeout while services are
-/// starting or stopping.
-async fn notify_service_manager(handle: Handle, os: Os) {
-    let mut facts = handle.record().follow_facts();
-    let mut last = String::new();
-    loop {
-        // The view lags slightly behind the events, and the next event may not come for days.
-        handle.wait_until_view_is_current().await;
-        let (line, settled) = status_line(&handle);
-        if line != last {
-            os.notify(&[NotifyState::Status(&line)]);
-            last = line;
-        }
-        if !settled {
-            os.notify(&[NotifyState::ExtendTimeoutUsec(3 * EXTEND_INTERVAL.as_micros() as u32)]);
-        }
-        let fact = facts.recv();
-        if settled {
-            // A lagged receiver also means that something changed. Only a closed channel ends the loop.
-            if matches!(fact.await, Err(tokio::sync::broadcast::error::RecvError::Closed)) {
-                return;
-            }
-        } else {
-            // Either an event or the timeout calls for a new notification.
-            let _ = tokio::time::timeout(EXTEND_INTERVAL, fact).await;
-        }
-        tokio::time::sleep(STATUS_INTERVAL).await;
-        facts = facts.resubscribe();
-    }
-}
-
-/// Returns unused memory to the OS when all services are up, or after a minute at the latest, and again after
-/// each apply.
-async fn trim_memory_after_changes(handle: Handle) {
-    for _ in 0..60 {
-        tokio::time::sleep(STATUS_INTERVAL).await;
-        if status_line(&handle).1 {
-            break;
-        }
-    }
-    loop {
-        woodward_keeper::trim_memory();
-        handle.wait_for_next_apply().await;
-        // The reply to the apply is still being read.
-        tokio::time::sleep(STATUS_INTERVAL).await;
-    }
-}
-
-/// Returns a one-line summary of all trees, and whether nothing is starting or stopping.
-fn status_line(handle: &Handle) -> (String, bool) {
-    let (up, all, settled) = handle.service_counts();
-    (format!("{up} of {all} up"), settled)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_successor_daemon_survives_invalid_settings_even_without_running_services() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let file = dir.path().join("t.toml");
-        std::fs::write(&file, "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n").expect("a file");
-        let args = |set: &str| Args {
-            trees: Trees { files: vec![file.clone()], vars: Vec::new(), at: None, init: false },
-            socket: dir.path().join("socket"),
-            run: dir.path().to_path_buf(),
-            history: None,
-            set: vec![trees::variable(set).expect("a setting")],
-            notified: false,
-        };
-        let start = |set: &str| {
-            let begun = load_initial_trees(&args(set), false).unwrap_or_else(|failure| panic!("{failure}"));
-            load_settings(&args(set), begun.is_successor)
-                .map(|(_, why)| why.is_some())
-                .map_err(|failure| failure.code)
-        };
-        assert_eq!(start("chaos=perhaps"), Err(Code::Config), "there is no earlier daemon");
-        std::fs::remove_file(dir.path().join("applied.json")).expect("what it kept");
-        assert_eq!(start("chaos=on"), Ok(false));
-        assert_eq!(start("chaos=perhaps"), Ok(true));
-        let full = Args { run: dir.path().join("nowhere"), ..args("chaos=on") };
-        assert!(load_initial_trees(&full, false).is_err());
-        assert!(load_initial_trees(&full, true).is_ok(), "services that were found are looked after");
     }
 }

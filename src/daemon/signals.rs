@@ -16,26 +16,35 @@
 //! When woodward is not an init process, it handles only SIGTERM, SIGINT, SIGPWR and SIGHUP, and forwards
 //! none of them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use sd_notify::NotifyState;
+use tokio::sync::mpsc::UnboundedReceiver;
 use woodward_engine::spec;
 
-use crate::os::clock;
+use crate::os::{Os, clock};
 use crate::record::fact::FactLine;
-use crate::runtime::Handle;
+use crate::report::print_stderr;
+use crate::runtime::view::State;
+use crate::runtime::{Handle, Who};
+use crate::settings::{self, Flag, Loaded, Setting};
 
 /// SIGRTMIN+3 as container runtimes number it, regardless of this libc's SIGRTMIN. It is the stop signal of
 /// images that run systemd.
 const HALT: i32 = 37;
+/// After this much of a shutdown, the daemon prints which services it is waiting for.
+const SLOW_SHUTDOWN_NOTICE: Duration = Duration::from_secs(2);
 
 /// Returns whether the signal requests a shutdown.
-pub(super) fn is_shutdown(signal: i32) -> bool {
+fn is_shutdown(signal: i32) -> bool {
     matches!(signal, libc::SIGTERM | libc::SIGINT | libc::SIGPWR | HALT)
 }
 
 /// Forwards a signal to the essential services. Returns `true` if it is a SIGQUIT that no service handles,
 /// which requests a shutdown.
-pub(super) async fn forward(handle: &Handle, signal: i32) -> bool {
+async fn forward(handle: &Handle, signal: i32) -> bool {
     static REPORTED: AtomicBool = AtomicBool::new(false);
     if matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU | libc::SIGCONT) {
         return false;
@@ -70,4 +79,131 @@ fn essential_paths(tree: &spec::Tree) -> Vec<String> {
     let mut paths = Vec::new();
     collect(&tree.id, &tree.root, &mut paths);
     paths
+}
+
+/// Handles the signals that the keeper forwards. The first stop signal makes the node leave its cluster and
+/// starts an orderly shutdown; the second kills everything. Returns when the keeper has exited.
+pub(super) async fn handle_signals(
+    handle: Handle,
+    mut signals: UnboundedReceiver<i32>,
+    os: Os,
+    init: bool,
+    leave: Option<impl Future<Output = ()> + Unpin>,
+    known: Arc<(Vec<Flag>, Vec<Setting>)>,
+) {
+    loop {
+        match signals.recv().await {
+            Some(signal) if is_shutdown(signal) => break,
+            Some(libc::SIGHUP) => {
+                if init {
+                    forward(&handle, libc::SIGHUP).await;
+                }
+                drop(tokio::spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone())));
+            }
+            Some(signal) if forward(&handle, signal).await => break,
+            Some(_) => {}
+            None => return,
+        }
+    }
+    os.notify(&[NotifyState::Stopping]);
+    let mut kill_requested = false;
+    if let Some(mut leave) = leave {
+        kill_requested = loop {
+            tokio::select! {
+                () = &mut leave => break false,
+                signal = signals.recv() => match signal {
+                    Some(libc::SIGHUP) => {}
+                    Some(signal) if is_shutdown(signal) || forward(&handle, signal).await => break true,
+                    Some(_) => {}
+                    None => return,
+                },
+            }
+        };
+    }
+    handle.shut_down(Who { by: "a signal".to_owned(), text: None });
+    if kill_requested {
+        handle.kill_all();
+    }
+    let notice_timer = tokio::time::sleep(SLOW_SHUTDOWN_NOTICE);
+    tokio::pin!(notice_timer);
+    let mut notice_printed = false;
+    loop {
+        tokio::select! {
+            signal = signals.recv() => match signal {
+                Some(libc::SIGHUP) => {}
+                Some(signal) if is_shutdown(signal) || forward(&handle, signal).await => handle.kill_all(),
+                Some(_) => {}
+                None => return,
+            },
+            () = &mut notice_timer, if !notice_printed => {
+                let waited_for = stopping_services(&handle);
+                notice_printed = !waited_for.is_empty();
+                if notice_printed {
+                    print_stderr(format_args!("waiting for {waited_for}; send the signal again to kill"));
+                }
+                // Try again later, in case no service was stopping or the view did not show it yet.
+                notice_timer.as_mut().reset(tokio::time::Instant::now() + SLOW_SHUTDOWN_NOTICE);
+            }
+        }
+    }
+}
+
+/// Lists the services that are stopping, for example `acs/a, acs/b, acs/c and 7 more`.
+fn stopping_services(handle: &Handle) -> String {
+    let view = handle.view();
+    let mut rows = view.rows().filter(|row| row.state == State::Stopping && row.strategy.is_none());
+    let first: Vec<&str> = rows.by_ref().take(3).map(|row| row.path.as_str()).collect();
+    match rows.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+/// Handles SIGHUP: applies every tree again from the file it was last read from, prints the result and
+/// notifies the service manager.
+async fn apply_on_sighup(handle: Handle, os: Os, known: Arc<(Vec<Flag>, Vec<Setting>)>) {
+    // systemd ignores a `RELOADING=1` whose timestamp is older than its signal.
+    let now = NotifyState::monotonic_usec_now();
+    os.notify(&[Some(NotifyState::Reloading), now.ok()].into_iter().flatten().collect::<Vec<_>>());
+    match handle.apply(None, Vec::new(), false, Who { by: "SIGHUP".to_owned(), text: None }).await {
+        Ok(reloads) => {
+            for reload in reloads {
+                print_stderr(format_args!("applied {}: {}", reload.forecast.tree, reload.forecast.count()));
+                if let Some(done) = reload.done {
+                    // A tree that terminates in the meantime reports that itself.
+                    let _ = done.await;
+                }
+            }
+        }
+        Err(refused) => {
+            print_stderr(&refused);
+            let text = refused.to_string();
+            let last = text.lines().last().unwrap_or_default().to_owned();
+            handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "apply_refused", last));
+            handle.record().keep();
+        }
+    }
+    let warned = tokio::task::spawn_blocking(move || warn_about_changed_settings(&known.0, &known.1));
+    // The task only reads the settings files.
+    let _ = warned.await;
+    os.notify(&[NotifyState::Ready]);
+}
+
+/// Warns about settings that have changed on disk, because a daemon reads its settings only at startup.
+fn warn_about_changed_settings(flags: &[Flag], known: &[Setting]) {
+    match settings::load(flags) {
+        Ok(Loaded { said, .. }) => {
+            let is_other = |now: &&Setting| {
+                known.iter().any(|before| before.key == now.key && before.value != now.value)
+            };
+            let changed: Vec<&str> = said.iter().filter(is_other).map(|now| now.key.as_str()).collect();
+            if !changed.is_empty() {
+                let changed = changed.join(", ");
+                print_stderr(format_args!(
+                    "changed settings are not in effect yet: {changed}; run woodward upgrade to apply them"
+                ));
+            }
+        }
+        Err(refused) => print_stderr(format_args!("warning: {refused}")),
+    }
 }

@@ -43,7 +43,7 @@ pub struct Successor {
 
 /// Runs `woodward trial`, which checks whether this binary could take over.
 pub fn run(args: super::Args) -> ExitCode {
-    end(super::check_startup(&args).and_then(|()| {
+    end(super::startup::check_startup(&args).and_then(|()| {
         let table = woodward_keeper::look(&args.run);
         let failed = |e| {
             Failure::new(

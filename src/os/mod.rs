@@ -158,7 +158,10 @@ impl Os {
 
     /// Sets the callback for leftover processes that are killed after a main process exits unexpectedly. It
     /// receives the generation and a short description of the processes.
-    pub fn on_leftovers(&self, callback: impl Fn(u64, String) + Send + Sync + 'static) {
+    ///
+    /// This is not a [`ProcessEvent`], because that enum is released: its users match it exhaustively and
+    /// expect `Emptied` right after `Exited`.
+    pub(crate) fn on_leftovers(&self, callback: impl Fn(u64, String) + Send + Sync + 'static) {
         self.client.on_leftovers(Arc::new(callback));
     }
 

@@ -18,6 +18,7 @@
 //! | `command` | Runs helper commands for woodward itself. |
 //! | `own_unit` | Keeps systemd from restarting woodward after a shutdown. |
 
+mod annotations;
 pub mod applied;
 pub mod apply;
 pub(crate) mod apply_first;

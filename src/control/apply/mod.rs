@@ -226,6 +226,7 @@ impl<H: DaemonApi> ApplyTask<H> {
         let (daemon, dry, who) = (self.daemon.clone(), self.dry, self.who.clone());
         let mut submitted = Box::pin(async move {
             match request {
+                // `DaemonApi` is released, and its implementers expect files in `apply`, not in `change`.
                 Request::Change(Wanted::File(file, vars)) => daemon.apply(file, vars, dry, who).await,
                 Request::Change(wanted) => daemon.change(wanted, dry, who).await,
                 Request::Remove(tree) => daemon.remove_tree(tree, dry, who).await,

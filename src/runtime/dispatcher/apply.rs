@@ -49,7 +49,7 @@ impl Dispatcher {
     fn try_to_apply(&mut self, proposal: Proposal, dry: bool, who: Who) -> ApplyResponse {
         let Proposal { plan, source, options, overrides, purpose, novelty, already_run, .. } = proposal;
         let id = plan.tree.id.to_string();
-        let is_new = !self.plans.load().iter().any(|plan| *plan.tree.id == *id);
+        let is_new = !self.configuration.plans.load().iter().any(|plan| *plan.tree.id == *id);
         if is_new && self.trees.shutdown != ShutdownState::NotRequested {
             return Err(Refused::Closed);
         }
@@ -84,7 +84,7 @@ impl Dispatcher {
         if dry {
             return Ok((forecast, None));
         }
-        let mut applied = (*self.applied.load_full()).clone();
+        let mut applied = (*self.configuration.applied.load_full()).clone();
         // A release that never came up is not worth going back to: after several failed attempts an undo restores the last good one.
         let follows_failure = purpose == Purpose::Files
             && applied.can_undo(&id)
@@ -110,7 +110,7 @@ impl Dispatcher {
             }
         }
         applied.keep()?;
-        self.applied.store(Arc::new(applied));
+        self.configuration.applied.store(Arc::new(applied));
         self.requests.requester = Some(who);
         let started = plan.workers.iter().filter(|_| is_new).map(|worker| (worker.path.clone(), Trial::Next));
         self.engine.expect_trials(
@@ -144,11 +144,13 @@ impl Dispatcher {
                 keys.push((key, new));
             }
         }
-        let plans = self.plans.load_full();
+        let plans = self.configuration.plans.load_full();
         let now = |old: &Arc<RunningPlan>| if *old.tree.id == *id { plan.clone() } else { old.clone() };
         let is_new = !plans.iter().any(|old| old.tree.id == id);
-        self.plans.store(Arc::new(plans.iter().map(now).chain(is_new.then(|| plan.clone())).collect()));
-        self.restart_reasons = forecast
+        self.configuration
+            .plans
+            .store(Arc::new(plans.iter().map(now).chain(is_new.then(|| plan.clone())).collect()));
+        self.configuration.restart_reasons = forecast
             .paths
             .iter()
             .map(|path| {
@@ -200,12 +202,12 @@ impl Dispatcher {
     /// Marks a generation as outdated if it starts with an earlier plan, because the apply has not reached
     /// its supervisor yet.
     pub(super) fn note_if_outdated(&mut self, generation: Gen, path: PathId, key: Key) {
-        if self.restart_reasons.is_empty() {
+        if self.configuration.restart_reasons.is_empty() {
             return;
         }
         let path = self.engine.path(path);
         if self.table.find(&path).is_some_and(|planned| planned != key) {
-            let mut applied = (*self.applied.load_full()).clone();
+            let mut applied = (*self.configuration.applied.load_full()).clone();
             applied.mark_outdated(&path, generation.0);
             if let Err(error) = applied.keep() {
                 let text =
@@ -213,7 +215,7 @@ impl Dispatcher {
                 let fact = FactLine::note(clock::wall(), 0, &path, generation.0, "not_kept", text);
                 self.record.fact(fact);
             }
-            self.applied.store(Arc::new(applied));
+            self.configuration.applied.store(Arc::new(applied));
         }
     }
 
@@ -275,7 +277,7 @@ impl Dispatcher {
         instances: &[ReplannedInstance],
         prospects: Vec<Prospect>,
     ) -> Forecast {
-        let plans = self.plans.load();
+        let plans = self.configuration.plans.load();
         let old = plans.iter().find(|plan| *plan.tree.id == *id);
         let head = old.map(|plan| plan.header());
         let old = old.map(|plan| plan.tree());

@@ -30,7 +30,7 @@ impl Dispatcher {
             ApplyStep::Run { plan, started, ended } => {
                 let generation = Gen(self.engine.last_generation().0 + 1);
                 if started.send(generation).is_ok() {
-                    self.runs_first = Some((generation, ended));
+                    self.configuration.runs_first = Some((generation, ended));
                     self.run_first(&plan, generation);
                 }
             }
@@ -57,7 +57,7 @@ impl Dispatcher {
     fn run_first(&mut self, plan: &WorkerPlan, generation: Gen) {
         self.engine.reserve_generations(generation);
         // If the generation cannot be reserved, the next regular start reports it.
-        let _ = self.generation_bound.reserve(generation);
+        let _ = self.persistence.generation_bound.reserve(generation);
         let key = self.table.add_former_plan(plan.clone());
         let Some(entry) = self.table.worker(key) else { return };
         let stream = self.record.stream(plan, &plan.path).ok();
@@ -78,14 +78,14 @@ impl Dispatcher {
 
     /// Kills the one-shot that runs first, if there is one, because the daemon is stopping.
     pub(super) fn abandon_first(&mut self) {
-        if let Some((generation, _)) = self.runs_first.take() {
+        if let Some((generation, _)) = self.configuration.runs_first.take() {
             self.kill_first(generation);
         }
     }
 
     /// Forwards the result if this is the final event of a one-shot that runs first.
     pub(super) fn forward_first_result(&mut self, generation: Gen, event: &WorkerEvent) {
-        if self.runs_first.as_ref().is_none_or(|(first, _)| *first != generation) {
+        if self.configuration.runs_first.as_ref().is_none_or(|(first, _)| *first != generation) {
             return;
         }
         let result = match event {
@@ -93,7 +93,7 @@ impl Dispatcher {
             WorkerEvent::Failed(error) => Err(error.text.clone()),
             _ => return,
         };
-        if let Some((_, ended)) = self.runs_first.take() {
+        if let Some((_, ended)) = self.configuration.runs_first.take() {
             let _ = ended.send(result);
         }
     }
@@ -101,15 +101,21 @@ impl Dispatcher {
     /// Removes a tree from the saved configuration. If the daemon dies now, the next one stops what is left
     /// of the tree.
     fn remove_tree(&mut self, id: &str, dry: bool, who: &Who) -> Result<Forecast, Refused> {
-        let plan = self.plans.load().iter().find(|plan| *plan.tree.id == *id).map(|plan| plan.header());
+        let plan = self
+            .configuration
+            .plans
+            .load()
+            .iter()
+            .find(|plan| *plan.tree.id == *id)
+            .map(|plan| plan.header());
         let plan = plan.ok_or(Refused::Closed)?;
         let forecast = self.forecast(id, &plan, &[], self.engine.foresee_removal(id));
         if !dry {
-            let mut applied = (*self.applied.load_full()).clone();
+            let mut applied = (*self.configuration.applied.load_full()).clone();
             applied.save_for_undo(id);
             applied.remove(id);
             applied.keep()?;
-            self.applied.store(Arc::new(applied));
+            self.configuration.applied.store(Arc::new(applied));
             let text = format!("removed: {}; by {who}", forecast.count());
             self.record.fact(FactLine::note(clock::wall(), 0, id, 0, "applied", text).wanted_by(who));
         }
@@ -119,13 +125,15 @@ impl Dispatcher {
     /// Forgets a removed tree. Returns `false` if it has not stopped.
     fn forget_tree(&mut self, id: &str) -> bool {
         let root = self.engine.find(id);
-        if !self.engine.forget_tree(clock::now(), id, &mut self.new_effects) {
+        if !self.engine.forget_tree(clock::now(), id, &mut self.queues.new_effects) {
             return false;
         }
         self.collect_effects();
         self.table.remove(id);
-        let plans = self.plans.load_full();
-        self.plans.store(Arc::new(plans.iter().filter(|plan| *plan.tree.id != *id).cloned().collect()));
+        let plans = self.configuration.plans.load_full();
+        self.configuration
+            .plans
+            .store(Arc::new(plans.iter().filter(|plan| *plan.tree.id != *id).cloned().collect()));
         self.trees.not_ready.retain(|tree| Some(*tree) != root);
         // A failure of the removed tree no longer decides the daemon's exit code.
         self.trees.ends.retain(|(tree, how)| tree != id || *how == TreeEnd::Stopped);

@@ -9,10 +9,11 @@ use woodward_engine::view::State;
 use woodward_engine::{Fact, Gen, PathId, Reply, Verb, What};
 
 use super::super::groups::{Happening, root};
-use super::{Dispatcher, ShutdownState, Who};
+use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::leaf;
+use crate::runtime::Who;
 
 /// The failover groups that are active on this node, by name.
 #[derive(Default)]
@@ -49,7 +50,7 @@ impl ActiveGroups {
 impl Dispatcher {
     /// Returns whether a tree is a failover group.
     pub(super) fn is_group(&self, tree: &str) -> bool {
-        self.plans.load().iter().any(|plan| *plan.tree.id == *tree && plan.failover.is_some())
+        self.configuration.plans.load().iter().any(|plan| *plan.tree.id == *tree && plan.failover.is_some())
     }
 
     /// Returns whether a tree is a failover group that is not active on this node.
@@ -58,7 +59,7 @@ impl Dispatcher {
     }
 
     pub(super) fn has_groups(&self) -> bool {
-        self.plans.load().iter().any(|plan| plan.failover.is_some())
+        self.configuration.plans.load().iter().any(|plan| plan.failover.is_some())
     }
 
     /// Returns whether a request to stop this generation must kill it at once.

@@ -37,7 +37,7 @@ impl Dispatcher {
 
     /// Starts and stops watches for the paths that have changed.
     fn update_watches(&mut self) {
-        let Dispatcher { engine, publisher, table, monitor, live, plans, .. } = self;
+        let Dispatcher { engine, publisher, table, monitor, live, configuration, .. } = self;
         for &id in publisher.take_engine_changes(engine) {
             let Some(row) = engine.row(id) else {
                 monitor.set_up(id, true);
@@ -53,7 +53,8 @@ impl Dispatcher {
                 monitor.stop_watch(row.generation, &watched);
             }
             if up && live.watched.is_none() {
-                let (plans, said) = (plans.load(), live.notified().and_then(NotifiedState::watchdog));
+                let (plans, said) =
+                    (configuration.plans.load(), live.notified().and_then(NotifiedState::watchdog));
                 let secrets = secrets(&plans, &live.worker.child.path);
                 live.watched = monitor.start_watch(row.generation, id, &worker.plan, said, secrets);
             }
@@ -62,11 +63,11 @@ impl Dispatcher {
 
     /// Handles a watchdog message from a service.
     pub(super) fn handle_watchdog_message(&mut self, generation: Gen, life: WatchdogMessage) {
-        let Dispatcher { engine, monitor, live, table, unsaved_notifications, plans, .. } = self;
+        let Dispatcher { engine, monitor, live, table, persistence, configuration, .. } = self;
         let Some(live) = live.get_mut(&generation) else { return };
         if let WatchdogMessage::Interval(time) = life {
             live.details_mut().notified.set_watchdog(time);
-            unsaved_notifications.insert(generation);
+            persistence.unsaved_notifications.insert(generation);
         }
         let outcomes = match (&mut live.watched, life) {
             (Some(watched), WatchdogMessage::Interval(None)) if watched.has_watchdog() => {
@@ -82,7 +83,8 @@ impl Dispatcher {
                 if let Some((id, row)) = row.filter(|(_, row)| row.state == State::Up)
                     && let Some(worker) = row.key.and_then(|key| table.worker(key))
                 {
-                    let (plans, said) = (plans.load(), live.notified().and_then(NotifiedState::watchdog));
+                    let (plans, said) =
+                        (configuration.plans.load(), live.notified().and_then(NotifiedState::watchdog));
                     let secrets = secrets(&plans, &live.worker.child.path);
                     live.watched = monitor.start_watch(generation, id, &worker.plan, said, secrets);
                 }

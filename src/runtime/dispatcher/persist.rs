@@ -4,17 +4,46 @@
 //! keeper, so that no unrecorded generation runs, and again at the end of the turn. Only then are exits
 //! acknowledged to the keeper, which stores them until that point.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use woodward_engine::{Effect, PathId};
+use woodward_engine::{Effect, Gen, PathId};
 
-use super::{Dispatcher, Gen, LiveGeneration};
+use super::{Dispatcher, LiveGeneration};
 use crate::os::clock;
 use crate::os::notify::NotifyServer;
 use crate::record::fact::FactLine;
-use crate::runtime::state_log::{LogRecord, RETRY_DELAY, SavedEnd, SavedPath};
+use crate::runtime::generations::GenerationBound;
+use crate::runtime::state_log::{LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog};
+
+/// The files that the next daemon continues from, and the changes that are not in them yet.
+pub(super) struct Persistence {
+    pub(super) state_log: StateLog,
+    pub(super) generation_bound: GenerationBound,
+    /// The unsaved changes from the inputs of this turn that have been fully handled.
+    committed: Unsaved,
+    /// The unsaved changes from the input that is being handled. They are discarded if it causes a panic.
+    pub(super) uncommitted: Unsaved,
+    /// The sd_notify states that were restored from the state log, until their services are adopted.
+    pub(super) restored_notifications: BTreeMap<String, NotifiedState>,
+    /// The generations whose sd_notify state has changed since it was written to the state log.
+    pub(super) unsaved_notifications: BTreeSet<Gen>,
+}
+
+impl Persistence {
+    pub(super) fn new(state_log: StateLog, run: Option<PathBuf>) -> Persistence {
+        Persistence {
+            state_log,
+            generation_bound: GenerationBound::open(run.map(|run| run.join("generations"))),
+            committed: Unsaved::default(),
+            uncommitted: Unsaved::default(),
+            restored_notifications: BTreeMap::new(),
+            unsaved_notifications: BTreeSet::new(),
+        }
+    }
+}
 
 /// Changes that have not been written to the state log yet.
 #[derive(Default)]
@@ -77,17 +106,17 @@ impl Dispatcher {
     /// Queues the engine's new effects and stages the paths that it has changed. If the effects include a
     /// start, it writes the state log at once.
     pub(super) fn collect_effects(&mut self) {
-        let starts = self.new_effects.iter().any(|effect| matches!(effect, Effect::Start { .. }));
-        self.effects.extend(self.new_effects.drain(..));
-        let mut changed = std::mem::take(&mut self.changed);
+        let starts = self.queues.new_effects.iter().any(|effect| matches!(effect, Effect::Start { .. }));
+        self.queues.effects.extend(self.queues.new_effects.drain(..));
+        let mut changed = std::mem::take(&mut self.queues.changed);
         self.engine.take_changed(&mut changed);
         self.publisher.add_engine_changes(&changed);
         for id in changed.drain(..) {
-            if self.state_log.is_enabled() {
+            if self.persistence.state_log.is_enabled() {
                 self.stage_path(id);
             }
         }
-        self.changed = changed;
+        self.queues.changed = changed;
         if starts {
             self.write_state_log();
         }
@@ -95,8 +124,10 @@ impl Dispatcher {
 
     fn stage_path(&mut self, id: PathId) {
         match self.engine.saved(id) {
-            Some(saved) => self.uncommitted.record.paths.push(self.to_saved_path(saved, Some(id))),
-            None => self.uncommitted.remove_path(self.engine.path(id)),
+            Some(saved) => {
+                self.persistence.uncommitted.record.paths.push(self.to_saved_path(saved, Some(id)))
+            }
+            None => self.persistence.uncommitted.remove_path(self.engine.path(id)),
         }
     }
 
@@ -111,11 +142,11 @@ impl Dispatcher {
     /// Writes the staged changes, and then acknowledges the exits among them.
     pub(super) fn write_state_log(&mut self) {
         self.commit();
-        let entry = self.committed.finish_record();
+        let entry = self.persistence.committed.finish_record();
         if !entry.is_empty() {
             entry.generation = self.engine.last_generation().0;
             entry.incident = self.engine.last_incident().0;
-            let written = self.state_log.write(entry);
+            let written = self.persistence.state_log.write(entry);
             entry.clear();
             if written.is_err() {
                 self.schedule_retry();
@@ -129,12 +160,12 @@ impl Dispatcher {
     /// daemon to take over.
     pub(super) fn discard_unsaved(&mut self) {
         self.commit();
-        self.committed.clear();
+        self.persistence.committed.clear();
         self.acknowledge();
     }
 
     fn acknowledge(&mut self) {
-        for (path, generation) in self.committed.unacknowledged.drain(..) {
+        for (path, generation) in self.persistence.committed.unacknowledged.drain(..) {
             self.context.os.acknowledge(&path, generation.0);
         }
     }
@@ -142,37 +173,37 @@ impl Dispatcher {
     /// Marks the changes from the previous input as safe to write, now that it has been handled without a
     /// panic.
     pub(super) fn commit(&mut self) {
-        self.committed.append(&mut self.uncommitted);
+        self.persistence.committed.append(&mut self.persistence.uncommitted);
     }
 
     /// Writes the changes from earlier inputs, and discards those from the current one.
     pub(super) fn save_committed(&mut self) {
-        self.uncommitted = Unsaved::default();
+        self.persistence.uncommitted = Unsaved::default();
         self.write_state_log();
     }
 
     /// Writes all changes at the end of a turn, and rewrites the log if necessary.
     pub(super) fn save_changes(&mut self) {
-        if self.state_log.is_enabled() {
-            self.uncommitted.record.annotations.extend(self.annotations.take_changed(false));
-            let spoken = std::mem::take(&mut self.unsaved_notifications);
+        if self.persistence.state_log.is_enabled() {
+            self.persistence.uncommitted.record.annotations.extend(self.annotations.take_changed(false));
+            let spoken = std::mem::take(&mut self.persistence.unsaved_notifications);
             let words = spoken.iter().filter_map(|spoken| self.live.get(spoken)?.notified().cloned());
-            self.uncommitted.record.notified.extend(words);
+            self.persistence.uncommitted.record.notified.extend(words);
         }
         self.write_state_log();
-        if self.state_log.is_removed() {
+        if self.persistence.state_log.is_removed() {
             // The applied configuration may be gone too, and the next daemon would then read the current tree
             // files.
-            let _ = self.applied.load().keep();
+            let _ = self.configuration.applied.load().keep();
             self.save_everything();
-        } else if self.state_log.needs_rewrite() {
+        } else if self.persistence.state_log.needs_rewrite() {
             self.save_everything();
         }
     }
 
     /// Rewrites the state log with the complete state.
     pub(super) fn save_everything(&mut self) {
-        if !self.state_log.is_enabled() {
+        if !self.persistence.state_log.is_enabled() {
             return;
         }
         let saved = self.engine.save();
@@ -191,19 +222,19 @@ impl Dispatcher {
                 .cloned()
                 .collect(),
         };
-        self.committed.clear();
-        self.uncommitted.clear();
-        match self.state_log.rewrite(&all) {
+        self.persistence.committed.clear();
+        self.persistence.uncommitted.clear();
+        match self.persistence.state_log.rewrite(&all) {
             Ok(false) => {}
             Ok(true) => {
                 // The disk may have been full, so the applied configuration is saved again too.
-                let _ = self.applied.load().keep();
+                let _ = self.configuration.applied.load().keep();
                 let text = "the run state is being saved again".to_owned();
                 self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "kept_again", text));
             }
             Err(error) => self.report_write_error(Err(error)),
         }
-        if self.state_log.has_failed() {
+        if self.persistence.state_log.has_failed() {
             self.schedule_retry();
         }
     }
@@ -221,7 +252,7 @@ impl Dispatcher {
     pub(super) fn watch_run_state(&mut self) {
         let inbox = self.inbox.clone();
         let notify = self.context.notify.as_ref().map(NotifyServer::restorer);
-        self.state_log.watch(move || {
+        self.persistence.state_log.watch(move || {
             notify.iter().for_each(|restore| restore());
             inbox.request_turn();
         });

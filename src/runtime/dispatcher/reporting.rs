@@ -62,16 +62,16 @@ impl Dispatcher {
     /// first.
     pub(super) fn queue_fact(&mut self, fact: Fact) {
         if fact.what == What::Starting {
-            self.starting = Some((fact.generation, fact.incident));
+            self.queues.starting = Some((fact.generation, fact.incident));
         }
-        self.pending_facts.push(PendingFact { fact, at: clock::wall(), now: clock::now() });
+        self.queues.pending_facts.push(PendingFact { fact, at: clock::wall(), now: clock::now() });
     }
 
     /// Records the queued facts in order.
     pub(super) fn record_pending_facts(&mut self) {
-        let mut untold = std::mem::take(&mut self.pending_facts);
+        let mut untold = std::mem::take(&mut self.queues.pending_facts);
         untold.drain(..).for_each(|untold| self.record_fact(&untold));
-        self.pending_facts = untold;
+        self.queues.pending_facts = untold;
     }
 
     /// Records a fact as an event, with the details that only the dispatcher knows.
@@ -107,7 +107,7 @@ impl Dispatcher {
             extras.pid = live.worker.pid();
             extras.by_hand = remarks.and_then(|remarks| remarks.manual_signal);
         }
-        let plans = self.plans.load();
+        let plans = self.configuration.plans.load();
         let secrets = secrets(&plans, &path);
         if let Some(error) = &mut error {
             (error.text, error.short) = (hide(secrets, &error.text), hide(secrets, &error.short));
@@ -120,7 +120,8 @@ impl Dispatcher {
             budget = entry.limit;
         }
         if let What::ByApply { .. } = fact.what {
-            extras.changed = self.restart_reasons.get(&path).map_or(&[], |keys| keys.as_slice());
+            extras.changed =
+                self.configuration.restart_reasons.get(&path).map_or(&[], |keys| keys.as_slice());
         }
         extras.error = error.as_ref().map(|error| self.annotations.error_text_to_record(&path, error));
         let engine = &self.engine;
@@ -175,8 +176,8 @@ impl Dispatcher {
     }
 
     pub(super) fn publish(&mut self) {
-        let Dispatcher { engine, publisher, annotations, table, live, children, plans, .. } = self;
-        let plans = plans.load();
+        let Dispatcher { engine, publisher, annotations, table, live, children, configuration, .. } = self;
+        let plans = configuration.plans.load();
         let mut vanished = Vec::new();
         publisher.publish(
             engine,

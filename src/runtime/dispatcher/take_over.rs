@@ -9,25 +9,26 @@
 //! one.
 
 use std::any::Any;
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use ractor::ActorProcessingErr;
 use tokio::sync::oneshot;
 use woodward_engine::adopt::{self, Fate, SavedState};
-use woodward_engine::{Engine, Gen, Incident, Key, Verb, spec};
+use woodward_engine::{Engine, Gen, Incident, Key, Time, Verb, spec};
 
-use super::{CurrentInput, Dispatcher};
+use super::Dispatcher;
 use crate::os::{self, ProcessEvent, Role, Scope, clock};
 use crate::plan::KillMode;
 use crate::record::fact::FactLine;
 use crate::runtime::groups::root;
 use crate::runtime::health::HealthMonitor;
+use crate::runtime::inbox::Input;
 use crate::runtime::state_log::RestoredState;
 use crate::runtime::task::panic_message;
 use crate::runtime::worker::WorkerState;
-use crate::tree::{self};
+use crate::tree;
 
 /// The daemon exits after this many panics within [`PANIC_PERIOD`].
 const MAX_PANICS: usize = 3;
@@ -37,7 +38,7 @@ const PANIC_PERIOD: Duration = Duration::from_secs(10);
 impl Dispatcher {
     /// Prepares the first turn: adopts the running services and starts the rest of each tree.
     pub(super) fn start_or_take_over(&mut self, remembered: RestoredState) {
-        self.engine.reserve_generations(self.generation_bound.bound());
+        self.engine.reserve_generations(self.persistence.generation_bound.bound());
         let mut saved = self.restore_state(remembered);
         // Tasks died with the previous program, which must not count as a crash.
         let is_task = |path: &str| {
@@ -56,7 +57,7 @@ impl Dispatcher {
     /// Restores the dispatcher's own part of the saved state, and returns the engine's part.
     fn restore_state(&mut self, remembered: RestoredState) -> adopt::Saved {
         let RestoredState { generation, incident, paths, annotations, ends, notified } = remembered;
-        self.restored_notifications = notified;
+        self.persistence.restored_notifications = notified;
         annotations.into_values().for_each(|saved| self.annotations.restore(saved));
         self.trees.ends = ends.into_iter().map(|(tree, how)| (tree, how.into())).collect();
         let mut saved = adopt::Saved {
@@ -118,7 +119,7 @@ impl Dispatcher {
         if found.is_empty() && !saved.paths.iter().any(|path| *path.path == *tree.id) {
             return self.request(&tree.id.clone(), Verb::AddTree(Box::new(tree)));
         }
-        let left = self.engine.adopt(clock::now(), tree, saved, found, &mut self.new_effects);
+        let left = self.engine.adopt(clock::now(), tree, saved, found, &mut self.queues.new_effects);
         self.collect_effects();
         for found in left.into_iter().flatten() {
             self.live.remove(&found.generation);
@@ -200,7 +201,7 @@ impl Dispatcher {
         let planned = key.or_else(|| self.table.find(&path));
         let plan = planned.and_then(|key| self.table.worker(key)).map(|entry| entry.plan.to_plan());
         // The engine restarts a service whose key differs from the planned one.
-        let former = self.applied.load().former_plan(&path, generation.0, plan.as_ref());
+        let former = self.configuration.applied.load().former_plan(&path, generation.0, plan.as_ref());
         let former = former.map(|plan| self.table.add_former_plan(plan));
         let mut fate = Fate::Ready;
         if let Some(key) = former.or(planned)
@@ -258,9 +259,9 @@ impl Dispatcher {
         loop {
             let why = panic_message(&*panic);
             let now = clock::now();
-            self.panics.push_back(now);
-            self.panics.retain(|&at| now.since(at) < PANIC_PERIOD);
-            if self.panics.len() >= MAX_PANICS {
+            self.recovery.panics.push_back(now);
+            self.recovery.panics.retain(|&at| now.since(at) < PANIC_PERIOD);
+            if self.recovery.panics.len() >= MAX_PANICS {
                 self.record_panic(&why, "repeated failures: the daemon exits and a new daemon takes over");
                 self.record.keep();
                 self.inbox.close();
@@ -275,7 +276,7 @@ impl Dispatcher {
     }
 
     fn record_panic(&self, why: &str, then: &str) {
-        let (path, generation, what) = match &self.current_input {
+        let (path, generation, what) = match &self.recovery.current_input {
             CurrentInput::Deadlines => (String::new(), Gen(0), "a deadline"),
             CurrentInput::Request(path) => (path.to_string(), Gen(0), "a request"),
             CurrentInput::WorkerEvent(generation) => {
@@ -292,13 +293,13 @@ impl Dispatcher {
     /// Builds a new engine from the state that was saved before the input that caused the panic.
     fn rebuild(&mut self) {
         self.save_committed();
-        let remembered = self.state_log.read_back();
+        let remembered = self.persistence.state_log.read_back();
         self.engine = Engine::new();
-        self.effects.clear();
-        self.new_effects.clear();
-        self.changed.clear();
-        self.pending_facts.clear();
-        self.starting = None;
+        self.queues.effects.clear();
+        self.queues.new_effects.clear();
+        self.queues.changed.clear();
+        self.queues.pending_facts.clear();
+        self.queues.starting = None;
         self.publisher.reset();
         self.monitor = HealthMonitor::default();
         self.live.values_mut().for_each(|live| live.watched = None);
@@ -306,16 +307,16 @@ impl Dispatcher {
         // Dropping the channels tells the waiting clients that their replies are lost.
         self.requests.waiting.clear();
         self.requests.requester = None;
-        for generation in std::mem::take(&mut self.finished) {
+        for generation in std::mem::take(&mut self.queues.finished) {
             self.live.remove(&generation);
         }
         let ends = std::mem::take(&mut self.trees.ends);
         let saved = self.restore_state(remembered);
-        if !self.state_log.is_enabled() {
+        if !self.persistence.state_log.is_enabled() {
             self.trees.ends = ends;
         }
         let last = self.live.keys().max().copied().unwrap_or_default();
-        self.engine.reserve_generations(self.generation_bound.bound().max(last));
+        self.engine.reserve_generations(self.persistence.generation_bound.bound().max(last));
         self.engine.reserve_incidents(Incident(self.record.last_incident()));
         let found = |(&generation, live): (&Gen, &super::LiveGeneration)| {
             let (path, fate) = (live.worker.child.path.to_string(), live.worker.fate());
@@ -369,4 +370,47 @@ pub(super) fn panic_if_requested(path: &str) {
     }
     #[cfg(not(debug_assertions))]
     let _ = path;
+}
+
+/// What is needed to report a panic and to decide whether the dispatcher can continue.
+#[derive(Default)]
+pub(super) struct PanicRecovery {
+    pub(super) current_input: CurrentInput,
+    /// The times of the recent panics.
+    panics: VecDeque<Time>,
+}
+
+/// A summary of the input that a turn is handling.
+#[derive(Clone, Debug, Default)]
+pub(super) enum CurrentInput {
+    #[default]
+    Deadlines,
+    Request(Box<str>),
+    WorkerEvent(Gen),
+    Other(&'static str),
+}
+
+impl CurrentInput {
+    pub(super) fn from_input(input: &Input) -> CurrentInput {
+        match input {
+            Input::Request { path, .. } | Input::StartInstance { path, .. } => {
+                CurrentInput::Request(path.clone())
+            }
+            Input::AddChild { above, .. } => CurrentInput::Request(above.clone()),
+            Input::WorkerEvent { generation, .. } | Input::WakeWorker { generation } => {
+                CurrentInput::WorkerEvent(*generation)
+            }
+            Input::WorkerFailed { .. } => CurrentInput::Other("the failure of a worker"),
+            Input::ServiceAction { .. } | Input::ForwardSignal { .. } => {
+                CurrentInput::Other("a signal to a child")
+            }
+            Input::Apply { .. } | Input::ApplyStep(_) => CurrentInput::Other("an apply"),
+            Input::ShutDown { .. } | Input::KillAll => CurrentInput::Other("a shutdown request"),
+            Input::Activate { .. } | Input::Deactivate { .. } | Input::LeaseExpired => {
+                CurrentInput::Other("a cluster message")
+            }
+            #[cfg(test)]
+            Input::PanicDispatcher { .. } | Input::PanicWorker { .. } => CurrentInput::Other("a fault"),
+        }
+    }
 }

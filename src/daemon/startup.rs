@@ -1,0 +1,207 @@
+//! Loads the trees and settings that a daemon starts with. A daemon that follows another one falls back to
+//! saved copies, because running services need supervision even if the files have become invalid.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use nix::unistd::Gid;
+
+use super::Args;
+use super::trees::{self, Trees, cannot_run_with_settings};
+use crate::diagnostic::Diagnostic;
+use crate::plan::{Plan, accounts};
+use crate::report::{Code, Failure, print_stderr};
+use crate::runtime::applied::{Applied, Source};
+use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
+use crate::settings::{self, Loaded, Setting, Settings};
+use crate::tree::Options;
+
+/// The trees that this daemon starts with.
+pub(super) struct InitialTrees {
+    pub(super) plans: Vec<Plan>,
+    pub(super) warnings: Vec<Diagnostic>,
+    pub(super) applied: Applied,
+    /// Whether this daemon continues an earlier daemon's run. That can be so with no service running, as on a
+    /// standby node or during a backoff.
+    pub(super) is_successor: bool,
+}
+
+/// Checks that the trees and settings can be loaded the way the next daemon of this run would load them.
+pub(super) fn check_startup(args: &Args) -> Result<(), Failure> {
+    match Applied::kept(&args.run) {
+        Some(applied) => load_applied_trees(&applied)?,
+        None => trees::plans(&args.trees)?,
+    };
+    let loaded = settings::load(&args.set).map_err(cannot_run_with_settings)?;
+    socket_group(&loaded.settings).map(drop)
+}
+
+fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
+    let files = applied.sources().iter().map(|source| (source.file.as_path(), source.vars.as_slice()));
+    trees::read(files, &applied.options_as_seen())
+}
+
+/// Loads the trees. A daemon that follows another under the same keeper uses the saved copy of the applied
+/// files; any other daemon reads the files on disk.
+///
+/// Services that are found running are compared with the files as in an apply. The files are then read with
+/// the environment and host name that the run started with, so that a different login or systemd invocation
+/// restarts nothing.
+pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTrees, Failure> {
+    let earlier = Applied::kept(&args.run);
+    if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
+        let (plans, _) = load_applied_trees(applied)?;
+        return Ok(InitialTrees {
+            plans,
+            warnings: Vec::new(),
+            applied: applied.clone(),
+            is_successor: true,
+        });
+    }
+    let options = match earlier.as_ref().filter(|_| running) {
+        Some(earlier) => Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() },
+        None => trees::options(&args.trees),
+    };
+    let files = args.trees.files.iter().map(|file| (file.as_path(), args.trees.vars.as_slice()));
+    let (plans, warnings) = match trees::read(files, &options) {
+        Ok(read) => read,
+        Err(failure) => return fall_back_to_applied(earlier.filter(|_| running), failure),
+    };
+    let of = |(file, plan): (&PathBuf, &Plan)| Source {
+        id: plan.tree.id.to_string(),
+        file: trees::absolute(file),
+        vars: args.trees.vars.clone(),
+    };
+    let sources = args.trees.files.iter().zip(&plans).map(of).collect();
+    let applied = Applied::new(Some(args.run.clone()), &options, sources);
+    let applied = match &earlier {
+        Some(earlier) => applied.after(earlier, &plans),
+        None => applied,
+    };
+    if let Err(e) = applied.keep() {
+        let message = format!("cannot save the loaded configuration in {}: {e}", args.run.display());
+        if !running {
+            return Err(Failure::new(Code::TryAgain, message));
+        }
+        // Running services need supervision even if the disk is full. The next daemon will read the tree
+        // files again.
+        print_stderr(message);
+    }
+    Ok(InitialTrees { plans, warnings, applied, is_successor: running })
+}
+
+/// Falls back to the last applied configuration if the tree files have become invalid, because running
+/// services still need supervision.
+fn fall_back_to_applied(earlier: Option<Applied>, failure: Failure) -> Result<InitialTrees, Failure> {
+    let Some((applied, (plans, _))) = earlier.and_then(|earlier| {
+        let plans = load_applied_trees(&earlier).ok()?;
+        Some((earlier.taken_over(), plans))
+    }) else {
+        return Err(failure);
+    };
+    print_stderr("the last applied configuration stays in effect; fix the file, then run woodward apply");
+    // If saving fails, the next daemon takes this fallback too.
+    let _ = applied.keep();
+    Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true })
+}
+
+/// Loads the settings. If they have become invalid, a daemon that follows another uses the previous daemon's
+/// settings, and also returns a warning.
+pub(super) fn load_settings(args: &Args, follows: bool) -> Result<(Loaded, Option<String>), Failure> {
+    let kept = args.run.join("settings.json");
+    let why = match settings::load(&args.set) {
+        Ok(loaded) => {
+            // Save a copy. Without it, an invalid settings file would make every later daemon exit until the
+            // file is fixed. The write is atomic, so a full disk leaves the previous copy intact.
+            let new = kept.with_extension("new");
+            let write = |json| std::fs::write(&new, json).and_then(|()| std::fs::rename(&new, &kept));
+            let _ = serde_json::to_vec(&loaded.said).map(write);
+            return Ok((loaded, None));
+        }
+        Err(why) => why,
+    };
+    let last = || settings::again(&serde_json::from_slice::<Vec<Setting>>(&std::fs::read(&kept).ok()?).ok()?);
+    match last().filter(|_| follows) {
+        Some(loaded) => Ok((loaded, Some(format!("keeping the previous settings: {}", why.0.join("; "))))),
+        None => Err(cannot_run_with_settings(why)),
+    }
+}
+
+/// Returns the Unix group that may use the control socket in addition to its owner.
+pub(super) fn socket_group(settings: &Settings) -> Result<Option<Gid>, Failure> {
+    let name = &settings.socket_group;
+    if name.is_empty() {
+        return Ok(None);
+    }
+    match accounts::group(name) {
+        Ok(Some(group)) => Ok(Some(Gid::from_raw(group))),
+        _ => {
+            let message = format!(
+                "cannot grant access to group {name} (setting `socket_group`): the group does not exist"
+            );
+            Err(Failure::new(Code::Config, message))
+        }
+    }
+}
+
+/// Returns the settings in effect, followed by the paths that are derived from them and from flags.
+pub(super) fn effective_settings(args: &Args, mut all: Vec<Setting>) -> Vec<Setting> {
+    let text = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
+    let places =
+        [("socket", Some(&args.socket)), ("run state", Some(&args.run)), ("history", args.history.as_ref())];
+    let setting_of = |(key, path): (&str, _)| Setting {
+        key: key.to_owned(),
+        value: text(path),
+        origin: "in use".to_owned(),
+    };
+    all.extend(places.map(setting_of));
+    all
+}
+
+/// Returns the failover state of a daemon that is not in a woodward cluster. An external cluster manager may
+/// have passed it a fencing token.
+pub(super) fn groups_from_external_token(plans: &[Plan], run: &Path) -> Groups {
+    let Some(epoch) = std::env::var(GIVEN_TOKEN).ok().and_then(|text| text.parse().ok()) else {
+        return Groups::default();
+    };
+    let node = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+    let tokens = plans.iter().filter_map(|plan| {
+        let file = token::place(run, &plan.tree.id);
+        token::write(&file, epoch).ok()?;
+        Some((Arc::from(&*plan.tree.id), Token { epoch, file }))
+    });
+    Groups::given(&node, tokens)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_successor_daemon_survives_invalid_settings_even_without_running_services() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = dir.path().join("t.toml");
+        std::fs::write(&file, "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n").expect("a file");
+        let args = |set: &str| Args {
+            trees: Trees { files: vec![file.clone()], vars: Vec::new(), at: None, init: false },
+            socket: dir.path().join("socket"),
+            run: dir.path().to_path_buf(),
+            history: None,
+            set: vec![trees::variable(set).expect("a setting")],
+            notified: false,
+        };
+        let start = |set: &str| {
+            let begun = load_initial_trees(&args(set), false).unwrap_or_else(|failure| panic!("{failure}"));
+            load_settings(&args(set), begun.is_successor)
+                .map(|(_, why)| why.is_some())
+                .map_err(|failure| failure.code)
+        };
+        assert_eq!(start("chaos=perhaps"), Err(Code::Config), "there is no earlier daemon");
+        std::fs::remove_file(dir.path().join("applied.json")).expect("what it kept");
+        assert_eq!(start("chaos=on"), Ok(false));
+        assert_eq!(start("chaos=perhaps"), Ok(true));
+        let full = Args { run: dir.path().join("nowhere"), ..args("chaos=on") };
+        assert!(load_initial_trees(&full, false).is_err());
+        assert!(load_initial_trees(&full, true).is_ok(), "services that were found are looked after");
+    }
+}

@@ -1,0 +1,266 @@
+//! Reads and validates the tree files of a change. The result is one [`Proposal`] for each affected tree.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::{Refused, Wanted};
+use crate::diagnostic::Severity;
+use crate::plan::{Plan, diff, sockets};
+use crate::runtime::applied::{Applied, Source};
+use crate::runtime::set::{self, Set};
+use crate::tree::{self, Options, WrittenKey};
+
+/// A tree that has been read and validated, and is ready to be applied.
+#[derive(Clone)]
+pub(in crate::runtime) struct Proposal {
+    pub(in crate::runtime) plan: Arc<Plan>,
+    pub(in crate::runtime) source: Source,
+    pub(in crate::runtime) options: Options,
+    /// The keys that its files set for each path.
+    pub(super) written: Arc<Vec<WrittenKey>>,
+    /// The keys that the files of the running tree set. It is `None` for a new tree.
+    pub(super) written_before: Option<Arc<Vec<WrittenKey>>>,
+    /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
+    pub(in crate::runtime) overrides: Option<Option<String>>,
+    pub(in crate::runtime) purpose: Purpose,
+    pub(in crate::runtime) novelty: Novelty,
+    /// One-shots with `apply_first` that the engine is not to run.
+    pub(in crate::runtime) already_run: Vec<String>,
+}
+
+/// Why a tree was read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::runtime) enum Purpose {
+    Files,
+    Undo,
+    Set,
+}
+
+/// Whether a proposal changes its tree. An undo restores the state before the first change among those applied together.
+#[derive(Clone, Copy)]
+pub(in crate::runtime) enum Novelty {
+    None,
+    First,
+    Further,
+}
+
+impl Proposal {
+    fn new(
+        plan: Plan,
+        source: Source,
+        options: Options,
+        written: Vec<WrittenKey>,
+        purpose: Purpose,
+    ) -> Proposal {
+        let (plan, written) = (Arc::new(plan), Arc::new(written));
+        Proposal {
+            plan,
+            source,
+            options,
+            written,
+            written_before: None,
+            overrides: None,
+            purpose,
+            novelty: Novelty::None,
+            already_run: Vec::new(),
+        }
+    }
+
+    /// Returns whether the proposal changes anything. Rereading an unchanged tree, as on a SIGHUP for log
+    /// rotation, must not overwrite the undo state.
+    pub(super) fn changes_anything(&self, applied: &Applied, running: &[Arc<Plan>]) -> bool {
+        let Some(old) = running.iter().find(|old| old.tree.id == self.plan.tree.id) else { return true };
+        let (before, after) = (&old.workers, &self.plan.workers);
+        !self.has_same_input(applied, old)
+            || before.len() != after.len()
+            || before.iter().zip(after).any(|(old, new)| !diff::worker(old, new).is_empty())
+    }
+
+    /// Reads the keys of the running tree from the saved files, so that the result can show the old values.
+    /// Unchanged files are not parsed a second time, which is slow for a large tree.
+    fn with_old_keys(self, applied: &Applied, running: &[Arc<Plan>]) -> Proposal {
+        let old = running.iter().find(|old| old.tree.id == self.plan.tree.id);
+        let written_before = match old.is_some_and(|old| self.has_same_input(applied, old)) {
+            true => Some(self.written.clone()),
+            false => source_of(applied, &self.plan.tree.id).map(|source| {
+                let options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
+                Arc::new(tree::read(&source.file, &options).said)
+            }),
+        };
+        Proposal { written_before, ..self }
+    }
+
+    /// Returns whether the files and variables are identical to those of the running plan.
+    fn has_same_input(&self, applied: &Applied, running: &Plan) -> bool {
+        let source = applied.sources().iter().find(|source| source.id == self.source.id);
+        running.version == self.plan.version && source.is_some_and(|source| source.vars == self.source.vars)
+    }
+}
+
+/// Reads and validates the trees that a change affects. It blocks on the file system.
+pub(super) fn read(
+    wanted: &Wanted,
+    applied: &Applied,
+    running: &[Arc<Plan>],
+) -> Result<Vec<Proposal>, Refused> {
+    let proposals = match wanted {
+        Wanted::File(file, vars) => read_proposals(applied, file.as_deref(), vars, running)?,
+        Wanted::Before => undo_proposals(applied)?,
+        Wanted::Set(set) => vec![override_proposal(applied, set, running)?],
+    };
+    Ok(proposals.into_iter().map(|proposal| proposal.with_old_keys(applied, running)).collect())
+}
+
+/// Returns the source of the tree that contains `path`.
+pub(super) fn source_of<'a>(applied: &'a Applied, path: &str) -> Option<&'a Source> {
+    let root = path.split('/').next()?;
+    applied.sources().iter().find(|source| source.id == root)
+}
+
+/// Returns the proposals that restore every tree to its state before the last apply.
+fn undo_proposals(applied: &Applied) -> Result<Vec<Proposal>, Refused> {
+    let (sources, options) = applied.undo_state().ok_or(Refused::NothingBefore)?;
+    let read = |source: &Source| {
+        let options = Options { vars: source.vars.clone(), ..options.clone() };
+        let reading = tree::read(&source.file, &options);
+        let errors = || reading.diagnostics.iter().map(|said| format!("{said}\n")).collect::<String>();
+        let plan = reading.plan.ok_or_else(|| Refused::Broken(errors() + "cannot undo"))?;
+        let overrides = Some(applied.overrides_before_apply(&source.file).map(str::to_owned));
+        Ok(Proposal {
+            overrides,
+            ..Proposal::new(plan, source.clone(), options, without_locations(reading.said), Purpose::Undo)
+        })
+    };
+    sources.iter().map(read).collect()
+}
+
+/// Removes the locations from keys that were read from a saved copy, since the files on disk may differ.
+fn without_locations(mut written: Vec<WrittenKey>) -> Vec<WrittenKey> {
+    written.iter_mut().for_each(|written| written.place = None);
+    written
+}
+
+/// Returns a proposal that changes the limits of one service and nothing else.
+pub(super) fn override_proposal(
+    applied: &Applied,
+    set: &Set,
+    running: &[Arc<Plan>],
+) -> Result<Proposal, Refused> {
+    let wrong = |why: String| Refused::NotSet { path: set.path.clone(), why };
+    let source = source_of(applied, &set.path).ok_or_else(|| wrong("no such tree runs here".to_owned()))?;
+    let layer = set::put(&applied.override_layer(&source.file), set).map_err(wrong)?;
+    let options =
+        Options { vars: source.vars.clone(), ..applied.options_with_overrides(&source.file, &layer) };
+    let reading = tree::read(&source.file, &options);
+    let error = || {
+        let error = reading.diagnostics.iter().find(|said| said.severity == Severity::Error);
+        error.map_or_else(String::new, |said| match &said.allowed {
+            Some(allowed) => format!("{}; allowed: {allowed}", said.message),
+            None => said.message.clone(),
+        })
+    };
+    let plan = reading.plan.ok_or_else(|| wrong(error()))?;
+    let old = running.iter().find(|old| old.tree.id == plan.tree.id);
+    if old.is_some_and(|old| !set::reaches(old, &plan, &set.path)) {
+        return Err(wrong(
+            "it is generated by `each`, `include` or a template: set its limits in the tree file".to_owned(),
+        ));
+    }
+    if old.is_some_and(|old| set::restarts(old, &plan, &set.path)) {
+        return Err(wrong(
+            "the cgroup controller for this limit is not available to woodward here, so the limit cannot change while the service runs: set it in the tree file".to_owned(),
+        ));
+    }
+    let proposal =
+        Proposal::new(plan, source.clone(), options, without_locations(reading.said), Purpose::Set);
+    Ok(Proposal { overrides: Some(Some(layer)), ..proposal })
+}
+
+/// Reads the trees to apply, and validates each one on its own and against the other trees.
+pub(super) fn read_proposals(
+    applied: &Applied,
+    file: Option<&Path>,
+    vars: &[(String, String)],
+    running: &[Arc<Plan>],
+) -> Result<Vec<Proposal>, Refused> {
+    let files: Vec<PathBuf> = match file {
+        Some(file) => vec![file.to_path_buf()],
+        None => applied.sources().iter().map(|source| source.file.clone()).collect(),
+    };
+    let mut proposals = Vec::new();
+    let mut broken = Vec::new();
+    for file in files {
+        match read_proposal(applied, &file, vars, running) {
+            Ok(proposal) => proposals.push(proposal),
+            Err(Refused::Broken(text)) => broken.push(text),
+            Err(other) => return Err(other),
+        }
+    }
+    let news = |id: &str| proposals.iter().find(|new| *new.plan.tree.id == *id).map(|new| &new.plan);
+    let added = proposals
+        .iter()
+        .map(|new| &new.plan)
+        .filter(|new| running.iter().all(|old| old.tree.id != new.tree.id));
+    let plans: Vec<&Arc<Plan>> =
+        running.iter().map(|old| news(&old.tree.id).unwrap_or(old)).chain(added).collect();
+    for (n, plan) in plans.iter().enumerate() {
+        if let Some((address, one, other)) =
+            plans[..n].iter().find_map(|before| sockets::shared(before, plan))
+        {
+            broken.push(format!(
+                "cannot apply: {other} listens on {address}, and so does {one}; nothing was changed"
+            ));
+        }
+    }
+    if broken.is_empty() { Ok(proposals) } else { Err(Refused::Broken(broken.join("\n"))) }
+}
+
+/// Reads one tree file, with the tree's earlier variables and the new `vars`.
+fn read_proposal(
+    applied: &Applied,
+    file: &Path,
+    vars: &[(String, String)],
+    running: &[Arc<Plan>],
+) -> Result<Proposal, Refused> {
+    // The earlier variables belong to the tree, and a file that is new here must be read once to learn which
+    // tree it is.
+    let known = applied.sources().iter().find(|source| source.file == file);
+    let with = |known: Option<&Source>| {
+        let mut all = known.map(|source| source.vars.clone()).unwrap_or_default();
+        all.retain(|(name, _)| !vars.iter().any(|(given, _)| given == name));
+        all.extend(vars.iter().cloned());
+        Options { vars: all, ..applied.options() }
+    };
+    // Diagnostics show the relative path.
+    let shown = tree::relative(file);
+    let mut options = with(known);
+    let mut reading = tree::read(&shown, &options);
+    let id = reading.plan.as_ref().map(|plan| plan.tree.id.to_string());
+    let of_tree = applied.sources().iter().find(|source| Some(&source.id) == id.as_ref());
+    if known.is_none() && of_tree.is_some_and(|source| !source.vars.is_empty()) {
+        options = with(of_tree);
+        reading = tree::read(&shown, &options);
+    }
+    let errors =
+        reading.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
+    let Some(plan) = reading.plan else {
+        let s = if errors == 1 { "" } else { "s" };
+        let mut text: String =
+            reading.diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
+        text += &format!("cannot apply {}: {errors} error{s}; nothing was changed", shown.display());
+        return Err(Refused::Broken(text));
+    };
+    let id = plan.tree.id.to_string();
+    // A known file with a new id is refused, or its services would run twice. Cluster membership is fixed when the daemon starts.
+    let can_be_added = known.is_none()
+        && !applied.sources().is_empty()
+        && options.at.is_none()
+        && plan.failover.is_none()
+        && plan.pacemaker.is_none();
+    if !can_be_added && !running.iter().any(|running| running.tree.id == plan.tree.id) {
+        let running = running.iter().map(|plan| plan.tree.id.to_string()).collect();
+        return Err(Refused::NotRunning { file: shown.display().to_string(), id, running });
+    }
+    let source = Source { id, file: file.to_path_buf(), vars: options.vars.clone() };
+    Ok(Proposal::new(plan, source, options, reading.said, Purpose::Files))
+}

@@ -1,0 +1,162 @@
+//! The results of an apply: the preview of what happens to each child, or the reason for a refusal.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use woodward_engine::Reply;
+
+use crate::plan::diff::Change;
+use crate::runtime::values::ChangedValue;
+
+/// The reason why an apply was refused.
+#[derive(Debug, thiserror::Error)]
+pub enum Refused {
+    /// The dispatcher is not available.
+    #[error("cannot apply: the daemon is stopping")]
+    Closed,
+    /// The change is invalid. For errors in a file, the text has every diagnostic with its location.
+    #[error("{0}")]
+    Broken(String),
+    /// No tree with this ID is running, and it cannot be added.
+    #[error(
+        "cannot apply {file}: no tree {id} runs here, and a renamed tree, a failover group or a subtree cannot be added"
+    )]
+    NotRunning {
+        /// The tree file.
+        file: String,
+        /// The ID of the tree in that file.
+        id: String,
+        /// The IDs of the running trees.
+        running: Vec<String>,
+    },
+    /// The arguments of a running instance do not fit the new template.
+    #[error("cannot apply: {path}: {why}")]
+    Instance {
+        /// The path of the instance.
+        path: String,
+        /// What is wrong with its arguments.
+        why: String,
+    },
+    /// A `before_apply` command or a one-shot with `apply_first` failed.
+    #[error("cannot apply {tree}: `{command}` failed before the apply: {why}; nothing was changed")]
+    Hook {
+        /// The ID of the tree.
+        tree: String,
+        /// The command, or the path of the one-shot.
+        command: String,
+        /// How the command or one-shot failed.
+        why: String,
+    },
+    /// There is no earlier configuration to restore.
+    #[error("cannot undo: nothing was applied that could be undone")]
+    NothingBefore,
+    /// The limits of a service could not be changed or saved.
+    #[error("cannot set {path}: {why}")]
+    NotSet {
+        /// The path of the service.
+        path: String,
+        /// The reason for the failure.
+        why: String,
+    },
+    /// The copy of the tree files could not be saved in the run state.
+    #[error("cannot apply: cannot save a copy of the tree files: {0}")]
+    NotKept(#[from] std::io::Error),
+}
+
+/// A preview of an apply: what happens to each child of a tree.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Forecast {
+    /// The ID of the tree.
+    pub tree: String,
+    /// Every path of the tree, with removed paths last.
+    pub paths: Vec<PathForecast>,
+}
+
+impl Forecast {
+    /// Returns a summary such as `stay 11, restart 2, start 1, stop 0`. It counts services, not supervisors.
+    pub fn count(&self) -> String {
+        let words = What::ALL.map(|what| format!("{what} {}", self.number(what)));
+        words.join(", ")
+    }
+
+    /// Returns the number of services with this outcome.
+    pub fn number(&self, what: What) -> usize {
+        self.paths.iter().filter(|path| !path.supervisor && path.what == what).count()
+    }
+}
+
+/// What an apply does to one path.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PathForecast {
+    /// The full path.
+    pub path: String,
+    /// Whether the path is a supervisor.
+    pub supervisor: bool,
+    /// The action that is taken.
+    pub what: What,
+    /// For a restart that is caused by another child, the path of that child.
+    pub with: Option<String>,
+    /// The keys of the tree file that have changed.
+    pub changed: Vec<Changed>,
+    /// The old and new values of the keys that have changed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub values: Vec<ChangedValue>,
+    /// The running generation, or 0 if there is none.
+    pub generation: u64,
+    /// Whether the restart is a rolling one, which waits until equivalent siblings are ready to keep serving.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_turn: bool,
+}
+
+/// The action that an apply takes for a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum What {
+    /// The child is left as it is.
+    Stay,
+    /// The child is stopped and started again.
+    Restart,
+    /// The child is started.
+    Start,
+    /// The child is stopped and removed from the plan.
+    Stop,
+}
+
+impl What {
+    /// All actions, in the order in which they are shown.
+    pub const ALL: [What; 4] = [What::Stay, What::Restart, What::Start, What::Stop];
+}
+
+impl fmt::Display for What {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            What::Stay => "stay",
+            What::Restart => "restart",
+            What::Start => "start",
+            What::Stop => "stop",
+        })
+    }
+}
+
+/// A key of the tree file that has changed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Changed {
+    /// The key, and when its change takes effect.
+    #[serde(flatten)]
+    pub change: Change,
+    /// The key's location, such as `acs.toml:12`, if it is written in a file.
+    pub place: Option<String>,
+}
+
+/// The dispatcher's response to a proposal: the preview and, unless it is a dry run, a receiver for its
+/// completion.
+pub(in crate::runtime) type ApplyResponse = Result<(Forecast, Option<oneshot::Receiver<Reply>>), Refused>;
+
+/// An apply that is in progress for one tree.
+pub struct Reload {
+    /// What the apply does.
+    pub forecast: Forecast,
+    /// Receives the engine's reply when everything has been started. It is `None` for a dry run.
+    pub done: Option<oneshot::Receiver<Reply>>,
+}

@@ -1,0 +1,98 @@
+//! Feeds the engine and carries out its effects.
+
+use woodward_engine::effect::TreeEnd;
+use woodward_engine::view::State;
+use woodward_engine::{Effect, Event};
+
+use super::{Dispatcher, ReplyChannel, ShutdownState};
+use crate::os::clock;
+
+impl Dispatcher {
+    /// Hands an input event to the engine and queues the resulting effects.
+    pub(super) fn feed_engine(&mut self, event: Event) {
+        self.engine.handle(clock::now(), event, &mut self.queues.new_effects);
+        self.collect_effects();
+    }
+
+    /// Carries out queued effects until none is left or the budget `left` is used up.
+    pub(super) fn run_effects(&mut self, left: &mut usize) {
+        while *left > 0
+            && let Some(effect) = self.queues.effects.pop_front()
+        {
+            *left -= 1;
+            self.run_effect(effect);
+        }
+        self.record_pending_facts();
+        if *left > 0 {
+            self.drop_finished();
+        }
+    }
+
+    fn run_effect(&mut self, effect: Effect) {
+        if !matches!(effect, Effect::Fact(_) | Effect::Start { .. }) {
+            self.record_pending_facts();
+        }
+        match effect {
+            Effect::Start { generation, path, key, first } => {
+                self.start_generation(generation, path, key, first);
+                self.record_pending_facts();
+            }
+            Effect::Open { generation, path } => {
+                if !self.engine.path(path).contains('/') && !self.trees.running.contains(&path) {
+                    self.trees.running.push(path);
+                    let row = self.engine.row(path);
+                    let counts = !self.active.contains(&self.engine.path(path));
+                    if counts && row.is_none_or(|row| row.state != State::Up) {
+                        self.trees.not_ready.push(path);
+                    }
+                }
+                // A supervisor has nothing to start: its cgroup is created with its first process.
+                self.feed_engine(Event::Started { generation });
+            }
+            Effect::Close { .. } => {}
+            Effect::Ask { generation, .. } => {
+                let kills = self.stop_means_kill(generation);
+                if let Some(live) = self.live.get(&generation) {
+                    match kills {
+                        true => live.worker.kill(),
+                        false => live.worker.request_stop(),
+                    }
+                    self.advance_worker(generation);
+                }
+            }
+            Effect::Kill { generation } => {
+                if let Some(live) = self.live.get(&generation) {
+                    live.worker.kill();
+                    self.advance_worker(generation);
+                }
+            }
+            Effect::Reply { id, reply } => {
+                if let Some(mut answer) = self.requests.waiting.remove(&id) {
+                    if let ReplyChannel::Instance(_, Some(key), path) = &mut answer {
+                        let started = self.live.values().find(|live| live.key == *key);
+                        *path = started.map(|live| live.worker.child.path.to_string());
+                    }
+                    self.requests.answered.push((answer, reply));
+                }
+            }
+            Effect::Fact(fact) => self.queue_fact(fact),
+            Effect::TreeEnded { path: id, how } => {
+                self.trees.running.retain(|tree| *tree != id);
+                // Even in a shutdown of the daemon, the exit status of an essential child becomes the tree's
+                // result.
+                let essential = (how == TreeEnd::Stopped
+                    && self.trees.shutdown != ShutdownState::NotRequested)
+                    .then(|| self.engine.essential_exit(id))
+                    .flatten();
+                let how = essential.map_or(how, TreeEnd::Essential);
+                let path = self.engine.path(id);
+                if self.group_ended(&path, how) {
+                    return;
+                }
+                let how = self.resolve_exit_status(id, &path, how);
+                self.persistence.uncommitted.add_tree_end(path.clone(), how.into());
+                self.trees.ends.push((path, how));
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Tracks which trees are running, and decides when the daemon exits.
+
+use std::collections::HashMap;
+
+use tokio::sync::oneshot;
+use woodward_engine::effect::TreeEnd;
+use woodward_engine::{Exit, PathId, Reason, Verb};
+
+use super::Dispatcher;
+use crate::runtime::{Ends, Who};
+
+/// The running trees, the results of the others, and the state of the daemon's shutdown.
+#[derive(Default)]
+pub(super) struct Trees {
+    pub(super) running: Vec<PathId>,
+    pub(super) not_ready: Vec<PathId>,
+    /// Whether `READY=1` has been sent to the service manager.
+    pub(super) ready_sent: bool,
+    /// For each tree, the exit status that represents its last failed start.
+    pub(super) failed_start_status: HashMap<String, i32>,
+    pub(super) ends: Ends,
+    pub(super) shutdown: ShutdownState,
+    pub(super) end: Option<oneshot::Sender<Ends>>,
+}
+
+/// How far the daemon's shutdown has progressed.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ShutdownState {
+    #[default]
+    NotRequested,
+    Orderly,
+    Killing,
+}
+
+impl Dispatcher {
+    /// Stops all trees in order, after which the daemon exits.
+    pub(super) fn shut_down(&mut self, who: Who) {
+        self.requests.requester = Some(who);
+        self.trees.shutdown = self.trees.shutdown.max(ShutdownState::Orderly);
+        self.context.os.ending();
+        self.abandon_first();
+        for tree in self.trees.running.clone() {
+            self.request(&self.engine.path(tree), Verb::StopTree);
+        }
+    }
+
+    /// Gives a tree that gave up because of its essential child that child's exit status. If the child could
+    /// not be executed, the status is the one that a shell would return.
+    pub(super) fn resolve_exit_status(&mut self, id: PathId, path: &str, how: TreeEnd) -> TreeEnd {
+        let refused = self.trees.failed_start_status.remove(path).unwrap_or(1);
+        let how = match how {
+            TreeEnd::GaveUp => self.engine.blamed_exit(id).map_or(how, TreeEnd::Essential),
+            how => how,
+        };
+        match how {
+            TreeEnd::Essential(Exit::Reason(Reason::FailedStart)) => TreeEnd::Essential(Exit::Code(refused)),
+            how => how,
+        }
+    }
+
+    /// Returns whether the daemon should exit, which it does when all its trees have terminated. It keeps
+    /// running after a manual stop, or if it has failover groups, because those trees can be started again. A
+    /// shutdown overrides that.
+    pub(super) fn should_exit(&self) -> bool {
+        let by_hand = |(_, how): &(String, TreeEnd)| *how == TreeEnd::Stopped;
+        let over = self.trees.ends.last().is_some_and(|end| !by_hand(end)) && !self.has_groups();
+        let stays = self.trees.shutdown == ShutdownState::NotRequested && !over;
+        self.trees.running.is_empty() && !stays && self.queues.effects.is_empty()
+    }
+
+    pub(super) fn finish_if_done(&mut self) {
+        if self.should_exit()
+            && let Some(end) = self.trees.end.take()
+        {
+            // The send below fails only if the daemon has stopped waiting.
+            self.persistence.state_log.remove();
+            let _ = end.send(std::mem::take(&mut self.trees.ends));
+        }
+    }
+}

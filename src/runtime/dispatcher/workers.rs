@@ -1,0 +1,274 @@
+//! The dispatcher's side of the workers: it creates one for each generation, and passes their events to the
+//! engine.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use woodward_engine::{Event, Exit, FailedStart, Gen, Incident, Key, PathId, Time};
+
+use super::{Dispatcher, ShutdownState};
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::runtime::Who;
+use crate::runtime::health::Watched;
+use crate::runtime::inbox::Input;
+use crate::runtime::state_log::NotifiedState;
+use crate::runtime::task::panic_message;
+use crate::runtime::worker::{Child, StartError, WorkerEvent, WorkerState};
+
+/// A generation is killed if its worker panics more often than this.
+const MAX_PANICS: u32 = 3;
+
+/// A generation that has a worker and has not finished.
+pub(super) struct LiveGeneration {
+    pub(super) worker: Arc<WorkerState>,
+    /// The key of the plan that it runs.
+    pub(super) key: Key,
+    pub(super) incident: Incident,
+    pub(super) panics: u32,
+    /// The state of its health checks, while it is up.
+    pub(super) watched: Option<Box<Watched>>,
+    pub(super) details: Option<Box<Details>>,
+}
+
+/// Details that most generations do not have, which is why they are boxed.
+#[derive(Default)]
+pub(super) struct Details {
+    /// The reason why its start failed or it exited.
+    pub(super) error: Option<StartError>,
+    /// The state that it has reported with sd_notify.
+    pub(super) notified: NotifiedState,
+    /// The reason why its health check failed.
+    pub(super) health_failure: Option<String>,
+    /// The last signal that an operator sent to it.
+    pub(super) manual_signal: Option<i32>,
+    /// The last signal that woodward forwarded to it as an init process, and when.
+    pub(super) forwarded_signal: Option<(i32, Time)>,
+    /// A description of the processes that were killed after its main process exited.
+    pub(super) leftovers: Option<String>,
+}
+
+impl LiveGeneration {
+    pub(super) fn details_mut(&mut self) -> &mut Details {
+        let LiveGeneration { worker, details, .. } = self;
+        details.get_or_insert_with(|| {
+            let notified = NotifiedState::new(worker.child.path.to_string(), worker.generation.0);
+            Box::new(Details { notified, ..Details::default() })
+        })
+    }
+
+    /// Returns the state that the generation has reported with sd_notify, if any.
+    pub(super) fn notified(&self) -> Option<&NotifiedState> {
+        self.details.as_ref().map(|details| &details.notified)
+    }
+}
+
+impl Dispatcher {
+    pub(super) fn start_generation(&mut self, generation: Gen, path: PathId, key: Key, first: bool) {
+        if let Err(error) = self.persistence.generation_bound.reserve(generation) {
+            let text = format!("cannot save its generation number: {error}");
+            let path = self.engine.path(path);
+            self.record.fact(FactLine::note(clock::wall(), 0, &path, generation.0, "not_kept", text));
+        }
+        self.note_if_outdated(generation, path, key);
+        let Some(child) = self.shared_child(path, key) else {
+            // An unknown key can come only from the library's `start_child`.
+            self.record_pending_facts();
+            self.feed_engine(Event::Failed { generation, why: FailedStart::Error });
+            return;
+        };
+        let incident = match self.queues.starting.take() {
+            Some((of, incident)) if of == generation => incident,
+            _ => Incident::default(),
+        };
+        let worker = WorkerState::new(self.context.clone(), child, generation, first, incident);
+        self.register_worker(worker, key, incident);
+        self.queue_start(generation);
+    }
+
+    pub(super) fn register_worker(&mut self, worker: Arc<WorkerState>, key: Key, incident: Incident) {
+        let generation = worker.generation;
+        let restored = self.persistence.restored_notifications.remove(&*worker.child.path);
+        let restored = restored.filter(|notified| notified.generation == generation.0);
+        let details = restored.map(|notified| Box::new(Details { notified, ..Details::default() }));
+        self.live
+            .insert(generation, LiveGeneration { worker, key, incident, panics: 0, watched: None, details });
+    }
+
+    /// Returns the data that all generations of a child share. It is created at the first start and when the
+    /// plan changes.
+    fn shared_child(&mut self, id: PathId, key: Key) -> Option<Arc<Child>> {
+        let path = self.engine.path(id);
+        let planned = self.table.worker(key).map(|entry| &entry.plan);
+        if let Some(child) =
+            self.children.get(&*path).filter(|child| planned.is_some_and(|p| p.ptr_eq(&child.plan)))
+        {
+            return Some(child.clone());
+        }
+        self.make_child(&path, key)
+    }
+
+    pub(super) fn make_child(&mut self, path: &str, key: Key) -> Option<Arc<Child>> {
+        let entry = self.table.worker(key)?;
+        let plan = entry.plan.to_plan();
+        if let Some(old) = self.children.get(path)
+            && !old.plan.to_plan().writes_like(&plan)
+        {
+            self.record.forget(path);
+        }
+        let stream = self.record.stream(&plan, path);
+        if let Err(error) = &stream {
+            let text = format!("its output is not captured: {error}");
+            self.record.fact(FactLine::note(clock::wall(), 0, path, 0, "no_stream", text));
+        }
+        // The plan of an instance has the path of its template.
+        let own = if *entry.plan.path == *path { entry.plan.path.clone() } else { path.into() };
+        let child = Arc::new(Child::new(own, entry.plan.clone(), entry.shutdown, stream.ok()));
+        self.children.insert(child.path.clone(), child.clone());
+        Some(child)
+    }
+
+    pub(super) fn handle_worker_event(&mut self, generation: Gen, event: WorkerEvent) {
+        self.forward_first_result(generation, &event);
+        let Some(live) = self.live.get_mut(&generation) else { return };
+        match event {
+            WorkerEvent::Started => self.feed_engine(Event::Started { generation }),
+            WorkerEvent::Ready => self.feed_engine(Event::Ready { generation }),
+            WorkerEvent::Failed(error) => {
+                let tree = crate::runtime::groups::root(&live.worker.child.path).to_owned();
+                self.trees.failed_start_status.insert(tree, error.status.unwrap_or(1));
+                live.details_mut().error = Some(error);
+                let path = live.worker.child.path.clone();
+                self.finish_generation(generation, path);
+                self.feed_engine(Event::Failed { generation, why: FailedStart::Error });
+            }
+            WorkerEvent::Ended(exit) => {
+                if self.trees.shutdown == ShutdownState::NotRequested
+                    && self.exit_triggers_shutdown(generation, exit)
+                {
+                    self.shut_down(Who { by: "a signal".to_owned(), text: None });
+                }
+                let Some(live) = self.live.get(&generation) else { return };
+                let path = live.worker.child.path.clone();
+                self.finish_generation(generation, path);
+                self.feed_engine(Event::Ended { generation, exit });
+            }
+            WorkerEvent::KeeperBusy => self.queue_start(generation),
+            WorkerEvent::ExitCause(text) => live.details_mut().error = Some(text.into()),
+            WorkerEvent::Note(kind, text) => {
+                let (incident, path) = (live.incident.0, &live.worker.child.path);
+                self.record.fact(FactLine::note(clock::wall(), incident, path, generation.0, kind, text));
+            }
+            WorkerEvent::MainProcess(text) => {
+                let path = &live.worker.child.path;
+                self.record.fact(FactLine::note(clock::wall(), 0, path, generation.0, "main_process", text));
+                self.publisher.touch(self.engine.path_of(generation));
+            }
+            WorkerEvent::ProbeFailed => self.publisher.touch(self.engine.path_of(generation)),
+            WorkerEvent::Leftovers(who) => live.details_mut().leftovers = Some(who),
+            WorkerEvent::Watchdog(life) => self.handle_watchdog_message(generation, life),
+            WorkerEvent::HealthCheckResult(n, answer) => self.handle_check_result(generation, n, answer),
+            WorkerEvent::Status(text) => {
+                live.details_mut().notified.status = Some(text).filter(|text| !text.is_empty());
+                self.notification_changed(generation);
+            }
+            WorkerEvent::Phase(phase) => {
+                if live.notified().and_then(|notified| notified.phase.as_deref()) != phase {
+                    live.details_mut().notified.phase = phase.map(str::to_owned);
+                    self.notification_changed(generation);
+                }
+            }
+            WorkerEvent::Extended(by) => self.feed_engine(Event::Extended { generation, by }),
+        }
+    }
+
+    /// Marks a generation's sd_notify state as changed, for the state log and the view.
+    fn notification_changed(&mut self, generation: Gen) {
+        self.persistence.unsaved_notifications.insert(generation);
+        self.publisher.touch(self.engine.path_of(generation));
+    }
+
+    /// Takes the next steps of a generation that has no actor.
+    ///
+    /// The events of these steps go through the inbox, like those of an actor, and are handled later in the
+    /// same turn. If a step returned its event instead, a final event would overtake the worker's earlier
+    /// ones, and the engine would get a new input while effects of the previous one are still queued.
+    pub(super) fn advance_worker(&mut self, generation: Gen) {
+        let Some(live) = self.live.get(&generation) else { return };
+        // Each change to a worker's state is atomic, so a worker can continue after a panic between two
+        // changes.
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| live.worker.advance_without_actor())) {
+            self.handle_worker_panic(generation, &panic_message(&*panic));
+        }
+        // The PID may have changed or become known.
+        self.publisher.touch(self.engine.path_of(generation));
+    }
+
+    pub(super) fn worker_failed(&mut self, actor: ractor::ActorId, why: &str) {
+        let found = self.live.iter().find(|(_, live)| live.worker.has_actor(actor));
+        if let Some((&generation, _)) = found {
+            self.handle_worker_panic(generation, why);
+        }
+    }
+
+    /// Handles a panic in a worker by giving it a new actor. After too many panics, it kills the generation
+    /// instead.
+    fn handle_worker_panic(&mut self, generation: Gen, why: &str) {
+        let Some(live) = self.live.get_mut(&generation) else { return };
+        live.panics += 1;
+        let (worker, given_up) = (live.worker.clone(), live.panics > MAX_PANICS);
+        let then = if given_up { "giving up and killing the service" } else { "a new task takes over" };
+        let (incident, path) = (live.incident.0, &worker.child.path);
+        let text = format!("internal error in the task that manages it: {why}; {then}");
+        self.record.fact(FactLine::note(clock::wall(), incident, path, generation.0, "worker_failed", text));
+        if given_up {
+            let inbox = self.inbox.clone();
+            worker.give_up(move || {
+                inbox.post(Input::WorkerEvent { generation, event: WorkerEvent::Ended(Exit::Unknown) })
+            });
+        } else {
+            worker.spawn_actor();
+        }
+    }
+
+    /// Marks a generation as finished after its worker's final event.
+    fn finish_generation(&mut self, generation: Gen, path: Arc<str>) {
+        self.context.os.over(&path, generation.0);
+        self.persistence.uncommitted.acknowledge_later(path, generation);
+        self.queues.finished.push(generation);
+    }
+
+    /// Drops the finished generations. A child that was removed with its generation is forgotten here,
+    /// because it may never have had a published row whose removal would do that.
+    pub(super) fn drop_finished(&mut self) {
+        for generation in std::mem::take(&mut self.queues.finished) {
+            let Some(live) = self.live.remove(&generation) else { continue };
+            if let Some(watched) = &live.watched {
+                self.monitor.stop_watch(generation, watched);
+            }
+            let path = &live.worker.child.path;
+            if self.engine.find(path).and_then(|id| self.engine.row(id)).is_none() {
+                // After a panic without a state log, an instance may be running under its template's key.
+                if let Some((template, _)) = path.split_once('#')
+                    && !self.table.is_key_of_path(template, live.key)
+                {
+                    self.table.remove_instance(live.key);
+                }
+                self.forget(path);
+            }
+        }
+    }
+
+    /// Drops all data of a child that no longer exists. A child from a tree file is kept, because its output
+    /// and history can still be queried and it may come back.
+    pub(super) fn forget(&mut self, path: &str) {
+        if self.children.get(path).is_none_or(|child| child.is_planned()) {
+            return;
+        }
+        self.children.remove(path);
+        self.annotations.forget(path);
+        self.context.os.forget(path);
+        self.tasks.forget(path);
+        self.record.forget(path);
+    }
+}
