@@ -67,6 +67,7 @@ pub mod cluster;
 #[cfg(feature = "full")]
 mod container;
 #[doc(hidden)]
+#[cfg_attr(not(feature = "full"), allow(dead_code))]
 pub mod control;
 mod daemon;
 mod diagnostic;
@@ -77,11 +78,10 @@ mod guard;
 #[doc(hidden)]
 pub mod import;
 mod input;
-#[cfg(feature = "full")]
 mod log_search;
 #[cfg(feature = "full")]
 mod net;
-#[cfg(feature = "full")]
+#[cfg_attr(not(feature = "full"), allow(dead_code))]
 mod operations;
 #[doc(hidden)]
 pub mod os;
@@ -107,7 +107,7 @@ mod sync;
 mod systemd;
 #[doc(hidden)]
 pub mod tree;
-#[cfg(feature = "full")]
+#[cfg_attr(not(feature = "full"), allow(dead_code))]
 mod ui;
 #[cfg(feature = "full")]
 #[doc(hidden)]

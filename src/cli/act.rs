@@ -6,7 +6,7 @@ use std::iter::successors;
 use std::path::Path;
 use std::process::ExitCode;
 
-use hyper::Method;
+use http::Method;
 
 use super::selection::Selection;
 use crate::control::client::{Client, Endpoint, encode};
@@ -23,21 +23,21 @@ use crate::ui::style::Style;
 use crate::ui::wait::{self, Timeout, WaitMonitor};
 
 /// The options shared by the commands that act on children.
-#[derive(clap::Args)]
+#[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct RequestArgs {
     /// The reason, shown in the status and the event log
-    #[arg(short, long = "message", value_name = "TEXT")]
-    message: Option<String>,
+    #[cfg_attr(feature = "full", arg(short, long = "message", value_name = "TEXT"))]
+    pub(super) message: Option<String>,
     /// Return as soon as the request is accepted
-    #[arg(long)]
-    no_wait: bool,
-    #[command(flatten)]
-    timeout: Timeout,
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(super) no_wait: bool,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(super) timeout: Timeout,
     /// Print progress as JSON lines, with the outcome last
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    target: Target,
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(super) json: bool,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(super) target: Target,
 }
 
 /// A command to run on one or more children.
@@ -48,6 +48,23 @@ pub struct ChildRequest<'a> {
     pub selection: &'a Selection,
     /// Additional query parameters, as names and values.
     pub query: Vec<(String, String)>,
+}
+
+/// Converts the value of `start --arg` to a query parameter.
+pub fn parse_template_argument(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((format!("arg.{name}"), value.to_owned())),
+        _ => Err("expected NAME=VALUE".to_owned()),
+    }
+}
+
+/// Fails if template arguments are given for anything but a single path.
+pub fn check_template_selection(selection: &Selection, arguments: &[(String, String)]) -> Result<(), Failure> {
+    if !arguments.is_empty() && selection.paths.len() != 1 {
+        return Err(Failure::usage("cannot start instances of several templates at once")
+            .hint("give one PATH with its --arg NAME=VALUE options"));
+    }
+    Ok(())
 }
 
 /// Sends the request for each selected path in turn. All paths are resolved first, so nothing is done if one

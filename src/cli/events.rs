@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use hyper::Method;
+use http::Method;
 
 use super::logs::paths::{self, Query, ResolvedScope, Scope};
 use crate::control::client::{Client, Endpoint, encode};
@@ -22,27 +22,27 @@ use crate::ui::style::Style;
 use crate::values::durations::compact;
 
 /// Show the event log
-#[derive(clap::Args)]
+#[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
     /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
-    #[arg(value_name = "PATH")]
-    paths: Vec<String>,
+    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    pub(super) paths: Vec<String>,
     /// Keep printing new events until interrupted, or until the time of --until
-    #[arg(short, long)]
-    follow: bool,
+    #[cfg_attr(feature = "full", arg(short, long))]
+    pub(super) follow: bool,
     /// Show only the last N events [default: all]
-    #[arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N")]
-    lines: Option<usize>,
-    #[command(flatten)]
-    filter: filter::Options,
+    #[cfg_attr(feature = "full", arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N"))]
+    pub(super) lines: Option<usize>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(super) filter: filter::Options,
     /// Print one JSON object per line
-    #[arg(long)]
-    json: bool,
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(super) json: bool,
     /// Use the history of `run --state DIR` if no daemon is running
-    #[arg(long, value_name = "DIR")]
-    state: Option<PathBuf>,
-    #[command(flatten)]
-    target: Target,
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(super) state: Option<PathBuf>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(super) target: Target,
 }
 
 /// Runs the command.

@@ -4,28 +4,27 @@ use crate::control::target::Target;
 use crate::operations::is_up::{gave_up_failure, poll};
 use crate::os::clock;
 use crate::report::{self, Code};
-use crate::values::quantities;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Exit with 0 if every service is up or has completed
-#[derive(clap::Args)]
+#[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
     /// Services or supervisors: paths or unique endings of paths [default: all]
-    #[arg(value_name = "PATH")]
-    paths: Vec<String>,
+    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    pub(super) paths: Vec<String>,
     /// Wait up to this long for the daemon and the services, e.g. 30s
-    #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
-    wait: Option<Duration>,
+    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = crate::values::quantities::duration))]
+    pub(super) wait: Option<Duration>,
     /// Print what is not up as a JSON object
-    #[arg(long)]
-    json: bool,
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(super) json: bool,
     /// The directory that was given to `run --state`
-    #[arg(long, value_name = "DIR")]
-    state: Option<PathBuf>,
-    #[command(flatten)]
-    target: Target,
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(super) state: Option<PathBuf>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(super) target: Target,
 }
 
 /// Polls until everything is up, the time is over, or waiting is pointless.

@@ -20,14 +20,14 @@ const MATCH_OPTIONS: MatchOptions = MatchOptions {
 };
 
 /// The children selected on the command line.
-#[derive(clap::Args)]
+#[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Selection {
     /// Services or supervisors: full paths, unique suffixes of paths, or patterns
     /// such as 'site/web*'
-    #[arg(value_name = "PATH", required_unless_present = "all")]
+    #[cfg_attr(feature = "full", arg(value_name = "PATH", required_unless_present = "all"))]
     pub paths: Vec<String>,
     /// Select every tree
-    #[arg(long, conflicts_with = "paths")]
+    #[cfg_attr(feature = "full", arg(long, conflicts_with = "paths"))]
     pub all: bool,
 }
 

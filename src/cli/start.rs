@@ -2,9 +2,8 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, send_request};
+use super::act::{ChildRequest, RequestArgs, check_template_selection, parse_template_argument, send_request};
 use super::selection::Selection;
-use crate::report::Failure;
 
 /// Start services and wait until they are ready
 #[derive(clap::Args)]
@@ -18,19 +17,10 @@ pub struct Args {
     request: RequestArgs,
 }
 
-fn parse_template_argument(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((format!("arg.{name}"), value.to_owned())),
-        _ => Err("expected NAME=VALUE".to_owned()),
-    }
-}
-
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    if !args.args.is_empty() && args.who.paths.len() != 1 {
-        return Failure::usage("cannot start instances of several templates at once")
-            .hint("give one PATH with its --arg NAME=VALUE options")
-            .report();
+    if let Err(failure) = check_template_selection(&args.who, &args.args) {
+        return failure.report();
     }
     send_request(&args.request, &ChildRequest { command: "start", selection: &args.who, query: args.args })
 }

@@ -23,25 +23,25 @@ use crate::ui::style::{Style, watch, wrap};
 use crate::values::durations::compact;
 
 /// Show the condition of all services, or the named ones in detail
-#[derive(clap::Args)]
+#[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
     /// Services or supervisors: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
-    #[arg(value_name = "PATH")]
-    paths: Vec<String>,
+    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    pub(super) paths: Vec<String>,
     /// List every service, even in large groups
-    #[arg(long)]
-    all: bool,
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(super) all: bool,
     /// Refresh every second until Ctrl-C
-    #[arg(long, conflicts_with = "json")]
-    watch: bool,
+    #[cfg_attr(feature = "full", arg(long, conflicts_with = "json"))]
+    pub(super) watch: bool,
     /// Print a JSON array with one object per supervisor and service
-    #[arg(long)]
-    json: bool,
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(super) json: bool,
     /// The directory that was given to `run --state`
-    #[arg(long, value_name = "DIR")]
-    state: Option<PathBuf>,
-    #[command(flatten)]
-    target: Target,
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(super) state: Option<PathBuf>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(super) target: Target,
 }
 
 /// Runs the command.

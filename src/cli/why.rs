@@ -21,23 +21,23 @@ use crate::ui::svg;
 use crate::values::durations::compact;
 
 /// Explain why a service is in its state and what happens next
-#[derive(clap::Args)]
+#[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
     /// Services or supervisors: paths or unique endings of paths [default: the
     /// most urgent problem, or else the latest incident]
-    #[arg(value_name = "PATH")]
-    paths: Vec<String>,
+    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    pub(super) paths: Vec<String>,
     /// Print a JSON object, or an array of objects for several paths
-    #[arg(long)]
-    json: bool,
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(super) json: bool,
     /// Print a timeline of one incident as SVG
-    #[arg(long, conflicts_with = "json")]
-    svg: bool,
+    #[cfg_attr(feature = "full", arg(long, conflicts_with = "json"))]
+    pub(super) svg: bool,
     /// The directory that was given to `run --state`
-    #[arg(long, value_name = "DIR")]
-    state: Option<PathBuf>,
-    #[command(flatten)]
-    target: Target,
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(super) state: Option<PathBuf>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(super) target: Target,
 }
 
 /// Runs the command.

@@ -11,6 +11,7 @@ use tokio::sync::broadcast::Receiver;
 use woodward_engine::{Reply, Time, Verb};
 
 use super::message::Memory;
+#[cfg(feature = "full")]
 use super::usage::ChildUsage;
 use crate::os::Members;
 use crate::os::pressure;
@@ -77,6 +78,7 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     fn memory(&self, path: &str, generation: u64, pid: i32) -> Option<Memory>;
     /// Returns a child's resource usage and counters. This reads from the kernel and may block, so it must
     /// not be called on the runtime's thread.
+    #[cfg(feature = "full")]
     fn usage(&self, row: &Row) -> ChildUsage {
         ChildUsage::of(row)
     }
@@ -118,6 +120,7 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
         std::future::ready(Err(Refused::Closed))
     }
     /// Stops a tree and removes it from the daemon.
+    #[cfg(feature = "full")]
     fn remove_tree(
         &self,
         _tree: String,
@@ -127,10 +130,12 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
         std::future::ready(Err(Refused::Closed))
     }
     /// Returns the paths of a tree that an apply has started and that have not come up.
+    #[cfg(feature = "full")]
     fn unfinished(&self, _tree: String) -> impl Future<Output = Vec<String>> + Send {
         std::future::ready(Vec::new())
     }
     /// Undoes the last apply, provided that it changed one of these trees.
+    #[cfg(feature = "full")]
     fn roll_back(
         &self,
         _trees: Vec<String>,
@@ -231,6 +236,7 @@ impl DaemonApi for Handle {
         })
     }
 
+    #[cfg(feature = "full")]
     fn usage(&self, row: &Row) -> ChildUsage {
         let used = row.pid.map(|pid| self.usage(&row.path, row.generation, pid));
         let counts = self.record().counts(&row.path);
@@ -275,14 +281,17 @@ impl DaemonApi for Handle {
         self.change(wanted, dry, who).await
     }
 
+    #[cfg(feature = "full")]
     async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
         Ok(vec![self.remove_tree(tree, dry, who).await?])
     }
 
+    #[cfg(feature = "full")]
     async fn unfinished(&self, tree: String) -> Vec<String> {
         self.unfinished(tree).await
     }
 
+    #[cfg(feature = "full")]
     async fn roll_back(&self, trees: Vec<String>, who: Who) -> Result<Vec<Reload>, Refused> {
         self.roll_back(&trees, who).await
     }

@@ -9,10 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty};
-use hyper::body::{Bytes, Incoming};
-use hyper::{Method, Request, Response};
-use hyper_util::rt::TokioIo;
+use http::{Method, Response};
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::runtime::{Builder, Runtime};
@@ -23,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::message::{Daemon, Found, Problem};
 use super::places::Host;
 use super::resolve;
+use super::transport::{self, Incoming, TransportError};
 use crate::report::Code;
 
 /// A daemon that does not respond within this time is considered hung.
@@ -317,6 +315,15 @@ enum RequestError {
     Refused(Problem),
 }
 
+impl From<TransportError> for RequestError {
+    fn from(error: TransportError) -> RequestError {
+        match error {
+            TransportError::Disconnected => RequestError::Disconnected,
+            TransportError::Invalid(why) => RequestError::InvalidResponse(why),
+        }
+    }
+}
+
 impl RequestError {
     fn into_problem(self, socket: &Path) -> Problem {
         let socket = socket.display();
@@ -467,8 +474,7 @@ async fn identify(socket: &Path) -> Result<Endpoint, RequestError> {
 async fn get<T: DeserializeOwned>(method: Method, socket: &Path, uri: &str) -> Result<T, RequestError> {
     let answer = async {
         let response = send(method, socket, uri).await?;
-        let body = response.into_body().collect().await.map_err(classify_error)?;
-        serde_json::from_slice(&body.to_bytes())
+        serde_json::from_slice(&read_body(response).await?)
             .map_err(|error| RequestError::InvalidResponse(error.to_string()))
     };
     match timeout(TIMEOUT, answer).await {
@@ -491,9 +497,7 @@ async fn forward_lines(
     lines: &mpsc::Sender<Result<String, Problem>>,
 ) -> Result<(), RequestError> {
     let mut rest = Vec::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(classify_error)?;
-        let Ok(data) = frame.into_data() else { continue };
+    while let Some(data) = transport::next_chunk(&mut body).await? {
         rest.extend_from_slice(&data);
         let Some(end) = rest.iter().rposition(|byte| *byte == b'\n') else { continue };
         let tail = rest.split_off(end + 1);
@@ -507,14 +511,12 @@ async fn forward_lines(
     Ok(())
 }
 
-/// Classifies a connection error. On a local socket, anything other than a parse error means that the daemon
-/// has gone away.
-fn classify_error(error: hyper::Error) -> RequestError {
-    if error.is_parse() && !error.is_incomplete_message() {
-        RequestError::InvalidResponse(error.to_string())
-    } else {
-        RequestError::Disconnected
+async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, RequestError> {
+    let (mut body, mut bytes) = (response.into_body(), Vec::new());
+    while let Some(data) = transport::next_chunk(&mut body).await? {
+        bytes.extend_from_slice(&data);
     }
+    Ok(bytes)
 }
 
 /// Sends one request on a new connection. An unsuccessful response is turned into its [`Problem`].
@@ -532,21 +534,12 @@ async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incom
             connected => break connected.map_err(RequestError::Connect)?,
         }
     };
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(classify_error)?;
-    tokio::spawn(connection);
-    let request = Request::builder()
-        .method(method)
-        .uri(uri)
-        .header(hyper::header::HOST, "w")
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| RequestError::InvalidResponse(error.to_string()))?;
-    let response = sender.send_request(request).await.map_err(classify_error)?;
+    let response = transport::send(stream, method, uri).await?;
     if response.status().is_success() {
         return Ok(response);
     }
     let status = response.status();
-    let body = response.into_body().collect().await.map_err(classify_error)?.to_bytes();
+    let body = read_body(response).await?;
     Err(match serde_json::from_slice(&body) {
         Ok(problem) => RequestError::Refused(problem),
         Err(_) => RequestError::InvalidResponse(format!("HTTP status {status}")),

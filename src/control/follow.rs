@@ -5,16 +5,11 @@
 //! overtakes it. The missed items are then counted in its stream ([`Dropped`]) and in the daemon's total.
 
 use std::collections::HashMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, ready};
 
-use axum::body::Body;
-use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
-use hyper::body::{Bytes, Frame};
+use bytes::Bytes;
+use http::StatusCode;
 use serde::Serialize;
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 use tokio::sync::mpsc;
@@ -22,13 +17,11 @@ use tokio::sync::mpsc;
 use super::api::DaemonApi;
 use super::message::{Dropped, Problem};
 use super::params::Params;
-use super::server::{ServerState, json, resolve_one, resolve_one_or_all};
+pub(crate) use super::server::json_lines_response;
+use super::server::{Response, ServerState, State, json, resolve_one, resolve_one_or_all};
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
-
-/// The number of batches that a follower may fall behind before its task waits.
-const MAX_PENDING_BATCHES: usize = 4;
 
 /// The size in bytes at which a batch is sent.
 const BATCH_SIZE: usize = 64 * 1024;
@@ -201,34 +194,11 @@ impl Batch {
     }
 }
 
-/// Returns a streaming response of JSON lines, and the channel that feeds its body.
-pub(crate) fn json_lines_response() -> (mpsc::Sender<Bytes>, Response) {
-    let (sender, receiver) = mpsc::channel(MAX_PENDING_BATCHES);
-    let body = Body::new(ChannelBody { receiver });
-    (sender, ([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
-}
-
 /// Serializes `item` as one JSON line.
 pub(super) fn json_line<T: Serialize>(item: &T) -> Bytes {
     let mut batch = Batch::default();
     batch.push(item);
     batch.take()
-}
-
-struct ChannelBody {
-    receiver: mpsc::Receiver<Bytes>,
-}
-
-impl hyper::body::Body for ChannelBody {
-    type Data = Bytes;
-    type Error = std::convert::Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        Poll::Ready(ready!(self.receiver.poll_recv(context)).map(|bytes| Ok(Frame::data(bytes))))
-    }
 }
 
 #[cfg(test)]

@@ -34,49 +34,39 @@
 //! | `POST /v1/shutdown` | JSON lines of events until all services and the daemon have exited |
 //! | `POST /v1/start`, `stop`, `restart`, `hold`, `release` `?path=…` | JSON lines: progress, then the outcome |
 
-#[cfg(feature = "full")]
 mod api;
 #[cfg(feature = "full")]
 mod apply;
 pub mod bind;
 #[cfg(feature = "full")]
 mod chaos;
-#[cfg(feature = "full")]
 pub mod client;
 #[cfg(feature = "full")]
 pub mod cluster;
-#[cfg(feature = "full")]
 mod commands;
 mod container;
-#[cfg(feature = "full")]
 mod follow;
 pub mod message;
-#[cfg(feature = "full")]
 pub(crate) mod offline;
-#[cfg(feature = "full")]
 mod params;
 pub mod places;
 #[cfg(feature = "full")]
 pub(crate) mod request_size;
 pub mod resolve;
-#[cfg(feature = "full")]
 mod server;
-#[cfg(feature = "full")]
 mod show;
 #[cfg(feature = "full")]
 mod shutdown;
-#[cfg(feature = "full")]
 mod siblings;
 #[cfg(not(feature = "full"))]
 pub mod small;
-#[cfg(feature = "full")]
 pub(crate) mod target;
+mod transport;
 mod upgrade;
 #[cfg(feature = "full")]
 mod uptime;
 #[cfg(feature = "full")]
 pub mod usage;
-#[cfg(feature = "full")]
 pub(crate) mod waiting;
 
 /// The name of [`DaemonApi`] in version 0.1.
@@ -86,15 +76,14 @@ pub use DaemonApi as House;
 /// The name of [`ServerConfig`] in version 0.1.
 #[doc(hidden)]
 pub use ServerConfig as Door;
-#[cfg(feature = "full")]
 pub use api::DaemonApi;
 pub use bind::{BindError, bind};
-#[cfg(feature = "full")]
 pub(crate) use follow::comes_after;
 #[cfg(feature = "web")]
 pub(crate) use follow::json_lines_response;
+pub use server::ServerConfig;
 #[cfg(feature = "full")]
-pub use server::{ServerConfig, serve};
+pub use server::serve;
 #[cfg(not(feature = "full"))]
-pub use small::{ServerConfig, serve};
+pub use small::serve;
 pub use upgrade::Upgrade;

@@ -1,8 +1,5 @@
 //! Parses the query string of a request strictly: unknown names and invalid values are errors.
 
-use axum::extract::{FromRequestParts, Query};
-use axum::http::request::Parts;
-
 use super::message::Problem;
 use crate::report::Code;
 
@@ -10,18 +7,21 @@ use crate::report::Code;
 #[derive(Debug)]
 pub(super) struct Params(Vec<(String, String)>);
 
-impl<S: Send + Sync> FromRequestParts<S> for Params {
-    type Rejection = Problem;
+#[cfg(feature = "full")]
+impl<S: Send + Sync> axum::extract::FromRequestParts<S> for Params {
+    type Rejection = std::convert::Infallible;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Params, Problem> {
-        match Query::<Vec<(String, String)>>::from_request_parts(parts, state).await {
-            Ok(Query(pairs)) => Ok(Params(pairs)),
-            Err(error) => Err(Problem::with_code(Code::Usage, format!("cannot read the query: {error}"))),
-        }
+    async fn from_request_parts(parts: &mut http::request::Parts, _: &S) -> Result<Params, Self::Rejection> {
+        Ok(Params::parse(parts.uri.query().unwrap_or_default()))
     }
 }
 
 impl Params {
+    /// Decodes a query string.
+    pub(super) fn parse(query: &str) -> Params {
+        Params(form_urlencoded::parse(query.as_bytes()).into_owned().collect())
+    }
+
     /// Removes the parameter `name` and returns its value, unless it is missing or empty.
     pub(super) fn take(&mut self, name: &str) -> Option<String> {
         let at = self.0.iter().position(|(n, _)| n == name)?;

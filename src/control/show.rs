@@ -4,15 +4,13 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use axum::extract::{Path, State};
-use axum::http::StatusCode;
-use axum::response::Response;
+use http::StatusCode;
 use woodward_engine::spec::{self, Child, Children, Kind, Shutdown};
 
 use super::api::DaemonApi;
 use super::message::{Problem, Run, Shown};
 use super::params::Params;
-use super::server::{ServerState, json, resolve_one, run_blocking};
+use super::server::{Path, Response, ServerState, State, json, resolve_one, run_blocking};
 use super::siblings;
 use crate::os::clock;
 use crate::plan::resources::LIMITS;

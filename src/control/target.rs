@@ -9,10 +9,10 @@ use crate::report::{Code, Failure, print_stderr};
 use crate::settings::{self, Settings};
 
 /// The `--socket` option of every command that talks to a daemon.
-#[derive(clap::Args)]
+#[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Target {
     /// The daemon's socket [default: $WOODWARD_SOCKET, or all daemons]
-    #[arg(long, value_name = "PATH")]
+    #[cfg_attr(feature = "full", arg(long, value_name = "PATH"))]
     socket: Option<PathBuf>,
 }
 

@@ -38,6 +38,9 @@ pub(crate) const ERRORS: Limit = Limit::count("errors", 1000);
 #[cfg(any(test, not(feature = "full")))]
 pub(crate) const SMALL_REQUEST: Limit = Limit::bytes("small build request size", 8 * KIB);
 
+/// The path and query of a request. The `http` crate enforces this limit.
+pub(crate) const REQUEST_URL: Limit = Limit::bytes("request URL size", 65_534);
+
 #[cfg(feature = "full")]
 pub(crate) use full::*;
 
@@ -56,8 +59,6 @@ mod full {
     pub(crate) const YAML_NODES: Limit = Limit::count("YAML nodes", 500_000);
     /// Mappings and lists inside each other in a Compose file.
     pub(crate) const YAML_NESTING: Limit = Limit::count("YAML nesting", 64);
-    /// The path and query of a request. The `http` crate enforces this limit.
-    pub(crate) const REQUEST_URL: Limit = Limit::bytes("request URL size", 65_534);
     /// The header fields of a request, together.
     pub(crate) const REQUEST_HEADERS: Limit = Limit::bytes("request header size", 64 * KIB);
     /// The body of a request.

@@ -2,31 +2,25 @@
 
 use std::borrow::Cow;
 
-use regex_automata::Input;
-use regex_automata::meta::Regex;
-use regex_syntax::ParserBuilder;
-use regex_syntax::hir::{
-    Class, ClassBytes, ClassBytesRange, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Repetition,
-};
-
+use super::matcher::Matcher;
 use crate::os::clock;
 use crate::record::format;
 use crate::report::Failure;
 use crate::values::moments;
 
 /// The options that select lines or events.
-#[derive(clap::Args)]
-#[group(id = "filter")]
+#[cfg_attr(feature = "full", derive(clap::Args))]
+#[cfg_attr(feature = "full", group(id = "filter"))]
 pub struct Options {
     /// Show entries from this time on, such as 10m (ago), 03:12 or yesterday
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    since: Option<String>,
+    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", allow_hyphen_values = true))]
+    pub(crate) since: Option<String>,
     /// Show entries up to this time
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    until: Option<String>,
+    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", allow_hyphen_values = true))]
+    pub(crate) until: Option<String>,
     /// Show entries whose text matches; case is ignored unless REGEX contains an uppercase letter
-    #[arg(short, long, value_name = "REGEX")]
-    grep: Option<String>,
+    #[cfg_attr(feature = "full", arg(short, long, value_name = "REGEX"))]
+    pub(crate) grep: Option<String>,
 }
 
 /// A time range and a pattern.
@@ -92,7 +86,7 @@ impl Filter {
 
     /// Returns whether `text`, as it is displayed, matches the pattern.
     pub fn matches(&self, text: &str) -> bool {
-        self.grep.as_ref().is_none_or(|grep| grep.exact.is_match(displayed(text).as_bytes()))
+        self.grep.as_ref().is_none_or(|grep| grep.is_match(&displayed(text)))
     }
 
     /// Returns whether an entry with this time and text is selected.
@@ -110,71 +104,6 @@ pub fn displayed(text: &str) -> Cow<'_, str> {
     let bits = words.iter().fold(0, |bits, word| bits | special(u64::from_ne_bytes(*word)));
     let is_plain = bits & (0x80 * ONES) == 0 && rest.iter().all(|byte| (0x20..0x7f).contains(byte));
     if is_plain { Cow::Borrowed(text) } else { format::printable(text) }
-}
-
-/// A pattern in two forms: one finds candidates in a whole block of a file, and the other decides on a single displayed line.
-pub struct Matcher {
-    exact: Regex,
-    candidates: Regex,
-}
-
-impl Matcher {
-    fn new(pattern: &str) -> Result<Matcher, String> {
-        // This is the rule of `journalctl --grep`.
-        let ignore_case = !pattern.contains(char::is_uppercase);
-        let parsed = ParserBuilder::new().case_insensitive(ignore_case).build().parse(pattern);
-        let hir = parsed.map_err(|error| match error {
-            regex_syntax::Error::Parse(error) => error.kind().to_string(),
-            regex_syntax::Error::Translate(error) => error.kind().to_string(),
-            other => other.to_string(),
-        })?;
-        let build = |hir: &Hir| {
-            let config = Regex::config().utf8_empty(false);
-            Regex::builder()
-                .configure(config)
-                .build_from_hir(hir)
-                .map_err(|_| "the pattern is too large".to_owned())
-        };
-        Ok(Matcher { exact: build(&hir)?, candidates: build(&relaxed(&hir))? })
-    }
-
-    /// Returns a position in the first line of `block` that may match. Colour codes must have been removed from the block.
-    pub fn candidate(&self, block: &[u8]) -> Option<usize> {
-        self.candidates.search_half(&Input::new(block).earliest(true)).map(|found| found.offset())
-    }
-}
-
-/// Returns a pattern that matches within a raw line of a file whenever `hir` matches the displayed text of that line.
-/// It has no anchors, because the raw line may begin with a timestamp, and it never spans lines.
-fn relaxed(hir: &Hir) -> Hir {
-    let one = |c: char| ClassUnicode::new([ClassUnicodeRange::new(c, c)]);
-    match hir.kind() {
-        HirKind::Empty | HirKind::Look(_) => Hir::empty(),
-        HirKind::Literal(literal) => {
-            Hir::concat(String::from_utf8_lossy(&literal.0).chars().map(|c| relaxed_class(one(c))).collect())
-        }
-        HirKind::Class(Class::Unicode(class)) => relaxed_class(class.clone()),
-        HirKind::Class(Class::Bytes(class)) => {
-            class.to_unicode_class().map_or_else(|| hir.clone(), relaxed_class)
-        }
-        HirKind::Repetition(repetition) => Hir::repetition(repetition.with(relaxed(&repetition.sub))),
-        HirKind::Capture(capture) => relaxed(&capture.sub),
-        HirKind::Concat(parts) => Hir::concat(parts.iter().map(relaxed).collect()),
-        HirKind::Alternation(parts) => Hir::alternation(parts.iter().map(relaxed).collect()),
-    }
-}
-
-/// Control characters are displayed as `?` and invalid UTF-8 as U+FFFD, so a class with one of those must match the raw bytes too.
-fn relaxed_class(mut class: ClassUnicode) -> Hir {
-    class.difference(&ClassUnicode::new([ClassUnicodeRange::new('\n', '\n')]));
-    let has = |c: char| class.iter().any(|range| (range.start()..=range.end()).contains(&c));
-    if !has('?') && !has(char::REPLACEMENT_CHARACTER) {
-        return Hir::class(Class::Unicode(class));
-    }
-    let raw = [(0, 0x08), (0x0b, 0x1f), (0x7f, 0xff)].map(|(from, to)| ClassBytesRange::new(from, to));
-    let sub = Box::new(Hir::class(Class::Bytes(ClassBytes::new(raw))));
-    let raw = Hir::repetition(Repetition { min: 1, max: Some(3), greedy: true, sub });
-    Hir::alternation(vec![Hir::class(Class::Unicode(class)), raw])
 }
 
 /// Removes the colour codes that [`format::printable`] does not display, and returns the new length of `block`.

@@ -3,6 +3,8 @@
 pub mod files;
 pub mod filter;
 pub mod journal;
+#[cfg_attr(not(feature = "full"), path = "without_matcher.rs")]
+mod matcher;
 pub mod program;
 pub mod rotated;
 pub mod search;

@@ -1,6 +1,9 @@
 //! Client-side operations that both the command line and the Pacemaker agent perform on a whole woodward.
 
+#[cfg(feature = "full")]
 pub mod detach;
 pub mod is_up;
+#[cfg(feature = "full")]
 pub mod shutdown;
+#[cfg(feature = "full")]
 pub mod sweep;

@@ -174,7 +174,6 @@ impl LogFileHandle {
     }
 
     /// Describes the file for a client that wants to read it.
-    #[cfg(feature = "full")]
     pub(super) fn describe(&self) -> super::stores::StoredFile {
         let (max_size, keep, _) = self.combined_settings();
         super::stores::StoredFile {

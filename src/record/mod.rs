@@ -44,7 +44,6 @@ mod rotated_files;
 mod sinks;
 pub(crate) mod spans;
 pub mod steady;
-#[cfg(feature = "full")]
 pub(crate) mod stores;
 mod stream;
 #[cfg(feature = "full")]
@@ -527,7 +526,6 @@ impl Inner {
             ring: Mutex::new(ring),
             waiters: Mutex::default(),
             dropped: AtomicU64::new(0),
-            #[cfg(feature = "full")]
             opened: clock::wall(),
             first_line: AtomicU64::new(0),
             sinks: self.sinks.for_worker(worker),

@@ -247,7 +247,6 @@ impl Sinks {
     }
 
     /// Returns whether output can go to the journal.
-    #[cfg(feature = "full")]
     pub(super) fn has_journal(&self) -> bool {
         self.journal.is_some()
     }

@@ -137,7 +137,6 @@ pub(super) struct Source {
     /// The number of lines dropped.
     pub(super) dropped: AtomicU64,
     /// When this daemon began to read the pipe, in milliseconds since 1970.
-    #[cfg(feature = "full")]
     pub(super) opened: u64,
     /// When this daemon read the first line, or 0.
     pub(super) first_line: AtomicU64,

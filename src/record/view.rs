@@ -68,7 +68,6 @@ impl Row {
 }
 
 /// Returns the row of a service about which nothing is known.
-#[cfg(feature = "full")]
 pub(crate) fn blank(path: &str) -> Row {
     Row {
         path: path.to_owned(),

@@ -387,7 +387,6 @@ impl Handle {
     }
 
     /// Returns the plan of the tree that contains `path`.
-    #[cfg(feature = "full")]
     pub(crate) fn plan_of(&self, path: &str) -> Option<Arc<Plan>> {
         let plans = self.plans.load();
         let plan = plans.iter().find(|plan| crate::record::format::is_within(path, &plan.tree.id))?;
@@ -395,7 +394,6 @@ impl Handle {
     }
 
     /// Returns the paths of all planned workers.
-    #[cfg(feature = "full")]
     pub(crate) fn planned_paths(&self) -> Vec<Arc<str>> {
         let plans = self.plans.load();
         plans.iter().flat_map(|plan| &plan.workers).map(|worker| worker.path.clone()).collect()

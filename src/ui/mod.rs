@@ -1,14 +1,19 @@
 //! Renders what woodward shows in a terminal: status pages, plans, progress lines, SVG pictures and `top`.
 
+#[cfg(feature = "full")]
 pub mod availability;
+#[cfg(feature = "full")]
 pub mod cluster;
 pub mod detail;
+#[cfg(feature = "full")]
 pub mod diff;
 pub mod page;
+#[cfg(feature = "full")]
 pub mod plan;
 pub mod progress;
 #[cfg(test)]
 pub mod samples;
+#[cfg(feature = "full")]
 pub mod story;
 pub mod style;
 pub mod svg;

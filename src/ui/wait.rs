@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use hyper::Method;
+use http::Method;
 
 use crate::control::client;
 use crate::control::message::Problem;
@@ -18,7 +18,6 @@ use crate::record::format::{is_within, parent, printable, span};
 use crate::report::{self, Code, Failure};
 use crate::runtime::view::{Row, State};
 use crate::sync::Locked;
-use crate::values::quantities;
 
 /// The time after which a command reports what it is waiting for.
 const QUIET_TIME: Duration = Duration::from_secs(2);
@@ -34,10 +33,11 @@ const NO_ANSWER: &str = "the daemon to answer";
 static OPEN_LINE: Mutex<String> = Mutex::new(String::new());
 
 /// The `--timeout` option.
-#[derive(clap::Args, Default)]
+#[derive(Default)]
+#[cfg_attr(feature = "full", derive(clap::Args))]
 pub(crate) struct Timeout {
     /// Stop waiting after this time, e.g. 30s, and exit with 75
-    #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
+    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = crate::values::quantities::duration))]
     pub(crate) timeout: Option<Duration>,
 }
 

@@ -64,7 +64,6 @@ pub fn tenths(ms: u64) -> String {
 }
 
 /// Formats milliseconds compactly, rounding down: `41s`, `12m`, `5h 12m`, `3d 4h`, `120d`.
-#[cfg(feature = "full")]
 pub fn compact(ms: u64) -> String {
     match ms / 1000 {
         seconds @ 0..60 => format!("{seconds}s"),
@@ -74,7 +73,6 @@ pub fn compact(ms: u64) -> String {
 }
 
 /// Formats the milliseconds left until a deadline. From one minute on, it rounds up to whole minutes.
-#[cfg(feature = "full")]
 pub fn remaining(ms: u64) -> String {
     match ms {
         0..10_000 => about(Duration::from_millis(ms)),

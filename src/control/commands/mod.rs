@@ -8,9 +8,7 @@ mod reload;
 use std::collections::HashSet;
 use std::time::Duration;
 
-use axum::extract::{self, ConnectInfo, Path};
-use axum::response::Response;
-use hyper::body::Bytes;
+use bytes::Bytes;
 use tokio::sync::broadcast::{self, error::TryRecvError};
 use tokio::sync::mpsc::Sender;
 use woodward_engine::effect::ErrorKind;
@@ -21,7 +19,7 @@ use super::api::DaemonApi;
 use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
-use super::server::{Peer, ServerState, resolve_one};
+use super::server::{self, ConnectInfo, Path, Peer, Response, ServerState, resolve_one};
 use super::siblings;
 use super::waiting::RowIndex;
 use crate::record::Line;
@@ -94,7 +92,7 @@ impl ChildCommand {
 
 /// `POST /v1/COMMAND?path=&text=&by=&no_wait=&only=&for=&arg.NAME=`.
 pub(super) async fn handle_command<H: DaemonApi>(
-    extract::State(server): extract::State<ServerState<H>>,
+    server::State(server): server::State<ServerState<H>>,
     Path(verb): Path<String>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,

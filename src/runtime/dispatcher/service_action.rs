@@ -26,7 +26,6 @@ const NOT_READY: &str = "it is not ready yet";
 
 impl ServiceActionError {
     /// Returns whether a reload was refused because the service is still starting.
-    #[cfg(feature = "full")]
     pub(crate) fn is_not_ready(&self) -> bool {
         matches!(self, ServiceActionError::Failed { why, .. } if why == NOT_READY)
     }

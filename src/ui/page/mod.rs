@@ -58,7 +58,11 @@ pub struct Page<'a> {
 /// Returns the width of the terminal. Output to a pipe or file is never wider than [`WIDTH`].
 pub fn columns() -> usize {
     let most = if std::io::stdout().is_terminal() { usize::MAX } else { WIDTH };
-    terminal_size::terminal_size().map_or(WIDTH, |(columns, _)| usize::from(columns.0).clamp(40, most))
+    #[cfg(feature = "full")]
+    let columns = terminal_size::terminal_size().map(|(columns, _)| usize::from(columns.0));
+    #[cfg(not(feature = "full"))]
+    let columns = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse::<usize>().ok());
+    columns.map_or(WIDTH, |columns| columns.clamp(40, most))
 }
 
 /// Formats the page: a heading and a table for each tree, then suggested commands. Every line ends with a

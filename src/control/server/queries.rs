@@ -1,0 +1,134 @@
+//! Resolves paths, and handles the simple queries.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+
+use http::StatusCode;
+
+use super::response::raw_json;
+use super::{Path, Response, ServerState, State, json};
+use crate::control::api::DaemonApi;
+use crate::control::message::{Daemon, Found, Problem, Up};
+use crate::control::params::Params;
+use crate::control::resolve;
+use crate::record::format::is_within;
+use crate::report::Code;
+use crate::settings::Setting;
+
+/// Returns all full paths that `asked` matches. This includes children that are planned but do not currently
+/// exist, such as a temporary child that has exited.
+fn candidates<H: DaemonApi>(daemon: &H, asked: &str) -> Found {
+    let (view, planned) = (daemon.view(), daemon.planned_paths());
+    let rows = || view.rows().map(|row| row.path.as_str());
+    let planned = || planned.iter().map(|path| &**path);
+    let mut found = resolve::candidates(asked, rows());
+    let there: HashSet<&str> = found.iter().copied().collect();
+    found.extend(resolve::candidates(asked, planned()).into_iter().filter(|path| !there.contains(path)));
+    if let Some(exact) = found.iter().find(|path| **path == asked.trim_matches('/')) {
+        found = vec![exact];
+    }
+    let nearest = if found.is_empty() { resolve::nearest(asked, rows().chain(planned())) } else { None };
+    Found { paths: found.into_iter().map(str::to_owned).collect(), nearest: nearest.map(str::to_owned) }
+}
+
+/// Resolves `asked` to exactly one full path, or fails with a hint.
+pub(in crate::control) fn resolve_one<H: DaemonApi>(daemon: &H, asked: &str) -> Result<String, Problem> {
+    let Found { mut paths, nearest } = candidates(daemon, asked);
+    match paths.len() {
+        1 => Ok(paths.swap_remove(0)),
+        0 => {
+            let problem = Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
+            Err(match nearest {
+                Some(path) => problem.hint(format!("did you mean {path}?")),
+                None => problem.hint("woodward status"),
+            })
+        }
+        _ => {
+            let error = format!("{asked} is ambiguous; it matches: {}", paths.join(", "));
+            Err(Problem { paths, ..Problem::with_code(Code::Usage, error).hint("use a longer path") })
+        }
+    }
+}
+
+/// Like [`resolve_one`], but a missing path selects everything and gives the empty string.
+pub(in crate::control) fn resolve_one_or_all<H: DaemonApi>(daemon: &H, asked: Option<String>) -> Result<String, Problem> {
+    asked.map_or(Ok(String::new()), |asked| resolve_one(daemon, &asked))
+}
+
+pub(in crate::control) async fn about<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    params: Params,
+) -> Result<Response, Problem> {
+    params.finish()?;
+    let answer = Daemon {
+        woodward: env!("CARGO_PKG_VERSION").to_owned(),
+        pid: std::process::id(),
+        host: short_host_name(),
+        started: server.daemon.view().started.clone(),
+        trees: server.daemon.heads().iter().map(|plan| plan.name().to_owned()).collect(),
+        dropped: server.dropped.load(Ordering::Relaxed),
+    };
+    Ok(json(StatusCode::OK, &answer))
+}
+
+fn short_host_name() -> String {
+    let name = nix::unistd::gethostname().unwrap_or_default();
+    let name = name.to_string_lossy();
+    name.split('.').next().unwrap_or_default().to_owned()
+}
+
+pub(in crate::control) async fn status<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    path: Option<Path<String>>,
+    params: Params,
+) -> Result<Response, Problem> {
+    params.finish()?;
+    let top = resolve_one_or_all(&server.daemon, path.map(|Path(path)| path))?;
+    Ok(raw_json(StatusCode::OK, server.daemon.status_json(&top)))
+}
+
+pub(in crate::control) async fn find<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let asked = params.required("path")?;
+    params.finish()?;
+    Ok(json(StatusCode::OK, &candidates(&server.daemon, &asked)))
+}
+
+pub(in crate::control) async fn up<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let asked = params.take("path");
+    params.finish()?;
+    let view = server.daemon.view();
+    let top = resolve_one_or_all(&server.daemon, asked)?;
+    let mut rows = view.rows().filter(|row| is_within(&row.path, &top)).peekable();
+    let missing: Vec<String> = match rows.peek() {
+        None => vec![top.clone()],
+        Some(_) => rows.filter(|row| !row.is_as_planned()).map(|row| row.path.clone()).collect(),
+    };
+    Ok(json(StatusCode::OK, &Up { up: missing.is_empty(), missing }))
+}
+
+pub(in crate::control) async fn settings<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    params: Params,
+) -> Result<Response, Problem> {
+    params.finish()?;
+    let masked: Vec<Setting> = server.settings.iter().cloned().map(Setting::masked).collect();
+    Ok(json(StatusCode::OK, &masked))
+}
+
+pub(in crate::control) async fn why<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let asked = params.required("path")?;
+    let zone = params.parsed("zone", "a UTC offset in seconds", |text| text.parse::<i32>().ok())?;
+    params.finish()?;
+    let path = resolve_one(&server.daemon, &asked)?;
+    server.daemon.read_out(&[]).await;
+    Ok(json(StatusCode::OK, &server.daemon.why(&path, zone.unwrap_or(0))))
+}

@@ -1,0 +1,139 @@
+//! Routes the requests of the full build with axum.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use axum::Router;
+use axum::extract::Request;
+use axum::extract::connect_info::Connected;
+use axum::middleware::{self, Next};
+use axum::response::IntoResponse;
+use axum::routing::{get, post};
+use axum::serve::IncomingStream;
+use http::Method;
+use hyper::body::{Bytes, Frame};
+use nix::unistd::Gid;
+use tokio::net::UnixListener;
+use tokio::sync::mpsc;
+
+use super::{Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error, problem_response, queries};
+use crate::control::api::DaemonApi;
+use crate::control::bind::SocketFileGuard;
+use crate::control::message::Problem;
+use crate::control::{apply, chaos, cluster, commands, follow, request_size, show, shutdown, upgrade, uptime, usage};
+use crate::report::Code;
+
+/// Serves requests on `listener` until the future is dropped, which also removes the socket file.
+pub async fn serve<H: DaemonApi>(
+    daemon: H,
+    listener: UnixListener,
+    server_config: ServerConfig,
+) -> std::io::Result<()> {
+    let _unlink = SocketFileGuard::for_listener(&listener);
+    let app = router(daemon, server_config).into_make_service_with_connect_info::<Peer>();
+    axum::serve(listener, app).await
+}
+
+fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
+    let group = server_config.group;
+    let server = ServerState::new(daemon, server_config);
+    Router::new()
+        .route("/v1", get(queries::about::<H>))
+        .route("/v1/status", get(queries::status::<H>))
+        .route("/v1/status/{*path}", get(queries::status::<H>))
+        .route("/v1/show/{*path}", get(show::show::<H>))
+        .route("/v1/find", get(queries::find::<H>))
+        .route("/v1/why", get(queries::why::<H>))
+        .route("/v1/up", get(queries::up::<H>))
+        .route("/v1/settings", get(queries::settings::<H>))
+        .route("/v1/availability", get(uptime::availability::<H>))
+        .route("/v1/stretches", get(uptime::stretches::<H>))
+        .route("/v1/usage", get(usage::usage::<H>))
+        .route("/v1/events", get(follow::events::<H>))
+        .route("/v1/logs", get(follow::logs::<H>))
+        .route("/v1/logs/stores", get(follow::log_stores::<H>))
+        .route("/v1/upgrade", post(upgrade::upgrade::<H>))
+        .route("/v1/apply", post(apply::apply::<H>))
+        .route("/v1/set", post(apply::set::<H>))
+        .route("/v1/shutdown", post(shutdown::shut_down::<H>))
+        .route("/v1/chaos", get(chaos::processes::<H>).post(chaos::inject::<H>))
+        .route("/v1/cluster", get(cluster::show::<H>))
+        .route("/v1/cluster/record", get(cluster::record::<H>))
+        .route("/v1/cluster/foresee", get(cluster::preview::<H>))
+        .route("/v1/cluster/fence", get(cluster::test_fence_agents::<H>))
+        .route("/v1/cluster/{verb}", post(cluster::handle_command::<H>))
+        .route("/v1/{verb}", post(commands::handle_command::<H>))
+        .fallback(no_such_route)
+        .method_not_allowed_fallback(wrong_method)
+        .layer(middleware::from_fn_with_state(server.daemon.clone(), wait_for_current_view::<H>))
+        .layer(middleware::from_fn(request_size::limit))
+        .layer(middleware::from_fn_with_state(group, authorize))
+        .with_state(server)
+}
+
+/// Middleware that waits for the view to be up to date. A client that follows events and then queries the
+/// status misses nothing in between.
+async fn wait_for_current_view<H: DaemonApi>(
+    State(daemon): State<H>,
+    request: Request,
+    next: Next,
+) -> Response {
+    daemon.caught_up().await;
+    next.run(request).await
+}
+
+impl Connected<IncomingStream<'_, UnixListener>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, UnixListener>) -> Peer {
+        Peer::of(stream.io())
+    }
+}
+
+async fn authorize(
+    State(group): State<Option<Gid>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let peer = peer.authorize(group, request.method() != Method::GET).await?;
+    request.extensions_mut().insert(ConnectInfo(peer));
+    // Run the handler in its own task, so that a panic produces a response instead of closing the connection.
+    Ok(tokio::spawn(next.run(request)).await.unwrap_or_else(|error| internal_error(&error)))
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        problem_response(&self)
+    }
+}
+
+async fn no_such_route(request: Request) -> Problem {
+    Problem::with_code(Code::Usage, format!("cannot handle {}: no such endpoint", request.uri().path()))
+        .hint("/v1, /v1/status, /v1/why?path=, /v1/events, /v1/logs, /v1/up, /v1/availability; POST /v1/start?path=")
+}
+
+async fn wrong_method(request: Request) -> Problem {
+    let error = format!("cannot handle {} {}: method not allowed", request.method(), request.uri().path());
+    Problem::with_code(Code::Usage, error)
+        .hint("use GET to query, and POST for start, stop, restart, hold, release, signal, reload")
+}
+
+/// Returns a body that consists of everything that `receiver` delivers.
+pub(super) fn streaming_body(receiver: mpsc::Receiver<Bytes>) -> Body {
+    Body::new(ChannelBody { receiver })
+}
+
+struct ChannelBody {
+    receiver: mpsc::Receiver<Bytes>,
+}
+
+impl hyper::body::Body for ChannelBody {
+    type Data = Bytes;
+    type Error = std::convert::Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        Poll::Ready(ready!(self.receiver.poll_recv(context)).map(|bytes| Ok(Frame::data(bytes))))
+    }
+}
