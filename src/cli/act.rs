@@ -59,7 +59,10 @@ pub fn parse_template_argument(text: &str) -> Result<(String, String), String> {
 }
 
 /// Fails if template arguments are given for anything but a single path.
-pub fn check_template_selection(selection: &Selection, arguments: &[(String, String)]) -> Result<(), Failure> {
+pub fn check_template_selection(
+    selection: &Selection,
+    arguments: &[(String, String)],
+) -> Result<(), Failure> {
     if !arguments.is_empty() && selection.paths.len() != 1 {
         return Err(Failure::usage("cannot start instances of several templates at once")
             .hint("give one PATH with its --arg NAME=VALUE options"));

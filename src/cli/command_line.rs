@@ -10,8 +10,14 @@ use crate::report::Failure;
 pub type Arguments = VecDeque<OsString>;
 
 /// Short options and aliases, each with the name of its long option.
-const ALIASES: [(&str, &str); 6] =
-    [("-f", "follow"), ("-n", "lines"), ("--tail", "lines"), ("-m", "message"), ("-g", "grep"), ("-v", "verbose")];
+const ALIASES: [(&str, &str); 6] = [
+    ("-f", "follow"),
+    ("-n", "lines"),
+    ("--tail", "lines"),
+    ("-m", "message"),
+    ("-g", "grep"),
+    ("-v", "verbose"),
+];
 
 /// A parsed command line.
 #[derive(Default)]
@@ -90,11 +96,17 @@ impl CommandLine {
     /// Returns all values of an option, each converted by `parse`.
     pub fn all<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, Failure> {
         let values = self.options.iter().filter(|(option, _)| option == name);
-        values.map(|(_, value)| parse(value).map_err(|why| usage_error(format!("--{name} {value}: {why}")))).collect()
+        values
+            .map(|(_, value)| parse(value).map_err(|why| usage_error(format!("--{name} {value}: {why}"))))
+            .collect()
     }
 
     /// Returns the last value of an option, converted by `parse`.
-    pub fn last<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Option<T>, Failure> {
+    pub fn last<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, Failure> {
         Ok(self.all(name, parse)?.pop())
     }
 

@@ -185,6 +185,7 @@ pub(super) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<FactLine
 }
 
 /// Parses the value of `--since`.
+#[cfg(feature = "full")]
 pub(super) fn parse_since(text: &str, now: u64) -> Result<u64, Failure> {
     filter::parse_time("--since", text, now)
 }

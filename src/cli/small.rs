@@ -124,7 +124,8 @@ fn trees(line: &mut CommandLine) -> Result<Trees, Failure> {
 fn parse_run(args: Arguments) -> Result<run::Args, Failure> {
     const TREE_OPTIONS: [&str; 5] = ["socket", "state", "var", "at", "set"];
     const COMMAND_OPTIONS: [&str; 5] = ["signals", "rewrite", "success", "grace", "parent-death"];
-    let mut line = CommandLine::parse(args, &[&TREE_OPTIONS[..], &COMMAND_OPTIONS].concat(), &["init", "verbose"])?;
+    let mut line =
+        CommandLine::parse(args, &[&TREE_OPTIONS[..], &COMMAND_OPTIONS].concat(), &["init", "verbose"])?;
     let has_trees = !line.operands.is_empty() || line.has("init") || TREE_OPTIONS.iter().any(|o| line.has(o));
     if !line.command.is_empty() && has_trees {
         let message =
@@ -200,7 +201,13 @@ fn parse_status(args: Arguments) -> Result<status::Args, Failure> {
 fn parse_is_up(args: Arguments) -> Result<is_up::Args, Failure> {
     let line = parse_client(args, &["wait", "state"], &[])?;
     let wait = line.last("wait", duration)?;
-    Ok(is_up::Args { paths: line.paths(), wait, json: line.has("json"), state: line.path("state"), target: target(&line) })
+    Ok(is_up::Args {
+        paths: line.paths(),
+        wait,
+        json: line.has("json"),
+        state: line.path("state"),
+        target: target(&line),
+    })
 }
 
 fn parse_why(args: Arguments) -> Result<why::Args, Failure> {
@@ -238,8 +245,17 @@ fn parse_events(args: Arguments) -> Result<events::Args, Failure> {
 }
 
 /// Runs a command that acts on children. `valued` and `flags` are the options that only this command has.
-fn control(command: &'static str, args: Arguments, valued: &[&str], flags: &[&str]) -> Result<ExitCode, Failure> {
-    let line = parse_client(args, &[valued, &["message", "timeout"]].concat(), &[flags, &["all", "no-wait"]].concat())?;
+fn control(
+    command: &'static str,
+    args: Arguments,
+    valued: &[&str],
+    flags: &[&str],
+) -> Result<ExitCode, Failure> {
+    let line = parse_client(
+        args,
+        &[valued, &["message", "timeout"]].concat(),
+        &[flags, &["all", "no-wait"]].concat(),
+    )?;
     let selection = Selection { paths: line.paths(), all: line.has("all") };
     if selection.all != selection.paths.is_empty() {
         let failure = Failure::usage("cannot read the command line: expected either PATH or --all");

@@ -2,7 +2,9 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, check_template_selection, parse_template_argument, send_request};
+use super::act::{
+    ChildRequest, RequestArgs, check_template_selection, parse_template_argument, send_request,
+};
 use super::selection::Selection;
 
 /// Start services and wait until they are ready

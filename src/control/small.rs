@@ -16,7 +16,9 @@ use tokio::time::timeout;
 use super::bind::SocketFileGuard;
 use super::message::Problem;
 use super::params::Params;
-use super::server::{Peer, Response, ServerConfig, ServerState, internal_error, json, problem_response, queries};
+use super::server::{
+    Peer, Response, ServerConfig, ServerState, internal_error, json, problem_response, queries,
+};
 use super::{commands, follow, show};
 use crate::input::limits::SMALL_REQUEST;
 use crate::report::Code;
@@ -83,20 +85,28 @@ pub async fn serve(handle: Handle, listener: UnixListener, config: ServerConfig)
     }
 }
 
-async fn serve_connection(server: ServerState<Handle>, mut stream: UnixStream, group: Option<Gid>) -> io::Result<()> {
+async fn serve_connection(
+    server: ServerState<Handle>,
+    mut stream: UnixStream,
+    group: Option<Gid>,
+) -> io::Result<()> {
     let head = timeout(REQUEST_TIMEOUT, read_head(&mut stream)).await??;
     if let Err(exceeded) = SMALL_REQUEST.check(head.len()) {
         let problem = Problem::with_code(Code::Usage, format!("cannot accept the request: {exceeded}"));
-        return write_response(stream, json(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &problem), false).await;
+        return write_response(stream, json(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &problem), false)
+            .await;
     }
     let request = Request::parse(&String::from_utf8_lossy(&head));
     let accepts_chunks = request.accepts_chunks;
     let response = match Peer::of(&stream).authorize(group, request.method != "GET").await {
         // The handler has its own task, so that a panic produces a response instead of closing the connection.
-        Ok(peer) => tokio::spawn(route(server, peer, request)).await.unwrap_or_else(|error| Ok(internal_error(&error))),
+        Ok(peer) => tokio::spawn(route(server, peer, request))
+            .await
+            .unwrap_or_else(|error| Ok(internal_error(&error))),
         Err(problem) => Err(problem),
     };
-    write_response(stream, response.unwrap_or_else(|problem| problem_response(&problem)), accepts_chunks).await
+    write_response(stream, response.unwrap_or_else(|problem| problem_response(&problem)), accepts_chunks)
+        .await
 }
 
 /// Reads until the headers end, the client stops sending, or the request is too large.
@@ -117,8 +127,12 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
     let segments: Vec<&str> = path.splitn(4, '/').collect();
     match (method.as_str(), segments.as_slice()) {
         ("GET", ["", "v1"]) => queries::about(state, params).await,
-        ("GET", ["", "v1", "status"] | ["", "v1", "status", ""]) => queries::status(state, None, params).await,
-        ("GET", ["", "v1", "status", child]) => queries::status(state, Some(Path((*child).to_owned())), params).await,
+        ("GET", ["", "v1", "status"] | ["", "v1", "status", ""]) => {
+            queries::status(state, None, params).await
+        }
+        ("GET", ["", "v1", "status", child]) => {
+            queries::status(state, Some(Path((*child).to_owned())), params).await
+        }
         ("GET", ["", "v1", "show", child]) => show::show(state, Path((*child).to_owned()), params).await,
         ("GET", ["", "v1", "find"]) => queries::find(state, params).await,
         ("GET", ["", "v1", "why"]) => queries::why(state, params).await,
@@ -127,9 +141,10 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
         ("GET", ["", "v1", "events"]) => follow::events(state, params).await,
         ("GET", ["", "v1", "logs"]) => follow::logs(state, params).await,
         ("GET", ["", "v1", "logs", "stores"]) => follow::log_stores(state, params).await,
-        ("POST", ["", "v1", command @ ("start" | "stop" | "restart" | "reload" | "hold" | "release" | "signal")]) => {
-            commands::handle_command(state, Path((*command).to_owned()), ConnectInfo(peer), params).await
-        }
+        (
+            "POST",
+            ["", "v1", command @ ("start" | "stop" | "restart" | "reload" | "hold" | "release" | "signal")],
+        ) => commands::handle_command(state, Path((*command).to_owned()), ConnectInfo(peer), params).await,
         _ => {
             let error = format!("cannot handle {method} {path}: this is the small build of woodward");
             Err(Problem::with_code(Code::Failed, error).hint("run the tree with the full build"))
@@ -139,13 +154,17 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
 
 async fn write_response(mut stream: UnixStream, response: Response, chunked: bool) -> io::Result<()> {
     let (parts, body) = response.into_parts();
-    let content_type = parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let content_type =
+        parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let framing = match &body {
         Body::Complete(bytes) => format!("content-length: {}\r\n", bytes.len()),
         Body::Stream(_) if chunked => "transfer-encoding: chunked\r\n".to_owned(),
         Body::Stream(_) => String::new(),
     };
-    let head = format!("HTTP/1.1 {}\r\ncontent-type: {content_type}\r\n{framing}connection: close\r\n\r\n", parts.status);
+    let head = format!(
+        "HTTP/1.1 {}\r\ncontent-type: {content_type}\r\n{framing}connection: close\r\n\r\n",
+        parts.status
+    );
     stream.write_all(head.as_bytes()).await?;
     let mut receiver = match body {
         Body::Complete(bytes) => return stream.write_all(&bytes).await,

@@ -142,6 +142,12 @@ fn under_podman_the_image_runs_stops_and_starts_again() {
     let said = engine.podman_ok(&["image", "inspect", "web", "--format", says]);
     assert_eq!(said.trim(), "65532:65532 SIGTERM [CMD /usr/bin/woodward is-up]");
 
+    // A command after the image's name replaces the tree.
+    let limits = ["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024"];
+    let options = ["run", "--rm", "--no-healthcheck", "--network", "none"];
+    let shell = [options.as_slice(), &limits, &["web", "sh", "-c", "echo shell $$"]].concat();
+    assert_eq!(engine.podman_ok(&shell), "shell 1\n");
+
     // With a read-only root, as the Containerfile recommends, a graceful stop exits with the essential
     // service's code.
     engine.run("web", &["--read-only", "--env", "FAREWELL=3"]);

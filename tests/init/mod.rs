@@ -6,6 +6,7 @@ mod container;
 mod engine;
 mod life;
 mod older;
+mod operate;
 mod terminal;
 mod tree;
 

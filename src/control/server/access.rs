@@ -29,7 +29,11 @@ impl Peer {
     }
 
     /// Fails unless the peer has access. For a request that `changes` something, the returned peer has its name resolved.
-    pub(in crate::control) async fn authorize(self, group: Option<Gid>, changes: bool) -> Result<Peer, Problem> {
+    pub(in crate::control) async fn authorize(
+        self,
+        group: Option<Gid>,
+        changes: bool,
+    ) -> Result<Peer, Problem> {
         let own = geteuid().as_raw();
         if !changes && self.is_allowed(own, None) {
             return Ok(self);

@@ -51,7 +51,10 @@ pub(in crate::control) fn resolve_one<H: DaemonApi>(daemon: &H, asked: &str) -> 
 }
 
 /// Like [`resolve_one`], but a missing path selects everything and gives the empty string.
-pub(in crate::control) fn resolve_one_or_all<H: DaemonApi>(daemon: &H, asked: Option<String>) -> Result<String, Problem> {
+pub(in crate::control) fn resolve_one_or_all<H: DaemonApi>(
+    daemon: &H,
+    asked: Option<String>,
+) -> Result<String, Problem> {
     asked.map_or(Ok(String::new()), |asked| resolve_one(daemon, &asked))
 }
 

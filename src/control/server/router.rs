@@ -16,11 +16,16 @@ use nix::unistd::Gid;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 
-use super::{Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error, problem_response, queries};
+use super::{
+    Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error, problem_response,
+    queries,
+};
 use crate::control::api::DaemonApi;
 use crate::control::bind::SocketFileGuard;
 use crate::control::message::Problem;
-use crate::control::{apply, chaos, cluster, commands, follow, request_size, show, shutdown, upgrade, uptime, usage};
+use crate::control::{
+    apply, chaos, cluster, commands, follow, request_size, show, shutdown, upgrade, uptime, usage,
+};
 use crate::report::Code;
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.

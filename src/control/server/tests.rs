@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use std::io::{BufRead, BufReader, Read, Write};
 
-use http::Method;
 use nix::unistd::{User, geteuid};
 use serde_json::Value;
+use tokio::net::UnixListener;
 use tokio::sync::broadcast::{self, Receiver, Sender};
 use woodward_engine::effect::ErrorKind;
 use woodward_engine::{Reply, Time, Verb};
@@ -20,7 +20,7 @@ use super::*;
 use crate::control::api::DaemonApi;
 use crate::control::bind::bind;
 use crate::control::client::Client;
-use crate::control::message::{self, Problem, Step, Up};
+use crate::control::message::{self, Step};
 use crate::control::places::Host;
 use crate::os::Members;
 use crate::plan::Plan;

@@ -10,7 +10,11 @@ use tokio::net::UnixStream;
 use super::TransportError;
 
 /// Sends a request without a body, and returns the response as soon as its headers have arrived.
-pub async fn send(stream: UnixStream, method: Method, uri: &str) -> Result<Response<Incoming>, TransportError> {
+pub async fn send(
+    stream: UnixStream,
+    method: Method,
+    uri: &str,
+) -> Result<Response<Incoming>, TransportError> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(classify_error)?;
     tokio::spawn(connection);

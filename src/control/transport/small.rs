@@ -33,15 +33,22 @@ fn invalid(what: &str) -> TransportError {
 }
 
 /// Sends a request without a body, and returns the response as soon as its headers have arrived.
-pub async fn send(mut stream: UnixStream, method: Method, uri: &str) -> Result<Response<Incoming>, TransportError> {
+pub async fn send(
+    mut stream: UnixStream,
+    method: Method,
+    uri: &str,
+) -> Result<Response<Incoming>, TransportError> {
     stream.write_all(format!("{method} {uri} HTTP/1.1\r\nhost: w\r\n\r\n").as_bytes()).await?;
     let mut body = Incoming { reader: BufReader::new(stream), remaining: 0, has_more_chunks: false };
     let line = body.read_line().await?;
     let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));
-    let status = status.and_then(|status| status.parse::<StatusCode>().ok()).ok_or_else(|| invalid("status line"))?;
+    let status =
+        status.and_then(|status| status.parse::<StatusCode>().ok()).ok_or_else(|| invalid("status line"))?;
     while let Some((name, value)) = body.read_line().await?.to_ascii_lowercase().split_once(':') {
         match name {
-            "content-length" => body.remaining = value.trim().parse().map_err(|_| invalid("content length"))?,
+            "content-length" => {
+                body.remaining = value.trim().parse().map_err(|_| invalid("content length"))?
+            }
             "transfer-encoding" => body.has_more_chunks = value.trim() == "chunked",
             _ => {}
         }
@@ -108,7 +115,8 @@ mod tests {
     #[tokio::test]
     async fn complete_responses_are_read_and_truncated_ones_are_errors() {
         let sized = "HTTP/1.1 400 Bad Request\r\nContent-Length: 3\r\n\r\n{}\n";
-        let chunked = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\n1\n\r\nA\r\n123456789\n\r\n0\r\n";
+        let chunked =
+            "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\n1\n\r\nA\r\n123456789\n\r\n0\r\n";
         assert_eq!(receive(sized).await, Ok((400, "{}\n".to_owned())));
         assert_eq!(receive(chunked).await, Ok((200, "1\n123456789\n".to_owned())));
         for response in [sized, chunked] {
