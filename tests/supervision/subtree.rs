@@ -85,7 +85,7 @@ fn an_invalid_subtree_path_starts_nothing() {
         assert!(bed.output().contains(output), "{}", bed.output());
         assert_eq!(bed.leftovers(), [] as [String; 0]);
     }
-    check("t/s/b", 78, "cannot run t/s/b alone: it is not a supervisor\nhint: --at t/s\n");
+    check("t/s/b", 78, "cannot run t/s/b alone: it is not a supervisor\nhint: try --at t/s\n");
     check("t/z", 78, "cannot run t/z alone: no such path");
     check("../x", 64, "it is not a valid path");
 }
