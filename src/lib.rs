@@ -75,6 +75,8 @@ pub mod embed;
 #[cfg(feature = "full")]
 mod guard;
 #[cfg(feature = "full")]
+mod hosts;
+#[cfg(feature = "full")]
 #[doc(hidden)]
 pub mod import;
 mod input;

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The rooms of `src/`, each knowing only those before it. `engine`, `keeper` and `capi` are crates of their own.
-const ROOMS: [&str; 37] = [
+const ROOMS: [&str; 38] = [
     "engine",
     "keeper",
     "sync",
@@ -30,6 +30,7 @@ const ROOMS: [&str; 37] = [
     "alert",
     "cluster",
     "control",
+    "hosts",
     "ui",
     "embed",
     "web",

@@ -38,6 +38,10 @@ pub struct Args {
     /// Print one JSON object per line
     #[cfg_attr(feature = "full", arg(long))]
     pub(super) json: bool,
+    /// Leave OTP's reports out of the JSON output, from which -H prints text
+    #[cfg(feature = "full")]
+    #[arg(long, hide = true)]
+    no_reports: bool,
     /// Use the history of `run --state DIR` if no daemon is running
     #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
     pub(super) state: Option<PathBuf>,
@@ -55,10 +59,7 @@ const NO_RESPONSE_NOTE: &str = "its events are missing";
 
 fn events(args: &Args) -> Result<(), Failure> {
     let filter = Filter::new(&args.filter)?;
-    let now = clock::wall();
-    let today = format::day(now, clock::zone(now));
-    let printer = Printer { day: today, zone: clock::zone, style: Style::for_stdout() };
-    let mut output = Output { args, filter, printer };
+    let mut output = Output { args, filter, printer: Printer::for_stdout() };
     let (state, target) = (args.state.as_deref(), &args.target);
     let scope =
         Scope { paths: &args.paths, state, target, follow: args.follow, no_response_note: NO_RESPONSE_NOTE };
@@ -147,6 +148,10 @@ impl Output<'_> {
 
     /// OTP's reports repeat other events, so only the JSON output has them.
     fn is_shown(&self, fact: &FactLine) -> bool {
+        #[cfg(feature = "full")]
+        if self.args.no_reports && fact.is_report() {
+            return false;
+        }
         (self.args.json || !fact.is_report()) && self.filter.accepts(fact.at, &fact.text.replace('\n', " "))
     }
 
@@ -191,7 +196,7 @@ pub(super) fn parse_since(text: &str, now: u64) -> Result<u64, Failure> {
 }
 
 /// Formats an event as time, path and text. The date is printed on a line of its own when it changes.
-struct Printer {
+pub(super) struct Printer {
     day: String,
     /// Returns the offset from UTC at a given time, which differs between summer and winter.
     zone: fn(u64) -> i32,
@@ -199,7 +204,12 @@ struct Printer {
 }
 
 impl Printer {
-    fn format_event(&mut self, fact: &FactLine) -> String {
+    pub(super) fn for_stdout() -> Printer {
+        let now = clock::wall();
+        Printer { day: format::day(now, clock::zone(now)), zone: clock::zone, style: Style::for_stdout() }
+    }
+
+    pub(super) fn format_event(&mut self, fact: &FactLine) -> String {
         let mut out = String::new();
         let zone = (self.zone)(fact.at);
         let day = format::day(fact.at, zone);

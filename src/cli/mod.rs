@@ -19,6 +19,7 @@ mod guard;
 mod help;
 mod hints;
 mod hold;
+mod hosts;
 mod import;
 mod is_up;
 mod logs;
@@ -56,6 +57,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use crate::container;
+use crate::control::client::REQUESTER_VARIABLE;
 use crate::os::stage;
 use crate::pacemaker::agent;
 use crate::systemd::{attend, generator, ready};
@@ -88,6 +90,8 @@ enum Verb {
     Contain(container::Args),
     #[command(hide = true)]
     Trial(daemon::Args),
+    #[command(hide = true)]
+    Bridge(hosts::bridge::Args),
     Check(check::Args),
     Import(import::Args),
     Plan(plan::Args),
@@ -148,12 +152,15 @@ pub fn main() -> ExitCode {
         return ExitCode::from(code);
     }
     let words = move_socket(with_generator_command(std::env::args_os()).collect());
-    let parsed = Cli::command().try_get_matches_from(&words).and_then(|mut matches| {
-        report::use_json(wants_json(&matches));
-        Cli::from_arg_matches_mut(&mut matches)
+    let parsed = parser().try_get_matches_from(&words).and_then(|mut matches| {
+        // The bridge reads the errors of the commands that it runs.
+        report::use_json(wants_json(&matches) || std::env::var_os(REQUESTER_VARIABLE).is_some());
+        let next = hosts::intercept(&matches);
+        Ok((Cli::from_arg_matches_mut(&mut matches)?, next))
     });
-    let cli = match parsed {
-        Ok(cli) => cli,
+    let (cli, _gateway) = match parsed {
+        Ok((_, hosts::Next::Exit(code))) => return code,
+        Ok((cli, hosts::Next::RunHere(gateway))) => (cli, gateway),
         Err(error) => {
             let whole = command().try_get_matches_from(&words);
             return report_parse_error(&whole.err().unwrap_or(error), words.get(1..).unwrap_or_default());
@@ -168,6 +175,7 @@ pub fn main() -> ExitCode {
         Verb::Attend(args) => attend::run(args),
         Verb::Contain(args) => container::run(args),
         Verb::Trial(args) => trial::run(args),
+        Verb::Bridge(args) => hosts::bridge::run(&args),
         Verb::Check(args) => check::run(args),
         Verb::Import(args) => import::run(args),
         Verb::Plan(args) => plan::run(args),
@@ -222,11 +230,11 @@ fn with_generator_command(args: impl Iterator<Item = OsString>) -> impl Iterator
     args.next().into_iter().chain(verb).chain(args)
 }
 
-/// Moves a `--socket` that precedes the command to just after it, where the command's own option reads it.
+/// Moves a `--socket` or `-H` that precedes the command to just after it, where the command's own option reads it.
 fn move_socket(mut words: Vec<OsString>) -> Vec<OsString> {
     let length = match words.get(1).map(|word| word.as_encoded_bytes()) {
-        Some(b"--socket") => 2,
-        Some(word) if word.starts_with(b"--socket=") => 1,
+        Some(b"--socket" | b"-H" | b"--host") => 2,
+        Some(word) if word.starts_with(b"--socket=") || word.starts_with(b"--host=") => 1,
         _ => return words,
     };
     let names = leading_commands(words.iter().skip(1 + length).cloned());
@@ -247,11 +255,16 @@ fn wants_json(matches: &ArgMatches) -> bool {
     }
 }
 
+/// Returns the command line. The options of its commands are built when they are used.
+fn parser() -> clap::Command {
+    Cli::command().mut_subcommands(hosts::add_options)
+}
+
 /// Returns the command line with all subcommands and options built, but without the additions of [`help`].
 fn definition() -> clap::Command {
     // `move_socket` implements this option; it is declared for the help and the completions.
     let socket = Arg::new("socket").long("socket").value_name("PATH").value_hint(ValueHint::FilePath);
-    let mut command = Cli::command().arg(socket.help("The daemon's socket; may also follow the command"));
+    let mut command = parser().arg(socket.help("The daemon's socket; may also follow the command"));
     command.build();
     command
 }

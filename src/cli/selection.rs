@@ -24,7 +24,7 @@ const MATCH_OPTIONS: MatchOptions = MatchOptions {
 pub struct Selection {
     /// Services or supervisors: full paths, unique suffixes of paths, or patterns
     /// such as 'site/web*'
-    #[cfg_attr(feature = "full", arg(value_name = "PATH", required_unless_present = "all"))]
+    #[cfg_attr(feature = "full", arg(value_name = "PATH", required_unless_present_any = ["all", "host"]))]
     pub paths: Vec<String>,
     /// Select every tree
     #[cfg_attr(feature = "full", arg(long, conflicts_with = "paths"))]

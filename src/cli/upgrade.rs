@@ -50,7 +50,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
     let mut code = Code::Done;
     let mut left_out = |failure: Failure| {
         code = failure.code;
-        print_stderr(failure);
+        print_stderr(failure.render());
     };
     for endpoint in client.endpoints() {
         let question = format!("/v1/upgrade?file={}", encode(&file.display().to_string()));

@@ -11,7 +11,7 @@ use sd_notify::NotifyState;
 
 use crate::control::offline::{self, LastKnown};
 use crate::control::places::Host;
-use crate::control::target::Target;
+use crate::control::target::{self, Target};
 use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::net::renewed::Reloadable;
 use crate::report::{self, Code, Failure, print_stderr, print_stderr_raw};
@@ -130,7 +130,7 @@ fn serve(
             .hint("set web_certificate and web_key, or listen on loopback behind a proxy on this host"));
     }
     let proxy = proxy(settings)?;
-    let host = Host::here(settings);
+    let host = target::redirection().unwrap_or_else(|| Host::here(settings));
     // An explicit socket may belong to any daemon, so its history can only be found through `--state`.
     let history = (socket.is_none() || state.is_some()).then(|| -> History {
         let host = host.clone();

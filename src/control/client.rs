@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use http::{Method, Response};
@@ -34,6 +35,24 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub const MISSING: u8 = Code::Usage.number();
 /// The exit code when permission was denied.
 const NOT_PERMITTED: u8 = Code::NotPermitted.number();
+
+/// The variable in which the bridge names the operator on another host that a command runs for.
+pub(crate) const REQUESTER_VARIABLE: &str = "WOODWARD_REQUESTER";
+static REQUESTER: OnceLock<Option<String>> = OnceLock::new();
+
+/// Names the operator in all later requests that change something.
+#[cfg(feature = "full")]
+pub(crate) fn act_for(operator: String) {
+    let _ = REQUESTER.set(Some(operator));
+}
+
+/// Returns `uri` with the operator that this process acts for, or `None` if there is none or `uri` names one already.
+pub(crate) fn with_requester(uri: &str) -> Option<String> {
+    let by = REQUESTER.get_or_init(|| std::env::var(REQUESTER_VARIABLE).ok()).as_ref()?;
+    let separator = if uri.contains('?') { '&' } else { '?' };
+    (!uri.split(['?', '&']).any(|pair| pair.starts_with("by=")))
+        .then(|| format!("{uri}{separator}by={}", encode(by)))
+}
 
 /// A daemon that has responded.
 #[derive(Clone, Debug)]
@@ -521,6 +540,17 @@ async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, RequestError
 
 /// Sends one request on a new connection. An unsuccessful response is turned into its [`Problem`].
 async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
+    if let Some(named) = with_requester(uri).filter(|_| method == Method::POST) {
+        match send_as_is(method.clone(), socket, &named).await {
+            // Some endpoints, and daemons of the first release, refuse the parameter before they do anything.
+            Err(RequestError::Refused(problem)) if problem.error.contains("unknown `by=`") => {}
+            response => return response,
+        }
+    }
+    send_as_is(method, socket, uri).await
+}
+
+async fn send_as_is(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
     if let Err(exceeded) = crate::input::limits::REQUEST_URL.check(uri.len()) {
         return Err(RequestError::Refused(Problem::with_code(
             Code::Usage,

@@ -79,7 +79,7 @@ pub use ServerConfig as Door;
 pub use api::DaemonApi;
 pub use bind::{BindError, bind};
 pub(crate) use follow::comes_after;
-#[cfg(feature = "web")]
+#[cfg(feature = "full")]
 pub(crate) use follow::json_lines_response;
 pub use server::ServerConfig;
 #[cfg(feature = "full")]

@@ -1,12 +1,27 @@
 //! Selects the daemons that a command talks to.
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 use crate::control::client::{self, Client};
 use crate::control::message::Problem;
 use crate::control::places::Host;
 use crate::report::{Code, Failure, print_stderr};
 use crate::settings::{self, Settings};
+
+/// The directory of the sockets that `-H` forwards from other hosts.
+static REDIRECTION: OnceLock<Host> = OnceLock::new();
+
+/// Makes this process find its daemons in `places` only.
+#[cfg(feature = "full")]
+pub fn redirect(places: Host) {
+    let _ = REDIRECTION.set(places);
+}
+
+/// Returns the places that were given to [`redirect`].
+pub fn redirection() -> Option<Host> {
+    REDIRECTION.get().cloned()
+}
 
 /// The `--socket` option of every command that talks to a daemon.
 #[cfg_attr(feature = "full", derive(clap::Args))]
@@ -39,6 +54,9 @@ impl Target {
 
     /// Returns the socket given by `--socket` or `WOODWARD_SOCKET`.
     pub fn socket(&self) -> Option<PathBuf> {
+        if REDIRECTION.get().is_some() {
+            return None;
+        }
         let given = || std::env::var_os("WOODWARD_SOCKET").filter(|value| !value.is_empty());
         self.socket.clone().or_else(|| given().map(PathBuf::from))
     }
@@ -47,6 +65,9 @@ impl Target {
 /// Returns the directories in which this user's daemons are found. If the settings cannot be read, prints a
 /// warning and uses the defaults.
 pub fn host() -> Host {
+    if let Some(places) = redirection() {
+        return places;
+    }
     let settings = settings::load(&[]).map_or_else(
         |refused| {
             print_stderr(format_args!(

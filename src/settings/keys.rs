@@ -237,6 +237,24 @@ pub const KEYS: &[Key] = &[
         Takes::File,
         "File whose first line is the secret that the reverse proxy sends as X-Woodward-Secret.",
     ),
+    key(
+        "ssh_command",
+        "ssh -T -o BatchMode=yes",
+        Takes::Text("a command with its options"),
+        "Command with which `-H` reaches a host. The host name and the remote command are appended to it.",
+    ),
+    key(
+        "remote_program",
+        "woodward",
+        Takes::Text("a command such as /opt/bin/woodward or sudo -n woodward"),
+        "Command that runs woodward on the hosts that `-H` reaches.",
+    ),
+    key(
+        "host_timeout",
+        "10s",
+        Takes::Time(Duration::from_secs(3600)),
+        "Time after which `-H` gives up on a host that does not answer.",
+    ),
 ];
 
 /// Returns the names of all settings.

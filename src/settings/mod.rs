@@ -15,6 +15,8 @@
 //! reported with its position. The keeper, which is the parent of all other processes, reads no settings.
 
 pub mod file;
+#[cfg(feature = "config")]
+pub(crate) mod hosts;
 pub mod keys;
 mod layers;
 mod read;
@@ -107,6 +109,12 @@ pub struct Settings {
     pub web_proxy_header: String,
     /// The file whose first line is the secret that authenticates the reverse proxy.
     pub web_proxy_secret: PathBuf,
+    /// The command with which `-H` reaches a host.
+    pub ssh_command: String,
+    /// The command that runs woodward on other hosts.
+    pub remote_program: String,
+    /// How long `-H` waits for a silent host.
+    pub host_timeout: keys::Span,
 }
 
 /// The format of events and service output on woodward's own standard output and standard error.

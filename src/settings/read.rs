@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+#[cfg(feature = "config")]
+use super::hosts::Groups;
 use super::layers::Layer;
 use super::{Refused, Setting, keys};
 #[cfg(feature = "config")]
@@ -99,9 +101,14 @@ impl Sources {
 
     #[cfg(feature = "config")]
     fn read_files(&self, wrong: &mut Problems) -> Vec<Layer> {
+        self.read_files_and_groups(wrong, &mut Groups::default())
+    }
+
+    #[cfg(feature = "config")]
+    fn read_files_and_groups(&self, wrong: &mut Problems, groups: &mut Groups) -> Vec<Layer> {
         let mut layers = Vec::new();
         for file in self.named.as_ref().map_or(self.files.as_slice(), std::slice::from_ref) {
-            layers.extend(read_file(file, self.named.is_some(), wrong));
+            layers.extend(read_file(file, self.named.is_some(), wrong, groups));
             let mut drop_ins = file.as_os_str().to_owned();
             drop_ins.push(".d");
             let mut files = crate::input::list(drop_ins.as_ref()).unwrap_or_else(|error| {
@@ -112,9 +119,17 @@ impl Sources {
             });
             files.retain(|file| is_toml(file));
             files.sort();
-            layers.extend(files.iter().filter_map(|file| read_file(file, true, wrong)));
+            layers.extend(files.iter().filter_map(|file| read_file(file, true, wrong, groups)));
         }
         layers
+    }
+
+    /// Returns the groups in the `[hosts]` tables of the files. [`Sources::layers`] reports their errors.
+    #[cfg(feature = "full")]
+    pub(crate) fn host_groups(&self) -> Groups {
+        let mut groups = Groups::default();
+        self.read_files_and_groups(&mut Problems::default(), &mut groups);
+        groups
     }
 
     fn environment(&self, wrong: &mut Problems) -> (Layer, Vec<String>) {
@@ -173,7 +188,12 @@ fn unknown_key_message(name: &str) -> String {
 
 /// Reads the settings in one file. Returns `None` if the file is missing or cannot be parsed.
 #[cfg(feature = "config")]
-fn read_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) -> Option<Layer> {
+fn read_file(
+    file: &std::path::Path,
+    must_be_there: bool,
+    wrong: &mut Problems,
+    groups: &mut Groups,
+) -> Option<Layer> {
     use toml::de::{DeTable, DeValue};
 
     use crate::input::limits::ERRORS;
@@ -223,6 +243,13 @@ fn read_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) 
     let mut layer = Layer::default();
     for (key, value) in entries {
         let ((line, column), key) = (place(key.span().start), key.get_ref().as_ref());
+        if key == "hosts" {
+            for (at, why) in groups.read(value) {
+                let (line, column) = place(at);
+                wrong.push(format!("{name}:{line}:{column}: error: {why}"));
+            }
+            continue;
+        }
         let known = keys::find(key).ok_or_else(|| unknown_key_message(key));
         let value = known.and_then(|known| {
             let text = match value.get_ref() {

@@ -23,6 +23,17 @@ pub struct Files {
     snapshot_only: bool,
     /// In-memory layers, by tree file. Each has a path and its text, and is applied last.
     memory_layers: Arc<BTreeMap<PathBuf, (PathBuf, String)>>,
+    overlay: Option<Arc<dyn Overlay>>,
+}
+
+/// Stands in front of the disk, so that a tree can be read as it would be in another place. Paths are absolute.
+pub(crate) trait Overlay: std::fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
+    /// Returns the contents of a file, or `None` to read it from the disk.
+    fn read(&self, path: &Path) -> Option<io::Result<Vec<u8>>>;
+    /// Returns the entries of a directory.
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
+    /// Returns the path of an included file without symbolic links.
+    fn resolve(&self, path: &Path) -> PathBuf;
 }
 
 /// A snapshot of the files that were read, by absolute path. The paths are encoded as strings, because a path
@@ -59,6 +70,12 @@ impl Files {
         Files { memory_layers: Arc::new(over), ..self }
     }
 
+    /// Puts an overlay in front of the disk.
+    #[cfg(feature = "full")]
+    pub(crate) fn overlaid(self, overlay: Arc<dyn Overlay>) -> Files {
+        Files { overlay: Some(overlay), ..self }
+    }
+
     /// Returns the text of the in-memory layer at `path`, if there is one.
     fn memory_layer(&self, path: &Path) -> Option<&str> {
         self.memory_layers.values().find(|(layer, _)| layer == path).map(|(_, text)| text.as_str())
@@ -83,7 +100,8 @@ impl Files {
                 None => Err(io::ErrorKind::NotFound.into()),
             };
         }
-        let bytes = input::read(path)?;
+        let overlaid = self.overlay.as_ref().and_then(|overlay| overlay.read(&key));
+        let bytes = overlaid.unwrap_or_else(|| input::read(path))?;
         let content = match String::from_utf8(bytes.clone()) {
             Ok(text) => Content::Text(text),
             Err(_) => Content::Bytes(bytes.clone()),
@@ -107,7 +125,9 @@ impl Files {
             return whole(seen.iter().map(|layer| to_path(layer)).collect());
         }
         let dir = path.with_extension("d");
-        let mut layers = match input::list(&dir) {
+        let entries =
+            self.overlay.as_ref().map_or_else(|| input::list(&dir), |overlay| overlay.list(&absolute(&dir)));
+        let mut layers = match entries {
             Ok(entries) => entries,
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 Vec::new()
@@ -127,7 +147,8 @@ impl Files {
         if self.snapshot_only {
             return self.lock().links.get(&from_path(&key)).map_or(key, |itself| to_path(itself));
         }
-        let itself = input::resolved(path);
+        let itself =
+            self.overlay.as_ref().map_or_else(|| input::resolved(path), |overlay| overlay.resolve(&key));
         self.lock().links.insert(from_path(&key), from_path(&itself));
         itself
     }

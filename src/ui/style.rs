@@ -120,14 +120,17 @@ impl Style {
 
 /// Prints the result of `show` every second, until the program is interrupted.
 pub fn watch(show: impl Fn() -> Result<String, Failure>) -> ! {
-    let style = Style::for_stdout();
     loop {
-        let text = show().unwrap_or_else(|failure| format!("{failure}\n"));
-        // Move the cursor home, overwrite the text and clear the rest, which avoids flicker.
-        let over = |text: &str| format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"));
-        report::print(&if style.colour { over(&text) } else { format!("{text}\n") });
+        redraw(&show().unwrap_or_else(|failure| format!("{failure}\n")));
         Client::pause(Duration::from_secs(1));
     }
+}
+
+/// Replaces the contents of the terminal with `text`.
+pub fn redraw(text: &str) {
+    // Move the cursor home, overwrite the text and clear the rest, which avoids flicker.
+    let over = || format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"));
+    report::print(&if Style::for_stdout().colour { over() } else { format!("{text}\n") });
 }
 
 /// Wraps `text` into lines of at most `width` characters, breaking at spaces where possible. Control

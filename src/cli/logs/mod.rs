@@ -1,7 +1,7 @@
 //! `woodward logs`: prints the output of services.
 
 pub(super) mod paths;
-mod printer;
+pub(super) mod printer;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::os::unix::fs::MetadataExt;
@@ -52,7 +52,7 @@ pub struct Args {
 }
 
 /// The number of lines that are shown by default.
-const DEFAULT_LINES: usize = 50;
+pub(super) const DEFAULT_LINES: usize = 50;
 /// A line count that exceeds what any daemon has in memory.
 const ALL_LINES: usize = 1_000_000_000;
 /// The maximum length of the path list in a request. With a longer list, the client does the filtering.

@@ -1,0 +1,196 @@
+//! `woodward bridge`: the hidden command that ssh runs on a host. It serves the requests of `-H` on standard input and output.
+//!
+//! It can do nothing that its user could not do in a shell.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the bridge is a client that starts clients, and has no keeper"
+)]
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::process::{ExitCode, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use serde::Deserialize;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
+use tokio::net::UnixStream;
+use tokio::net::unix::pipe;
+use tokio::sync::mpsc;
+
+use crate::control::client::REQUESTER_VARIABLE;
+use crate::control::message::Problem;
+use crate::hosts::Process;
+use crate::hosts::bundle::Bundle;
+use crate::hosts::install::Installation;
+use crate::hosts::mux::Mux;
+use crate::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request};
+use crate::report::{self, Code, Failure};
+
+/// Serve the requests of -H on standard input and output
+#[derive(clap::Args)]
+pub struct Args {}
+
+/// Runs the command until its input ends.
+pub fn run(_: &Args) -> ExitCode {
+    report::end(crate::hosts::runtime().and_then(|runtime| {
+        let served = runtime.block_on(serve());
+        // A survey may still be waiting for a daemon that hangs.
+        runtime.shutdown_timeout(Duration::from_secs(1));
+        served.map(|()| Code::Done).map_err(|error| {
+            Failure::usage(format!("cannot serve on standard input and output: {error}"))
+                .hint("woodward runs this command itself when it is given -H")
+        })
+    }))
+}
+
+async fn serve() -> io::Result<()> {
+    if io::IsTerminal::is_terminal(&io::stdin()) {
+        return Err(io::Error::other("the input is a terminal"));
+    }
+    // sshd may use sockets instead of pipes, and those are read and written in the same way.
+    let input = pipe::Receiver::from_owned_fd_unchecked(nonblocking(io::stdin().as_fd())?)?;
+    let mut output = pipe::Sender::from_owned_fd_unchecked(nonblocking(io::stdout().as_fd())?)?;
+    output.write_all(GREETING.as_bytes()).await?;
+    let mux = Mux::new(output);
+    let heartbeats = async {
+        loop {
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+            mux.heartbeat();
+        }
+    };
+    let accept = |channel| drop(tokio::spawn(answer(BufReader::new(channel))));
+    tokio::select! {
+        _ = mux.receive(BufReader::new(input), Duration::MAX, accept) => Ok(()),
+        never = heartbeats => never,
+    }
+}
+
+fn nonblocking(fd: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    let flags = OFlag::from_bits_retain(fcntl(fd, FcntlArg::F_GETFL)?);
+    fcntl(fd, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
+    fd.try_clone_to_owned()
+}
+
+async fn answer(mut channel: BufReader<DuplexStream>) -> io::Result<()> {
+    let (sender, mut outputs) = mpsc::channel(64);
+    let request = match protocol::read(&mut channel).await? {
+        Request::Survey(query) => {
+            let survey = tokio::task::spawn_blocking(move || super::survey::survey(&query)).await?;
+            return protocol::write(&mut channel, &survey).await;
+        }
+        Request::Connect(socket) => {
+            return tokio::io::copy_bidirectional(&mut channel, &mut UnixStream::connect(socket).await?)
+                .await
+                .map(drop);
+        }
+        request => request,
+    };
+    let work = async move {
+        let code = match request {
+            Request::Run(command) => execute(command, &sender).await,
+            Request::Check(bundle) => check(bundle, &sender).await,
+            Request::Apply(bundle, command) => apply(bundle, command, &sender).await,
+            Request::Survey(_) | Request::Connect(_) => return,
+        };
+        if let Err(problem) = &code {
+            let _ = sender.send(Output::Error(problem.clone())).await;
+        }
+        let _ = sender.send(Output::Exit(code.unwrap_or_else(|problem| problem.code))).await;
+    };
+    let (mut reader, mut writer) = tokio::io::split(channel);
+    let forward = async move {
+        while let Some(output) = outputs.recv().await {
+            protocol::write(&mut writer, &output).await?;
+        }
+        io::Result::Ok(())
+    };
+    tokio::select! {
+        ((), forwarded) = async { tokio::join!(work, forward) } => forwarded,
+        // The client has closed the channel. Dropping the work kills the command, as Ctrl-C would.
+        _ = reader.read_u8() => Ok(()),
+    }
+}
+
+/// Runs a woodward command and returns its exit code.
+async fn execute(command: Command, outputs: &mpsc::Sender<Output>) -> Result<u8, Problem> {
+    let cannot = |error: io::Error| Problem::with_code(Code::Failed, format!("cannot run woodward: {error}"));
+    let spawn = || {
+        let ((stdout, stdout_writer), (stderr, stderr_writer)) = (io::pipe()?, io::pipe()?);
+        let child = std::process::Command::new(std::env::current_exe()?)
+            .args(&command.args)
+            .env(REQUESTER_VARIABLE, &command.by)
+            .env("LC_ALL", if command.unicode { "C.UTF-8" } else { "C" })
+            .stdin(Stdio::null())
+            .stdout(stdout_writer)
+            .stderr(stderr_writer)
+            .spawn()?;
+        let process = Process(Some(child));
+        let reader = |end: io::PipeReader| pipe::Receiver::from_owned_fd(end.into());
+        io::Result::Ok((process, reader(stdout)?, reader(stderr)?))
+    };
+    let (mut process, stdout, stderr) = spawn().map_err(cannot)?;
+    tokio::join!(
+        forward_lines(stdout, Output::Stdout, outputs),
+        forward_lines(stderr, parse_stderr, outputs)
+    );
+    let code = process.exit_status(Duration::MAX).await.and_then(|status| u8::try_from(status.code()?).ok());
+    code.ok_or_else(|| Problem::with_code(Code::TryAgain, "cannot get the result: the command was killed"))
+}
+
+async fn forward_lines(pipe: pipe::Receiver, wrap: fn(String) -> Output, outputs: &mpsc::Sender<Output>) {
+    let mut lines = BufReader::new(pipe).split(b'\n');
+    while let Ok(Some(line)) = lines.next_segment().await {
+        if outputs.send(wrap(String::from_utf8_lossy(&line).into_owned())).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Recognizes the errors among the lines on standard error. A command prints them as JSON when it has a requester.
+fn parse_stderr(line: String) -> Output {
+    #[derive(Deserialize)]
+    struct Error {
+        error: String,
+        hint: Option<String>,
+        code: u8,
+    }
+    match serde_json::from_str(&line) {
+        Ok(Error { error, hint, code }) => Output::Error(Problem { hint, ..Problem::new(code, error) }),
+        Err(_) => Output::Stderr(line),
+    }
+}
+
+/// Runs work that waits for the disk or a daemon on another thread, so that the heartbeats go on.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
+) -> Result<T, Problem> {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.unwrap_or_else(|error| Err(Problem::with_code(Code::Failed, format!("cannot apply: {error}"))))
+}
+
+async fn check(bundle: Bundle, outputs: &mpsc::Sender<Output>) -> Result<u8, Problem> {
+    for line in blocking(move || Installation::prepare(&bundle)).await?.summary {
+        let _ = outputs.send(Output::Stdout(line)).await;
+    }
+    Ok(0)
+}
+
+async fn apply(bundle: Bundle, mut command: Command, outputs: &mpsc::Sender<Output>) -> Result<u8, Problem> {
+    let installation = blocking(move || {
+        let installation = Installation::prepare(&bundle)?;
+        installation.store().map(|()| Arc::new(installation))
+    })
+    .await?;
+    let rolls_back = command.args.iter().any(|arg| arg == "--rollback");
+    command.args.insert(command.args.len().min(1), format!("--socket={}", installation.socket.display()));
+    command.args.push(installation.file.display().to_string());
+    let code = execute(command, outputs).await?;
+    // After a timeout the daemon goes on, and may still apply the files.
+    let may_continue = code == Code::TryAgain.number() && !rolls_back;
+    if code != 0 && !may_continue && blocking(move || installation.restore_if_unused()).await? {
+        let _ = outputs.send(Output::Stderr("the previous files were restored".to_owned())).await;
+    }
+    Ok(code)
+}

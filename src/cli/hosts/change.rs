@@ -1,0 +1,208 @@
+//! Carries out a change on several hosts: prints the plan, runs its stages, and prints a result for each host.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use super::site::{Running, Site, Surveyed, exit_code, hint_for, prefixed, with_host};
+use crate::control::message::Problem;
+use crate::hosts::link::Link;
+use crate::hosts::protocol::Request;
+use crate::record::format::printable;
+use crate::report::Code;
+use crate::ui::style::{Colour, Style};
+
+/// One request to one host.
+pub(super) struct Step {
+    /// The text in the plan, such as `stop acs`.
+    pub description: String,
+    pub request: Request,
+}
+
+/// A change to several hosts.
+pub(super) struct Change<'a> {
+    site: &'a Site,
+    hosts: &'a [Surveyed],
+    /// The steps of each host, by stage. A stage begins when the previous one has finished on all hosts.
+    stages: BTreeMap<usize, BTreeMap<usize, Vec<Step>>>,
+    progress: Vec<Progress>,
+}
+
+#[derive(Clone, Default)]
+struct Progress {
+    planned: usize,
+    done: usize,
+    problem: Option<Problem>,
+    /// Why the host has nothing to do.
+    note: Option<String>,
+}
+
+impl<'a> Change<'a> {
+    /// Creates a change without steps. Hosts that did not answer the survey already have their result.
+    pub(super) fn new(site: &'a Site, hosts: &'a [Surveyed]) -> Change<'a> {
+        let progress = |host: &Surveyed| Progress {
+            problem: host.answer.as_ref().err().cloned(),
+            ..Progress::default()
+        };
+        Change { site, hosts, stages: BTreeMap::new(), progress: hosts.iter().map(progress).collect() }
+    }
+
+    pub(super) fn add(&mut self, stage: usize, host: usize, step: Step) {
+        self.progress[host].planned += 1;
+        self.stages.entry(stage).or_default().entry(host).or_default().push(step);
+    }
+
+    /// Records why a host is skipped, unless it gets a step after all.
+    pub(super) fn skip(&mut self, host: usize, why: impl Into<String>) {
+        self.progress[host].note = Some(why.into());
+    }
+
+    pub(super) fn fail(&mut self, host: usize, problem: Problem) {
+        self.progress[host].problem.get_or_insert(problem);
+    }
+
+    pub(super) fn has_problem(&self) -> bool {
+        self.progress.iter().any(|progress| progress.problem.is_some())
+    }
+
+    /// Prints the plan, changes `parallel` hosts at a time, and prints the results.
+    pub(super) async fn run(mut self, parallel: usize) -> Code {
+        self.print_plan(parallel);
+        let mut first_failure: Option<usize> = None;
+        let mut failed = vec![false; self.hosts.len()];
+        for stage in std::mem::take(&mut self.stages).into_values() {
+            let (mut waiting, mut running) = (stage.into_iter(), JoinSet::new());
+            loop {
+                while running.len() < parallel
+                    && (first_failure.is_none() || self.site.keep_going)
+                    && let Some((number, steps)) = waiting.next()
+                {
+                    if let (Ok((link, _)), false) = (&self.hosts[number].answer, failed[number]) {
+                        let work =
+                            perform(self.hosts[number].name.clone(), link.clone(), steps, self.site.json);
+                        running.spawn(async move { (number, work.await) });
+                    }
+                }
+                let Some(result) = running.join_next().await else { break };
+                let (number, (done, problem)) =
+                    result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+                self.progress[number].done += done;
+                if problem.is_some() {
+                    self.progress[number].problem = problem;
+                    failed[number] = true;
+                    first_failure.get_or_insert(number);
+                }
+            }
+        }
+        let why = first_failure.map(|number| format!("after the failure on {}", self.hosts[number].name));
+        self.finish(&why.unwrap_or_default())
+    }
+
+    fn print_plan(&self, parallel: usize) {
+        let steps = || {
+            let stages = self.stages.values().enumerate();
+            stages.flat_map(|(stage, hosts)| hosts.iter().map(move |(host, steps)| (stage + 1, *host, steps)))
+        };
+        let describe = |steps: &[Step]| steps.iter().map(|step| step.description.clone()).collect::<Vec<_>>();
+        if self.site.json {
+            let object = |(stage, host, steps): (usize, usize, &Vec<Step>)| json!({"stage": stage, "host": self.hosts[host].name, "commands": describe(steps)});
+            return print(&format!(
+                "{}\n",
+                json!({"what": "hosts", "plan": steps().map(object).collect::<Value>()})
+            ));
+        }
+        if self.stages.is_empty() {
+            return;
+        }
+        let pace = match parallel {
+            _ if self.stages.values().all(|hosts| hosts.len() == 1) => String::new(),
+            1 => ", one host at a time".to_owned(),
+            usize::MAX => String::new(),
+            count => format!(", {count} hosts at a time"),
+        };
+        let mut text = format!("plan{pace}:\n");
+        for (stage, host, steps) in steps() {
+            let stage = if self.stages.len() > 1 { format!("{stage}. ") } else { String::new() };
+            let (name, width) = (&self.hosts[host].name, self.name_width());
+            text += &format!("  {stage}{name:<width$}  {}\n", printable(&describe(steps).join("; ")));
+        }
+        print(&(text + "\n"));
+    }
+
+    fn name_width(&self) -> usize {
+        self.hosts.iter().map(|host| host.name.len()).max().unwrap_or(0)
+    }
+
+    /// Prints a line for each host, and returns the exit code. `why_skipped` is for hosts whose steps did not run.
+    pub(super) fn finish(self, why_skipped: &str) -> Code {
+        let (style, width) = (Style::for_stdout(), self.name_width());
+        let mut text = if self.site.json { String::new() } else { "\n".to_owned() };
+        let mut hints = Vec::new();
+        for (host, Progress { planned, done, problem, note }) in self.hosts.iter().zip(&self.progress) {
+            let (result, colour, reason) = match problem {
+                Some(problem) if host.answer.is_err() || problem.code == Code::TryAgain.number() => {
+                    ("unknown", Colour::Yellow, problem.error.clone())
+                }
+                Some(problem) => ("failed", Colour::BoldRed, problem.error.clone()),
+                None if *planned == 0 => {
+                    ("skipped", Colour::Dim, note.clone().unwrap_or_else(|| why_skipped.to_owned()))
+                }
+                None if *done == 0 => ("skipped", Colour::Dim, why_skipped.to_owned()),
+                None if done < planned => {
+                    ("skipped", Colour::Dim, format!("{why_skipped}; {done} of {planned} steps are done"))
+                }
+                None if self.site.invocation.has("dry-run") => {
+                    ("done", Colour::Green, "dry run; nothing was changed".to_owned())
+                }
+                None => ("done", Colour::Green, String::new()),
+            };
+            if self.site.json {
+                let line = json!({"what": "host", "host": host.name, "result": result, "reason": reason, "problem": problem});
+                text += &format!("{line}\n");
+                continue;
+            }
+            let mut lines = reason.lines().map(printable);
+            let gap = " ".repeat(9 - result.len());
+            let first = format!(
+                "{:<width$}  {}{gap}{}",
+                host.name,
+                style.paint(colour, result),
+                lines.next().unwrap_or_default()
+            );
+            text.extend([first.trim_end(), "\n"]);
+            text.extend(lines.map(|line| format!("    {line}\n")));
+            hints.extend(problem.as_ref().and_then(|problem| hint_for(&host.name, problem)));
+        }
+        text.extend(hints.first().map(|hint| format!("hint: {hint}\n")));
+        print(&text);
+        exit_code(self.progress.iter().filter_map(|progress| progress.problem.as_ref()))
+    }
+}
+
+/// Prints to standard output. A closed pipe must not end a change halfway with the exit code 0, so errors are ignored.
+pub(super) fn print(text: &str) {
+    let _ = std::io::Write::write_all(&mut std::io::stdout().lock(), text.as_bytes());
+}
+
+/// Prints the output of a host.
+pub(super) fn print_output(host: &str, text: &str, json: bool) {
+    match json {
+        true => text.lines().for_each(|line| print(&format!("{}\n", with_host(host, line)))),
+        false => print(&prefixed(host, text)),
+    }
+}
+
+/// Runs the steps of one host until one fails. Returns how many succeeded, and the problem.
+async fn perform(host: String, link: Link, steps: Vec<Step>, json: bool) -> (usize, Option<Problem>) {
+    for (done, step) in steps.iter().enumerate() {
+        let mut running = Running::start(&host, &link, &step.request).await;
+        while let Some(line) = running.line().await {
+            print_output(&host, &line, json);
+        }
+        if let (_, Some(problem)) = running.finish().await {
+            return (done, Some(problem));
+        }
+    }
+    (steps.len(), None)
+}

@@ -1,0 +1,129 @@
+//! `is-up -H`: checks or waits until services are up on every host.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::site::{self, Running, Site, Surveyed, concurrently, exit_code};
+use crate::control::message::{Problem, Up};
+use crate::hosts::protocol::{Request, Survey};
+use crate::record::condition::Condition;
+use crate::report::{self, Code, Failure};
+use crate::ui::page::clause;
+use crate::values::quantities;
+
+/// The time between two attempts while a host is unreachable or a failover group runs nowhere.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The result for one host.
+struct Checked {
+    host: String,
+    missing: Vec<String>,
+    problem: Option<Problem>,
+    /// Whether the command on the host could not do the waiting.
+    is_worth_retrying: bool,
+}
+
+pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
+    let wait = site.invocation.values("wait").next().and_then(|time| quantities::duration(time).ok());
+    let (began, wait) = (Instant::now(), wait.unwrap_or_default());
+    let results = loop {
+        let results = match site.survey(&site.query(&site.invocation.arguments)).await {
+            Ok(hosts) => {
+                let left = wait.saturating_sub(began.elapsed());
+                Ok(concurrently(hosts.iter().filter_map(|host| check(site, host, left))).await)
+            }
+            Err(failure) => Err(failure),
+        };
+        let is_settled = results.as_ref().is_ok_and(|all| {
+            let mut failures = all.iter().filter(|one| one.problem.is_some());
+            failures.clone().next().is_none() || failures.any(|one| !one.is_worth_retrying)
+        });
+        if is_settled || began.elapsed() >= wait {
+            break results?;
+        }
+        tokio::time::sleep(RETRY_DELAY.min(wait.saturating_sub(began.elapsed()))).await;
+    };
+    if site.json {
+        let object = |one: &Checked| json!({"host": one.host, "up": one.problem.is_none(), "missing": one.missing, "problem": one.problem});
+        let hosts: Value = results.iter().map(object).collect();
+        report::print(&format!(
+            "{}\n",
+            json!({"up": results.iter().all(|one| one.problem.is_none()), "hosts": hosts})
+        ));
+    } else {
+        for Checked { host, problem, .. } in &results {
+            if let Some(problem) = problem {
+                site::report(site, host, problem);
+            }
+        }
+    }
+    Ok(exit_code(results.iter().filter_map(|one| one.problem.as_ref())))
+}
+
+/// Returns the check of one host, or `None` if the host has none of the paths.
+fn check(
+    site: &Site,
+    host: &Surveyed,
+    wait: Duration,
+) -> Option<impl Future<Output = Checked> + Send + use<>> {
+    let asked = &site.invocation.arguments;
+    let group = host.survey().and_then(|survey| group_that_is_not_up(survey, asked.is_empty()));
+    let invocation = site.invocation.clone().with("wait", Some(format!("{}ms", wait.as_millis())));
+    let missing: Vec<String> = group.iter().map(|(name, _)| name.clone()).collect();
+    let start = match (group, host.problem()) {
+        (Some((_, problem)), _) => Err(problem),
+        // Until the daemon is back, it is not known whether the host should have the paths.
+        (None, Some(problem)) if !asked.is_empty() || problem.code == Code::NoDaemon.number() => {
+            Err(problem.clone())
+        }
+        _ if host.survey().is_some_and(is_only_standby) => return None,
+        _ => host.for_query(asked)?,
+    };
+    let start = start.map(|(link, paths)| (link, Request::Run(site.command(invocation.words(&paths)))));
+    let host = host.name.clone();
+    Some(async move {
+        let (link, request) = match start {
+            Ok(start) => start,
+            Err(problem) => {
+                return Checked { host, missing, problem: Some(problem), is_worth_retrying: true };
+            }
+        };
+        let (text, mut problem) = Running::start(&host, &link, &request).await.finish().await;
+        let missing = serde_json::from_str::<Up>(&text).map(|up| up.missing).unwrap_or_default();
+        if let Some(problem) = problem.as_mut().filter(|_| !missing.is_empty()) {
+            problem.error = format!("not everything is up: {}", missing.join(", "));
+        }
+        let is_worth_retrying =
+            problem.as_ref().is_some_and(|problem| problem.code == Code::TryAgain.number());
+        Checked { host, missing, problem, is_worth_retrying }
+    })
+}
+
+fn is_only_standby(survey: &Survey) -> bool {
+    survey.trees.is_empty()
+        && !survey.groups.is_empty()
+        && survey.groups.iter().all(|group| !survey.owns(group))
+        && survey.verdict.as_ref().is_none_or(|verdict| verdict.condition == Condition::Healthy)
+}
+
+/// Returns a selected failover group that this node does not run and that is not up on another node either.
+fn group_that_is_not_up(survey: &Survey, is_whole: bool) -> Option<(String, Problem)> {
+    let group = survey.groups.iter().find(|group| {
+        let is_asked = survey.matches.iter().any(|one| one.elsewhere.contains(&group.name));
+        // The owner of a group answers for the paths in it.
+        let is_down = match group.owner {
+            None => is_whole || is_asked,
+            Some(_) => {
+                is_whole && !matches!(group.verdict.condition, Condition::Healthy | Condition::Degraded)
+            }
+        };
+        is_down && !survey.owns(group)
+    })?;
+    let error = format!("not everything is up: {}: {}", group.name, clause(&group.verdict.reason));
+    Some((
+        group.name.clone(),
+        Problem::with_code(Code::Failed, error).hint(format!("woodward cluster why {}", group.name)),
+    ))
+}

@@ -1,0 +1,252 @@
+//! `logs`, `events` and `why` with `-H`: prints the output of several hosts together.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+
+use super::invocation::Invocation;
+use super::site::{self, Running, Site, Surveyed, concurrently, exit_code, with_host};
+use crate::cli::{events, logs};
+use crate::control::message::Problem;
+use crate::hosts::protocol::Request;
+use crate::record::Line;
+use crate::record::fact::FactLine;
+use crate::record::format::printable;
+use crate::report::{self, Code, Failure};
+
+/// With `--follow`, the lines that arrive within this time are sorted together.
+const BATCH_TIME: Duration = Duration::from_millis(100);
+const MAX_BATCH: usize = 10_000;
+
+/// Starts `invocation` on each host that has some of its paths. A host that is unreachable has a problem instead.
+async fn start(
+    site: &Site,
+    hosts: &[Surveyed],
+    invocation: &Invocation,
+) -> Vec<(String, Result<Running, Problem>)> {
+    let mut all = Vec::new();
+    for host in hosts {
+        let running = match host.for_query(&invocation.arguments) {
+            None => continue,
+            Some(Err(problem)) => Err(problem),
+            Some(Ok((link, paths))) => {
+                Ok(Running::start(&host.name, &link, &Request::Run(site.command(invocation.words(&paths))))
+                    .await)
+            }
+        };
+        all.push((host.name.clone(), running));
+    }
+    all
+}
+
+/// Runs the command on the hosts, and returns each host's output and problem.
+async fn collect(site: &Site, hosts: &[Surveyed]) -> Vec<(String, (String, Option<Problem>))> {
+    let finish = |(host, running): (String, Result<Running, Problem>)| async move {
+        match running {
+            Ok(running) => (host, running.finish().await),
+            Err(problem) => (host, (String::new(), Some(problem))),
+        }
+    };
+    concurrently(start(site, hosts, &site.invocation).await.into_iter().map(finish)).await
+}
+
+/// Prints the output of each host under its name.
+pub(super) async fn pages(site: &Site, hosts: &[Surveyed]) -> Code {
+    let all = collect(site, hosts).await;
+    if all.is_empty() {
+        return report_absent_group(site, hosts);
+    }
+    for (number, (host, (text, problem))) in all.iter().enumerate() {
+        if !text.is_empty()
+            && !(site.is_single && all.len() == 1 && site.hosts[0] == *host || site.invocation.has("svg"))
+        {
+            report::print(&format!("{}==> {host} <==\n", if number == 0 { "" } else { "\n" }));
+        }
+        report::print(&text.lines().map(|line| format!("{}\n", printable(line))).collect::<String>());
+        if let Some(problem) = problem {
+            site::report(site, host, problem);
+        }
+    }
+    exit_code(all.iter().filter_map(|(_, (_, problem))| problem.as_ref()))
+}
+
+/// Reports that no host has any output, because the paths name a failover group that runs on none of them.
+fn report_absent_group(site: &Site, hosts: &[Surveyed]) -> Code {
+    let name = site.invocation.arguments.join(", ");
+    let problem =
+        Problem::with_code(Code::Failed, format!("cannot show {name}: the failover group runs on no node"));
+    site::report(site, &hosts[0].name, &problem.hint("woodward cluster status"))
+}
+
+/// Runs `why`.
+pub(super) async fn explain(site: &Site) -> Result<Code, Failure> {
+    let hosts = site.survey(&site.query(&site.invocation.arguments)).await?;
+    let answering = hosts.iter().filter(|host| host.for_query(&site.invocation.arguments).is_some());
+    if site.invocation.has("svg") && answering.count() > 1 {
+        return Err(Failure::usage("cannot draw the incidents of several hosts in one picture")
+            .hint("name one host with -H"));
+    }
+    if !site.json {
+        return Ok(pages(site, &hosts).await);
+    }
+    let all = collect(site, &hosts).await;
+    let object = |(host, (text, problem)): &(String, (String, Option<Problem>))| {
+        let explanations = match serde_json::from_str(text) {
+            Ok(Value::Array(several)) => several,
+            one => one.into_iter().collect(),
+        };
+        json!({"host": host, "why": explanations, "problem": problem})
+    };
+    report::print(&format!("{:#}\n", all.iter().map(object).collect::<Value>()));
+    Ok(exit_code(all.iter().filter_map(|(_, (_, problem))| problem.as_ref())))
+}
+
+/// Runs `logs` or `events`, and prints the lines of all hosts in the order of their timestamps.
+pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
+    let hosts = site.survey(&site.query(&site.invocation.arguments)).await?;
+    let is_logs = site.invocation.command == "logs";
+    let mut invocation = site.invocation.clone().with("json", None);
+    if !is_logs && !site.json {
+        invocation = invocation.with("no-reports", None);
+    }
+    let (mut sources, mut problems) = (Vec::new(), Vec::new());
+    for (host, running) in start(site, &hosts, &invocation).await {
+        match running {
+            Ok(running) => sources.push((host, running)),
+            Err(problem) => {
+                site::report(site, &host, &problem);
+                problems.push(problem);
+            }
+        }
+    }
+    if sources.is_empty() && problems.is_empty() {
+        return Ok(report_absent_group(site, &hosts));
+    }
+    let mut printer = match (site.json, is_logs) {
+        (true, _) => Printer::Json,
+        (false, true) => Printer::Logs(logs::printer::Printer::new(false, &[])),
+        (false, false) => Printer::Events(events::Printer::for_stdout()),
+    };
+    if invocation.has("follow") {
+        problems.extend(follow(site, sources, &mut printer).await);
+        return Ok(exit_code(problems.iter()));
+    }
+    let has_range = invocation.has("since") || invocation.has("until");
+    let limit = invocation.values("lines").next().and_then(|count| count.parse().ok());
+    let limit = limit.or((is_logs && !has_range).then_some(logs::DEFAULT_LINES));
+    // Each host's lines are in order, so only the next line of each has to be in memory.
+    let (mut next, mut last) = (BinaryHeap::new(), VecDeque::new());
+    for (number, (_, running)) in sources.iter_mut().enumerate() {
+        next.extend(running.line().await.map(|line| Reverse((timestamp(&line), number, line))));
+    }
+    while let Some(Reverse((_, number, line))) = next.pop() {
+        match limit {
+            None => printer.print(&sources[number].0, &line),
+            Some(limit) => {
+                last.push_back((number, line));
+                last.drain(..last.len().saturating_sub(limit));
+            }
+        }
+        next.extend(sources[number].1.line().await.map(|line| Reverse((timestamp(&line), number, line))));
+    }
+    last.iter().for_each(|(number, line)| printer.print(&sources[*number].0, line));
+    printer.flush();
+    for (host, running) in sources {
+        if let (_, Some(problem)) = running.finish().await {
+            site::report(site, &host, &problem);
+            problems.push(problem);
+        }
+    }
+    Ok(exit_code(problems.iter()))
+}
+
+/// Prints lines as they arrive, until every host has ended. Returns the problems of the hosts.
+async fn follow(site: &Site, sources: Vec<(String, Running)>, printer: &mut Printer) -> Vec<Problem> {
+    let (sender, mut receiver) = mpsc::channel::<(usize, Result<String, Problem>)>(MAX_BATCH);
+    let mut names = Vec::new();
+    for (number, (host, mut running)) in sources.into_iter().enumerate() {
+        names.push(host);
+        let sender = sender.clone();
+        tokio::spawn(async move {
+            while let Some(line) = running.line().await {
+                let _ = sender.send((number, Ok(line))).await;
+            }
+            if let (_, Some(problem)) = running.finish().await {
+                let _ = sender.send((number, Err(problem))).await;
+            }
+        });
+    }
+    drop(sender);
+    let (mut batch, mut problems) = (Vec::new(), Vec::new());
+    while receiver.recv_many(&mut batch, MAX_BATCH).await > 0 {
+        if batch.len() < MAX_BATCH {
+            tokio::time::sleep(BATCH_TIME).await;
+            batch.extend(std::iter::from_fn(|| receiver.try_recv().ok()));
+        }
+        // A host's own lines keep their order, even if its clock was set back.
+        let mut latest = vec![0; names.len()];
+        let mut key = |(number, item): &(usize, Result<String, Problem>)| {
+            latest[*number] = item.as_deref().map_or(u64::MAX, timestamp).max(latest[*number]);
+            latest[*number]
+        };
+        let mut timed: Vec<_> = batch.drain(..).map(|item| (key(&item), item)).collect();
+        timed.sort_by_key(|(at, _)| *at);
+        for (_, (number, item)) in timed {
+            match item {
+                Ok(line) => printer.print(&names[number], &line),
+                Err(problem) => {
+                    printer.flush();
+                    site::report(site, &names[number], &problem);
+                    problems.push(problem);
+                }
+            }
+        }
+        printer.flush();
+    }
+    problems
+}
+
+fn timestamp(line: &str) -> u64 {
+    #[derive(serde::Deserialize)]
+    struct Timed {
+        at: u64,
+    }
+    serde_json::from_str::<Timed>(line).map_or(0, |timed| timed.at)
+}
+
+enum Printer {
+    Json,
+    Logs(logs::printer::Printer),
+    Events(events::Printer),
+}
+
+impl Printer {
+    fn print(&mut self, host: &str, json: &str) {
+        let printed = match self {
+            Printer::Json => return report::print(&format!("{}\n", with_host(host, json))),
+            Printer::Logs(printer) => serde_json::from_str::<Line>(json)
+                .map(|line| printer.line(&Line { path: format!("{host}:{}", line.path), ..line })),
+            Printer::Events(printer) => serde_json::from_str::<FactLine>(json).map(|mut fact| {
+                fact.path = format!("{host}:{}", fact.path);
+                report::print(&printer.format_event(&fact));
+            }),
+        };
+        if printed.is_err() {
+            self.flush();
+            let note = match with_host(host, json)["dropped"].as_u64() {
+                Some(count) => format!("({count} lines were dropped here: this reader was too slow)"),
+                None => json.to_owned(),
+            };
+            report::print(&site::prefixed(host, &note));
+        }
+    }
+
+    fn flush(&mut self) {
+        if let Printer::Logs(printer) = self {
+            printer.flush();
+        }
+    }
+}

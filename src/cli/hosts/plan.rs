@@ -1,0 +1,177 @@
+//! Decides which host gets which command, and in which order, for the commands that change services or daemons.
+
+use std::collections::{BTreeMap, HashSet};
+
+use super::change::{Change, Step};
+use super::invocation::Invocation;
+use super::site::{Site, Surveyed, includes_node};
+use crate::hosts::order::{Levels, Unit};
+use crate::hosts::protocol::{Group, Query, Request, Survey};
+use crate::report::{Code, Failure};
+
+/// The plan names at most this many paths of a step.
+const MAX_NAMED: usize = 4;
+
+pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
+    let Invocation { command, arguments, .. } = &site.invocation;
+    let paths = match command.as_str() {
+        "upgrade" | "shutdown" => &[][..],
+        "signal" => &arguments[..1],
+        "start" | "stop" => &arguments[..],
+        _ if arguments.is_empty() && !site.invocation.has("all") => {
+            return Err(Failure::usage(format!("cannot {command}: no PATH was given"))
+                .hint("name a service, or add --all"));
+        }
+        _ => &arguments[..],
+    };
+    let is_ordered = matches!(command.as_str(), "start" | "stop" | "shutdown");
+    let hosts = site.survey(&Query { with_rows: is_ordered, ..site.query(paths) }).await?;
+    let mut change = Change::new(site, &hosts);
+    let mut running = Vec::new();
+    for (number, survey) in
+        hosts.iter().enumerate().filter_map(|(number, host)| Some((number, host.survey()?)))
+    {
+        match &survey.problem {
+            Some(problem)
+                if problem.code == Code::NoDaemon.number()
+                    && matches!(command.as_str(), "stop" | "shutdown") =>
+            {
+                change.skip(number, "woodward is not running");
+            }
+            Some(problem) => change.fail(number, problem.clone()),
+            None => change.skip(number, why_idle(survey, !paths.is_empty())),
+        }
+        // If one daemon is silent, the trees of the others are still changed. An ambiguous path changes nothing.
+        if !survey.sockets.is_empty()
+            && survey.problem.as_ref().is_none_or(|problem| problem.code == Code::TryAgain.number())
+        {
+            running.push((number, survey));
+        }
+    }
+    match command.as_str() {
+        "start" | "stop" => start_or_stop(site, &hosts, &running, &mut change),
+        "shutdown" => shut_down(site, &running, &mut change),
+        _ => running.iter().for_each(|(number, survey)| {
+            let found = survey.paths();
+            let arguments = match command.as_str() {
+                "upgrade" => vec![arguments.clone()],
+                "signal" => found.into_iter().map(|path| vec![path, arguments[1].clone()]).collect(),
+                _ if paths.is_empty() && has_trees(survey) || !found.is_empty() => vec![found],
+                _ => Vec::new(),
+            };
+            arguments
+                .iter()
+                .for_each(|arguments| change.add(0, *number, step(site, &site.invocation, arguments)));
+        }),
+    }
+    let is_whole = paths.is_empty() && matches!(command.as_str(), "start" | "stop");
+    Ok(change.run(site.parallel.unwrap_or(if is_whole { usize::MAX } else { 1 })).await)
+}
+
+fn has_trees(survey: &Survey) -> bool {
+    !survey.trees.is_empty() || survey.groups.iter().any(|group| survey.owns(group))
+}
+
+fn why_idle(survey: &Survey, has_paths: bool) -> String {
+    let is_meant =
+        |group: &&Group| !has_paths || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name));
+    match survey.groups.iter().filter(|group| !survey.owns(group)).find(is_meant) {
+        Some(Group { name, owner: Some(owner), .. }) => format!("standby for {name}, whose node is {owner}"),
+        Some(Group { name, .. }) => format!("standby for {name}"),
+        None if has_paths => "no such path on this host".to_owned(),
+        None => "no tree runs on this host".to_owned(),
+    }
+}
+
+fn step(site: &Site, invocation: &Invocation, arguments: &[String]) -> Step {
+    let mut words = vec![invocation.command.clone()];
+    words.extend(invocation.has("all").then(|| "--all".to_owned()));
+    words.extend(arguments.iter().take(MAX_NAMED).cloned());
+    words.extend((arguments.len() > MAX_NAMED).then(|| format!("and {} more", arguments.len() - MAX_NAMED)));
+    Step { description: words.join(" "), request: Request::Run(site.command(invocation.words(arguments))) }
+}
+
+/// Starts providers before their dependents, and stops them after. A whole failover group is started or stopped through the
+/// cluster, so that no other node takes it over.
+fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], change: &mut Change<'_>) {
+    let levels = Levels::new(running);
+    let is_start = site.invocation.command == "start";
+    let stage = |unit: &Unit| if is_start { levels.of(unit) } else { usize::MAX - levels.of(unit) };
+    let asked = &site.invocation.arguments;
+    let on_paths = site.invocation.clone().keeping(|option| option != "all");
+    for &(number, survey) in running {
+        let mut by_stage: BTreeMap<usize, Vec<String>> = BTreeMap::new();
+        for path in if asked.is_empty() { survey.trees.clone() } else { survey.paths() } {
+            if survey.groups.iter().all(|group| group.name != path) {
+                by_stage.entry(stage(&Unit::of(number, survey, &path))).or_default().push(path);
+            }
+        }
+        by_stage.iter().for_each(|(stage, paths)| change.add(*stage, number, step(site, &on_paths, paths)));
+    }
+    let mut on_group = site.invocation.clone().keeping(|option| {
+        matches!(option, "socket" | "timeout" | "no-wait") || option == "message" && !is_start
+    });
+    on_group.command = format!("cluster {}", on_group.command);
+    let mut groups: Vec<_> = running
+        .iter()
+        .flat_map(|&(number, survey)| survey.groups.iter().map(move |group| (number, survey, group)))
+        .collect();
+    // Any of a group's nodes can pass the request on, and its owner is preferred.
+    groups.sort_by_key(|(_, survey, group)| !survey.owns(group));
+    let mut handled = HashSet::new();
+    for (number, survey, group) in groups {
+        let is_selected = match asked.is_empty() {
+            // Stopping a standby node must not stop the group on a host that was not selected.
+            true => group.owner.as_ref().is_none_or(|owner| includes_node(hosts, owner)),
+            false => {
+                survey.paths().contains(&group.name)
+                    || asked.iter().any(|path| path.trim_matches('/') == group.name)
+            }
+        };
+        let unit = Unit::of(number, survey, &group.name);
+        if !is_selected || !handled.insert(unit.clone()) {
+            continue;
+        }
+        let name = std::slice::from_ref(&group.name);
+        if site.invocation.has("dry-run") {
+            // `cluster stop` has no dry run, so the owner shows the services that would stop.
+            if survey.owns(group) {
+                change.add(
+                    stage(&unit),
+                    number,
+                    Step {
+                        description: format!("cluster stop {}", group.name),
+                        ..step(site, &on_paths, name)
+                    },
+                );
+            }
+            continue;
+        }
+        change.add(stage(&unit), number, step(site, &on_group, name));
+        if is_start && survey.owns(group) {
+            // The group is placed already, but services in it may have been stopped.
+            change.add(stage(&unit), number, step(site, &on_paths, name));
+        }
+    }
+}
+
+/// Shuts down dependents before providers, and standby nodes before the nodes that would hand their groups to them.
+fn shut_down(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
+    let levels = Levels::new(running);
+    for &(number, survey) in running {
+        let own = || survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name));
+        let asked = &site.invocation.arguments;
+        let trees: Vec<String> = own().filter(|tree| asked.contains(tree)).cloned().collect();
+        if !asked.is_empty() && trees.is_empty() {
+            change.skip(number, "no such tree runs on this host");
+            continue;
+        }
+        let level = own().map(|tree| levels.of(&Unit::of(number, survey, tree))).min().unwrap_or(0);
+        let is_standby = survey.groups.iter().all(|group| !survey.owns(group));
+        change.add(
+            usize::MAX - 2 * level - usize::from(is_standby),
+            number,
+            step(site, &site.invocation, &trees),
+        );
+    }
+}

@@ -1,0 +1,326 @@
+//! The selected hosts: surveys them, finds the hosts that have a path, and runs commands on them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::ArgMatches;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use serde_json::{Value, json};
+use tokio::io::{BufReader, DuplexStream};
+use tokio::sync::Semaphore;
+
+use super::invocation::Invocation;
+use crate::control::message::Problem;
+use crate::daemon::trees::cannot_read_settings;
+use crate::hosts::link::{Link, Transport};
+use crate::hosts::names::{self, is_node};
+use crate::hosts::protocol::{self, Command, Output, Query, Request, Survey};
+use crate::record::format::printable;
+use crate::report::{Code, Failure, print_stderr};
+use crate::settings::hosts::{Groups, check_host_name};
+use crate::settings::{self, Sources};
+use crate::tree::Options;
+use crate::ui::style::Style;
+
+/// A command and the hosts that it was given.
+pub(super) struct Site {
+    pub invocation: Invocation,
+    pub hosts: Vec<String>,
+    /// Whether `-H` is the name of one host, rather than a group or a pattern that happens to select one.
+    pub is_single: bool,
+    pub transport: Transport,
+    pub parallel: Option<usize>,
+    pub keep_going: bool,
+    pub json: bool,
+    /// The name under which requests are recorded on the hosts.
+    pub operator: String,
+    groups: Groups,
+}
+
+/// A host and its answer to the survey.
+pub(super) struct Surveyed {
+    pub name: String,
+    pub answer: Result<(Link, Survey), Problem>,
+}
+
+impl Site {
+    pub(super) fn new(invocation: Invocation, matches: &ArgMatches) -> Result<Site, Failure> {
+        let loaded = settings::load(&[]).map_err(cannot_read_settings)?;
+        let groups = Sources::here().host_groups();
+        let selectors: Vec<String> = matches.get_many("host").into_iter().flatten().cloned().collect();
+        let hosts = names::resolve(&selectors, &groups)?;
+        // Each host takes a few descriptors.
+        let _ = getrlimit(Resource::RLIMIT_NOFILE)
+            .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+        let flag = |id: &str| matches!(matches.try_get_one::<bool>(id), Ok(Some(true)));
+        let uid = nix::unistd::getuid();
+        let user = nix::unistd::User::from_uid(uid)
+            .ok()
+            .flatten()
+            .map_or_else(|| format!("uid {uid}"), |user| user.name);
+        Ok(Site {
+            invocation,
+            is_single: hosts.len() == 1 && hosts == selectors,
+            hosts,
+            transport: Transport::new(
+                &loaded.settings,
+                matches.get_one::<Duration>("host-timeout").copied(),
+            )?,
+            parallel: matches.try_get_one::<u16>("parallel").ok().flatten().map(|count| usize::from(*count)),
+            keep_going: flag("keep-going"),
+            json: flag("json"),
+            operator: format!("{user}@{}", Options::of_this_process().host),
+            groups,
+        })
+    }
+
+    pub(super) fn query(&self, paths: &[String]) -> Query {
+        let socket = self.invocation.values("socket").next().map(PathBuf::from);
+        Query { socket, paths: paths.to_vec(), ..Query::default() }
+    }
+
+    pub(super) fn command(&self, args: Vec<String>) -> Command {
+        Command { args, by: self.operator.clone(), unicode: Style::for_stdout().unicode }
+    }
+
+    /// Returns the one host for a command that connects to a single service.
+    pub(super) fn only_host(&self) -> Result<String, Failure> {
+        if let [host] = &self.hosts[..] {
+            return Ok(host.clone());
+        }
+        let path = &self.invocation.arguments[..self.invocation.arguments.len().min(1)];
+        let hosts = crate::hosts::runtime()?.block_on(self.survey(&self.query(path)))?;
+        let found: Vec<&str> =
+            hosts.iter().filter(|host| !host.paths().is_empty()).map(|host| &*host.name).collect();
+        match found[..] {
+            [host] if hosts.iter().all(|host| host.answer.is_ok()) => Ok(host.to_owned()),
+            _ => Err(Failure::usage(format!("cannot {} on several hosts at once", self.invocation.command))
+                .hint(format!("name one host, as in -H {}", found.first().unwrap_or(&&*self.hosts[0])))),
+        }
+    }
+
+    /// Surveys the selected hosts, and also the nodes that run a failover group in which one of the paths is. Fails if all
+    /// hosts answer and none has one of the paths.
+    pub(super) async fn survey(&self, query: &Query) -> Result<Vec<Surveyed>, Failure> {
+        let mut hosts = self.survey_each(&self.hosts, query).await;
+        let mut owners = Vec::new();
+        for number in 0..query.paths.len() {
+            let is_found = surveys(&hosts)
+                .any(|survey| survey.matches.get(number).is_some_and(|one| !one.paths.is_empty()));
+            for survey in surveys(&hosts) {
+                let elsewhere = survey.matches.get(number).map_or(&[][..], |one| &one.elsewhere);
+                // A standby node may not know the paths in a group, so an unknown path is looked for on every owner.
+                let groups =
+                    survey.groups.iter().filter(|group| !is_found || elsewhere.contains(&group.name));
+                for node in groups.filter_map(|group| group.owner.as_deref()) {
+                    let name = self
+                        .groups
+                        .hosts()
+                        .find(|host| is_node(host, node))
+                        .map_or(node, String::as_str)
+                        .to_owned();
+                    if !includes_node(&hosts, node)
+                        && !owners.contains(&name)
+                        && check_host_name(&name).is_ok()
+                    {
+                        owners.push(name);
+                    }
+                }
+            }
+        }
+        let added = self.survey_each(&owners, &Query { only_groups: true, ..query.clone() }).await;
+        hosts.extend(added.into_iter().filter(|host| host.answer.is_err() || !host.paths().is_empty()));
+        if hosts.iter().any(|host| host.problem().is_some()) {
+            return Ok(hosts);
+        }
+        for (number, asked) in query.paths.iter().enumerate() {
+            let matches = || surveys(&hosts).filter_map(|survey| survey.matches.get(number));
+            let is_group =
+                matches().any(|one| one.elsewhere.iter().any(|group| group == asked.trim_matches('/')));
+            if !is_group && matches().all(|one| one.paths.is_empty()) {
+                let missing =
+                    matches().filter_map(|one| Some((one.elsewhere.is_empty(), one.missing.clone()?)));
+                let unknown =
+                    || Failure::usage(format!("cannot find {asked}: none of the hosts has this path"));
+                return Err(missing
+                    .min_by_key(|(is_vague, _)| *is_vague)
+                    .map_or_else(unknown, |(_, problem)| problem.into()));
+            }
+        }
+        Ok(hosts)
+    }
+
+    async fn survey_each(&self, names: &[String], query: &Query) -> Vec<Surveyed> {
+        let limit = self.parallel.filter(|_| super::QUERIES.contains(&self.invocation.command.as_str()));
+        let slots = Arc::new(Semaphore::new(limit.unwrap_or(names.len())));
+        let survey = |name: &String| {
+            let (name, transport, query, slots) =
+                (name.clone(), self.transport.clone(), query.clone(), slots.clone());
+            async move {
+                let _slot = slots.acquire().await;
+                Surveyed { answer: transport.survey(&name, None, &query).await, name }
+            }
+        };
+        concurrently(names.iter().map(survey)).await
+    }
+}
+
+/// Runs the futures at the same time, and returns their results in order.
+pub(super) async fn concurrently<T: Send + 'static>(
+    futures: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
+) -> Vec<T> {
+    let mut results = Vec::new();
+    for task in futures.map(tokio::spawn).collect::<Vec<_>>() {
+        results.push(task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())));
+    }
+    results
+}
+
+pub(super) fn surveys(hosts: &[Surveyed]) -> impl Iterator<Item = &Survey> {
+    hosts.iter().filter_map(Surveyed::survey)
+}
+
+/// Returns whether one of the hosts is this cluster node.
+pub(super) fn includes_node(hosts: &[Surveyed], node: &str) -> bool {
+    hosts.iter().any(|host| match host.survey().and_then(|survey| survey.node.as_deref()) {
+        Some(own) => own == node,
+        None => is_node(&host.name, node),
+    })
+}
+
+impl Surveyed {
+    pub(super) fn survey(&self) -> Option<&Survey> {
+        self.answer.as_ref().ok().map(|(_, survey)| survey)
+    }
+
+    /// Returns why the host's state is not completely known.
+    pub(super) fn problem(&self) -> Option<&Problem> {
+        self.answer.as_ref().map_or_else(Some, |(_, survey)| survey.problem.as_ref())
+    }
+
+    pub(super) fn paths(&self) -> Vec<String> {
+        self.survey().map(Survey::paths).unwrap_or_default()
+    }
+
+    /// Returns the connection and the arguments for a command that reads about `asked`. Returns `None` if the host has none
+    /// of those paths.
+    pub(super) fn for_query(&self, asked: &[String]) -> Option<Result<(Link, Vec<String>), Problem>> {
+        match &self.answer {
+            Err(problem) => Some(Err(problem.clone())),
+            // Without a daemon, the command on the host still finds the paths in the history.
+            Ok((link, survey)) if asked.is_empty() || survey.problem.is_some() => {
+                Some(Ok((link.clone(), asked.to_vec())))
+            }
+            Ok((link, survey)) => {
+                Some(survey.paths()).filter(|paths| !paths.is_empty()).map(|paths| Ok((link.clone(), paths)))
+            }
+        }
+    }
+}
+
+/// A command that is running on a host.
+pub(super) struct Running {
+    host: String,
+    link: Link,
+    channel: BufReader<DuplexStream>,
+    problem: Option<Problem>,
+    has_ended: bool,
+}
+
+impl Running {
+    pub(super) async fn start(host: &str, link: &Link, request: &Request) -> Running {
+        let channel = link.request(request).await;
+        Running { host: host.to_owned(), link: link.clone(), channel, problem: None, has_ended: false }
+    }
+
+    /// Returns the next line of standard output, or `None` at the end. Warnings and progress messages are printed.
+    pub(super) async fn line(&mut self) -> Option<String> {
+        while !self.has_ended {
+            match protocol::read(&mut self.channel).await {
+                Ok(Output::Stdout(line)) => return Some(line),
+                Ok(Output::Stderr(line)) => print_stderr(prefixed(&self.host, &line).trim_end()),
+                Ok(Output::Error(problem)) => {
+                    self.problem = crate::control::client::together(
+                        self.problem.take().into_iter().chain([problem]).collect(),
+                    );
+                }
+                Ok(Output::Exit(code)) => {
+                    let unexplained = || Problem::new(code, format!("the command exited with {code}"));
+                    let problem = self.problem.take();
+                    self.problem =
+                        (code != 0).then(|| Problem { code, ..problem.unwrap_or_else(unexplained) });
+                    self.has_ended = true;
+                }
+                Err(error) => (self.problem, self.has_ended) = (Some(self.link.problem(&error)), true),
+            }
+        }
+        None
+    }
+
+    /// Waits for the end, and returns the rest of the output and why the command failed.
+    pub(super) async fn finish(mut self) -> (String, Option<Problem>) {
+        let mut text = String::new();
+        while let Some(line) = self.line().await {
+            text.extend([&line, "\n"]);
+        }
+        (text, self.problem)
+    }
+}
+
+/// Puts the host's name in front of each line, and makes the text safe for a terminal.
+pub(super) fn prefixed(host: &str, text: &str) -> String {
+    text.lines().map(|line| format!("{host}: {}\n", printable(line))).collect()
+}
+
+/// Returns the hint of a host's problem in a form that works here.
+pub(super) fn hint_for(host: &str, problem: &Problem) -> Option<String> {
+    let hint = printable(problem.hint.as_ref()?).into_owned();
+    let command = hint.strip_prefix("woodward ").and_then(|rest| rest.split(' ').next());
+    Some(match command {
+        _ if hint.contains(host) && names_host(host, problem) => hint,
+        Some(command) if super::supports(command) && hint.split(' ').count() <= 3 => {
+            format!("{hint} -H {host}")
+        }
+        _ if names_host(host, problem) => hint,
+        _ => format!("on {host}: {hint}"),
+    })
+}
+
+/// Returns whether the problem is about the connection, in which case its message names the host.
+fn names_host(host: &str, problem: &Problem) -> bool {
+    ["cannot reach", "lost the connection to", "cannot read the response of"]
+        .iter()
+        .any(|start| problem.error.starts_with(&format!("{start} {host}:")))
+}
+
+/// Prints a host's problem on standard error, and returns its exit code.
+pub(super) fn report(site: &Site, host: &str, problem: &Problem) -> Code {
+    let failure = Failure { hint: hint_for(host, problem), ..Failure::from(problem.clone()) };
+    if site.json {
+        print_stderr(
+            json!({"host": host, "error": failure.message, "hint": failure.hint, "code": problem.code}),
+        );
+        return failure.code;
+    }
+    let message = match names_host(host, problem) {
+        true => failure.message.clone(),
+        false => prefixed(host, &failure.message).trim_end().to_owned(),
+    };
+    print_stderr(Failure { message, ..failure.clone() });
+    failure.code
+}
+
+/// Returns the exit code for several hosts. A definite failure is preferred to a host whose state is unknown.
+pub(super) fn exit_code<'a>(problems: impl Iterator<Item = &'a Problem>) -> Code {
+    let codes = problems.map(|problem| Failure::from(problem.clone()).code);
+    codes.min_by_key(|code| matches!(code, Code::NoDaemon | Code::TryAgain)).unwrap_or(Code::Done)
+}
+
+/// Adds the field `host` to a line of JSON. Any other line becomes the `text` of a new object.
+pub(super) fn with_host(host: &str, line: &str) -> Value {
+    let parsed = serde_json::from_str::<Value>(line).ok().filter(Value::is_object);
+    let mut value = parsed.unwrap_or_else(|| json!({"what": "output", "text": line}));
+    value["host"] = host.into();
+    value
+}

@@ -1,0 +1,115 @@
+//! `status -H`: one line per host, with problems first.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::output;
+use super::site::{Site, Surveyed, exit_code, hint_for};
+use crate::hosts::protocol::Query;
+use crate::record::condition::{Condition, Verdict};
+use crate::record::format::{is_within, printable};
+use crate::report::{self, Code, Failure};
+use crate::sync::Locked;
+use crate::ui::page::colour;
+use crate::ui::style::{Colour, Style, redraw};
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
+    let query = Query { with_rows: site.json, ..site.query(&site.invocation.arguments) };
+    let hosts = site.survey(&query).await?;
+    if site.invocation.has("watch") {
+        return watch(site, hosts, query).await;
+    }
+    if !site.json && (site.is_single || site.invocation.has("all")) {
+        return Ok(output::pages(site, &hosts).await);
+    }
+    report::print(&if site.json { format!("{:#}\n", as_json(&hosts, &query)) } else { table(&hosts) });
+    Ok(exit_code(hosts.iter().filter_map(Surveyed::problem)))
+}
+
+/// Redraws the table until the program is interrupted. Each host is polled on its own, so a silent one delays no other.
+async fn watch(site: &Site, hosts: Vec<Surveyed>, query: Query) -> Result<Code, Failure> {
+    let count = hosts.len();
+    let hosts = Arc::new(Mutex::new(hosts));
+    for number in 0..count {
+        let (hosts, transport, query) = (hosts.clone(), site.transport.clone(), query.clone());
+        tokio::spawn(async move {
+            let name = hosts.locked()[number].name.clone();
+            loop {
+                tokio::time::sleep(WATCH_INTERVAL).await;
+                let link = hosts.locked()[number].answer.as_ref().ok().map(|(link, _)| link.clone());
+                let answer = transport.survey(&name, link, &query).await;
+                hosts.locked()[number].answer = answer;
+            }
+        });
+    }
+    loop {
+        redraw(&table(&hosts.locked()));
+        tokio::time::sleep(WATCH_INTERVAL).await;
+    }
+}
+
+/// Returns the hosts that have something to show, the most urgent first.
+fn by_urgency(hosts: &[Surveyed]) -> Vec<(&Surveyed, Verdict)> {
+    let verdict = |host: &Surveyed| match &host.answer {
+        Ok((_, survey)) => survey.verdict.clone(),
+        Err(problem) => {
+            let reason = problem
+                .error
+                .strip_prefix(&format!("cannot reach {}: ", host.name))
+                .unwrap_or(&problem.error);
+            Some(Verdict::new(Condition::Unknown, reason.to_owned()))
+        }
+    };
+    let mut rows: Vec<_> = hosts.iter().filter_map(|host| Some((host, verdict(host)?))).collect();
+    rows.sort_by_key(|(_, verdict)| std::cmp::Reverse(verdict.condition.urgency()));
+    rows
+}
+
+fn table(hosts: &[Surveyed]) -> String {
+    let (rows, style) = (by_urgency(hosts), Style::for_stdout());
+    let up = |verdict: &Verdict| {
+        let count = verdict.services.filter(|count| count.total > 0);
+        count.map_or("-".to_owned(), |count| format!("{}/{}", count.up, count.total))
+    };
+    let name_width = rows.iter().map(|(host, _)| host.name.len()).fold(4, usize::max);
+    let up_width = rows.iter().map(|(_, verdict)| up(verdict).len()).fold(2, usize::max);
+    let heading = format!("{:<name_width$}  CONDITION  {:>up_width$}  DETAILS", "HOST", "UP");
+    let mut text = style.paint(Colour::Dim, &heading) + "\n";
+    for (host, verdict) in &rows {
+        let condition = style.paint(colour(verdict.condition), &format!("{:<9}", verdict.condition.name()));
+        let reason = style.for_locale(&printable(&verdict.reason.replace('\n', " ")));
+        text += &format!("{:<name_width$}  {condition}  {:>up_width$}  {reason}\n", host.name, up(verdict));
+    }
+    let counts: Vec<String> = rows
+        .chunk_by(|(_, a), (_, b)| a.condition == b.condition)
+        .map(|same| format!("{} {}", same.len(), same[0].1.condition.name()))
+        .collect();
+    text +=
+        &format!("\n{} host{}: {}\n", rows.len(), if rows.len() == 1 { "" } else { "s" }, counts.join(", "));
+    if let Some((host, _)) = rows.first().filter(|(_, verdict)| verdict.condition != Condition::Healthy) {
+        let hint = host.answer.as_ref().err().and_then(|problem| hint_for(&host.name, problem));
+        text += &format!("hint: {}\n", hint.unwrap_or_else(|| format!("woodward status -H {}", host.name)));
+    }
+    text
+}
+
+fn as_json(hosts: &[Surveyed], query: &Query) -> Value {
+    let object = |(host, verdict): (&Surveyed, Verdict)| {
+        let paths = host.paths();
+        let is_selected = |row: &&Value| {
+            query.paths.is_empty()
+                || paths.iter().any(|top| is_within(row["path"].as_str().unwrap_or_default(), top))
+        };
+        let rows: Vec<&Value> =
+            host.survey().into_iter().flat_map(|survey| &survey.rows).filter(is_selected).collect();
+        json!({
+            "host": host.name, "condition": verdict.condition, "condition_reason": verdict.reason,
+            "services": verdict.services, "rows": rows, "problem": host.problem(),
+        })
+    };
+    by_urgency(hosts).into_iter().map(object).collect()
+}

@@ -1,0 +1,189 @@
+//! Answers a [`Query`] about this host. It runs in the bridge.
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::cli::selection::Selection;
+use crate::control::client::Client;
+use crate::control::cluster::condition::ClusterReport;
+use crate::control::message::Problem;
+use crate::control::offline;
+use crate::control::target::{self, Target, invalid_response};
+use crate::hosts::protocol::{Group, Match, Query, Survey, tree_of};
+use crate::record::condition::{Condition, Count, Report, Status, Verdict};
+use crate::record::format::is_within;
+use crate::report::Code;
+use crate::runtime::view::Kind;
+use crate::tree::Options;
+use crate::ui::page::clause;
+
+pub(super) fn survey(query: &Query) -> Survey {
+    let mut survey = Survey { host: Options::of_this_process().host, ..Survey::default() };
+    let socket = query.socket.clone().or_else(|| Target::any().socket());
+    let places = target::host();
+    let (mut report, mut rows) = (Report::default(), Vec::new());
+    match Client::find(socket.as_deref(), &places) {
+        Ok(client) => {
+            survey.problem = client.silent().cloned();
+            if let Err(problem) = read_daemons(&client, &mut survey, &mut report, &mut rows) {
+                survey.problem = Some(problem);
+            }
+            for asked in &query.paths {
+                let found = find(&client, &mut survey, asked, query.only_groups);
+                survey.matches.push(found);
+            }
+        }
+        Err(problem) => survey.problem = Some(problem),
+    }
+    let running: Vec<String> =
+        survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name)).cloned().collect();
+    // A tree that gave up has no daemon any more, but it is the first thing that an operator must see.
+    let failed = offline::failed(&offline::not_running(&places, None, socket.is_some(), &running));
+    rows.extend(failed.iter().map(|status| serde_json::json!(status)));
+    report.extend(failed);
+    survey.verdict = summarize(&survey, &report, query);
+    if query.with_rows {
+        survey.rows = rows;
+    }
+    survey
+}
+
+fn read_daemons(
+    client: &Client,
+    survey: &mut Survey,
+    report: &mut Report,
+    rows: &mut Vec<Value>,
+) -> Result<(), Problem> {
+    for endpoint in client.endpoints() {
+        survey.sockets.push(endpoint.socket.clone());
+        let mut elsewhere = Vec::new();
+        // The request fails if the daemon is not in a cluster.
+        if let Ok(cluster) = client.get::<ClusterReport>(endpoint, "/v1/cluster") {
+            let sheet = &cluster.sheet;
+            survey.node = Some(sheet.node.clone());
+            for part in
+                sheet.groups.iter().filter(|part| part.candidates.iter().any(|one| one.node == sheet.node))
+            {
+                let (name, owner) = (part.group.clone(), part.node.clone());
+                elsewhere.extend((owner != survey.node).then(|| name.clone()));
+                survey.groups.push(Group {
+                    name,
+                    cluster: sheet.cluster.clone(),
+                    owner,
+                    verdict: cluster.verdict(part),
+                });
+            }
+        }
+        let trees = endpoint
+            .daemon
+            .trees
+            .iter()
+            .filter(|tree| survey.groups.iter().all(|group| group.name != **tree));
+        survey.trees.extend(trees.cloned());
+        let mut own: Vec<Value> = client.get(endpoint, "/v1/status")?;
+        own.retain(|row| {
+            !elsewhere.iter().any(|group| row["path"].as_str().map(tree_of) == Some(group.as_str()))
+        });
+        let own = Value::Array(own);
+        let parsed = Report::deserialize(&own).map_err(|error| invalid_response(&error))?;
+        if let Value::Array(own) = own {
+            // An older daemon reports no conditions. The parsed rows have them, and the original ones have any newer fields.
+            rows.extend(own.into_iter().zip(parsed.iter()).map(|(row, status)| match row.get("condition") {
+                Some(_) => row,
+                None => serde_json::json!(status),
+            }));
+        }
+        report.extend(parsed);
+    }
+    Ok(())
+}
+
+fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) -> Match {
+    let (paths, failure) = match Selection::from_paths(vec![asked.to_owned()]).locate(client) {
+        Ok(found) => (found.into_iter().map(|(_, path)| path).collect(), None),
+        Err(failure) => (Vec::new(), Some(failure)),
+    };
+    let group_of = |path: &str| survey.groups.iter().find(|group| group.name == tree_of(path));
+    let mut found = Match::default();
+    found
+        .elsewhere
+        .extend(group_of(asked).filter(|group| !survey.owns(group)).map(|group| group.name.clone()));
+    for path in paths {
+        match group_of(&path) {
+            Some(group) if !survey.owns(group) => found.elsewhere.push(group.name.clone()),
+            None if only_groups => {}
+            _ => found.paths.push(path),
+        }
+    }
+    if let Some(failure) = failure {
+        let problem = Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) };
+        if problem.error.starts_with("cannot find") || !found.elsewhere.is_empty() {
+            found.missing = Some(problem);
+        } else {
+            survey.problem = Some(problem);
+        }
+    }
+    found
+}
+
+/// Returns the most urgent condition of what the query selects, or `None` if it selects nothing on this host.
+fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict> {
+    let paths = survey.paths();
+    let is_whole = query.paths.is_empty();
+    let tops: Vec<Status<'_>> = match is_whole {
+        true => report.roots().collect(),
+        false => report.iter().filter(|status| paths.contains(&status.row.path)).collect(),
+    };
+    let selected =
+        || report.iter().filter(|status| tops.iter().any(|top| is_within(&status.row.path, &top.row.path)));
+    let explain = |path: &str, verdict: &Verdict| format!("{path}: {}", clause(&verdict.reason));
+    let mut verdicts = Vec::new();
+    if let Some(top) = tops.iter().max_by_key(|top| top.verdict.condition.urgency()) {
+        let below = selected().filter(|status| {
+            is_within(&status.row.path, &top.row.path) && status.row.kind != Kind::Supervisor
+        });
+        let cause = below.min_by_key(|status| std::cmp::Reverse(status.verdict.condition.urgency()));
+        let reason = match top.verdict.condition {
+            Condition::Healthy => tops.iter().map(|top| top.row.path.as_str()).collect::<Vec<_>>().join(", "),
+            Condition::Degraded | Condition::Starting => {
+                let cause =
+                    cause.filter(|cause| cause.verdict.condition != Condition::Healthy).unwrap_or(*top);
+                explain(&cause.row.path, cause.verdict)
+            }
+            _ => explain(&top.row.path, top.verdict),
+        };
+        verdicts.push(Verdict::new(top.verdict.condition, reason));
+    }
+    let is_asked =
+        |group: &Group| is_whole || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name));
+    for group in survey.groups.iter().filter(|group| !survey.owns(group) && is_asked(group)) {
+        match &group.owner {
+            Some(owner) if is_whole => {
+                verdicts.push(Verdict::new(
+                    Condition::Healthy,
+                    format!("standby for {}, which runs on {owner}", group.name),
+                ));
+            }
+            Some(_) => {}
+            None => {
+                verdicts.push(Verdict::new(group.verdict.condition, explain(&group.name, &group.verdict)))
+            }
+        }
+    }
+    match &survey.problem {
+        Some(problem) if problem.code == Code::NoDaemon.number() => {
+            verdicts.push(Verdict::new(Condition::Stopped, "woodward is not running"));
+        }
+        Some(problem) => verdicts.push(Verdict::new(Condition::Unknown, problem.error.clone())),
+        None if is_whole && verdicts.is_empty() => {
+            verdicts.push(Verdict::new(Condition::Healthy, "no tree runs here"))
+        }
+        None => {}
+    }
+    let condition =
+        verdicts.iter().map(|verdict| verdict.condition).max_by_key(|condition| condition.urgency())?;
+    let reasons: Vec<&str> =
+        verdicts.iter().filter(|one| one.condition == condition).map(|one| &*one.reason).collect();
+    let services = Some(Count::for_rows(selected().map(|status| status.row)));
+    Some(Verdict { services, ..Verdict::new(condition, reasons.join("; ")) })
+}

@@ -1,0 +1,110 @@
+//! Orders the trees of several hosts by their dependencies on each other.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::protocol::{Survey, tree_of};
+
+/// The level of each tree of each host. A tree's level is higher than those of the trees that it depends on. Trees that
+/// depend on each other have the same level.
+pub(crate) struct Levels(HashMap<Unit, usize>);
+
+/// What is started or stopped as a whole.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Unit {
+    /// A tree on the host with this index.
+    Tree(usize, String),
+    /// A failover group, by the names of its cluster and itself.
+    Group(String, String),
+}
+
+impl Unit {
+    /// Returns the unit that contains `path` on a host.
+    pub(crate) fn of(host: usize, survey: &Survey, path: &str) -> Unit {
+        match survey.groups.iter().find(|group| group.name == tree_of(path)) {
+            Some(group) => Unit::Group(group.cluster.clone(), group.name.clone()),
+            None => Unit::Tree(host, tree_of(path).to_owned()),
+        }
+    }
+}
+
+impl Levels {
+    /// Computes the levels from the `provider` fields in the status rows of the hosts.
+    pub(crate) fn new(surveys: &[(usize, &Survey)]) -> Levels {
+        let mut numbers: HashMap<Unit, usize> = HashMap::new();
+        let mut number = |unit: Unit| {
+            let next = numbers.len();
+            *numbers.entry(unit).or_insert(next)
+        };
+        let mut providers: HashMap<&str, Vec<usize>> = HashMap::new();
+        let mut groups: HashMap<&str, Vec<usize>> = HashMap::new();
+        let mut needs = Vec::new();
+        for &(host, survey) in surveys {
+            for group in &survey.groups {
+                groups.entry(&group.name).or_default().push(number(Unit::of(host, survey, &group.name)));
+            }
+            for row in &survey.rows {
+                let path = row["path"].as_str().unwrap_or_default();
+                let unit = number(Unit::of(host, survey, path));
+                match row["provider"].as_str() {
+                    Some(provider) => needs.push((unit, provider)),
+                    None => providers.entry(path).or_default().push(unit),
+                }
+            }
+        }
+        let mut edges = vec![BTreeSet::new(); numbers.len()];
+        for (unit, path) in needs {
+            // A group that runs nowhere has no rows.
+            edges[unit]
+                .extend(providers.get(path).or_else(|| groups.get(tree_of(path))).into_iter().flatten());
+        }
+        let levels = levels(&edges);
+        Levels(numbers.into_iter().map(|(unit, number)| (unit, levels[number])).collect())
+    }
+
+    pub(crate) fn of(&self, unit: &Unit) -> usize {
+        self.0.get(unit).copied().unwrap_or(0)
+    }
+}
+
+/// Returns the length of the longest chain of dependencies below each node, with each cycle counted as one node.
+fn levels(edges: &[BTreeSet<usize>]) -> Vec<usize> {
+    let reachable = |from: usize| {
+        let (mut seen, mut open) = (BTreeSet::from([from]), vec![from]);
+        while let Some(node) = open.pop() {
+            open.extend(edges[node].iter().filter(|next| seen.insert(**next)));
+        }
+        seen
+    };
+    let reach: Vec<BTreeSet<usize>> = (0..edges.len()).map(reachable).collect();
+    // A node reaches more nodes than any dependency outside its own cycle, so this order puts dependencies first.
+    let mut order: Vec<usize> = (0..edges.len()).collect();
+    order.sort_by_key(|node| reach[*node].len());
+    let mut levels = vec![0; edges.len()];
+    for node in order {
+        let below = reach[node].iter().filter(|other| !reach[**other].contains(&node));
+        levels[node] = below.map(|other| levels[*other] + 1).max().unwrap_or(0);
+    }
+    levels
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn members_of_a_cycle_share_a_level() {
+        let edges = [&[1][..], &[2], &[1, 3], &[], &[4]].map(|edges| edges.iter().copied().collect());
+        assert_eq!(levels(&edges), [2, 1, 1, 0, 0]);
+    }
+
+    #[test]
+    fn an_external_child_does_not_provide_its_own_path() {
+        let survey = |row| Survey { rows: vec![row], ..Survey::default() };
+        let antenna = survey(json!({"path": "acs/manager", "provider": "acs/manager"}));
+        let central = survey(json!({"path": "acs/manager"}));
+        let levels = Levels::new(&[(0, &antenna), (1, &central), (2, &antenna)]);
+        assert_eq!([0, 1, 2].map(|host| levels.of(&Unit::Tree(host, "acs".to_owned()))), [1, 0, 1]);
+    }
+}
