@@ -455,7 +455,7 @@ mod tests {
 
     #[test]
     fn network_names_are_quoted_for_the_shell() {
-        let services = "  a:\n    image: x\n    networks: [n]\nnetworks:\n  n:\n    name: \"a b;c\"\n    driver: \"d e\"\n";
+        let services = "  a:\n    image: x\n    networks: [back]\nnetworks:\n  back:\n    name: \"a b;c\"\n    driver: \"d e\"\n";
         let tree = imported(services).expect("it is valid");
         let script = tree["child"][0]["command"][2].as_str().expect("a script");
         assert!(script.ends_with("network create --driver 'd e' 'a b;c'"), "{script}");
