@@ -11,7 +11,7 @@ use crate::daemon::trees::installed_tree_files;
 use crate::daemon::trees::{cannot_read_settings, split_brain_risks};
 use crate::diagnostic::{Diagnostic, Severity};
 use crate::input::{self, limits};
-use crate::plan::{Plan, failing, together};
+use crate::plan::{Plan, failing, site, together};
 use crate::record::format;
 use crate::report::{self, Code, Failure};
 use crate::secrets::hide;
@@ -60,7 +60,11 @@ fn check_all(args: Args) -> Result<Code, Failure> {
         plans.extend(checked.plan);
         results.push(checked.json);
     }
-    let shared = across_files(&plans, uses_defaults);
+    let mut shared = across_files(&plans, uses_defaults);
+    // A single file, or the files of this host, may rely on trees that only other hosts have.
+    let is_whole_site = !uses_defaults && files.len() > 1 && plans.len() == files.len();
+    shared
+        .extend(site::problems(&plans, is_whole_site).into_iter().map(|problem| (Severity::Error, problem)));
     ok &= shared.iter().all(|(severity, _)| *severity != Severity::Error && !args.strict);
     if args.json {
         let shared: Vec<Value> =

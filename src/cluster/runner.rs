@@ -21,8 +21,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::RwLock;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{RwLock, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use woodward_engine::ReqId;
@@ -252,8 +252,19 @@ impl GroupRunner {
     async fn wait_for_end(&mut self, mut tree: Activation) -> Option<TreeOutcome> {
         // The reason why the addresses could not be added, if any.
         let mut refused = None;
+        // Resolves when the dependents on other hosts have stopped. They may need the addresses until then.
+        let mut dependents: Option<oneshot::Receiver<()>> = None;
         loop {
-            match self.messages.recv().await? {
+            let message = tokio::select! {
+                biased;
+                message = self.messages.recv() => message?,
+                _ = async { dependents.as_mut()?.await.ok() }, if dependents.is_some() => {
+                    dependents = None;
+                    self.stop_tree(&tree);
+                    continue;
+                }
+            };
+            match message {
                 RunnerMessage::Start { epoch, term } => self.pending_start = Some((epoch, term)),
                 RunnerMessage::Keep { epoch } => self.adopt_epoch(&mut tree, epoch),
                 RunnerMessage::Stop { epoch }
@@ -265,11 +276,13 @@ impl GroupRunner {
                 RunnerMessage::Stop { .. } if tree.step == Step::LeaseEnded => {}
                 RunnerMessage::Stop { .. } => {
                     tree.step = Step::Stopping;
-                    self.context.network.withdraw_addresses(&self.group);
-                    self.context.dispatcher.deactivate(&self.group, tree.activated, false);
+                    dependents = self.context.dispatcher.stop_dependents_of(&self.group);
+                    if dependents.is_none() {
+                        self.stop_tree(&tree);
+                    }
                 }
                 RunnerMessage::LeaseEnded => {
-                    (tree.step, self.pending_start) = (Step::LeaseEnded, None);
+                    (tree.step, self.pending_start, dependents) = (Step::LeaseEnded, None, None);
                     self.context.dispatcher.deactivate(&self.group, tree.activated, true);
                 }
                 RunnerMessage::Tree(news) if news.epoch != tree.activated => {}
@@ -307,6 +320,11 @@ impl GroupRunner {
                 },
             }
         }
+    }
+
+    fn stop_tree(&self, tree: &Activation) {
+        self.context.network.withdraw_addresses(&self.group);
+        self.context.dispatcher.deactivate(&self.group, tree.activated, false);
     }
 
     /// Runs the `after_stop` hooks that an expired lease has prevented. No process of the group may be left.

@@ -37,7 +37,7 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     /// Returns the rows at and below `top` with their conditions, as a JSON array.
     fn status_json(&self, top: &str) -> Vec<u8> {
         let view = self.view();
-        json_array(|| view.rows().map(Cow::Borrowed), top, |path| self.dropped(path))
+        json_array(|| view.rows().map(Cow::Borrowed), top, &Default::default(), |path| self.dropped(path))
     }
     /// Completes when the view reflects all input that the daemon has received so far.
     fn caught_up(&self) -> impl Future<Output = ()> + Send {

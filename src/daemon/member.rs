@@ -80,6 +80,20 @@ pub(super) async fn prepare(
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))
 }
 
+/// Creates the etcd client for the service directory, and returns it with this node's name. It shares no connection with the
+/// cluster's client, so it cannot delay a heartbeat.
+pub(super) fn open_directory(settings: &Settings, plans: &[Plan]) -> Result<(Etcd, String), Failure> {
+    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+    let node = node_name(settings, &host, plans);
+    if node.is_empty() || node.contains('/') {
+        let failure = Failure::new(Code::Config, format!("\"{node}\" is not a valid node name"));
+        return Err(failure.hint("set node = \"h1\" in woodward.toml"));
+    }
+    let password_file = optional_path(&settings.etcd_password_file);
+    let etcd = Etcd::open_with_password_file(etcd_settings(settings, Timing::NORMAL.beat)?, password_file);
+    Ok((etcd.map_err(|error| Failure::new(Code::Config, error.to_string()))?, node))
+}
+
 /// Returns this node's name: the `node` setting, or else the host name. If the host name and exactly one
 /// entry of `nodes` differ only in case or in having a domain, that entry is used.
 fn node_name(settings: &Settings, host: &str, plans: &[Plan]) -> String {

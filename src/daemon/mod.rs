@@ -11,6 +11,8 @@
 #[cfg(feature = "full")]
 pub(crate) mod alerts;
 pub(crate) mod capacity;
+#[cfg(feature = "full")]
+mod directory;
 pub(crate) mod existing;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
 mod member;
@@ -180,6 +182,8 @@ async fn supervise(
     if !running {
         trees::check_strict_groups(&plans, &settings)?;
     }
+    #[cfg(feature = "full")]
+    let directory = directory::prepare(&plans, &settings, !running && !is_successor)?;
     let member = member::prepare(&plans, &settings, args.trees.at.as_deref(), os, &args.run).await?;
     let evict_within = settings.evict_within();
     let places = Places { settings: settings.clone(), ..Places::new(args.run.clone(), args.history.clone()) };
@@ -223,6 +227,8 @@ async fn supervise(
     let mut joined = member.map(|member| member.join(handle.clone(), handle.record().clone()));
     let cluster = joined.as_ref().map(|joined| joined.handle.clone());
     #[cfg(feature = "full")]
+    let directory = directory::connect(directory, &handle, cluster.clone());
+    #[cfg(feature = "full")]
     let own_unit = OwnUnit::new(os.clone());
     let known = Arc::new((args.set.clone(), loaded.said.clone()));
     let server_config = ServerConfig {
@@ -264,6 +270,10 @@ async fn supervise(
     #[cfg(feature = "full")]
     if let (Some(watch), DaemonExit::Code(_)) = (watch, &end) {
         watch.finish().await;
+    }
+    #[cfg(feature = "full")]
+    if let (Some(directory), DaemonExit::Code(_)) = (directory, &end) {
+        directory.finish().await;
     }
     handle.record().close().await;
     match end {

@@ -4,6 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::diagnostic::source::is_toml;
 use crate::diagnostic::{Diagnostic, Severity};
+use crate::plan::external::External;
 use crate::plan::failover::{self, Site};
 use crate::plan::{Plan, sockets, together};
 use crate::report::{Code, Failure, print_stderr};
@@ -156,8 +157,12 @@ fn has_parent_component(path: &Path) -> bool {
 /// Warns of services that inherit a working directory which will not follow its symbolic link.
 pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
     let mut workers = plans.iter().flat_map(|plan| &plan.workers);
-    let worker =
-        workers.find(|w| w.working_directory.is_none() && w.unit.is_none() && w.container.is_none())?;
+    let worker = workers.find(|w| {
+        w.working_directory.is_none()
+            && External::of(w).is_none()
+            && w.unit.is_none()
+            && w.container.is_none()
+    })?;
     let (link, target) = (linked_directory()?, std::env::current_dir().ok()?);
     Some(format!(
         "warning: {} runs in {} even after {} points elsewhere\nhint: set working_directory = \"${{dir}}\" to follow the link",

@@ -137,8 +137,10 @@ impl Engine {
     fn count_and_restart(&mut self, n: NodeIx, c: ChildIx) {
         let plain = self.child[c].traits.plain;
         let own = if plain { None } else { self.child[c].worker().and_then(|w| w.limit.clone()) };
+        let is_external = own.is_some() && self.is_external(c);
         let node = &mut self.nodes[n];
         let (count, intensity, period) = match &own {
+            _ if is_external => (0, node.sup.intensity, node.sup.period),
             Some(limit) => {
                 let window = &mut self.child[c].extensions().window;
                 (window.add(self.now, limit.period), limit.intensity, limit.period)
@@ -169,6 +171,11 @@ impl Engine {
             What::Restart { strategy, others, count, intensity, period, own_limit: own.is_some() },
         );
         self.restart_with_delay(n, c, group, delay);
+    }
+
+    /// Returns whether `c` stands for a service that runs elsewhere. See [`crate::spec::Worker::external`].
+    pub(crate) fn is_external(&self, c: ChildIx) -> bool {
+        self.child[c].worker().is_some_and(|worker| worker.is_external())
     }
 
     fn handle_limit_exceeded(&mut self, n: NodeIx, c: ChildIx, own: Option<Limit>) {

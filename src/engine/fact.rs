@@ -61,8 +61,8 @@ pub enum What {
         strategy: Strategy,
         /// How many other children stop or start with it.
         others: u32,
-        /// The number of restarts in the window, including this one. 0 means that an operator requested the
-        /// restart, so it was not counted.
+        /// The number of restarts in the window, including this one. 0 means that the restart was not
+        /// counted, because an operator requested it or, with `own_limit`, because the child is external.
         count: u32,
         /// The most restarts allowed within `period`.
         intensity: u32,

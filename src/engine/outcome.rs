@@ -267,7 +267,10 @@ impl Engine {
             self.fail_trial(c);
             return;
         }
-        if self.is_initial_start(c) && self.nodes[n].sup.initial_start == InitialStart::Fail {
+        if self.is_initial_start(c)
+            && self.nodes[n].sup.initial_start == InitialStart::Fail
+            && !self.is_external(c)
+        {
             self.set_state(c, ChildStatus::Down);
             self.nodes[n].culprit = Some(c);
             self.stop_supervisor(n, Reason::FailedStart);

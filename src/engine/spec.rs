@@ -202,6 +202,24 @@ pub struct Worker {
     pub pool: u32,
 }
 
+impl Worker {
+    /// Returns the settings of an *external* worker, which stands for a service that runs elsewhere.
+    ///
+    /// It is waited for without a time limit. When it exits or fails, its restart group is restarted at once, and the
+    /// restart is never counted, because the failure is not this supervisor's and giving up would not repair it.
+    #[doc(hidden)]
+    pub fn external(key: Key, settle: Duration) -> Worker {
+        let ready = Ready { probe: true, within: None, settle };
+        Worker { key, ready, limit: Some(Limit::UNCOUNTED), ..Worker::default() }
+    }
+
+    /// Returns whether this is an [external](Worker::external) worker.
+    #[doc(hidden)]
+    pub fn is_external(&self) -> bool {
+        self.limit == Some(Limit::UNCOUNTED)
+    }
+}
+
 /// The conditions under which a started worker counts as ready.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ready {
@@ -371,4 +389,10 @@ pub struct Limit {
     pub exhausted: Exhausted,
     /// A parked child is tried again after this time.
     pub retry_after: Option<Duration>,
+}
+
+impl Limit {
+    /// The limit that marks an external worker. No real limit has a period of 0.
+    const UNCOUNTED: Limit =
+        Limit { intensity: u32::MAX, period: 0, exhausted: Exhausted::Park, retry_after: None };
 }

@@ -127,6 +127,8 @@ impl Engine {
         let skip = child.past.trial == Trial::AlreadyRun && child.worker().is_some_and(|w| w.oneshot);
         child.past.trial = match child.past.trial {
             _ if skip || child.is_supervisor() => Trial::None,
+            // The failure of a service on another host says nothing about the release that was applied here.
+            Trial::Next if child.worker().is_some_and(|w| w.is_external()) => Trial::None,
             Trial::Next | Trial::AlreadyRun => Trial::Starting,
             trial => trial,
         };

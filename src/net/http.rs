@@ -134,6 +134,8 @@ impl Connection {
     pub async fn to(place: &Place, address: SocketAddr, tls: Option<&Tls>) -> io::Result<Connection> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+        // An idle watch would otherwise never notice that its link has been cut.
+        crate::os::keepalive::enable(std::os::fd::AsFd::as_fd(&stream))?;
         let stream: Box<dyn Stream> = match (place.secure, tls) {
             (false, _) => Box::new(stream),
             (true, Some(tls)) => Box::new(tls.connect(&place.host, stream).await?),

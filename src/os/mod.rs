@@ -20,6 +20,8 @@ pub mod dead_man_timer;
 pub mod detach;
 pub mod held_sockets;
 pub(crate) mod hosted;
+#[cfg(feature = "full")]
+pub(crate) mod keepalive;
 pub mod lease;
 mod legacy_layout;
 mod limits;

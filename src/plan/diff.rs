@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use woodward_engine::spec;
 
 use super::container::{Engine, differ_in_limits};
+use super::external::External;
 use super::resources::{Home, LIMITS, Resources};
 use super::{Check, Health, Identity, Plan, Sandbox, WorkerPlan};
 
@@ -89,11 +90,21 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         }
     };
     use Effect::{NextStart, Now, Restart};
-    record((*oneshot, *task) != (new.oneshot, new.task), "kind", Restart);
+    let externals = (External::of(old), External::of(new));
+    record(
+        (*oneshot, *task, externals.0.is_some()) != (new.oneshot, new.task, externals.1.is_some()),
+        "kind",
+        Restart,
+    );
+    if let (Some(old), Some(new)) = &externals {
+        record(old.provider != new.provider, "ready.service", Restart);
+        record(old.lost_timeout != new.lost_timeout, "lost_timeout", Now);
+    }
+    let has_command = unit.is_none() && externals == (None, None);
     record(*unit != new.unit, "unit", Restart);
     let stands = if container.is_some() || new.container.is_some() { "container" } else { "command" };
     let other = |old: &[String], new: &[String]| old != new && !differ_in_limits(old, new);
-    record((other(command, &new.command) || *container != new.container) && unit.is_none(), stands, Restart);
+    record((other(command, &new.command) || *container != new.container) && has_command, stands, Restart);
     let on_restart = |command: &Option<Vec<String>>| command.clone().unwrap_or_default();
     let differs = other(&on_restart(command_on_restart), &on_restart(&new.command_on_restart));
     record(differs, "command_on_restart", NextStart);

@@ -7,6 +7,7 @@ pub(crate) mod command_line;
 pub mod container;
 pub mod cut;
 pub mod diff;
+pub(crate) mod external;
 pub mod failing;
 pub mod failover;
 mod instance;
@@ -15,6 +16,8 @@ pub mod patience;
 pub mod programs;
 pub mod resources;
 pub mod sandbox;
+#[cfg(feature = "full")]
+pub(crate) mod site;
 pub mod sockets;
 pub mod together;
 

@@ -26,9 +26,11 @@ impl Patience {
     }
 }
 
-/// Returns the crash tolerance of `child` under `supervisor`, or `None` if the child is never restarted.
+/// Returns the crash tolerance of `child` under `supervisor`, or `None` if its restarts are never counted.
 pub fn of(supervisor: &spec::Supervisor, child: &spec::Child) -> Option<Patience> {
-    if child.restart == Restart::Temporary {
+    if child.restart == Restart::Temporary
+        || matches!(&child.kind, Kind::Worker(worker) if worker.is_external())
+    {
         return None;
     }
     let (intensity, period) = match &child.kind {

@@ -224,7 +224,9 @@ fn exhausted_name(then: Exhausted) -> &'static str {
 /// Describes a restart decision in one clause. `along` names the siblings that also restart.
 pub(super) fn restart_clause(line: &FactLine, along: &str) -> String {
     let count = line.number("count").unwrap_or(0);
-    let account = if count == 0 {
+    let account = if count == 0 && line.flag("own_limit") {
+        "an external child does not count toward the limit".to_owned()
+    } else if count == 0 {
         let by = line.word("by").map(|_| format!(" {}", line.by_whom())).unwrap_or_default();
         format!("requested{by}, does not count toward the limit")
     } else {
@@ -462,7 +464,7 @@ impl FactWriter<'_> {
         self.put("intensity", intensity);
         self.put("period", period);
         self.put("own_limit", own_limit);
-        if count == 0 {
+        if count == 0 && !own_limit {
             self.put_requester();
         }
         let along = match others {

@@ -107,6 +107,15 @@ kinds! {
     Declined "declined" Info
         "A service was skipped"
         "Its start condition was not met. This is not a failure: the service counts as completed.";
+    DependentsSkipped "dependents_skipped" Warning
+        "A service stops before some of its dependents on other hosts"
+        "The hosts in the message did not answer, or did not stop their dependent services in time. They react when they next hear of the service. Run `woodward status` on them.";
+    DependentsStopped "dependents_stopped" Info
+        "The dependents of a service have stopped on all other hosts"
+        "The service itself is stopped next.";
+    DependentsStopping "dependents_stopping" Info
+        "A service waits for its dependents on other hosts to stop"
+        "Services on the hosts in the message restart together with this service, so they are stopped first.";
     Done "done" Info
         "A task has completed"
         "It finished successfully and is not restarted.";
@@ -230,6 +239,12 @@ kinds! {
     Parked "parked" Error
         "A service is parked and no longer restarted"
         "woodward has stopped restarting the service, usually because it crashed too often. It stays down until you start it, or until the next retry if one is scheduled.\nTo find the cause, run: woodward why @WOODWARD_PATH@\nTo start it now, run: woodward start @WOODWARD_PATH@";
+    ProviderBack "provider_back" Notice
+        "The state of a service on another host is known again"
+        "It has not restarted in the meantime, so nothing is restarted here.";
+    ProviderLost "provider_lost" Warning
+        "The state of a service on another host is unknown"
+        "This host cannot reach etcd, or the provider's host has stopped reporting. Its dependents keep running, unless `lost_timeout` is set. Check etcd, the network and the provider's host.";
     Ready "ready" Info
         "A service is ready"
         "It has finished starting. Services that were waiting for it can now start.";

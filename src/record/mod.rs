@@ -17,6 +17,7 @@
 pub mod availability;
 pub(crate) mod condition;
 pub mod console;
+pub(crate) mod external;
 pub mod fact;
 mod file_writer;
 pub mod format;
@@ -333,6 +334,18 @@ impl Record {
     /// Subscribes to future events.
     pub fn follow_facts(&self) -> broadcast::Receiver<Arc<FactLine>> {
         self.0.facts.subscribe()
+    }
+
+    /// Returns the incident and the cause of the last change of `path`.
+    #[cfg(feature = "full")]
+    pub(crate) fn cause_of(&self, path: &str) -> Option<why::Cause> {
+        let facts = {
+            let ledger = self.0.store.locked();
+            let incident =
+                ledger.within(path).iter().map(|fact| fact.incident).rfind(|incident| *incident != 0)?;
+            ledger.in_incidents(&[incident])
+        };
+        why::cause(&Known { path, facts: &facts, rows: &[], lines: &[], now: clock::wall(), zone: 0 })
     }
 
     /// Answers `woodward why PATH` from the events, the view and the last output. `zone` is the UTC offset in

@@ -101,7 +101,7 @@ impl Annotations {
                 let cause = self.failure_below(path).map(|(_, cause)| cause.as_str());
                 format!("{GAVE_UP}{}", cause.unwrap_or("a child could not be started"))
             }
-            What::Restart { count: 0, .. } => by("restarted"),
+            What::Restart { count: 0, own_limit: false, .. } => by("restarted"),
             // A requested stop or a start has no cause of its own, so it inherits the reason of an ancestor.
             What::Ended { .. } | What::Starting => return self.inherit_reason(path, fact),
             What::DraggedAlong { with } => format!("restarted with {}", leaf(&engine.path(with))),

@@ -58,6 +58,8 @@ pub(super) enum Input {
     Deactivate { group: Arc<str>, epoch: u64, kill: bool },
     /// The lease has expired, and the processes of all failover groups have been killed.
     LeaseExpired,
+    /// News from the service directory.
+    Directory(Box<super::directory::Update>),
     /// A request to stop all trees in order.
     ShutDown { who: Who },
     /// A request to kill everything at once.

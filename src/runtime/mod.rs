@@ -13,6 +13,7 @@
 //! | `sockets` | Decides which listening sockets stay open. |
 //! | [`faults`] | Injects faults for `woodward chaos`. |
 //! | [`groups`] | Starts and stops failover groups on behalf of the cluster. |
+//! | `directory` | Defines what hosts tell each other through etcd about the services that they depend on. |
 //! | [`apply`], [`set`], [`values`] | Change the plan of a running tree. |
 //! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
 //! | `command` | Runs helper commands for woodward itself. |
@@ -25,6 +26,7 @@ pub(crate) mod apply_first;
 pub(crate) mod branch;
 pub(crate) mod command;
 mod compact_view;
+pub(crate) mod directory;
 mod dispatcher;
 pub mod faults;
 mod generations;
@@ -91,6 +93,8 @@ pub struct Handle {
     apply_started: Arc<tokio::sync::Notify>,
     faults: Faults,
     groups: Groups,
+    /// What this host wants from the service directory.
+    directory: tokio::sync::watch::Sender<directory::Wanted>,
     /// The wall clock minus the monotonic clock when the view was published, in milliseconds.
     clock_offset: Arc<std::sync::atomic::AtomicI64>,
 }
@@ -217,14 +221,20 @@ impl Handle {
 
     /// Returns the rows at and below `top` with their conditions, as a JSON array.
     pub(crate) fn status_json(&self, top: &str) -> Vec<u8> {
-        use crate::record::condition::json_array;
+        use crate::record::condition::{ExternalStatus, Externals, json_array};
+        let external = |worker: &running_plan::WorkerRef| {
+            let provider = worker.external()?.provider.clone();
+            Some((worker.path.to_string(), ExternalStatus { external: true, provider }))
+        };
+        let externals: Externals =
+            self.plans.load().iter().flat_map(|plan| &plan.workers).filter_map(external).collect();
         let dropped = |path: &str| self.record().dropped(path);
         if self.clock_jump().is_some() {
             let view = self.view();
-            return json_array(|| view.rows().map(std::borrow::Cow::Borrowed), top, dropped);
+            return json_array(|| view.rows().map(std::borrow::Cow::Borrowed), top, &externals, dropped);
         }
         let kept = self.view.load_full();
-        json_array(|| kept.rows(), top, dropped)
+        json_array(|| kept.rows(), top, &externals, dropped)
     }
 
     /// Returns by how many milliseconds the wall clock has been changed since the view was published, if it

@@ -43,7 +43,7 @@ impl Annotations {
         engine: &Engine,
         row: &view::Row,
         table: &WorkerTable,
-        running: RuntimeDetails,
+        mut running: RuntimeDetails,
         hide: impl Fn(&str, &str) -> String,
     ) -> CompactRow {
         let path = engine.path(row.path);
@@ -65,10 +65,17 @@ impl Annotations {
             state => state,
         };
         let condition = worker.and_then(|worker| worker.plan.ready.as_ref());
+        let external = worker.and_then(|worker| worker.plan.external());
+        let condition =
+            || condition.map(probe).or_else(|| Some(format!("service {}", external?.provider.as_ref()?)));
+        if external.is_some() && running.status.is_none() {
+            let watched = condition().filter(|_| state != State::Starting);
+            running.status =
+                Some(watched.map_or("external".to_owned(), |what| hide(&path, &format!("external: {what}"))));
+        }
         let waits_for = match row.state {
-            view::State::Starting => condition.map(|condition| {
-                hide(&path, &with_last_result(probe(condition), running.probe_failure.as_deref()))
-            }),
+            view::State::Starting => condition()
+                .map(|condition| hide(&path, &with_last_result(condition, running.probe_failure.as_deref()))),
             view::State::Waiting => row.waits_for.map(|id| engine.path(id)),
             _ => None,
         };

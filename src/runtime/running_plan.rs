@@ -9,6 +9,7 @@ use std::sync::Arc;
 use woodward_engine::spec::{self, Children, Kind};
 use woodward_engine::{Key, share};
 
+use crate::plan::external::External;
 use crate::plan::{Output, Plan, WorkerPlan};
 
 /// A plan in compact form. `plan` has no workers and its root has no children, because both are stored
@@ -124,6 +125,14 @@ struct Labels {
     description: Option<String>,
     /// The output setting, if it is a file.
     output: Option<Output>,
+    external: Option<External>,
+}
+
+impl CompactWorker {
+    /// Returns the settings of an external child, or `None` for any other worker.
+    pub(super) fn external(&self) -> Option<&External> {
+        self.labels.as_ref()?.external.as_ref()
+    }
 }
 
 /// A command in a single allocation. Each argument is prefixed with its length and a colon.
@@ -155,11 +164,12 @@ impl WorkerRef {
     /// Compacts a plan, sharing its common part with an equal one from `neighbours` if there is one.
     fn sharing_with(mut plan: WorkerPlan, neighbours: &mut Vec<Arc<WorkerPlan>>) -> WorkerRef {
         let path = std::mem::take(&mut plan.path).into();
+        let external = External::of(&plan);
         let command = Command::new(&std::mem::take(&mut plan.command));
         let is_file = matches!(plan.output, Output::File { .. });
         let output = is_file.then(|| std::mem::take(&mut plan.output));
-        let labels = Labels { description: plan.description.take(), output };
-        let is_any = labels.description.is_some() || labels.output.is_some();
+        let labels = Labels { description: plan.description.take(), output, external };
+        let is_any = labels.description.is_some() || labels.output.is_some() || labels.external.is_some();
         let labels = is_any.then(|| Box::new(labels));
         let common = share(plan, neighbours);
         WorkerRef { worker: Arc::new(CompactWorker { path, command, labels, common }), users: None }

@@ -263,13 +263,14 @@ impl WorkerTable {
             }
             spec::Kind::Worker(worker) => {
                 let Some(entry) = self.workers.get_mut(worker.key.0 as usize) else { return };
-                let limit = worker.limit.as_ref().map(|limit| RestartBudget {
-                    strategy: None,
-                    by_dependencies: false,
-                    intensity: limit.intensity,
-                    period: limit.period,
-                    exhausted: limit.exhausted,
-                });
+                let limit =
+                    worker.limit.as_ref().filter(|_| !worker.is_external()).map(|limit| RestartBudget {
+                        strategy: None,
+                        by_dependencies: false,
+                        intensity: limit.intensity,
+                        period: limit.period,
+                        exhausted: limit.exhausted,
+                    });
                 let shutdown = match child.shutdown {
                     spec::Shutdown::BrutalKill => Some(Duration::ZERO),
                     spec::Shutdown::Time(time) => Some(time),

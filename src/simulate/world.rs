@@ -18,7 +18,9 @@ use woodward_engine::view::State;
 use woodward_engine::{Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, PathId, ReqId, Time, Verb};
 
 use super::fault::{Fault, FaultKind};
+use crate::plan::external::External;
 use crate::plan::{Plan, WorkerPlan};
+use crate::record::external;
 use crate::record::fact::{Extras, FactContext, FactLine};
 
 const EXEC_DELAY: Duration = Duration::from_millis(1);
@@ -275,7 +277,11 @@ impl<'p> World<'p> {
             ..Extras::default()
         };
         let scene = FactContext { at: self.now.0, now: self.now, path: &|path| self.engine.path(path) };
-        self.facts.push(FactLine::of(fact, &scene, &extras));
+        let mut line = FactLine::of(fact, &scene, &extras);
+        if worker.and_then(External::of).is_some() {
+            external::reword(&mut line, fact.what, None);
+        }
+        self.facts.push(line);
     }
 }
 

@@ -27,6 +27,22 @@ const CLASSES: &[(&str, Duration)] = &[
     ("not_critical", Duration::from_secs(60)),
 ];
 
+/// The defaults of `every`, `timeout` and `misses`.
+const EVERY: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(3);
+const MISSES: u32 = 3;
+
+/// Returns a health check that repeats `probe` with the default settings.
+pub fn with_defaults(probe: Probe) -> Health {
+    Health {
+        check: Check::Probe(probe),
+        every: EVERY,
+        timeout: TIMEOUT,
+        misses: MISSES,
+        start_after: Duration::ZERO,
+    }
+}
+
 /// Returns the health check of a service. `ready` is its readiness probe, `probe` is the probe in `health`,
 /// and `at` resolves a path.
 pub fn read_health(
@@ -45,9 +61,9 @@ pub fn read_health(
     let every = table.duration("every").or(class.map(|(_, every)| *every));
     Some(Health {
         check,
-        every: every.unwrap_or(Duration::from_secs(10)),
-        timeout: table.duration("timeout").unwrap_or(Duration::from_secs(3)),
-        misses: table.integer("misses").unwrap_or(3),
+        every: every.unwrap_or(EVERY),
+        timeout: table.duration("timeout").unwrap_or(TIMEOUT),
+        misses: table.integer("misses").unwrap_or(MISSES),
         start_after: table.duration("start_after").unwrap_or_default(),
     })
 }

@@ -247,9 +247,15 @@ pub const WORKER: &[Key] = &[
     key("description", Kind::Text, "", "A description in free text."),
     key(
         "kind",
-        Kind::Choice(&["service", "oneshot", "task"]),
+        Kind::Choice(&["service", "oneshot", "task", "external"]),
         "service",
-        "A service keeps running, a one-shot does a job and exits, and a task runs inside the program that embeds the tree.",
+        "A service keeps running, a one-shot does a job and exits, a task runs inside the program that embeds the tree, and an external child runs elsewhere and is only waited for and watched.",
+    ),
+    key(
+        "lost_timeout",
+        Kind::DurationOrInfinity,
+        "infinity",
+        "With ready.service: how long the provider's state may be unknown before the provider counts as down.",
     ),
     key(
         "command",
@@ -615,6 +621,12 @@ pub const READY: &[Key] = &[
     key("contains", Kind::Text, "", "With file: text that the file must contain."),
     key("corbaloc", Kind::Corbaloc, "", "Ready when this CORBA object exists."),
     key(
+        "service",
+        Kind::Text,
+        "",
+        "For an external child: ready when the service with this path is ready on another host, as reported through etcd.",
+    ),
+    key(
         "within",
         Kind::DurationOrInfinity,
         "1m",
@@ -632,7 +644,7 @@ pub const READY: &[Key] = &[
 /// inherited one. Every probe must be listed here. Otherwise an inherited probe would stay in the table and
 /// could take precedence.
 pub const PROBES: &[&str] =
-    &["notify", "fd", "tcp", "unix", "http", "exec", "log", "file", "corbaloc", "watchdog"];
+    &["notify", "fd", "tcp", "unix", "http", "exec", "log", "file", "corbaloc", "service", "watchdog"];
 
 /// The probes of `ready` that `health` can repeat. See [`Probe::repeats`](crate::plan::Probe::repeats).
 pub const REPEATABLE_PROBES: &[&str] = &["tcp", "unix", "http", "exec", "corbaloc"];

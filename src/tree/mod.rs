@@ -24,6 +24,7 @@ mod environment;
 mod environment_file;
 mod expand;
 mod expression;
+mod external;
 pub mod failover;
 pub mod files;
 mod health;

@@ -21,7 +21,7 @@ pub fn schema() -> String {
     // Services and supervisors share many keys, so an editor can only tell them apart by the keys that define
     // what runs.
     let mut runs: Vec<Value> = PROGRAM_KEYS.iter().map(|key| json!({ "required": [key] })).collect();
-    runs.push(json!({ "required": ["kind"], "properties": { "kind": { "const": "task" } } }));
+    runs.push(json!({ "required": ["kind"], "properties": { "kind": { "enum": ["task", "external"] } } }));
     for name in ["worker", "template"] {
         definitions[name]["anyOf"] = json!(runs);
     }

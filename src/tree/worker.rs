@@ -11,6 +11,7 @@ use super::decode::{self, Section};
 use super::decoded::{DecodedTable, TypedValue};
 use super::environment::{self, EnvSource, Environment, EnvironmentKeys};
 use super::expand::{Level, Reader};
+use super::external;
 use super::health;
 use super::keys;
 use super::layers;
@@ -44,6 +45,10 @@ pub fn worker(
     let context = Context { items: &level.items, id_and_path: Some((id, &path)), mode };
     let mut merged = level.defaults.clone();
     merged.span = own.span;
+    if own.text("kind") == Some("external") {
+        // The default probes describe services on this host.
+        merged.entries.retain(|entry| !matches!(&*entry.key, "ready" | "health"));
+    }
     let own = &rules::without_supervisor_keys(own);
     layers::merge(&mut merged, own.clone());
 
@@ -61,9 +66,14 @@ pub fn worker(
     written_keys::record_environment(reader, &path, &environment);
     let oneshot = settings.keyword("kind") == Some("oneshot");
     let task = settings.keyword("kind") == Some("task");
-    match task {
-        true => rules::check_task(&mut reader.vars, own, &path),
-        false => rules::worker(&mut reader.vars, own, &settings, oneshot, &path),
+    let is_external = settings.keyword("kind") == Some("external");
+    match (task, is_external) {
+        (true, _) => rules::check_task(&mut reader.vars, own, &path),
+        (_, true) => external::check(&mut reader.vars, own, &settings, &path, mode),
+        _ => rules::worker(&mut reader.vars, own, &settings, oneshot, &path),
+    }
+    if !is_external {
+        external::check_absent(&mut reader.vars, own, &settings, &path);
     }
 
     let contained = contained::read(&settings, &reader.own_environment, &environment);
@@ -90,10 +100,14 @@ pub fn worker(
     let says = level.environments.iter().chain([&own_says]);
     plan.environment_files =
         reader.environments.describe_files(&mut reader.vars, says, &context, &environment);
-    sockets::worker(reader, own, &settings, &plan, mode);
-    plan.identity.limits.extend(resources::substitutes(&plan));
-    advice::worker(&mut reader.vars.report, own, &settings, &plan, mode);
-    paths::advise(&mut reader.vars, own, &settings, &plan);
+    if is_external {
+        plan = external::plan(plan, &settings);
+    } else {
+        sockets::worker(reader, own, &settings, &plan, mode);
+        plan.identity.limits.extend(resources::substitutes(&plan));
+        advice::worker(&mut reader.vars.report, own, &settings, &plan, mode);
+        paths::advise(&mut reader.vars, own, &settings, &plan);
+    }
     let after = read_after(&mut reader.vars, own, &context);
     let stop_signal = plan.stop.signal;
     // The `after_ready` hooks are part of readiness, so the engine must wait until the worker reports that
@@ -134,7 +148,7 @@ pub fn worker(
             pool: 0,
         }),
     };
-    (child, after)
+    (if is_external { external::specification(child) } else { child }, after)
 }
 
 /// Returns the names in a child's `after`, with their positions.

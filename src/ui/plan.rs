@@ -7,6 +7,7 @@ use woodward_engine::spec::{Child, Exhausted, Kind, Restart, Strategy, Superviso
 
 use super::style::wrap_indented;
 use super::style::{Style, WIDTH, blanks, width};
+use crate::plan::external;
 use crate::plan::failing;
 use crate::plan::outline;
 use crate::plan::patience::{self, Patience};
@@ -294,6 +295,7 @@ fn describe_crash_effect(supervisor: &Supervisor, group: &[usize], at: usize, pa
         && let Some(limit) = &worker.limit
     {
         text += &match limit.exhausted {
+            _ if worker.is_external() => "; not counted".to_owned(),
             Exhausted::Park => "; then parks".to_owned(),
             _ => format!("; then {path} gives up"),
         };
@@ -307,7 +309,11 @@ pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
         return "completed".to_owned();
     }
     let mut text = match worker.and_then(|worker| worker.ready.as_ref()) {
-        None => "executed".to_owned(),
+        None => worker
+            .and_then(external::provider)
+            .map_or("executed".to_owned(), |path| format!("service {path}")),
+        // The host is what matters about a service that runs elsewhere.
+        Some(Probe::Tcp(address)) if spec.is_external() => format!("tcp {address}"),
         Some(Probe::Log(text)) => format!("log \"{}\"", hide(secrets, text)),
         Some(Probe::Tcp(address)) => format!("tcp {}", port(address)),
         Some(Probe::Corbaloc(address)) => format!("corbaloc {}", port(address)),
@@ -318,6 +324,9 @@ pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
         Some(Probe::Notify) => "notify".to_owned(),
         Some(Probe::Fd(number)) => format!("newline on {number}"),
     };
+    if spec.is_external() {
+        text.insert_str(0, "external: ");
+    }
     if !spec.ready.settle.is_zero() {
         text += &format!(", {}", format::span(spec.ready.settle));
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use woodward_engine::spec::{Kind, Restart, Strategy, Supervisor};
 
+use crate::plan::external::External;
 use crate::plan::{Plan, outline};
 use crate::secrets::hide_value;
 use crate::tree::Reading;
@@ -56,6 +57,10 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
             Kind::Worker(worker) => {
                 entry["kind"] = json!(if worker.oneshot { "oneshot" } else { "service" });
                 let planned = plan.workers.get(worker.key.0 as usize);
+                if let Some(external) = planned.and_then(External::of) {
+                    entry["external"] = json!(true);
+                    external.provider.into_iter().for_each(|path| entry["provider"] = json!(path));
+                }
                 entry["ready_when"] = json!(ready_when(planned, child, &plan.secrets));
                 out.push(entry);
             }

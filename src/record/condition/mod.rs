@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fact::FactLine;
 use super::view::{Kind, Row, State};
-pub(crate) use report::{Report, Status, json_array};
+pub(crate) use report::{ExternalStatus, Externals, Report, Status, json_array};
 
 /// Starts the `reason` of a supervisor that gave up. The cause follows it.
 pub(crate) const GAVE_UP: &str = "gave up: ";

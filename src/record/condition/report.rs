@@ -1,6 +1,7 @@
 //! Rows together with their conditions, as they are written to and read from JSON.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -18,10 +19,37 @@ pub(crate) struct Status<'a> {
     pub verdict: &'a Verdict,
 }
 
+/// A row with the fields that only an external child has.
+#[derive(Serialize)]
+struct WithExternal<'a> {
+    #[serde(flatten)]
+    status: Status<'a>,
+    #[serde(flatten)]
+    external: Option<&'a ExternalStatus>,
+}
+
+/// The additional fields in the row of an external child. Its `kind` is `service`, which earlier clients can read.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ExternalStatus {
+    pub external: bool,
+    /// The path of the provider, if the child is followed through etcd.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provider: Option<String>,
+}
+
+/// The external children by path.
+pub(crate) type Externals = HashMap<String, ExternalStatus>;
+
 /// Returns the response of `/v1/status` for the subtree `top`.
 ///
 /// `rows` is called twice and must yield the same rows both times. That way a large view is never in memory as a whole.
-pub(crate) fn json_array<'a, I>(rows: impl Fn() -> I, top: &str, dropped: impl Fn(&str) -> u64) -> Vec<u8>
+pub(crate) fn json_array<'a, I>(
+    rows: impl Fn() -> I,
+    top: &str,
+    externals: &Externals,
+    dropped: impl Fn(&str) -> u64,
+) -> Vec<u8>
 where
     I: Iterator<Item = Cow<'a, Row>>,
 {
@@ -35,8 +63,10 @@ where
         if text.len() > 1 {
             text.push(b',');
         }
+        let status = Status { row: &row, verdict: conditions.get(&row) };
         // Writing plain data into memory cannot fail.
-        let _ = serde_json::to_writer(&mut text, &Status { row: &row, verdict: conditions.get(&row) });
+        let _ =
+            serde_json::to_writer(&mut text, &WithExternal { status, external: externals.get(&row.path) });
     }
     text.push(b']');
     text
@@ -48,6 +78,7 @@ where
 pub(crate) struct Report {
     pub rows: Vec<Row>,
     pub conditions: Conditions,
+    pub externals: Externals,
 }
 
 /// A row from a daemon of any release.
@@ -58,6 +89,8 @@ struct ReceivedRow {
     condition: Option<Condition>,
     condition_reason: Option<String>,
     services: Option<Count>,
+    #[serde(flatten)]
+    external: ExternalStatus,
 }
 
 impl From<Vec<ReceivedRow>> for Report {
@@ -66,7 +99,8 @@ impl From<Vec<ReceivedRow>> for Report {
             return Report::assess(received.into_iter().map(|one| one.row).collect(), clock::wall());
         }
         let mut report = Report::default();
-        for ReceivedRow { row, condition, condition_reason, services } in received {
+        for ReceivedRow { row, condition, condition_reason, services, external } in received {
+            report.externals.extend(external.external.then(|| (row.path.clone(), external)));
             let condition = condition.unwrap_or(Condition::Unknown);
             report.push(
                 row,
@@ -79,14 +113,20 @@ impl From<Vec<ReceivedRow>> for Report {
 
 impl Serialize for Report {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.iter())
+        serializer.collect_seq(
+            self.iter().map(|status| WithExternal { status, external: self.externals.get(&status.row.path) }),
+        )
     }
 }
 
 impl Report {
     /// Computes the conditions of `rows`.
     pub(crate) fn assess(rows: Vec<Row>, now: u64) -> Report {
-        Report { conditions: Conditions::compute(rows.iter().map(Cow::Borrowed), now), rows }
+        Report {
+            conditions: Conditions::compute(rows.iter().map(Cow::Borrowed), now),
+            rows,
+            externals: Externals::new(),
+        }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Status<'_>> {
@@ -120,6 +160,7 @@ impl Report {
     /// Appends the rows of other trees.
     pub(crate) fn extend(&mut self, other: Report) {
         self.rows.extend(other.rows);
+        self.externals.extend(other.externals);
         self.conditions.0.extend(other.conditions.0);
     }
 
@@ -127,6 +168,8 @@ impl Report {
     pub(crate) fn subtree(&self, top: &str) -> Report {
         let mut part = Report::default();
         for Status { row, verdict } in self.iter().filter(|status| is_within(&status.row.path, top)) {
+            part.externals
+                .extend(self.externals.get(&row.path).map(|external| (row.path.clone(), external.clone())));
             part.push(row.clone(), verdict.clone());
         }
         part

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::Condition::{Degraded, Failed, Healthy, Starting, Stopped};
 use super::{COMPLETED, Count, NORMAL_EXIT, RUNNING, STOPPED_BY, Verdict, give_up_cause};
+use crate::record::external::STATE_UNKNOWN;
 use crate::record::format::{from_rfc3339, parent, span};
 use crate::record::view::{Held, Kind, Row, State};
 
@@ -74,6 +75,7 @@ impl<'a> Forest<'a> {
             && matches!(row.state, State::Up | State::Done)
             && row.restarts < MIN_RESTARTS
             && failing_checks(&row).is_none()
+            && lost_provider(&row).is_none()
             && checks_wait_for(&row).is_none();
         if !is_plainly_healthy {
             self.by_path.insert(row.path.clone(), at);
@@ -94,9 +96,10 @@ impl<'a> Forest<'a> {
         let row = &*self.nodes[at].row;
         match row.state {
             State::Done => COMPLETED.clone(),
-            State::Up => {
-                failing_checks(row).or_else(|| self.frequent_restarts(at)).unwrap_or_else(|| RUNNING.clone())
-            }
+            State::Up => failing_checks(row)
+                .or_else(|| lost_provider(row))
+                .or_else(|| self.frequent_restarts(at))
+                .unwrap_or_else(|| RUNNING.clone()),
             State::Starting => self.frequent_restarts(at).unwrap_or_else(|| match &row.waits_for {
                 Some(probe) => Verdict::new(Starting, format!("It is starting and waits for {probe}.")),
                 None => Verdict::new(Starting, "It is starting."),
@@ -312,6 +315,11 @@ impl<'a> Forest<'a> {
 /// Returns the dependency for which the health checks of a row are suspended.
 fn checks_wait_for(row: &Row) -> Option<String> {
     row.health.as_ref()?.now().waits_for
+}
+
+fn lost_provider(row: &Row) -> Option<Verdict> {
+    let why = row.status_text.as_deref().filter(|_| row.pid.is_none())?.strip_prefix(STATE_UNKNOWN)?;
+    Some(Verdict::new(Degraded, sentence("The state of its provider is unknown", why)))
 }
 
 fn failing_checks(row: &Row) -> Option<Verdict> {

@@ -143,7 +143,10 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
 }
 
 /// Returns the cause as a clause, such as `because acs/logging/channel was killed` or `by ana`.
-fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<String> {
+pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<String> {
+    if let Some(elsewhere) = crate::record::external::explain(cause, &chain.events) {
+        return Some(format!("because {elsewhere}"));
+    }
     let itself = cause.path == chain.path;
     let whom = if itself { "it" } else { cause.path.as_str() };
     let by = || cause.by_whom();

@@ -115,6 +115,24 @@ pub(super) fn explain_with(known: &Known<'_>, lines: impl FnOnce(&str) -> Vec<Ar
     }
 }
 
+/// The cause of a path's last change, in the form in which it is passed to the hosts that depend on the path.
+#[cfg(feature = "full")]
+pub(crate) struct Cause {
+    pub incident: u64,
+    /// A clause such as `because it was killed` or `by ana`.
+    pub clause: Option<String>,
+    /// Whether the incident is the start of the whole tree.
+    pub is_tree_start: bool,
+}
+
+#[cfg(feature = "full")]
+pub(super) fn cause(known: &Known<'_>) -> Option<Cause> {
+    let chain = Chain::find(known);
+    let first = chain.cause()?;
+    let is_tree_start = first.is(FactKind::Starting) && parent(&first.path).is_none();
+    Some(Cause { incident: first.incident, clause: answer::describe_cause(&chain, first), is_tree_start })
+}
+
 impl<'a> Known<'a> {
     fn row(&self, path: &str) -> Option<&'a Row> {
         self.rows.iter().find(|row| row.path == path).copied()

@@ -50,8 +50,11 @@ impl Dispatcher {
                 self.feed_engine(Event::Started { generation });
             }
             Effect::Close { .. } => {}
-            Effect::Ask { generation, .. } => {
+            Effect::Ask { generation, within } => {
                 let kills = self.stop_means_kill(generation);
+                if !kills && self.defer_stop(generation, within) {
+                    return;
+                }
                 if let Some(live) = self.live.get(&generation) {
                     match kills {
                         true => live.worker.kill(),

@@ -22,9 +22,11 @@
 mod apply;
 mod apply_steps;
 mod effects;
+mod external;
 mod group;
 mod monitoring;
 mod persist;
+mod providing;
 mod reporting;
 mod requests;
 mod service_action;
@@ -94,6 +96,7 @@ pub(super) async fn start(config: KernelConfig, plans: Vec<Plan>) -> (Handle, on
         apply_started: Arc::default(),
         faults: config.faults.clone(),
         groups: config.groups.clone(),
+        directory: tokio::sync::watch::Sender::default(),
         clock_offset: Arc::new(clock::ahead().into()),
     };
     let (end, ended) = oneshot::channel();
@@ -181,6 +184,7 @@ struct Dispatcher {
     trees: Trees,
     groups: Groups,
     active: ActiveGroups,
+    directory: external::Directory,
     configuration: Configuration,
     evict_within: Duration,
 }
@@ -281,6 +285,7 @@ impl Dispatcher {
                 restart_reasons: HashMap::new(),
                 runs_first: None,
             },
+            directory: external::Directory::new(handle.directory),
             evict_within,
             inbox,
         };
@@ -338,6 +343,7 @@ impl Dispatcher {
         // Record the events of a health verdict before the view shows its consequences.
         self.run_effects(&mut left);
         again |= !self.queues.effects.is_empty();
+        self.sync_directory();
         self.admit_waiting();
         match self.should_exit() {
             true => self.discard_unsaved(),
@@ -367,7 +373,13 @@ impl Dispatcher {
             }
         }
         let next = if defer_publishing { Some(next) } else { self.publisher.deadline() };
-        let dues = [self.engine.next_deadline(), self.monitor.next_due(), self.starts.deadline(now), next];
+        let dues = [
+            self.engine.next_deadline(),
+            self.monitor.next_due(),
+            self.starts.deadline(now),
+            self.directory.deadline(),
+            next,
+        ];
         self.timer.set(dues.into_iter().flatten().min());
         self.finish_if_done();
         self.queues.shrink();
@@ -398,6 +410,7 @@ impl Dispatcher {
             Input::ApplyStep(step) => self.apply_step(*step),
             Input::Activate { group, epoch } => self.activate_group(&group, epoch),
             Input::Deactivate { group, epoch, kill } => self.deactivate(&group, epoch, kill),
+            Input::Directory(update) => self.update_directory(*update),
             Input::LeaseExpired => self.handle_lease_expiry(),
             Input::ShutDown { who } => self.shut_down(who),
             Input::KillAll => {

@@ -135,6 +135,13 @@ impl Dispatcher {
             line.text = format!("{} by {who}", line.text);
             line = line.wanted_by(who);
         }
+        if row
+            .as_ref()
+            .and_then(|row| self.table.worker(row.key?))
+            .is_some_and(|entry| entry.plan.external().is_some())
+        {
+            self.describe_external(fact, &mut line);
+        }
         if fact.what == What::Ready {
             // The text names the probe, which may contain a secret.
             line.text = hide(secrets, &line.text);

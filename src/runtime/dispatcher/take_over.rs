@@ -160,6 +160,9 @@ impl Dispatcher {
         // state.
         let running: HashSet<String> = mains.iter().map(|found| found.path.clone()).collect();
         for (path, saved) in memory {
+            if !running.contains(path) {
+                mains.extend(self.adopt_external(saved));
+            }
             let is_up =
                 saved.child.as_ref().is_some_and(|child| child.state == (SavedState::Up { ready: true }));
             if !is_up || running.contains(path) {
@@ -405,6 +408,7 @@ impl CurrentInput {
                 CurrentInput::Other("a signal to a child")
             }
             Input::Apply { .. } | Input::ApplyStep(_) => CurrentInput::Other("an apply"),
+            Input::Directory(_) => CurrentInput::Other("a change in etcd"),
             Input::ShutDown { .. } | Input::KillAll => CurrentInput::Other("a shutdown request"),
             Input::Activate { .. } | Input::Deactivate { .. } | Input::LeaseExpired => {
                 CurrentInput::Other("a cluster message")

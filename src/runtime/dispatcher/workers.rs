@@ -183,7 +183,7 @@ impl Dispatcher {
     }
 
     /// Marks a generation's sd_notify state as changed, for the state log and the view.
-    fn notification_changed(&mut self, generation: Gen) {
+    pub(super) fn notification_changed(&mut self, generation: Gen) {
         self.persistence.unsaved_notifications.insert(generation);
         self.publisher.touch(self.engine.path_of(generation));
     }

@@ -148,6 +148,11 @@ impl Groups {
         self.lock().iter().map(|(group, token)| (group.clone(), token.epoch)).collect()
     }
 
+    /// Returns the latest fencing token of the tree that contains `path`, or 0 if it has none.
+    pub(super) fn epoch(&self, path: &str) -> u64 {
+        self.lock().get(root(path)).map_or(0, |token| token.epoch)
+    }
+
     /// Sends a report to the cluster task, if there is one.
     pub(super) fn report(&self, group: &str, epoch: u64, what: Happening) {
         if let Some(news) = &self.0.news {

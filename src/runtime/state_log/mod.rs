@@ -38,7 +38,7 @@ use tokio::task::AbortHandle;
 use woodward_engine::Time;
 
 use crate::os::{clock, run_state};
-pub(super) use records::{LogRecord, NotifiedState, SavedAnnotation, SavedEnd, SavedPath};
+pub(super) use records::{LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath};
 
 /// The capacity that the write buffer keeps between records, in bytes.
 const BUFFER_CAPACITY: usize = 16 << 10;

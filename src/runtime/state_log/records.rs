@@ -105,6 +105,18 @@ pub(in crate::runtime) struct NotifiedState {
     /// The value of `WATCHDOG_USEC=`, or 0 if the service turned its watchdog off.
     #[serde(skip_serializing_if = "Option::is_none")]
     watchdog: Option<u64>,
+    /// For an external child, the life of its provider that this generation stands for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) provider: Option<ProviderLife>,
+}
+
+/// One run of a service on another host. See [`crate::runtime::directory::Offer`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::runtime) struct ProviderLife {
+    pub(in crate::runtime) node: String,
+    pub(in crate::runtime) life: String,
+    pub(in crate::runtime) epoch: u64,
 }
 
 impl NotifiedState {
@@ -126,7 +138,7 @@ impl NotifiedState {
 
     /// Returns whether the service has reported anything that must be saved.
     pub(in crate::runtime) fn has_content(&self) -> bool {
-        self.status.is_some() || self.phase.is_some() || self.watchdog.is_some()
+        self.status.is_some() || self.phase.is_some() || self.watchdog.is_some() || self.provider.is_some()
     }
 
     /// Returns the text for the service's status row.

@@ -24,6 +24,7 @@
 mod beats;
 mod credentials;
 mod gateway;
+pub(crate) mod keys;
 mod member;
 mod notes;
 #[cfg(test)]

@@ -40,6 +40,13 @@ use layout::{Layout, NodeIndex, NodeKind};
 /// Renders a tree as native units.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     let layout = Layout::new(plan, options);
+    // In `auto` mode, this makes a daemon run the child's supervisor, which preserves its behaviour exactly.
+    let is_external = |kind: &NodeKind<'_>| matches!(kind, NodeKind::Worker(worker) if worker.is_external());
+    if let Some(node) = layout.nodes.iter().find(|node| is_external(&node.kind)) {
+        let text = "it is external, and systemd cannot watch another host; the modes auto and supervised can"
+            .to_owned();
+        return Err(Error::Impossible { path: node.path.clone(), text });
+    }
     let mut rendering = Rendering::default();
     for at in 0..layout.nodes.len() {
         render_node(plan, options, &layout, at, &mut rendering);

@@ -27,6 +27,14 @@ impl WorkerState {
         sockets: Result<(Descriptors, ExtraVariables), SpawnError>,
     ) {
         let plan = &self.child.plan;
+        if plan.external().is_some() {
+            let mut progress = self.lock();
+            // The provider's life may have ended while this start was queued.
+            if matches!(progress.main, MainProcess::NotLaunched) {
+                progress.main = MainProcess::External;
+            }
+            return;
+        }
         if let Some(error) = self.context.faults.injected_start_error(&self.child.path) {
             self.lock().main = MainProcess::SpawnFailed(error.into());
             return;

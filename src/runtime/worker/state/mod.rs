@@ -7,7 +7,9 @@
 //! * `steps` has the action and the successor of each step.
 //! * `launch` starts the processes of a generation and handles their events.
 //! * `task` does the same for a generation that is a future instead of a process.
+//! * `external` has the generation of an external child, which runs nothing.
 
+mod external;
 mod launch;
 mod steps;
 mod task;
@@ -202,6 +204,8 @@ enum MainProcess {
     },
     /// The generation is a running task instead of a process.
     Task(TaskHandle),
+    /// The generation stands for a service that runs elsewhere.
+    External,
     Exited(Exit),
     /// The process has exited, and no other process of the generation is left.
     Emptied(Exit),
@@ -492,7 +496,13 @@ impl WorkerState {
 
     /// Returns whether the main process or task has been launched and no exit has been reported yet.
     pub(in crate::runtime) fn is_launched(&self) -> bool {
-        matches!(self.lock().main, MainProcess::Launched | MainProcess::Running { .. } | MainProcess::Task(_))
+        matches!(
+            self.lock().main,
+            MainProcess::Launched
+                | MainProcess::Running { .. }
+                | MainProcess::Task(_)
+                | MainProcess::External
+        )
     }
 
     /// Returns the lock that a reload command must hold.
@@ -557,12 +567,12 @@ impl WorkerState {
     }
 
     /// Records that the readiness condition is met.
-    pub(super) fn mark_ready(self: &Arc<WorkerState>) {
+    pub(in crate::runtime) fn mark_ready(self: &Arc<WorkerState>) {
         self.update(|progress| progress.readiness = Readiness::Met);
     }
 
     /// Records why the readiness condition is not met yet.
-    pub(super) fn mark_not_ready(&self, why: &str) {
+    pub(in crate::runtime) fn mark_not_ready(&self, why: &str) {
         self.lock().rare().not_ready = Some(why.to_owned());
         self.report(WorkerEvent::ProbeFailed);
     }

@@ -91,6 +91,7 @@ impl WorkerState {
             MainProcess::SpawnFailed(error) => Some(StartError::from(&**error)),
             MainProcess::Running { .. }
             | MainProcess::Task(_)
+            | MainProcess::External
             | MainProcess::Exited(_)
             | MainProcess::Emptied(_) => None,
         };
@@ -141,6 +142,9 @@ impl WorkerState {
 
     fn step_awaiting_ready(self: &Arc<WorkerState>) -> Option<Step> {
         let plan = &self.child.plan;
+        if plan.ready.is_none() && plan.external().is_some() {
+            return matches!(self.lock().readiness, Readiness::Met).then_some(Step::AfterReadyHook(0));
+        }
         let Some(probe) = plan.ready.as_ref().filter(|_| !plan.oneshot) else {
             return Some(if plan.oneshot { Step::Serving } else { Step::AfterReadyHook(0) });
         };
@@ -163,7 +167,7 @@ impl WorkerState {
         let hook = plan.after_ready.get(n);
         match (self.take_helper(), hook) {
             (Helper::Idle, None) => {
-                if plan.ready.is_some() || !plan.after_ready.is_empty() {
+                if plan.ready.is_some() || !plan.after_ready.is_empty() || plan.external().is_some() {
                     self.report(WorkerEvent::Ready);
                 }
                 Some(Step::Serving)
@@ -197,7 +201,11 @@ impl WorkerState {
     /// Sends the stop signal, or kills the generation if that is the goal.
     pub(super) fn send_stop_signal(&self) -> Step {
         {
-            let progress = self.lock();
+            let mut progress = self.lock();
+            if let MainProcess::External = progress.main {
+                progress.main = super::external::ENDED;
+                return Step::Signalled;
+            }
             if let MainProcess::Task(task) = &progress.main {
                 match progress.goal {
                     // The kill may have been requested before the task existed.
@@ -244,6 +252,7 @@ impl WorkerState {
             MainProcess::Launched
             | MainProcess::Running { .. }
             | MainProcess::Task(_)
+            | MainProcess::External
             | MainProcess::Exited(_) => return None,
             MainProcess::NotLaunched | MainProcess::SpawnFailed(_) => self.child.plan.before_start.is_empty(),
         };

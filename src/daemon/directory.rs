@@ -1,0 +1,310 @@
+//! Connects the dispatcher to the service directory in etcd. See [`crate::runtime::directory`].
+//!
+//! Each topic has a task that holds a watch open, and one task writes. While nothing changes, the only request is the
+//! renewal of a provider's offers, so a host that only depends causes no load at all.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::task::{AbortHandle, JoinHandle};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use woodward_engine::cluster::register::Why;
+
+use super::member;
+use crate::cluster::{self, messages};
+use crate::plan::{Plan, external};
+use crate::report::{Code, Failure};
+use crate::runtime::Handle;
+use crate::runtime::directory::{Offer, Topic, Update, Wanted, claim_key, offer_key};
+use crate::settings::Settings;
+use crate::store::StoreError;
+use crate::store::etcd::Etcd;
+use crate::store::etcd::keys::{Expiry, KeyEvent, KeyWrite};
+
+/// The offers of a host disappear this long after it has lost power or its link to etcd.
+const OFFER_LIFETIME: Duration = Duration::from_secs(10);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
+/// The delay before a failed request is repeated. It doubles with each failure.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The longest delay while etcd is unreachable.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The longest delay while etcd refuses the requests, which only an operator can change.
+const MAX_REFUSED_DELAY: Duration = Duration::from_secs(30);
+/// How long an exiting daemon waits for its last writes.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The connection to the directory, before the dispatcher has started.
+pub(super) struct Directory {
+    etcd: Etcd,
+    /// The start of all keys. It lies outside the cluster state, where earlier releases warn about unknown keys.
+    root: String,
+    node: String,
+}
+
+/// The running connection.
+pub(super) struct Connected {
+    finish: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+/// Prepares the connection if the settings name an etcd. It fails only if a tree needs etcd and `is_first_start`,
+/// because services that are already running must be supervised in any case.
+pub(super) fn prepare(
+    plans: &[Plan],
+    settings: &Settings,
+    is_first_start: bool,
+) -> Result<Option<Directory>, Failure> {
+    let mut workers = plans.iter().flat_map(|plan| &plan.workers);
+    let dependent = workers.find(|worker| external::provider(worker).is_some()).filter(|_| is_first_start);
+    let opened = match settings.etcd.0.is_empty() {
+        true => Err(Failure::new(Code::Config, "the `etcd` setting is empty")
+            .hint("set etcd = [\"http://10.0.0.1:2379\", ...] in woodward.toml")),
+        false => member::open_directory(settings, plans),
+    };
+    match (opened, dependent) {
+        (Ok((etcd, node)), _) => {
+            Ok(Some(Directory { etcd, root: format!("/woodward/.services/{}/", settings.cluster), node }))
+        }
+        (Err(mut failure), Some(worker)) => {
+            failure.message =
+                format!("cannot run {}: it has `ready.service`, but {}", worker.path, failure.message);
+            Err(failure)
+        }
+        (Err(_), None) => Ok(None),
+    }
+}
+
+/// Starts to watch and to write for the dispatcher, or notifies it that there is no directory.
+pub(super) fn connect(
+    directory: Option<Directory>,
+    dispatcher: &Handle,
+    cluster: Option<cluster::Handle>,
+) -> Option<Connected> {
+    let Some(directory) = directory else {
+        dispatcher.update_directory(Update::Unavailable);
+        return None;
+    };
+    let wanted = dispatcher.join_directory(&directory.node);
+    let writer = Writer {
+        directory: Arc::new(directory),
+        dispatcher: dispatcher.clone(),
+        cluster,
+        watches: BTreeMap::new(),
+        written: BTreeMap::new(),
+        expiry: None,
+        rewrite: Arc::default(),
+    };
+    let (finish, finished) = oneshot::channel();
+    Some(Connected { finish, task: tokio::spawn(writer.run(wanted, finished)) })
+}
+
+impl Connected {
+    /// Writes the last changes of a daemon whose trees have terminated.
+    pub(super) async fn finish(self) {
+        drop(self.finish);
+        // If etcd is unreachable, the offers expire, and the claims refer to lives that will end.
+        let _ = timeout(FLUSH_TIMEOUT, self.task).await;
+    }
+}
+
+struct Writer {
+    directory: Arc<Directory>,
+    dispatcher: Handle,
+    cluster: Option<cluster::Handle>,
+    watches: BTreeMap<Topic, AbortHandle>,
+    /// The keys of this host, each with its value as the dispatcher wanted it, or `None` if etcd may have another value.
+    written: BTreeMap<String, Option<String>>,
+    /// The expiry of the offers, and when to renew it.
+    expiry: Option<(Expiry, Instant)>,
+    /// Notified when etcd may have lost the keys of this host.
+    rewrite: Arc<Notify>,
+}
+
+impl Writer {
+    async fn run(mut self, mut changes: watch::Receiver<Wanted>, mut finished: oneshot::Receiver<()>) {
+        let (mut delay, mut has_failed, mut is_last) = (FIRST_RETRY_DELAY, false, false);
+        let mut rewrite_at = None;
+        loop {
+            let wanted = changes.borrow_and_update().clone();
+            self.update_watches(&wanted);
+            let next = match self.write(&wanted).await {
+                Ok(()) => {
+                    delay = FIRST_RETRY_DELAY;
+                    // A write that timed out may still be applied, after the newer one.
+                    if std::mem::take(&mut has_failed) {
+                        rewrite_at = Some(Instant::now() + OFFER_LIFETIME);
+                    }
+                    self.expiry.as_ref().map(|(_, at)| *at)
+                }
+                Err(error) => {
+                    (self.expiry, has_failed) = (None, true);
+                    self.distrust_written();
+                    Some(Instant::now() + next_delay(&mut delay, &error))
+                }
+            };
+            if is_last {
+                return;
+            }
+            tokio::select! {
+                biased;
+                _ = &mut finished => is_last = true,
+                changed = changes.changed() => is_last = changed.is_err(),
+                () = self.rewrite.notified() => self.distrust_written(),
+                () = wait_until(next) => {}
+                () = wait_until(rewrite_at) => {
+                    rewrite_at = None;
+                    self.distrust_written();
+                }
+            }
+        }
+    }
+
+    fn distrust_written(&mut self) {
+        self.written.values_mut().for_each(|value| *value = None);
+    }
+
+    fn update_watches(&mut self, wanted: &Wanted) {
+        self.watches.retain(|topic, task| {
+            let stays = wanted.topics.contains(topic);
+            if !stays {
+                task.abort();
+            }
+            stays
+        });
+        for topic in &wanted.topics {
+            self.watches.entry(topic.clone()).or_insert_with(|| {
+                let (directory, dispatcher) = (self.directory.clone(), self.dispatcher.clone());
+                tokio::spawn(follow(directory, topic.clone(), dispatcher, self.rewrite.clone()))
+                    .abort_handle()
+            });
+        }
+    }
+
+    /// Makes this host's keys in etcd match `wanted`.
+    async fn write(&mut self, wanted: &Wanted) -> Result<(), StoreError> {
+        let directory = self.directory.clone();
+        let Directory { etcd, root, node } = &*directory;
+        let expiry = self.current_expiry(wanted).await?;
+        let (mut writes, mut values) = (Vec::new(), BTreeMap::new());
+        let is_written = |key: &String, value: &String| {
+            self.written.get(key).is_some_and(|old| old.as_ref() == Some(value))
+        };
+        for (path, offer) in &wanted.offers {
+            let (key, value) = (format!("{root}{}", offer_key(path, node)), to_json(offer));
+            if !is_written(&key, &value) {
+                let value = to_json(&self.explain(path, offer));
+                writes.push(KeyWrite::Put { key: key.clone(), value, expiry: expiry.clone() });
+            }
+            values.insert(key, Some(value));
+        }
+        for ((provider, child), claim) in &wanted.claims {
+            let (key, value) = (format!("{root}{}", claim_key(provider, node, child)), to_json(claim));
+            if !is_written(&key, &value) {
+                writes.push(KeyWrite::Put { key: key.clone(), value: value.clone(), expiry: None });
+            }
+            values.insert(key, Some(value));
+        }
+        let unwanted = self.written.keys().filter(|key| !values.contains_key(*key));
+        writes.extend(unwanted.map(|key| KeyWrite::Delete { key: key.clone() }));
+        // If the request fails, these keys may exist nevertheless.
+        self.written.extend(values.keys().map(|key| (key.clone(), None)));
+        etcd.write_keys(&writes).await?;
+        self.written = values;
+        Ok(())
+    }
+
+    /// Returns the expiry for the offers after granting or renewing it, or `None` if there are no offers.
+    async fn current_expiry(&mut self, wanted: &Wanted) -> Result<Option<Expiry>, StoreError> {
+        let (current, next) = (self.expiry.take(), Instant::now() + RENEWAL_INTERVAL);
+        self.expiry = match current {
+            _ if wanted.offers.is_empty() => None,
+            Some((expiry, at)) if Instant::now() < at => Some((expiry, at)),
+            Some((expiry, _)) if self.directory.etcd.renew_expiry(&expiry).await? => Some((expiry, next)),
+            _ => {
+                self.distrust_written();
+                Some((self.directory.etcd.grant_expiry(OFFER_LIFETIME).await?, next))
+            }
+        };
+        Ok(self.expiry.as_ref().map(|(expiry, _)| expiry.clone()))
+    }
+
+    /// Adds the incident and the cause of a provider's last change, which `woodward why` shows on the other hosts.
+    fn explain(&self, path: &str, offer: &Offer) -> Offer {
+        if offer.cause.is_some() {
+            return offer.clone();
+        }
+        let Some(cause) = self.dispatcher.record().cause_of(path) else { return offer.clone() };
+        let assignment = cause.is_tree_start.then(|| self.assignment(path)).flatten();
+        Offer { incident: cause.incident, cause: assignment.or(cause.clause), ..offer.clone() }
+    }
+
+    /// Returns a clause that explains why the failover group of `path` was assigned to this node.
+    fn assignment(&self, path: &str) -> Option<String> {
+        let view = self.cluster.as_ref()?.view();
+        let (_, owner) = view.register.owner(&path.split('/').next()?.into())?;
+        Some(match &owner.why {
+            Why::First => return None,
+            Why::Moved(order) => format!("by {}", messages::person(order)),
+            Why::Failback => "to return to a preferred node".to_owned(),
+            Why::Follows(other) => format!("because of its `with` or `apart` rule for {other}"),
+            why => {
+                let from = owner.from.as_deref().unwrap_or("its node");
+                format!("because {}", messages::why(why).replacen("its node", from, 1))
+            }
+        })
+    }
+}
+
+/// Passes the keys of a topic to the dispatcher, for as long as the task runs.
+async fn follow(directory: Arc<Directory>, topic: Topic, dispatcher: Handle, rewrite: Arc<Notify>) {
+    let prefix = format!("{}{}", directory.root, topic.prefix());
+    let (mut delay, mut was_lost) = (FIRST_RETRY_DELAY, false);
+    loop {
+        let began = Instant::now();
+        let report = |event| {
+            let (update, may_have_lost_keys) = match event {
+                KeyEvent::Listed(entries) => (Update::Listed(topic.clone(), entries), was_lost),
+                KeyEvent::Changed(key, value) => {
+                    // If an operator has deleted the whole directory, the provider waits for a new claim.
+                    let is_offer_gone = value.is_none() && matches!(topic, Topic::Providers(_));
+                    (Update::Changed(topic.clone(), key, value), is_offer_gone)
+                }
+            };
+            dispatcher.update_directory(update);
+            if may_have_lost_keys {
+                rewrite.notify_one();
+            }
+        };
+        let error = directory.etcd.follow_prefix(&prefix, report).await;
+        was_lost = true;
+        dispatcher.update_directory(Update::Lost(topic.clone(), error.to_string()));
+        if began.elapsed() > MAX_REFUSED_DELAY {
+            delay = FIRST_RETRY_DELAY;
+        }
+        sleep(next_delay(&mut delay, &error)).await;
+    }
+}
+
+/// Returns the delay before the next attempt, and doubles `delay` for the one after it.
+fn next_delay(delay: &mut Duration, error: &StoreError) -> Duration {
+    let now = (*delay).min(match error {
+        StoreError::Away { .. } => MAX_RETRY_DELAY,
+        StoreError::Refused { .. } => MAX_REFUSED_DELAY,
+    });
+    *delay = now * 2;
+    now
+}
+
+async fn wait_until(time: Option<Instant>) {
+    match time {
+        Some(time) => sleep_until(time).await,
+        None => std::future::pending().await,
+    }
+}
+
+fn to_json(value: &impl serde::Serialize) -> String {
+    // Plain data can always be serialized.
+    serde_json::to_string(value).unwrap_or_default()
+}

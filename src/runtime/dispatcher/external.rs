@@ -1,0 +1,385 @@
+//! The dependent side of the service directory: external children that follow a provider on another host.
+//!
+//! A generation of such a child stands for one life of the provider. It becomes ready with that life, and exits when the
+//! life is known to be over. The engine decides what follows from the exit. Silence is not an exit: if etcd or the
+//! provider's offer is missing, the generation stays up, unless the child has a `lost_timeout`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use woodward_engine::adopt::{Fate, Found, SavedPath, SavedState};
+use woodward_engine::spec::Strategy;
+use woodward_engine::view::State;
+use woodward_engine::{Fact, Gen, Incident, Time};
+
+use super::Dispatcher;
+use super::providing::Providing;
+use crate::os::clock;
+use crate::record::external::{self, Change, Link, STATE_UNKNOWN};
+use crate::record::fact::FactLine;
+use crate::record::format::{parent, span};
+use crate::runtime::directory::{Claim, Offer, OfferState, Topic, Update, Wanted};
+use crate::runtime::groups::root;
+use crate::runtime::running_plan::RunningPlan;
+use crate::runtime::state_log::ProviderLife;
+use crate::runtime::worker::WorkerState;
+
+/// The longest text from another host that is shown, in characters. Causes grow with each host that they cross.
+const MAX_TEXT: usize = 600;
+const WITHOUT_ETCD: &str = "this daemon does not use etcd; fix the `etcd` setting and run woodward upgrade";
+
+/// This host's view of the service directory.
+pub(super) struct Directory {
+    /// The name of this node, or `None` if the daemon does not use etcd.
+    pub(super) node: Option<String>,
+    /// Whether the daemon has reported that it will not use etcd.
+    is_unavailable: bool,
+    wanted: watch::Sender<Wanted>,
+    /// The plans from which `followers` and `providers` were derived.
+    plans: Option<Arc<Vec<Arc<RunningPlan>>>>,
+    /// The external children that have a provider, by path.
+    followers: BTreeMap<Arc<str>, Follower>,
+    /// What is known about each provider, by path.
+    providers: BTreeMap<String, Offers>,
+    pub(super) providing: Providing,
+    /// When something has to be done even without an input.
+    due: Option<Time>,
+}
+
+impl Directory {
+    pub(super) fn new(wanted: watch::Sender<Wanted>) -> Directory {
+        Directory {
+            node: None,
+            is_unavailable: false,
+            wanted,
+            plans: None,
+            followers: BTreeMap::new(),
+            providers: BTreeMap::new(),
+            providing: Providing::default(),
+            due: None,
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.due
+    }
+
+    pub(super) fn wake_at(&mut self, at: Time) {
+        self.due = Some(self.due.map_or(at, |due| due.min(at)));
+    }
+}
+
+/// The offers for one path.
+#[derive(Default)]
+enum Offers {
+    /// etcd has not answered yet.
+    #[default]
+    Pending,
+    /// etcd cannot be watched, for this reason.
+    Lost(String),
+    /// The offers by node.
+    Known(BTreeMap<String, Offer>),
+}
+
+/// An external child that has a provider.
+#[derive(Default)]
+struct Follower {
+    provider: String,
+    lost_timeout: Option<Duration>,
+    claim: Claim,
+    /// Since when the provider's state has been unknown while the child is up.
+    lost_since: Option<Time>,
+    /// What made a generation ready or made it exit, for its events.
+    link: Option<(Gen, Link)>,
+}
+
+/// What the offers mean for a generation that stands for one life of its provider.
+enum Assessment<'a> {
+    Alive(&'a Offer),
+    Over(Change, &'a str, &'a Offer),
+    Unknown(String),
+}
+
+/// Returns a ready offer with its node, or the reason why there is none.
+fn find_ready(offers: &Offers) -> Result<(&str, &Offer), String> {
+    let offers = match offers {
+        Offers::Pending => return Err("etcd has not answered yet".to_owned()),
+        Offers::Lost(why) => return Err(why.clone()),
+        Offers::Known(offers) => offers,
+    };
+    let newest = offers.iter().max_by_key(|(_, offer)| (offer.epoch, offer.state == OfferState::Ready));
+    match newest {
+        Some((node, offer)) if offer.state == OfferState::Ready => Ok((node, offer)),
+        Some((node, offer)) if offer.state == OfferState::Stopping => Err(format!("stopping on {node}")),
+        Some((node, _)) => Err(format!("not ready on {node}")),
+        None => Err("no host provides it".to_owned()),
+    }
+}
+
+fn assess<'a>(offers: &'a BTreeMap<String, Offer>, used: &ProviderLife) -> Assessment<'a> {
+    let others = || offers.iter().filter(|(node, _)| **node != used.node);
+    let own = offers.get_key_value(&used.node);
+    let epoch = own.map_or(used.epoch, |(_, offer)| offer.epoch.max(used.epoch));
+    // A node that has lost power cannot withdraw its offer, but its successor has a higher epoch.
+    let successor = others().filter(|(_, offer)| offer.epoch > epoch).max_by_key(|(_, offer)| offer.epoch);
+    if let Some((node, offer)) = successor {
+        return Assessment::Over(Change::Moved, node, offer);
+    }
+    match own {
+        Some((node, offer)) => match offer.state {
+            OfferState::Ready if offer.life == used.life => Assessment::Alive(offer),
+            OfferState::Ready => Assessment::Over(Change::Restarted, node, offer),
+            OfferState::Stopping => Assessment::Over(Change::Stopped, node, offer),
+            OfferState::Down => Assessment::Over(Change::Down, node, offer),
+        },
+        None => match others().find(|(_, offer)| offer.state == OfferState::Ready && offer.epoch == epoch) {
+            Some((node, offer)) => Assessment::Over(Change::Moved, node, offer),
+            None => Assessment::Unknown(format!("{} no longer reports it", used.node)),
+        },
+    }
+}
+
+/// Makes a text from another host safe to show.
+pub(super) fn printable(text: &str) -> String {
+    text.chars().take(MAX_TEXT).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+fn read_offer(value: &[u8]) -> Option<Offer> {
+    let offer: Offer = serde_json::from_slice(value).ok()?;
+    Some(Offer { cause: offer.cause.as_deref().map(printable), ..offer })
+}
+
+impl Dispatcher {
+    pub(super) fn update_directory(&mut self, update: Update) {
+        let Directory { node, is_unavailable, providers, providing, .. } = &mut self.directory;
+        match update {
+            Update::Joined(name) => *node = Some(name),
+            Update::Unavailable => *is_unavailable = true,
+            Update::Listed(Topic::Providers(path), entries) => {
+                let read = |(node, value): (String, Vec<u8>)| Some((printable(&node), read_offer(&value)?));
+                if let Some(offers) = providers.get_mut(&path) {
+                    *offers = Offers::Known(entries.into_iter().filter_map(read).collect());
+                }
+            }
+            Update::Changed(Topic::Providers(path), node, value) => {
+                if let Some(Offers::Known(offers)) = providers.get_mut(&path) {
+                    match value.and_then(|value| read_offer(&value)) {
+                        Some(offer) => offers.insert(printable(&node), offer),
+                        None => offers.remove(&printable(&node)),
+                    };
+                }
+            }
+            Update::Lost(Topic::Providers(path), why) => {
+                if let Some(offers) = providers.get_mut(&path) {
+                    *offers = Offers::Lost(why);
+                }
+            }
+            Update::Listed(Topic::Dependents(tree), entries) => providing.replace_claims(&tree, entries),
+            Update::Changed(Topic::Dependents(tree), key, value) => providing.set_claim(&tree, &key, value),
+            Update::Lost(Topic::Dependents(tree), _) => providing.lose_claims(tree),
+            Update::GroupLeaves(group, done) => self.announce_group_stop(group, done),
+        }
+    }
+
+    /// Brings the external children up to date with the directory, and the directory with this host's services.
+    pub(super) fn sync_directory(&mut self) {
+        let plans = self.configuration.plans.load_full();
+        if !self.directory.plans.as_ref().is_some_and(|known| Arc::ptr_eq(known, &plans)) {
+            self.find_followers(plans.clone());
+        }
+        if self.directory.node.is_none() && self.directory.followers.is_empty() {
+            return;
+        }
+        self.directory.due = None;
+        let mut followers = std::mem::take(&mut self.directory.followers);
+        followers.iter_mut().for_each(|(path, follower)| self.follow(path, follower));
+        self.directory.followers = followers;
+        self.refresh_offers();
+        self.resume_deferred_stops();
+
+        let Directory { followers, providers, providing, wanted, .. } = &self.directory;
+        let trees = plans.iter().map(|plan| Topic::Dependents(plan.tree.id.to_string()));
+        let claims = followers.iter().filter(|_| !self.should_exit());
+        let now = Wanted {
+            topics: providers.keys().cloned().map(Topic::Providers).chain(trees).collect(),
+            offers: providing.offers(),
+            claims: claims
+                .map(|(path, one)| ((one.provider.clone(), path.to_string()), one.claim.clone()))
+                .collect(),
+        };
+        if *wanted.borrow() != now {
+            wanted.send_replace(now);
+        }
+    }
+
+    fn find_followers(&mut self, plans: Arc<Vec<Arc<RunningPlan>>>) {
+        let directory = &mut self.directory;
+        let mut followers = std::mem::take(&mut directory.followers);
+        let mut providers = std::mem::take(&mut directory.providers);
+        for worker in plans.iter().flat_map(|plan| &plan.workers) {
+            let Some(external) = worker.external() else { continue };
+            let Some(provider) = external.provider.clone() else { continue };
+            let known = followers.remove(&worker.path).filter(|known| known.provider == provider);
+            directory
+                .providers
+                .entry(provider.clone())
+                .or_insert_with(|| providers.remove(&provider).unwrap_or_default());
+            let follower =
+                Follower { provider, lost_timeout: external.lost_timeout, ..known.unwrap_or_default() };
+            directory.followers.insert(worker.path.clone(), follower);
+        }
+        directory.plans = Some(plans);
+    }
+
+    /// Advances the current generation of an external child, and works out its claim.
+    fn follow(&mut self, path: &str, follower: &mut Follower) {
+        let row = self.engine.find(path).and_then(|id| self.engine.row(id));
+        let live = row.as_ref().and_then(|row| self.live.get(&row.generation)).filter(|live| {
+            live.worker
+                .child
+                .plan
+                .external()
+                .is_some_and(|it| it.provider.as_ref() == Some(&follower.provider))
+        });
+        let Some(live) = live else {
+            // The engine starts the next generation only when the siblings that restart with it have stopped.
+            let restarts =
+                row.is_some_and(|row| matches!(row.state, State::Waiting | State::Stopping | State::Backoff));
+            let uses = follower.claim.uses.take().filter(|_| restarts);
+            (follower.claim, follower.lost_since) = (Claim { stopping: uses.is_some(), uses }, None);
+            return;
+        };
+        let (worker, generation) = (live.worker.clone(), live.worker.generation);
+        let is_over = |follower: &Follower| {
+            follower.link.as_ref().is_some_and(|(of, link)| *of == generation && link.change.is_some())
+        };
+        match live.notified().and_then(|notified| notified.provider.clone()) {
+            _ if is_over(follower) => {}
+            Some(used) => self.watch_provider(&worker, follower, used),
+            None => self.await_provider(&worker, follower),
+        }
+        let strategy = parent(path).and_then(|above| self.table.supervisor_budget(above)?.strategy);
+        let used = self.live.get(&generation).and_then(|live| live.notified()?.provider.clone());
+        let uses = used.filter(|_| strategy != Some(Strategy::OneForOne)).map(|used| (used.node, used.life));
+        follower.claim = Claim { stopping: uses.is_some() && is_over(follower), uses };
+    }
+
+    fn await_provider(&mut self, worker: &Arc<WorkerState>, follower: &mut Follower) {
+        follower.lost_since = None;
+        let found = match self.directory.providers.get(&follower.provider) {
+            Some(offers) if !self.directory.is_unavailable => find_ready(offers),
+            _ => Err(WITHOUT_ETCD.to_owned()),
+        };
+        match found {
+            Ok((node, offer)) => {
+                follower.link = Some((worker.generation, link(follower, node, offer, None)));
+                let used =
+                    ProviderLife { node: node.to_owned(), life: offer.life.clone(), epoch: offer.epoch };
+                self.use_provider(worker, follower, used, None);
+            }
+            Err(why) if worker.readiness_failure().as_ref() == Some(&why) => {}
+            Err(why) => worker.mark_not_ready(&why),
+        }
+    }
+
+    fn watch_provider(&mut self, worker: &Arc<WorkerState>, follower: &mut Follower, used: ProviderLife) {
+        let assessment = match self.directory.providers.get(&follower.provider) {
+            Some(Offers::Known(offers)) => assess(offers, &used),
+            Some(Offers::Lost(why)) => Assessment::Unknown(why.clone()),
+            _ if self.directory.is_unavailable => Assessment::Unknown(WITHOUT_ETCD.to_owned()),
+            Some(Offers::Pending) | None => return,
+        };
+        let (path, generation, now) = (&worker.child.path, worker.generation, clock::now());
+        let note = |kind, text| {
+            FactLine::note(clock::wall(), 0, path, generation.0, kind, text)
+                .with("provider", &*follower.provider)
+        };
+        let link = match assessment {
+            Assessment::Alive(offer) => {
+                if follower.lost_since.is_some() {
+                    let text = format!(
+                        "{} is reported again on {}, and has not restarted",
+                        follower.provider, used.node
+                    );
+                    self.record.fact(note("provider_back", text));
+                }
+                follower.lost_since = None;
+                let used = ProviderLife { epoch: offer.epoch, ..used };
+                return self.use_provider(worker, follower, used, None);
+            }
+            Assessment::Over(change, node, offer) => link(follower, node, offer, Some((change, used.node))),
+            Assessment::Unknown(why) => {
+                if follower.lost_since.is_none() {
+                    let text = format!("the state of {} is unknown: {why}", follower.provider);
+                    self.record.fact(note("provider_lost", text));
+                }
+                let since = *follower.lost_since.get_or_insert(now);
+                let Some(timeout) = follower.lost_timeout.filter(|timeout| since + *timeout <= now) else {
+                    follower.lost_timeout.iter().for_each(|timeout| self.directory.wake_at(since + *timeout));
+                    return self.use_provider(worker, follower, used, Some(why));
+                };
+                let offer =
+                    Offer { cause: Some(format!("for {}: {why}", span(timeout))), ..Offer::default() };
+                link(follower, &used.node, &offer, Some((Change::Lost, used.node.clone())))
+            }
+        };
+        if let Some(live) = self.live.get_mut(&generation) {
+            live.details_mut().error = Some(link.summary().into());
+        }
+        follower.link = Some((generation, link));
+        worker.end_external();
+    }
+
+    /// Stores the life that a generation stands for, and makes the generation ready. `lost` is why its state is unknown.
+    ///
+    /// The state log gets the life in this turn, and the engine learns of the readiness only in the next one. A later
+    /// daemon therefore always knows which life the running dependents were started for.
+    fn use_provider(
+        &mut self,
+        worker: &Arc<WorkerState>,
+        follower: &Follower,
+        used: ProviderLife,
+        lost: Option<String>,
+    ) {
+        let Some(live) = self.live.get_mut(&worker.generation) else { return };
+        let status = Some(match &lost {
+            Some(why) => format!("{STATE_UNKNOWN}{why}"),
+            None => format!("external: {} on {}", follower.provider, used.node),
+        });
+        let (notified, used) = (&mut live.details_mut().notified, Some(used));
+        if (&notified.provider, &notified.status) != (&used, &status) {
+            (notified.provider, notified.status) = (used, status);
+            self.notification_changed(worker.generation);
+        }
+        if lost.is_none() && worker.awaits_provider() {
+            worker.mark_ready();
+        }
+    }
+
+    /// Rewords the event of an external child, which has no process, and links it to the provider's incident.
+    pub(super) fn describe_external(&self, fact: &Fact, line: &mut FactLine) {
+        let link = self.directory.followers.get(&*line.path).and_then(|follower| follower.link.as_ref());
+        let link = link.filter(|(of, _)| *of == fact.generation).map(|(_, link)| link);
+        external::reword(line, fact.what, link);
+    }
+
+    /// Restores the generation of an external child, which has no process that could be found.
+    pub(super) fn adopt_external(&mut self, saved: &SavedPath) -> Option<Found> {
+        let SavedState::Up { ready } = saved.child.as_ref()?.state else { return None };
+        let key = self.table.find(&saved.path)?;
+        self.table.worker(key)?.plan.external().filter(|_| !self.is_inactive_group(root(&saved.path)))?;
+        let child = self.make_child(&saved.path, key)?;
+        let worker = WorkerState::adopted_external(self.context.clone(), child, saved.generation, ready);
+        self.register_worker(worker, key, Incident::default());
+        self.resume_worker(saved.generation);
+        let fate = if ready { Fate::Ready } else { Fate::Started };
+        Some(Found { path: saved.path.clone(), generation: saved.generation, key: None, fate })
+    }
+}
+
+fn link(follower: &Follower, node: &str, offer: &Offer, change: Option<(Change, String)>) -> Link {
+    let (provider, node) = (follower.provider.clone(), node.to_owned());
+    Link { provider, node, incident: offer.incident, cause: offer.cause.clone(), change }
+}
