@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use http::Method;
 
+use super::cluster::refuse_on_standby;
 use super::selection::Selection;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Shown, Step};
@@ -81,12 +82,25 @@ pub fn preview(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
     report::end(preview_all(args, request))
 }
 
+/// Resolves the selection. A path in a failover group that runs elsewhere is an error.
+fn locate_here<'c>(
+    client: &'c Client,
+    request: &ChildRequest<'_>,
+) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
+    let found = request.selection.locate(client)?;
+    // Starting a whole group is a request to the cluster, which any of its nodes can make.
+    let is_local = |path: &&str| !request.selection.all && (request.command != "start" || path.contains('/'));
+    let paths: Vec<&str> = found.iter().map(|(_, path)| path.as_str()).filter(is_local).collect();
+    refuse_on_standby(client, &paths, |path| format!("cannot {} {path} on this node", request.command))?;
+    Ok(found)
+}
+
 fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
     let _wait = WaitMonitor::start(&format!("preview the {}", request.command), &args.timeout);
     let client = args.target.client()?;
     let with_siblings = request.command == "restart" && !request.query.iter().any(|(name, _)| name == "only");
     let mut restarted: HashSet<String> = HashSet::new();
-    for (endpoint, path) in request.selection.locate(&client)? {
+    for (endpoint, path) in locate_here(&client, request)? {
         if successors(Some(path.as_str()), |path| parent(path)).any(|path| restarted.contains(path)) {
             continue;
         }
@@ -125,7 +139,7 @@ fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Fail
     let mut restarted: HashSet<String> = HashSet::new();
     // Cached per daemon, because a preview reads the whole tree file.
     let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, Problem>> = HashMap::new();
-    for (endpoint, path) in request.selection.locate(&client)? {
+    for (endpoint, path) in locate_here(&client, request)? {
         // Skip a child that was already restarted together with an earlier path.
         let mut above = successors(Some(path.as_str()), |path| parent(path));
         if request.command == "restart" && above.any(|path| restarted.contains(path)) {

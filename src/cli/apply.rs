@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hyper::Method;
 
+use super::cluster::locate_remote;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Step;
 use crate::control::offline;
@@ -108,6 +109,7 @@ pub(super) fn send_and_follow(
         let mut printer: Option<ProgressPrinter> = None;
         let mut forecasts: Vec<Forecast> = Vec::new();
         let mut running: Vec<(String, bool)> = Vec::new();
+        let mut inactive: Vec<(String, String)> = Vec::new();
         let (mut is_rolling_back, mut has_outcome) = (false, false);
         wait.waiting_for("the daemon to read the tree files and run `before_apply`, after any earlier apply");
         let streamed = client.stream(&Method::POST, vec![(endpoint, uri.to_owned())], |json| {
@@ -157,6 +159,12 @@ pub(super) fn send_and_follow(
                             running.push((path, problem.is_none()));
                             text
                         }
+                        Step::Outcome { path, problem: None, .. } if output.wait && !output.json => {
+                            // The tree may be a failover group that runs elsewhere, which is looked up below.
+                            let last = text.trim_end().rfind('\n').map_or(0, |at| at + 1);
+                            inactive.push((path, text[last..].to_owned()));
+                            text[..last].to_owned()
+                        }
                         _ => text,
                     }
                 }
@@ -167,6 +175,11 @@ pub(super) fn send_and_follow(
         for (tree, succeeded) in running.iter().filter(|_| !output.json) {
             let forecast = forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
             wait::print(&style.for_locale(&final_summary(client, endpoint, tree, forecast)));
+        }
+        for (tree, summary) in inactive {
+            let elsewhere = locate_remote(client, endpoint, &tree);
+            let standby = |(_, line)| format!("applied on this standby node only; {line}\n");
+            wait::print(&elsewhere.map_or(summary, standby));
         }
         // A failure in one daemon must not keep the request from reaching the others.
         let ended = match streamed {

@@ -1,5 +1,6 @@
 //! `woodward is-up`.
 
+use super::cluster::refuse_on_standby;
 use crate::control::target::Target;
 use crate::operations::is_up::{gave_up_failure, poll};
 use crate::os::clock;
@@ -47,7 +48,12 @@ pub fn run(args: Args) -> ExitCode {
         {
             report::print(&(text + "\n"));
         } else if let Some(failure) = found.failure() {
-            failure.report();
+            let missing: Vec<&str> = found.up.missing.iter().map(String::as_str).collect();
+            let lead = |path: &str| format!("{path} is not up on this node");
+            let elsewhere =
+                args.target.client().ok().and_then(|client| refuse_on_standby(&client, &missing, lead).err());
+            // A fault on this host matters more than a group that runs elsewhere.
+            elsewhere.filter(|_| found.is_only_absent()).unwrap_or(failure).report();
         }
         if found.up.up { Code::Done } else { Code::Failed }
     }))

@@ -175,13 +175,12 @@ fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
         if args.json {
             everything.extend(report);
         } else {
-            let away = cluster::remote_groups(client, endpoint);
+            let away = cluster::remote_group_lines(client, endpoint);
             if away.is_empty() || !report.rows.is_empty() {
                 pages.push(draw(args, endpoint, &report, client.endpoints().len() > 1));
             }
             if !away.is_empty() {
-                let lines =
-                    away.iter().flat_map(|(_, line)| wrap_hanging(line)).collect::<Vec<_>>().join("\n");
+                let lines = away.iter().flat_map(|line| wrap_hanging(line)).collect::<Vec<_>>().join("\n");
                 pages.push(lines + "\n\nwoodward cluster status shows all nodes\n");
             }
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use woodward_engine::cluster::register::Phase;
-use woodward_engine::cluster::{Condition as Requires, Key, Transaction, Value, Write};
+use woodward_engine::cluster::{Condition as Requires, Key, Name, Transaction, Value, Write};
 
 use super::Handle;
 use crate::record::condition::{Condition, Verdict};
@@ -44,6 +44,15 @@ pub(super) async fn publish(cluster: Handle, kernel: crate::runtime::Handle) {
 }
 
 impl Handle {
+    /// Returns the verdict for a group whose address clients cannot reach, because its node has no link.
+    pub(crate) fn link_trouble(&self, group: &str) -> Option<Verdict> {
+        let (view, group) = (self.view(), Name::from(group));
+        let node = view.register.owner(&group)?.1.node.as_ref()?;
+        let device = view.register.lost_link(&group, node)?;
+        let reason = format!("Its address is unreachable: {device} has no link on {node}.");
+        Some(Verdict::new(Condition::Degraded, reason))
+    }
+
     /// Returns the verdict that the owner of `group` has published, if the group is unhealthy.
     pub(crate) fn trouble(&self, group: &str) -> Option<Verdict> {
         serde_json::from_value(self.store.note(group)?).ok()

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::mpsc::UnboundedSender;
@@ -11,11 +12,15 @@ use woodward_engine::cluster::{Name, Request, View};
 use super::looks::{AgentChecks, Look};
 use crate::store::{Seat, Store};
 
+/// How long a client waits for a current view.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Reads the cluster state and sends requests to the cluster task. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     pub(super) node: Name,
     pub(super) requests: UnboundedSender<RequestMessage>,
+    pub(super) refreshes: UnboundedSender<oneshot::Sender<()>>,
     pub(super) view: Arc<ArcSwap<View>>,
     pub(super) store: Arc<dyn Store>,
     pub(super) agent_checks: AgentChecks,
@@ -43,6 +48,16 @@ impl Handle {
     /// Returns this node's latest view of the cluster without blocking.
     pub fn view(&self) -> Arc<View> {
         self.view.load_full()
+    }
+
+    /// Brings the view up to date for the nodes and groups that this node does not watch. If etcd does not
+    /// respond in time, the view keeps the age of their last known heartbeats.
+    pub(crate) async fn refresh(&self) {
+        let (done, wait) = oneshot::channel();
+        if self.refreshes.send(done).is_ok() {
+            // The task drops the sender when the view is current.
+            let _ = tokio::time::timeout(REFRESH_TIMEOUT, wait).await;
+        }
     }
 
     /// Returns the etcd members as they were last seen.

@@ -20,6 +20,8 @@
 //!
 //! * [`handle`]: the interface for the rest of the daemon.
 //! * [`network`]: virtual IP addresses and the gate.
+//! * [`links`]: whether the interfaces of those addresses have a link.
+//! * [`state_watch`]: keeps the engine's copy of the cluster state current.
 //! * [`changes`]: which changes of `[failover]` an apply may make, and when they take effect.
 //! * [`late_hooks`]: `after_stop` hooks after the lease has expired.
 //! * [`token`]: the file from which services read their fencing token.
@@ -32,6 +34,7 @@ mod changes;
 pub mod fence;
 mod handle;
 mod late_hooks;
+mod links;
 pub mod looks;
 pub mod mail;
 pub mod messages;
@@ -42,6 +45,7 @@ pub use messages as words;
 mod conditions;
 mod network;
 mod saved;
+mod state_watch;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -248,11 +252,12 @@ impl Prepared {
         let members = store.clone();
         let observed = kernel.clone();
         let (os, of_kernel, of_record) = (self.os.clone(), kernel.clone(), record.clone());
+        let (refreshes, wanted) = unbounded_channel();
         let (task, view) = task::Task::new(self, kernel, record, store, mail);
         let looks = looks::AgentChecks::new(os, of_kernel, of_record, node.clone(), view.clone());
-        let handle = Handle { node, requests, view, store: members, agent_checks: looks.clone() };
+        let handle = Handle { node, requests, refreshes, view, store: members, agent_checks: looks.clone() };
         tokio::spawn(conditions::publish(handle.clone(), observed));
-        (handle, tokio::spawn(task.run(asked, looks)))
+        (handle, tokio::spawn(task.run(asked, wanted, looks)))
     }
 }
 

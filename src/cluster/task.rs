@@ -29,11 +29,13 @@ use woodward_engine::cluster::{
 
 use super::changes::Changes;
 use super::handle::RequestMessage;
+use super::links::Links;
 use super::looks::AgentChecks;
 use super::mail::Mail;
 use super::network::Network;
 use super::runner::{GroupRunner, RunnerContext, RunnerMessage};
 use super::saved::{SavedFile, cautious_timing};
+use super::state_watch::StateWatch;
 use super::{Prepared, config, failovers, fence, messages};
 use crate::os::lease::{Lease, LeaseEvent, Refusal};
 use crate::os::{Os, clock};
@@ -44,7 +46,7 @@ use crate::runtime::Handle;
 use crate::runtime::apply::HOOK_TIMEOUT;
 use crate::runtime::command;
 use crate::runtime::groups::{Happening, News};
-use crate::store::{Snapshot, Store, StoreError, Watched};
+use crate::store::{Snapshot, Store, StoreError};
 
 /// The delay before a failed read of the cluster state is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -52,7 +54,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long the probe of a group may take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often addresses are checked between lease renewals. A pause has no renewals.
+/// How often links are checked, and addresses between lease renewals. A pause has no renewals.
 const ADDRESS_CHECK: Duration = Duration::from_secs(1);
 
 /// The state of the event loop.
@@ -74,6 +76,7 @@ pub(super) struct Task {
     keeper: i32,
     saved: SavedFile,
     runners: HashMap<Name, UnboundedSender<RunnerMessage>>,
+    runner_context: RunnerContext,
     /// Each runner holds a read lock while it runs late `after_stop` hooks.
     late_hooks_lock: Arc<RwLock<()>>,
     /// All background work. A panic in a job is propagated to this task.
@@ -86,7 +89,8 @@ pub(super) struct Task {
     snapshot_receiver: UnboundedReceiver<Snapshot>,
     /// Whether a read of the cluster state is in progress.
     read_in_progress: bool,
-    watch: Option<UnboundedReceiver<Watched>>,
+    watch: StateWatch,
+    links: Links,
     lease_events: UnboundedReceiver<LeaseEvent>,
     news: UnboundedReceiver<News>,
     requesters: HashMap<ReqId, Requester>,
@@ -181,6 +185,7 @@ impl Task {
             view: view.clone(),
             timing: timing.clone(),
         }));
+        let watch = StateWatch::new(store.clone());
         let task = Task {
             late_hooks_lock,
             cluster,
@@ -199,13 +204,15 @@ impl Task {
             keeper,
             saved: file,
             runners,
+            runner_context: means,
             jobs,
             event_sender,
             event_receiver,
             snapshot_sender,
             snapshot_receiver,
             read_in_progress: false,
-            watch: None,
+            watch,
+            links: Links::default(),
             lease_events,
             news,
             requesters: HashMap::new(),
@@ -217,25 +224,37 @@ impl Task {
     }
 
     /// Runs the loop until this node has left the cluster.
-    pub(super) async fn run(mut self, mut asks: UnboundedReceiver<RequestMessage>, looks: AgentChecks) {
+    pub(super) async fn run(
+        mut self,
+        mut asks: UnboundedReceiver<RequestMessage>,
+        mut refreshes: UnboundedReceiver<oneshot::Sender<()>>,
+        looks: AgentChecks,
+    ) {
         self.jobs.spawn(looks.run());
         // An earlier release may have accepted other addresses without using them.
         self.update_network();
+        self.check_links();
         self.handle_event(Event::Tick);
         let mut address_check = tokio::time::interval(ADDRESS_CHECK);
         address_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while !self.has_left {
+            self.watch.read_if_needed(&mut self.cluster);
             tokio::select! {
                 biased;
                 Some(event) = self.lease_events.recv() => self.handle_lease_event(event),
                 Some(event) = self.event_receiver.recv() => self.handle_event(event),
                 Some(snapshot) = self.snapshot_receiver.recv() => self.handle_snapshot(snapshot),
-                watched = next_change(&mut self.watch) => self.handle_watch(watched),
+                event = self.watch.next() => self.handle_watch(event),
                 Some(news) = self.news.recv() => self.handle_tree_news(news),
                 Some(ask) = asks.recv() => self.handle_request(ask),
+                Some(client) = refreshes.recv() => self.watch.refresh_for(client),
                 Some(done) = self.jobs.join_next() => propagate_panic(done),
                 () = sleep_until(self.cluster.next_deadline()) => self.handle_event(Event::Tick),
-                _ = address_check.tick() => self.record_network_events(self.network.restore()),
+                _ = address_check.tick() => {
+                    self.record_network_events(self.network.restore());
+                    self.check_links();
+                    self.watch.review(&self.cluster);
+                }
             }
         }
         // The daemon exits as soon as it has the response, which would kill hooks that are still running.
@@ -286,6 +305,23 @@ impl Task {
 
     fn update_network(&self) {
         self.record_network_events(self.network.update(failovers(&self.dispatcher.plan_headers())));
+    }
+
+    fn check_links(&mut self) {
+        let events = self.links.check(failovers(&self.dispatcher.plan_headers()));
+        self.record_network_events(events);
+        self.cluster.set_lost_links(self.links.lost());
+    }
+
+    /// Launches a runner for each group that an apply has added.
+    fn add_runners(&mut self, config: &Config) {
+        for group in &config.groups {
+            if !self.runners.contains_key(&group.name) {
+                let (life, tell) = GroupRunner::launch(&group.name, self.runner_context.clone(), None);
+                self.jobs.spawn(life);
+                self.runners.insert(group.name.clone(), tell);
+            }
+        }
     }
 
     fn record_network_events(&self, events: Vec<(Name, String)>) {
@@ -412,7 +448,7 @@ impl Task {
     /// The engine repeats its request until it has a snapshot, so this does not start a second read while one
     /// is in progress.
     fn read_cluster_state(&mut self) {
-        self.watch = None;
+        self.watch.close();
         if std::mem::replace(&mut self.read_in_progress, true) {
             return;
         }
@@ -449,19 +485,15 @@ impl Task {
 
     fn handle_snapshot(&mut self, Snapshot { revision, entries }: Snapshot) {
         self.read_in_progress = false;
-        self.watch = Some(self.store.watch(revision));
-        self.handle_event(Event::Read { revision, entries });
+        self.handle_watch(Event::Read { revision, entries });
     }
 
-    fn handle_watch(&mut self, watched: Option<Watched>) {
-        match watched {
-            Some(Watched::Changed { revision, changes }) => {
-                self.handle_event(Event::Changed { revision, changes })
-            }
-            Some(Watched::Lost) | None => {
-                self.watch = None;
-                self.handle_event(Event::Lost);
-            }
+    fn handle_watch(&mut self, event: Event) {
+        let read_at = if let Event::Read { revision, .. } = event { Some(revision) } else { None };
+        self.handle_event(event);
+        // The engine may have asked for another read at once, and the watch then starts from that one.
+        if let Some(revision) = read_at.filter(|_| !self.read_in_progress) {
+            self.watch.continue_from(revision, &mut self.cluster);
         }
     }
 
@@ -526,7 +558,10 @@ impl Task {
             Happening::Replanned => {
                 let plans = self.dispatcher.plan_headers();
                 let config = config(&self.node, &plans, self.after, &self.settings);
+                self.add_runners(&config);
                 self.cluster.configure(clock::lasting(), config);
+                self.check_links();
+                self.watch.review(&self.cluster);
                 self.handle_event(Event::Tick);
                 self.update_network();
             }
@@ -582,13 +617,6 @@ impl Task {
 async fn sleep_until(deadline: Option<Time>) {
     match deadline {
         Some(at) => tokio::time::sleep(at.since(clock::lasting())).await,
-        None => pending().await,
-    }
-}
-
-async fn next_change(watch: &mut Option<UnboundedReceiver<Watched>>) -> Option<Watched> {
-    match watch {
-        Some(watch) => watch.recv().await,
         None => pending().await,
     }
 }

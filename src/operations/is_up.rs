@@ -231,6 +231,11 @@ impl UpCheck {
         self.report.iter().filter(move |status| missing.contains(status.row.path.as_str()))
     }
 
+    /// Returns whether nothing that is missing is starting, failing or otherwise active on this host.
+    pub(crate) fn is_only_absent(&self) -> bool {
+        self.missing().all(|status| status.row.state == State::Stopped)
+    }
+
     /// Counts trees as missing that gave up and whose daemon has exited, although other daemons answer.
     pub(crate) fn add_failed_trees(&mut self, target: &Target, state: Option<&Path>) {
         let failed = offline::failed(&failed_since_boot(target, state, &self.trees));

@@ -10,7 +10,7 @@ use crate::report::{Code, Failure};
 /// The lifetime of a move constraint, after which Pacemaker drops it if this command could not.
 const MOVE_LIFETIME: Duration = Duration::from_secs(300);
 
-/// Runs the cluster command `verb`. `get` looks up its parameters by name. `move`, `drain`, `stop` and `start`
+/// Runs the cluster command `verb`. `get` looks up its parameters by name. `move`, `drain` and `start`
 /// wait up to `timeout` until Pacemaker has no actions left.
 pub fn run_command(
     verb: &str,
@@ -51,12 +51,11 @@ pub fn run_command(
             let by = by.unwrap_or_else(|| format!("uid {}", nix::unistd::getuid()));
             let reason = get("text").map(|text| format!(": \"{text}\"")).unwrap_or_default();
             tools::set_stop_note(&group, &format!("stopped by {by}{reason}")).map_err(failed)?;
-            role("Stopped")?;
-            settled()
+            role("Stopped")
         }
         "start" => {
-            resource("--cleanup", &[])?;
             role("Started")?;
+            resource("--cleanup", &[])?;
             settled()
         }
         "confirm" => run("stonith_admin", &["--confirm", &text("node")]),

@@ -48,6 +48,14 @@ impl Prefix {
         format!("{}0", &self.0[..self.0.len() - 1])
     }
 
+    /// Returns key ranges, each with an exclusive end, that cover all keys except those of nodes other than
+    /// `nodes`. The keys of nodes sort last.
+    pub(super) fn ranges<'n>(&self, nodes: impl Iterator<Item = &'n Name>) -> Vec<(String, String)> {
+        let prefix = &self.0;
+        let of_nodes = nodes.map(|node| (format!("{prefix}node/{node}/"), format!("{prefix}node/{node}0")));
+        of_nodes.chain([(prefix.clone(), format!("{prefix}node/"))]).collect()
+    }
+
     /// Returns the key that holds the revision offset. It belongs to the store and is not part of the cluster
     /// state.
     pub fn base(&self) -> String {
@@ -178,6 +186,8 @@ struct MemberJson {
     apart: Vec<(String, String)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     versions: Vec<(String, String)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lost_links: Option<Vec<(String, String)>>,
     #[serde(default)]
     since: u64,
 }
@@ -206,6 +216,10 @@ enum WhyJson {
     Rejoined,
     GaveUp {
         words: String,
+        /// The interface that lost its link. Earlier releases cannot decode a new kind of reason, so they
+        /// read this one as a failure.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        link: Option<String>,
     },
     Late,
     Moved(RequesterJson),
@@ -325,6 +339,9 @@ impl From<&Member> for MemberJson {
             groups: member.groups.iter().map(|group| group.to_string()).collect(),
             apart: member.apart.iter().map(|(a, b)| (a.to_string(), b.to_string())).collect(),
             versions: member.versions.iter().map(|(of, is)| (of.to_string(), is.to_string())).collect(),
+            lost_links: member.lost_links.as_ref().map(|lost| {
+                lost.iter().map(|(group, device)| (group.to_string(), device.to_string())).collect()
+            }),
             since: member.since,
         }
     }
@@ -339,6 +356,9 @@ impl From<MemberJson> for Member {
             groups: words.groups.into_iter().map(Name::from).collect(),
             apart: words.apart.into_iter().map(|(a, b)| (a.into(), b.into())).collect(),
             versions: words.versions.into_iter().map(|(of, is)| (of.into(), is.into())).collect(),
+            lost_links: words
+                .lost_links
+                .map(|lost| lost.into_iter().map(|(group, device)| (group.into(), device.into())).collect()),
             since: words.since,
         }
     }
@@ -374,7 +394,10 @@ impl From<&Why> for WhyJson {
             Why::First => WhyJson::First,
             Why::Dead { silent, fenced } => WhyJson::Dead { silent: *silent, fenced: *fenced },
             Why::Rejoined => WhyJson::Rejoined,
-            Why::GaveUp(words) => WhyJson::GaveUp { words: words.clone() },
+            Why::GaveUp(words) => WhyJson::GaveUp { words: words.clone(), link: None },
+            Why::NoLink(device) => {
+                WhyJson::GaveUp { words: format!("{device} lost its link"), link: Some(device.to_string()) }
+            }
             Why::Late => WhyJson::Late,
             Why::Moved(order) => WhyJson::Moved(order.into()),
             Why::Drained(order) => WhyJson::Drained(order.into()),
@@ -394,7 +417,8 @@ impl From<WhyJson> for Why {
             WhyJson::First => Why::First,
             WhyJson::Dead { silent, fenced } => Why::Dead { silent, fenced },
             WhyJson::Rejoined => Why::Rejoined,
-            WhyJson::GaveUp { words } => Why::GaveUp(words),
+            WhyJson::GaveUp { link: Some(device), .. } => Why::NoLink(device.into()),
+            WhyJson::GaveUp { words, link: None } => Why::GaveUp(words),
             WhyJson::Late => Why::Late,
             WhyJson::Moved(order) => Why::Moved(order.into()),
             WhyJson::Drained(order) => Why::Drained(order.into()),
@@ -504,6 +528,7 @@ mod tests {
             groups: vec![db.clone(), "web:ä".into()],
             apart: vec![(db.clone(), "web:ä".into())],
             versions: vec![(db.clone(), "1f".into()), ("".into(), "".into())],
+            lost_links: Some(vec![(db.clone(), "eth1".into())]),
             since: 1,
         };
         let mut all = vec![
@@ -549,6 +574,7 @@ mod tests {
             Why::Rejoined,
             Why::GaveUp("3 restarts in 5s".to_owned()),
             Why::Late,
+            Why::NoLink("eth1".into()),
             Why::Moved(order()),
             Why::Drained(Order::default()),
             Why::Left,

@@ -15,11 +15,12 @@ pub use codec as words;
 pub mod etcd;
 pub mod memory;
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 
 use tokio::sync::mpsc::UnboundedReceiver;
-use woodward_engine::cluster::{Answer, Key, Transaction, Value};
+use woodward_engine::cluster::{Answer, Key, Name, Transaction, Value};
 
 #[doc(hidden)]
 pub use crate::net::{http, tls};
@@ -50,6 +51,14 @@ pub trait Store: Send + Sync {
     /// If a member fails, the watch continues on another. It ends with [`Watched::Lost`] if changes were
     /// missed. Dropping the receiver stops it.
     fn watch(&self, after: u64) -> UnboundedReceiver<Watched>;
+
+    /// Like [`Store::watch`], but leaves out the keys of all nodes except `nodes`. Changes arrive in order
+    /// only for each key, and the caller has to notice a watch that stalls.
+    #[doc(hidden)]
+    fn watch_nodes(&self, after: u64, nodes: &BTreeSet<Name>) -> UnboundedReceiver<Watched> {
+        let _ = nodes;
+        self.watch(after)
+    }
 
     /// Makes the store's revisions continue above `beyond`, after an operator has confirmed that the store
     /// was restored or replaced.

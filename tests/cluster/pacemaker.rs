@@ -373,3 +373,53 @@ fn the_agent_distinguishes_giving_up_from_not_running() {
     fs::write(place("t.toml"), "id = 7\n").expect("written");
     is("validate-all", 2, "t.toml:1:");
 }
+
+#[test]
+fn cluster_commands_show_bans_record_a_stop_and_obey_their_timeout() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let place = |name: &str| directory.path().join(name);
+    let tree = "id = \"t\"\n[failover]\nengine = \"pacemaker\"\nnodes = [\"n0\", \"n1\"]\n\
+                [[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n";
+    fs::write(place("t.toml"), tree).expect("written");
+    // Pacemaker's tools work on this file instead of a cluster, so no action is ever carried out.
+    let run = |words: &[&str]| {
+        let mut command = Command::new(program());
+        command
+            .args(words)
+            .current_dir(directory.path())
+            .env("CIB_file", place("cib.xml"))
+            .env("SUDO_USER", "ana");
+        command
+            .env("WOODWARD_RUNTIME_DIRECTORY", place("run"))
+            .env("WOODWARD_STATE_DIRECTORY", place("state"));
+        let out = command.output().expect("it starts");
+        (out.status.code(), text(&out))
+    };
+    let each_node = |xml: &str| ["n0", "n1", "vote"].map(|node| xml.replace("NODE", node)).concat();
+    let state =
+        r#"<node_state id="NODE" uname="NODE" in_ccm="true" crmd="online" join="member" expected="member"/>"#;
+    let options = r#"<crm_config><cluster_property_set id="site">
+        <nvpair id="site-fencing" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>"#;
+    let cib = run(&["pacemaker", "generate", "--format", "cib", "t.toml"]).1;
+    let cib = cib
+        .replace("<cib ", r#"<cib have-quorum="1" dc-uuid="n0" "#)
+        .replace("<crm_config/>", options)
+        .replace("<nodes/>", &format!("<nodes>{}</nodes>", each_node(r#"<node id="NODE" uname="NODE"/>"#)))
+        .replace("<status/>", &format!("<status>{}</status>", each_node(state)));
+    fs::write(place("cib.xml"), &cib).expect("written");
+    let says = |words: &[&str], code: i32, part: &str| {
+        let (ended, said) = run(words);
+        assert!(ended == Some(code) && said.contains(part), "{words:?}: {ended:?}: {said}");
+    };
+    says(&["cluster", "why", "t"], 0, "not on vote: the constraint t-only bars it");
+    says(&["cluster", "why", "t"], 0, "not on n1: eligible");
+    says(&["cluster", "stop", "t", "-m", "disks"], 0, "t is stopped on all nodes");
+    says(&["cluster", "why", "t"], 0, "stopped by ana: \"disks\"");
+    fs::write(place("cib.xml"), &cib).expect("written");
+    says(&["cluster", "drain", "n1", "--timeout", "1s"], 75, "woodward cluster status");
+
+    let lost =
+        cib.replace(r#""vote" in_ccm="true" crmd="online""#, r#""vote" in_ccm="false" crmd="offline""#);
+    fs::write(place("cib.xml"), lost.replace(r#"value="false""#, r#"value="true""#)).expect("written");
+    says(&["cluster", "move", "t", "n1"], 1, "woodward cluster confirm vote");
+}

@@ -49,6 +49,7 @@ fn every_kind() -> Vec<(Key, Value)> {
         groups: vec!["db".into()],
         apart: vec![("db".into(), "web".into())],
         versions: Vec::new(),
+        lost_links: None,
         since: 7,
     };
     let rest = [

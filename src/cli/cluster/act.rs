@@ -61,7 +61,10 @@ impl WaitArgs {
     /// Starts the messages about waiting. The command reports its own timeout, unless a daemon or Pacemaker blocks it.
     pub(super) fn start_wait(&self, action: &str) -> WaitMonitor {
         let timeout = Timeout { timeout: Some(self.timeout + PROPAGATION_TIME) };
-        WaitMonitor::start_with_hint(action, &timeout, "check the progress with woodward cluster status")
+        let watch =
+            WaitMonitor::start_with_hint(action, &timeout, "check the progress with woodward cluster status");
+        watch.waiting_for("the cluster to act on the request");
+        watch
     }
 }
 

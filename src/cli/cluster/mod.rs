@@ -7,6 +7,7 @@
 mod act;
 mod admin;
 mod audit;
+mod standby;
 mod start_stop;
 mod status;
 mod what_if;
@@ -18,12 +19,14 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 
 use crate::control::client::{Client, Endpoint, encode};
-use crate::control::cluster::sheet::{Part, Sheet};
+use crate::control::cluster::sheet::Sheet;
 use crate::control::message::Problem;
 use crate::control::target::Target;
 use crate::pacemaker;
 use crate::report::{self, Code, Failure};
-use crate::values::durations::compact;
+pub use standby::{
+    explain_not_found, locate_remote, locate_remote_in_any, refuse_on_standby, remote_group_lines,
+};
 
 /// Inspect and control a failover cluster
 #[derive(clap::Args)]
@@ -211,49 +214,6 @@ fn explain_refusal(problem: Problem) -> Failure {
     Failure { message, ..failure }.hint("run `woodward upgrade`")
 }
 
-/// Returns the name and a status line of each group in the daemon's cluster that runs on another node or on
-/// none.
-pub fn remote_groups(client: &Client, endpoint: &Endpoint) -> Vec<(String, String)> {
-    // The request fails if the daemon is not in a cluster, or is too old to have this endpoint.
-    let Ok(sheet) = client.get::<Sheet>(endpoint, "/v1/cluster") else { return Vec::new() };
-    let away = sheet.groups.iter().filter(|part| part.node.as_deref() != Some(&sheet.node));
-    away.map(|part| (part.group.clone(), describe_location(part, sheet.at))).collect()
-}
-
-/// Returns the name and status line of the group that contains `path`, if that group runs on another node or
-/// on none.
-pub fn locate_remote(client: &Client, endpoint: &Endpoint, path: &str) -> Option<(String, String)> {
-    let group = path.trim_matches('/').split('/').next().unwrap_or(path);
-    remote_groups(client, endpoint).into_iter().find(|(name, _)| name == group)
-}
-
-/// Like [`locate_remote`], but queries every daemon on this host. It is for a path that none of them runs.
-pub fn locate_remote_in_any(client: &Client, path: &str) -> Option<(String, String)> {
-    client.endpoints().iter().find_map(|endpoint| locate_remote(client, endpoint, path))
-}
-
-/// Converts a "not found" problem into a failure that says where the path's group runs, if it runs elsewhere.
-pub fn explain_not_found(client: &Client, asked: &str, problem: Problem) -> Failure {
-    let failure = Failure::from(problem);
-    match locate_remote_in_any(client, asked) {
-        Some((name, line)) => Failure { message: format!("cannot find {asked} here: {line}"), ..failure }
-            .hint(format!("woodward cluster why {name}")),
-        None => failure,
-    }
-}
-
-/// Returns the status line for a group that does not run on this node.
-fn describe_location(part: &Part, now: u64) -> String {
-    let group = &part.group;
-    let ago = compact(now.saturating_sub(part.since));
-    match (&part.node, part.phase.as_deref()) {
-        (Some(node), Some("active") | None) => format!("{group}: on {node} for {ago}: {}", part.why),
-        (Some(node), Some(phase)) => format!("{group}: {phase} on {node}: {}", part.why),
-        (None, _) if part.since == 0 => format!("{group}: on no node: {}", part.why),
-        (None, _) => format!("{group}: on no node for {ago}: {}", part.why),
-    }
-}
-
 /// Formats `value` as JSON with a trailing newline.
 fn as_json<T: serde::Serialize>(value: &T) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(value);
@@ -263,7 +223,6 @@ fn as_json<T: serde::Serialize>(value: &T) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ui::samples::{NOW, degraded_cluster};
 
     #[test]
     fn an_old_daemon_that_rejects_a_command_gets_an_upgrade_hint() {
@@ -281,18 +240,5 @@ mod tests {
                 (is_old, Code::Usage)
             );
         }
-    }
-
-    #[test]
-    fn the_location_of_a_remote_group_is_described() {
-        let lines: Vec<String> =
-            degraded_cluster().groups.iter().map(|part| describe_location(part, NOW)).collect();
-        assert_eq!(lines[0], "acs: on gas02 for 4m: its node was dead: no heartbeat for 3s");
-        assert_eq!(lines[1], "grid: starting on gas03: moved by ana: \"disk of gas02\"");
-        assert!(
-            lines[2].starts_with("integral: on no node for 10m: no node is able to run it: gas01"),
-            "{}",
-            lines[2]
-        );
     }
 }

@@ -108,6 +108,7 @@ fn advice_after_move(group: &str, from: Option<&str>, why: &Why) -> String {
             format!("make sure that {from} is off, because it could not be fenced; then repair it")
         }
         Why::Dead { .. } => format!("find out what happened to {from}; {group} needs no action"),
+        Why::NoLink(device) => format!("check the cable and the switch port of {device} on {from}"),
         Why::GaveUp(_) | Why::Late | Why::Rollback(_) => {
             format!("run `woodward why {group}` on {from} to find the cause; that node is tried again later")
         }

@@ -42,10 +42,14 @@ pub(super) async fn show<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     params.finish()?;
     let handle = cluster_handle(&server)?;
+    handle.refresh().await;
     let sheet =
         Sheet::of(&handle.view(), &server.cluster_name(), handle.members(), clock::lasting(), clock::wall());
     let sheet = Sheet { agents: handle.looks(), ..sheet };
-    Ok(json(StatusCode::OK, &ClusterReport::assess(sheet, |group| handle.trouble(group))))
+    Ok(json(
+        StatusCode::OK,
+        &ClusterReport::assess(sheet, |group| handle.link_trouble(group).or_else(|| handle.trouble(group))),
+    ))
 }
 
 /// `GET /v1/cluster/fence?node=`: tests the fence agents of a node without changing its power state.
@@ -87,7 +91,9 @@ pub(super) async fn preview<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let dead = params.required("dead")?;
     params.finish()?;
-    let view = cluster_handle(&server)?.view();
+    let handle = cluster_handle(&server)?;
+    handle.refresh().await;
+    let view = handle.view();
     let dead: Vec<Name> = dead.split(',').map(Name::from).collect();
     let known = |node: &Name| {
         view.register.member(node).is_some() || view.groups.iter().any(|group| group.nodes.contains(node))
@@ -146,7 +152,12 @@ pub(super) async fn handle_command<H: DaemonApi>(
                 .hint(COMMANDS));
         }
     };
-    match tokio::time::timeout(TIMEOUT, handle.request(request)).await {
+    let submit = async {
+        // The request is checked against the view, which may concern nodes that this node does not watch.
+        handle.refresh().await;
+        handle.request(request).await
+    };
+    match tokio::time::timeout(TIMEOUT, submit).await {
         Ok(Ok(())) => Ok(json(StatusCode::OK, &())),
         Ok(Err(why)) => {
             let verb = if verb == "restored" { "confirm" } else { verb.as_str() };

@@ -109,6 +109,7 @@ pub(in crate::control) async fn up<H: DaemonApi>(
     let top = resolve_one_or_all(&server.daemon, asked)?;
     let mut rows = view.rows().filter(|row| is_within(&row.path, &top)).peekable();
     let missing: Vec<String> = match rows.peek() {
+        None if top.is_empty() => server.daemon.heads().iter().map(|plan| plan.name().to_owned()).collect(),
         None => vec![top.clone()],
         Some(_) => rows.filter(|row| !row.is_as_planned()).map(|row| row.path.clone()).collect(),
     };

@@ -37,6 +37,8 @@ pub(super) struct LocalGroup {
     pub asked: Option<Time>,
     /// The revision of a move request that cannot be carried out and is to be deleted.
     pub forget: Option<u64>,
+    /// When the group leaves this node because of a lost link.
+    pub leaves_link_at: Option<Time>,
     /// The latest run of the `before_move` command.
     pub preparation: Option<Preparation>,
     /// The epoch of a probe that the owner has requested from this node, and its result once it has finished.
@@ -176,7 +178,7 @@ impl Cluster {
             let part = &mut self.local_groups[i];
             part.set_state(GroupState::Starting { epoch, since: self.now });
             part.waits = None;
-            (part.ask, part.asked) = (None, None);
+            (part.ask, part.asked, part.leaves_link_at) = (None, None, None);
             let group = self.config.groups[i].name.clone();
             effects.push(Effect::Fact(Fact::Starting { group: group.clone(), epoch }));
             effects.push(Effect::Start { group, epoch, term });

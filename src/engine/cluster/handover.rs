@@ -4,6 +4,7 @@
 //!
 //! * An operator moves or stops it.
 //! * The node is drained or shuts down.
+//! * An interface of its addresses has lost its link.
 //! * The group is not ready in time.
 //! * The group follows a colocated group.
 //! * The group fails back to a preferred node.
@@ -52,6 +53,9 @@ impl Cluster {
             return Some(Handover::because(Why::Left));
         }
         if let Some(then) = self.requested_move(i) {
+            return Some(then);
+        }
+        if let Some(then) = self.leave_lost_link(i) {
             return Some(then);
         }
         if self.register.maintenance().is_some() {

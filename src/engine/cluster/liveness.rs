@@ -81,17 +81,19 @@ impl Cluster {
         if !self.watch.is_known() {
             return;
         }
-        let (now, register) = (self.now, &self.register);
-        for (node, seen) in &mut self.peers {
-            let stands = register.member(node).is_some_and(|member| member.fenced.is_none());
-            let Some(wait) = register.wait_for(node).filter(|_| stands) else { continue };
-            if !seen.silent && seen.at + wait <= now {
-                seen.silent = true;
-                seen.proved = false;
-                let silent = now.since(seen.at).as_millis() as u64;
-                effects.push(Effect::Fact(Fact::NodeDead { node: node.clone(), silent }));
-                self.dirty = true;
-            }
+        let is_overdue = |(node, seen): &(&Name, &Peer)| {
+            let stands = self.register.member(node).is_some_and(|member| member.fenced.is_none());
+            let wait = self.register.wait_for(node).filter(|_| stands && !seen.silent);
+            wait.is_some_and(|wait| seen.at + wait <= self.heartbeats_known_until(node))
+        };
+        let overdue: Vec<Name> = self.peers.iter().filter(is_overdue).map(|(node, _)| node.clone()).collect();
+        for node in overdue {
+            let Some(seen) = self.peers.get_mut(&node) else { continue };
+            seen.silent = true;
+            seen.proved = false;
+            let silent = self.now.since(seen.at).as_millis() as u64;
+            effects.push(Effect::Fact(Fact::NodeDead { node, silent }));
+            self.dirty = true;
         }
     }
 
@@ -99,7 +101,7 @@ impl Cluster {
         if !self.watch.is_known() {
             return None;
         }
-        let watched = self.peers.iter().filter(|(_, seen)| !seen.silent);
+        let watched = self.peers.iter().filter(|(node, seen)| !seen.silent && self.is_watched(node));
         let moments = watched.filter_map(|(node, seen)| {
             self.register.member(node).filter(|member| member.fenced.is_none())?;
             Some(seen.at + self.register.wait_for(node)?)

@@ -14,6 +14,8 @@
 //! | changing `timing` within a term | `retiming` |
 //! | reading and watching the cluster state; detecting an outdated store | `watch` |
 //! | which other nodes are alive | `liveness` |
+//! | watching only some nodes of a large cluster | `scope` |
+//! | lost network links | `links` |
 //! | where a group may run | `place` |
 //! | the state of each group on this node | `groups` |
 //! | why a group leaves this node | `handover` |
@@ -31,6 +33,7 @@ use super::groups::LocalGroup;
 use super::liveness::Peer;
 use super::pause::ObservedPause;
 use super::place::sort_into_start_order;
+use super::scope::Scope;
 use super::term::Membership;
 use super::transactions::{PendingTransaction, SlotState};
 use super::watch::WatchState;
@@ -55,6 +58,10 @@ pub struct Cluster {
     pub(super) wall: u64,
     pub(super) membership: Membership,
     pub(super) watch: WatchState,
+    /// What the watch covers, or `None` if it covers everything.
+    pub(super) scope: Option<Scope>,
+    /// The groups that have an address on an interface without a link, each with that interface.
+    pub(super) lost_links: Vec<(Name, Name)>,
     /// This node's copy of the cluster state.
     pub(super) register: Register,
     /// The highest revision seen so far, from the watch or from the result of a transaction.
@@ -127,6 +134,8 @@ impl Cluster {
             wall: 0,
             membership,
             watch: WatchState::Initial,
+            scope: None,
+            lost_links: Vec::new(),
             register: Register::default(),
             seen,
             behind_since: None,

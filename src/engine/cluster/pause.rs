@@ -110,9 +110,9 @@ impl Cluster {
                 .unwrap_or(known.timing),
             LeaseMode::Shortened { .. } => known.timing,
         };
-        let Member { versions, groups, apart, .. } = self.own_member_record(standing.term, None);
+        let Member { versions, groups, apart, lost_links, .. } = self.own_member_record(standing.term, None);
         let groups = if leaves { Vec::new() } else { groups };
-        let member = Member { timing, versions, groups, apart, ..known.clone() };
+        let member = Member { timing, versions, groups, apart, lost_links, ..known.clone() };
         // Writing the same value again changes the key's revision, which voids any earlier write that is still in flight.
         let must_write =
             self.wants_longer_hold() && !standing.may_lengthen && standing.rhythm == LeaseMode::Normal;

@@ -7,6 +7,7 @@
 //! * The node is alive and not drained.
 //! * The group has not given up on the node recently.
 //! * The node runs no group that must be kept `apart` from this one.
+//! * The interfaces of the group's addresses have a link, unless that is true of no eligible node.
 //!
 //! The eligible node that colocates the group with most of its `with` groups wins. Ties go to the node that
 //! comes first in the group's list. Placement is consulted only when a group needs a node, so it never moves
@@ -48,6 +49,8 @@ pub enum Obstacle {
     Avoided(String),
     /// The node runs this group, which must be kept apart from the one being placed.
     Apart(Name),
+    /// This interface of the group's addresses has no link, and another eligible node has its links.
+    NoLink(Name),
     /// The group is moving away from the node.
     Leaves,
 }
@@ -68,6 +71,7 @@ impl fmt::Display for Obstacle {
             },
             Obstacle::Avoided(why) => write!(f, "gave up there: {why}"),
             Obstacle::Apart(group) => write!(f, "runs {group}, which `apart` keeps it away from"),
+            Obstacle::NoLink(device) => write!(f, "has no link on {device}"),
             Obstacle::Leaves => write!(f, "the group is moving away from it"),
         }
     }
@@ -137,6 +141,22 @@ impl<'a> Placement<'a> {
 
     /// Returns everything that prevents a group from running on a node.
     pub fn obstacles(&self, group: &Group, node: &Name) -> Vec<Obstacle> {
+        let mut found = self.strict_obstacles(group, node);
+        let is_better = |other: &Name| {
+            self.register.member(other).is_some_and(|member| member.lost_links.is_some())
+                && self.register.lost_link(&group.name, other).is_none()
+                && self.strict_obstacles(group, other).is_empty()
+        };
+        if let Some(device) = self.register.lost_link(&group.name, node)
+            && group.nodes.iter().any(is_better)
+        {
+            found.push(Obstacle::NoLink(device.clone()));
+        }
+        found
+    }
+
+    /// Returns the obstacles that apply even if the group then has no node at all.
+    fn strict_obstacles(&self, group: &Group, node: &Name) -> Vec<Obstacle> {
         let mut found = Vec::new();
         if !group.nodes.contains(node) {
             found.push(Obstacle::NotListed);

@@ -2,7 +2,7 @@
 //!
 //! | key | content | written by |
 //! |---|---|---|
-//! | `node/N/epoch` | N's term, timing profile and groups | N, or the node that takes over from N |
+//! | `node/N/epoch` | N's term, timing profile, groups and lost links | N, or the node that takes over from N |
 //! | `node/N/beat` | a heartbeat counter | N, while its epoch key is unchanged |
 //! | `node/N/drained` | who drained N, and why | an operator, through any node |
 //! | `node/N/off` | a confirmation that N is powered off | an operator, through any node; deleted by N |
@@ -85,6 +85,9 @@ pub struct Member {
     /// A fingerprint of each tree file by name, and of the settings under an empty name. It is used only to
     /// warn operators when nodes differ.
     pub versions: Vec<(Name, Name)>,
+    /// The groups that have an address on an interface without a link, each with that interface. `None` for
+    /// a node of a release that does not watch its links.
+    pub lost_links: Option<Vec<(Name, Name)>>,
     /// When the node joined, in milliseconds since 1970. For display only.
     pub since: u64,
 }
@@ -122,6 +125,8 @@ pub enum Why {
     GaveUp(String),
     /// The group was not ready in time on its previous node.
     Late,
+    /// This interface of the group's addresses lost its link on the previous node.
+    NoLink(Name),
     /// An operator moved the group.
     Moved(Order),
     /// The previous owner is being drained.
@@ -308,6 +313,12 @@ impl Register {
             Value::Avoid(avoid) => Some(avoid),
             _ => None,
         }
+    }
+
+    /// Returns the interface of a group's addresses that has no link on a node, if there is one.
+    pub fn lost_link(&self, group: &Name, node: &Name) -> Option<&Name> {
+        let lost = self.member(node)?.lost_links.as_ref()?;
+        lost.iter().find(|(of, _)| of == group).map(|(_, device)| device)
     }
 
     /// Returns the drain request for a node, if it is drained.

@@ -256,6 +256,7 @@ impl Cluster {
             groups: groups.map(|g| g.name.clone()).collect(),
             apart: pairs_apart(&self.config.groups),
             versions: self.config.versions.clone(),
+            lost_links: Some(self.lost_links.clone()),
             since: self.wall,
         }
     }

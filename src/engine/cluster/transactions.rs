@@ -105,6 +105,9 @@ impl Cluster {
             }
             self.observe_revision(revision);
         }
+        if pending.what != Purpose::Beat {
+            self.mark_stale();
+        }
         match (pending.what, answer) {
             (Purpose::Beat, Answer::Done(_)) => {
                 self.handle_heartbeat_confirmed(pending.sent, pending.under, effects)

@@ -92,11 +92,14 @@ impl Cluster {
         self.watch = WatchState::Known;
         self.outdated_revision = None;
         self.dirty = true;
-        let current: BTreeMap<Key, (u64, Value)> =
+        let mut current: BTreeMap<Key, (u64, Value)> =
             entries.into_iter().map(|(key, revision, value)| (key, (revision, value))).collect();
         let maintenance = self.register.maintenance().is_some();
         let before = std::mem::take(&mut self.register.entries);
-        self.register.revision = revision;
+        let earlier = std::mem::replace(&mut self.register.revision, revision);
+        // A partial watch may have delivered heartbeats that are newer than this read.
+        let newer = before.iter().filter(|(key, (at, _))| matches!(key, Key::Beat(_)) && *at > revision);
+        current.extend(newer.map(|(key, entry)| (key.clone(), entry.clone())));
         for key in before.keys().filter(|key| !current.contains_key(*key)) {
             self.handle_key_change(key, None, false, effects);
         }
@@ -109,6 +112,7 @@ impl Cluster {
             }
         }
         self.register.entries = current;
+        self.date_unwatched_heartbeats(earlier);
         self.report_maintenance_change(maintenance, effects);
         self.after_state_update(revision, effects);
     }
@@ -121,6 +125,9 @@ impl Cluster {
     ) {
         if !self.watch.is_known() || revision <= self.register.revision {
             return;
+        }
+        if self.scope.is_some() {
+            return self.handle_unordered_changes(revision, changes, effects);
         }
         let maintenance = self.register.maintenance().is_some();
         self.register.revision = revision;
@@ -155,7 +162,7 @@ impl Cluster {
     /// Reacts to an update of the local copy that reached `revision`.
     fn after_state_update(&mut self, revision: u64, effects: &mut Vec<Effect>) {
         self.observe_revision(revision);
-        if self.register.revision >= self.seen {
+        if self.watched_revision() >= self.seen {
             self.behind_since = None;
         }
         self.dirty |= self.decision_slot.waits_for_news() || self.status_slot.waits_for_news();
@@ -168,7 +175,7 @@ impl Cluster {
     /// Records that the store has reached `revision`, and notes whether the watch is behind.
     pub(super) fn observe_revision(&mut self, revision: u64) {
         self.seen = self.seen.max(revision);
-        if self.register.revision < self.seen {
+        if self.watched_revision() < self.seen {
             self.behind_since.get_or_insert(self.now);
         }
     }
@@ -196,11 +203,17 @@ impl Cluster {
         }
         let at_work = self.peers.iter().filter_map(|(node, seen)| {
             let member = self.register.member(node).filter(|member| member.fenced.is_none())?;
-            Some(seen.at + member.timing.wait)
+            if self.is_watched(node) {
+                return Some(seen.at + member.timing.wait);
+            }
+            // The node may have sent heartbeats until now, and may have announced a pause since the last read.
+            let pause = self.register.pause().map(|(_, pause)| member.timing.lasting(pause.lasts).wait);
+            Some(self.now + member.timing.wait.max(pause.unwrap_or_default()))
         });
         self.others_active_until = at_work.fold(self.others_active_until, Time::max);
         self.register = super::Register::default();
         self.peers.clear();
+        self.scope = None;
         self.behind_since = None;
         self.watch = WatchState::Outdated { again: self.now + self.config.timing.hold };
     }
@@ -214,7 +227,13 @@ impl Cluster {
 
     /// Handles the change of one key. `live` is true if the watch has just delivered it, and false if a full
     /// read found it.
-    fn handle_key_change(&mut self, key: &Key, value: Option<&Value>, live: bool, effects: &mut Vec<Effect>) {
+    pub(super) fn handle_key_change(
+        &mut self,
+        key: &Key,
+        value: Option<&Value>,
+        live: bool,
+        effects: &mut Vec<Effect>,
+    ) {
         match key {
             Key::Epoch(node) | Key::Beat(node) if *node == self.config.me => {
                 // During its own term, these writes come from this node itself.

@@ -11,6 +11,8 @@ mod fencing;
 mod foresight;
 #[path = "cluster/rules/handover.rs"]
 mod handover;
+#[path = "cluster/rules/links.rs"]
+mod links;
 #[path = "cluster/rules/pause.rs"]
 mod pause;
 #[path = "cluster/rules/placement.rs"]
@@ -23,6 +25,10 @@ mod random;
 mod reconfigure;
 #[path = "cluster/rules/requests.rs"]
 mod requests;
+#[path = "cluster/rules/scope.rs"]
+mod scope;
+#[path = "cluster/rules/stop.rs"]
+mod stop;
 #[path = "cluster/rules/takeover.rs"]
 mod takeover;
 #[path = "cluster/rules/total.rs"]

@@ -142,6 +142,13 @@ pub(crate) fn check(address: &Address) -> Result<(), NetError> {
     resolve(&kernel, address).map(|_| ())
 }
 
+/// Returns whether a device exists, is up and has a carrier.
+pub(crate) fn has_link(device: &str) -> io::Result<bool> {
+    const USABLE: u32 = (libc::IFF_UP | libc::IFF_RUNNING) as u32;
+    let device = device_by_name(&NetlinkSocket::route()?, device)?;
+    Ok(device.is_some_and(|device| device.flags & USABLE == USABLE))
+}
+
 /// Adds an address with the lifetime `left`, or sets that lifetime if the address is already there.
 pub(crate) fn add(address: &Address, left: Duration) -> Result<(), NetError> {
     let kernel = NetlinkSocket::route().map_err(NetError::Unknown)?;

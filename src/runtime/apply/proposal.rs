@@ -251,11 +251,11 @@ fn read_proposal(
         return Err(Refused::Broken(text));
     };
     let id = plan.tree.id.to_string();
-    // A known file with a new id is refused, or its services would run twice. Cluster membership is fixed when the daemon starts.
+    // A known file with a new id is refused, or its services would run twice. A daemon joins a cluster only when it starts.
     let can_be_added = known.is_none()
         && !applied.sources().is_empty()
         && options.at.is_none()
-        && plan.failover.is_none()
+        && (plan.failover.is_none() || running.iter().any(|running| running.failover.is_some()))
         && plan.pacemaker.is_none();
     if !can_be_added && !running.iter().any(|running| running.tree.id == plan.tree.id) {
         let running = running.iter().map(|plan| plan.tree.id.to_string()).collect();

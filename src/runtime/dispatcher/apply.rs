@@ -53,7 +53,7 @@ impl Dispatcher {
         if is_new && self.trees.shutdown != ShutdownState::NotRequested {
             return Err(Refused::Closed);
         }
-        if self.is_group(&id) != plan.failover.is_some() {
+        if !is_new && self.is_group(&id) != plan.failover.is_some() {
             let why = "[failover] cannot be added to or removed from a running tree";
             return Err(Refused::Broken(format!("cannot apply {id}: {why}; nothing was changed")));
         }
@@ -70,6 +70,8 @@ impl Dispatcher {
             Apply { tree: renewal.tree(), instances: changed().map(|i| (i.key, placeholder)).collect() };
         let prospects = match self.engine.foresee(&id, &apply) {
             Ok(prospects) => prospects,
+            // The cluster decides whether a new group starts here.
+            Err(_) if is_new && plan.failover.is_some() => Vec::new(),
             Err(_) if is_new => self.engine.foresee_addition(apply.tree),
             // The group is not active here, so the apply affects no process on this node.
             Err(_) if self.is_inactive_group(&id) => Vec::new(),
@@ -112,7 +114,11 @@ impl Dispatcher {
         applied.keep()?;
         self.configuration.applied.store(Arc::new(applied));
         self.requests.requester = Some(who);
-        let started = plan.workers.iter().filter(|_| is_new).map(|worker| (worker.path.clone(), Trial::Next));
+        let started = plan
+            .workers
+            .iter()
+            .filter(|_| is_new && plan.failover.is_none())
+            .map(|worker| (worker.path.clone(), Trial::Next));
         self.engine.expect_trials(
             started.chain(already_run.into_iter().map(|path| (path, Trial::AlreadyRun))).collect(),
         );

@@ -101,6 +101,10 @@ impl Dispatcher {
     /// Removes a tree from the saved configuration. If the daemon dies now, the next one stops what is left
     /// of the tree.
     fn remove_tree(&mut self, id: &str, dry: bool, who: &Who) -> Result<Forecast, Refused> {
+        if self.is_group(id) {
+            let why = "it has [failover]\nhint: restart woodward without its file";
+            return Err(Refused::Broken(format!("cannot remove {id}: {why}")));
+        }
         let plan = self
             .configuration
             .plans

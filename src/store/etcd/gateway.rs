@@ -131,9 +131,14 @@ pub fn revision(prefix: &Prefix) -> Bytes {
 
 /// Builds a request that watches all changes from the revision `from` on.
 pub fn watch(prefix: &Prefix, from: u64) -> Bytes {
+    watch_range(prefix.first(), &prefix.behind(), from)
+}
+
+/// Like [`watch`], for the keys from `first` up to but not including `end`.
+pub fn watch_range(first: &str, end: &str, from: u64) -> Bytes {
     json!({ "create_request": {
-        "key": base64(prefix.first().as_bytes()),
-        "range_end": base64(prefix.behind().as_bytes()),
+        "key": base64(first.as_bytes()),
+        "range_end": base64(end.as_bytes()),
         "start_revision": from.to_string(),
         "progress_notify": true,
     } })
@@ -341,6 +346,19 @@ impl ErrorResponse {
         matches!(self.code, 4 | 14)
     }
 
+    /// Returns whether the JSON gateway could not reach its own member. Over TLS it presents the server's
+    /// certificate as a client, and the member hangs up if that certificate is only for servers.
+    fn is_gateway_cut_off(&self) -> bool {
+        let signs = [
+            "broken pipe",
+            "connection closed",
+            "connection reset",
+            "bad certificate",
+            "transport is closing",
+        ];
+        self.code == 14 && signs.iter().any(|sign| self.message.contains(sign))
+    }
+
     /// Returns etcd's message, with advice if a remedy is known.
     pub fn describe(&self) -> String {
         let words = self.message.strip_prefix("etcdserver: ").unwrap_or(&self.message);
@@ -353,6 +371,8 @@ impl ErrorResponse {
             " (its user needs read and write below /woodward/)"
         } else if self.message.contains("user name is empty") {
             " (etcd requires a login: set etcd_user and etcd_password_file)"
+        } else if self.is_gateway_cut_off() {
+            " (if this persists and etcd has --client-cert-auth, its own certificate needs the extended key usage clientAuth as well as serverAuth)"
         } else {
             ""
         };

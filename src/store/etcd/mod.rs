@@ -31,6 +31,7 @@ mod notes;
 mod tests;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -639,7 +640,16 @@ impl Store for Etcd {
 
     fn watch(&self, after: u64) -> UnboundedReceiver<Watched> {
         let (news, receiver) = unbounded_channel();
-        tokio::spawn(watch::run(self.0.clone(), after, news));
+        tokio::spawn(watch::run(self.0.clone(), after, None, news));
+        receiver
+    }
+
+    fn watch_nodes(&self, after: u64, nodes: &BTreeSet<Name>) -> UnboundedReceiver<Watched> {
+        let (news, receiver) = unbounded_channel();
+        // Each range has its own stream, because the gateway does not reliably read a second request from one.
+        for range in self.0.prefix.ranges(nodes.iter()) {
+            tokio::spawn(watch::run(self.0.clone(), after, Some(range), news.clone()));
+        }
         receiver
     }
 

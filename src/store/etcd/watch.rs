@@ -46,8 +46,13 @@ enum StreamEnd {
 }
 
 /// Sends all changes after the revision `after` to `news`, until the receiver is dropped or changes are
-/// missed.
-pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<Watched>) {
+/// missed. With `part`, only that range of keys is watched, and silence is normal.
+pub(super) async fn run(
+    shared: Arc<Shared>,
+    after: u64,
+    part: Option<(String, String)>,
+    news: UnboundedSender<Watched>,
+) {
     // A watch always follows a read, which has determined the offset.
     let base = shared.common.base().unwrap_or_default();
     let Some(mut told) = base.to_etcd(after) else {
@@ -65,7 +70,7 @@ pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<W
         let Some((at, member)) = members.into_iter().next() else { return };
         let before = told;
         let end = if shared.ensure_identified().await.is_ok() {
-            follow(&shared, &member, base, &mut told, &news).await
+            follow(&shared, &member, base, part.as_ref(), &mut told, &news).await
         } else {
             StreamEnd::Fault(Fault::unreachable(false, "its cluster ID is unknown"))
         };
@@ -98,12 +103,16 @@ async fn follow(
     shared: &Arc<Shared>,
     member: &Arc<Member>,
     base: RevisionOffset,
+    part: Option<&(String, String)>,
     told: &mut u64,
     news: &UnboundedSender<Watched>,
 ) -> StreamEnd {
     let lag = (shared.beat() * 2).max(Duration::from_millis(400));
     let patience = shared.request_timeout();
-    let body = gateway::watch(&shared.prefix, *told + 1);
+    let body = match part {
+        Some((first, end)) => gateway::watch_range(first, end, *told + 1),
+        None => gateway::watch(&shared.prefix, *told + 1),
+    };
     // Dropping `_connection` would end the stream.
     let (_connection, mut lines) = match member.stream("/v3/watch", body, patience).await {
         Ok(stream) => stream,
@@ -123,7 +132,7 @@ async fn follow(
             biased;
             frame = lines.frame() => frame,
             () = news.closed() => return StreamEnd::ReceiverClosed,
-            () = sleep_until(look) => {
+            () = sleep_until(look), if part.is_none() => {
                 look = Instant::now() + lag;
                 if owed > *told {
                     return StreamEnd::Fault(Fault::unreachable(false, "its watch does not report what changed"));

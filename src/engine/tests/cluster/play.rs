@@ -82,6 +82,10 @@ pub struct Node {
     watched_revision: u64,
     pub watching: bool,
     pub left: bool,
+    /// The nodes whose keys the watch delivers, or `None` for all.
+    pub watched_nodes: Option<BTreeSet<Name>>,
+    /// The number of changes that the watch has delivered.
+    pub delivered: usize,
 }
 
 /// The changes of one revision.
@@ -167,6 +171,8 @@ impl World {
             watched_revision: 0,
             watching: false,
             left: false,
+            watched_nodes: None,
+            delivered: 0,
         };
         self.nodes.insert(name(node), node_);
     }
@@ -256,16 +262,17 @@ impl World {
                 node.term = None;
                 return Some((name.clone(), Event::Fired { term }));
             }
-            if !node.partitioned
+            while !node.partitioned
                 && node.watching
                 && let Some((revision, changes)) =
                     self.log.get(self.log.partition_point(|(revision, _)| *revision <= node.watched_revision))
             {
                 node.watched_revision = *revision;
-                return Some((
-                    name.clone(),
-                    Event::Changed { revision: *revision, changes: changes.clone() },
-                ));
+                let changes: Changes = changes.iter().filter(|(key, _)| node.watches(key)).cloned().collect();
+                node.delivered += changes.len();
+                if !changes.is_empty() {
+                    return Some((name.clone(), Event::Changed { revision: *revision, changes }));
+                }
             }
             if let Some(at) = node.inbox.iter().position(|(at, _)| *at <= now) {
                 return Some((name.clone(), node.inbox.remove(at).1));
@@ -285,12 +292,30 @@ impl World {
         {
             self.node(node).running.remove(group);
         }
-        self.node(node).cluster.handle(now, now.0 + 1, event, &mut effects);
+        let is_read = matches!(event, Event::Read { .. });
+        let own = self.node(node);
+        own.cluster.handle(now, now.0 + 1, event, &mut effects);
+        if is_read {
+            own.watched_nodes = own.cluster.needed_nodes();
+            own.cluster.set_watched_nodes(own.watched_nodes.clone());
+        }
+        if own.cluster.take_need_to_read() {
+            self.read(node);
+        }
         for effect in effects {
             self.effects.push((now, node.clone(), effect.clone()));
             self.carry_out(node, effect);
         }
         self.check_invariants();
+    }
+
+    /// Gives a node a read of the store while its watch continues, as the daemon does for a partial watch.
+    pub fn read(&mut self, node: &str) {
+        let (now, Register { revision, entries }) = (self.now, self.register.clone());
+        let entries = entries.into_iter().map(|(key, (at, value))| (key, at, value)).collect();
+        let node = self.node(node);
+        node.inbox
+            .push((now, if node.partitioned { Event::Lost } else { Event::Read { revision, entries } }));
     }
 
     fn carry_out(&mut self, me: &Name, effect: Effect) {
@@ -517,6 +542,11 @@ impl World {
 }
 
 impl Node {
+    fn watches(&self, key: &Key) -> bool {
+        let (Key::Epoch(of) | Key::Beat(of) | Key::Drained(of) | Key::Off(of)) = key else { return true };
+        self.watched_nodes.as_ref().is_none_or(|nodes| nodes.contains(of))
+    }
+
     fn next_wakeup(&self) -> Option<Time> {
         let inbox = self.inbox.iter().map(|(at, _)| *at).min();
         let keeper = self.term.and_then(|(_, deadline)| deadline).filter(|_| !self.keeper_stopped);

@@ -4,7 +4,7 @@ use crate::cluster_world::keeper::Phase;
 use crate::world::World;
 use woodward_engine::cluster::group::Failback;
 use woodward_engine::cluster::register::{Order, Why};
-use woodward_engine::cluster::{Group, Name, Request};
+use woodward_engine::cluster::{Foreseen, Group, Key, Name, Request, Value};
 
 /// Heals everything and checks that the cluster settles. Then it kills one node and drains one, checking the
 /// result each time.
@@ -27,6 +27,14 @@ pub fn check_recovery(world: &mut World) {
         world.send_request(n, Request::Undrain { node });
     }
     world.send_request(0, Request::Maintain { on: false, order: order.clone() });
+    at += 3000;
+    world.run(at);
+    for group in world.plan.groups.clone() {
+        let owner = world.store.register.owner(&group.name);
+        if owner.is_some_and(|(_, owner)| matches!(owner.why, Why::Stopped(_))) {
+            world.send_request(0, Request::Start { group: group.name });
+        }
+    }
     at = world.plan.end;
     world.run(at - 20_000);
     let before = world.checker.moves.len();
@@ -107,17 +115,43 @@ fn check_placement(world: &mut World, without: Option<usize>, best: bool) {
     }
 }
 
-/// Kills a node and checks that its groups are taken over, then boots it and checks the failback.
+/// Checks that the preview named every group that was `running` on the dead node, and where it went.
+///
+/// Groups with `with` or `apart` rules are left out: fencing delays some takeovers, which changes the order in
+/// which those groups are placed.
+fn check_preview(world: &mut World, running: &[Name], foreseen: &[Foreseen], after: u64) {
+    let first_owner = |group: &Name| {
+        let later = world.store.past.iter().filter(|(revision, _)| *revision > after);
+        later.flat_map(|(_, changes)| changes).find_map(|change| match change {
+            (Key::Owner(of), Some(Value::Owner(owner))) if of == group => Some(owner.node.clone()),
+            _ => None,
+        })
+    };
+    let groups = world.plan.groups.iter().filter(|group| running.contains(&group.name));
+    let wrong = groups.filter(|group| !has_placement_rules(world, group)).find_map(|group| {
+        let told = foreseen.iter().find(|one| one.group == group.name).map(|one| one.to.clone().ok());
+        let real = first_owner(&group.name);
+        (told != real).then(|| format!("preview: {} was to go to {told:?}, but went to {real:?}", group.name))
+    });
+    if let Some(wrong) = wrong {
+        world.checker.report_violation(|| wrong);
+    }
+}
+
+/// Kills a node and checks that its groups are taken over as previewed, then boots it and checks the failback.
 fn check_node_failure(world: &mut World, at: &mut u64) {
     let n = (world.plan.seed % world.hosts.len() as u64) as usize;
-    let teller = (n + 1) % world.hosts.len();
-    let _ = teller;
+    let observer = world.hosts[(n + 1) % world.hosts.len()].daemon.as_ref().expect("it has been booted");
+    let foreseen = observer.view().foresee(&[world.plan.nodes[n].clone()]);
+    let running: Vec<Name> = world.hosts[n].keeper.runs.keys().cloned().collect();
+    let revision = world.store.register.revision;
     world.power_off(n);
     let longest = world.plan.durations.iter().map(|(start, _)| start * 2).max().unwrap_or(0);
     *at += world.plan.timing.wait.as_millis() as u64 + longest + 12_000;
     world.run(*at);
     if world.checker.violation.is_none() {
         check_placement(world, Some(n), false);
+        check_preview(world, &running, &foreseen, revision);
     }
     world.boot(n);
     *at += 45_000;

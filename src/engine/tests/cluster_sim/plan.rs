@@ -237,6 +237,7 @@ fn random_request(r: &mut Random, groups: &[Name], nodes: &[Name]) -> Request {
         5 => Request::Undrain { node },
         6 => Request::Maintain { on: r.chance(50), order },
         7 => Request::Forgive { group, node: if r.chance(50) { None } else { Some(node) } },
+        8 if node != nodes[0] => Request::Stop { group, order },
         8 => Request::Start { group },
         _ => Request::Leave,
     }

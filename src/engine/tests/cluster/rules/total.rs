@@ -65,6 +65,7 @@ impl Generator {
             groups,
             apart: vec![],
             versions: vec![],
+            lost_links: to.as_ref().map(|_| vec![(group.clone(), name("eth1"))]),
             since: 0,
         };
         let owner = Owner { node: to.clone(), from: to.clone(), why: self.why(), by: node.clone(), since: 0 };
@@ -98,6 +99,7 @@ impl Generator {
             n if n < 15 => Request::Undrain { node },
             n if n < 18 => Request::Maintain { on: n < 16, order: by_ana() },
             n if n < 22 => Request::Forgive { group, node: (n < 20).then_some(node) },
+            n if n < 24 => Request::Stop { group, order: by_ana() },
             n if n < 26 => Request::Start { group },
             n if n < 30 => Request::Confirm { node, order: by_ana() },
             30 | 31 => Request::Restored,
