@@ -5,6 +5,7 @@ mod cli;
 mod cluster;
 mod config;
 mod containers;
+mod hosts;
 mod init;
 mod privileged;
 mod real;

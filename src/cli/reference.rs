@@ -13,6 +13,9 @@ replaces both.
 
 An environment variable such as `WOODWARD_HISTORY_KEEP=3` overrides the files, and `woodward run --set history_keep=3` overrides
 the environment. `woodward settings` shows the value of each setting and where it comes from.
+
+Besides these keys, a file may end with a `[hosts]` table. Each of its keys names a list of hosts for the `-H` option, as in
+`antennas = [\"dv01\", \"dv02\"]`.
 ";
 
 const GENERATED: &str =

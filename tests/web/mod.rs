@@ -120,7 +120,7 @@ pub struct HttpResponse {
     pub status: u16,
     /// The status line and headers, in lowercase.
     head: String,
-    body: String,
+    pub body: String,
 }
 
 impl HttpResponse {

@@ -1,0 +1,12 @@
+//! Commands across hosts (`-H`), through a real sshd.
+
+mod apply;
+mod changes;
+mod consoles;
+mod order;
+mod queries;
+pub mod ssh;
+
+/// A tree with one service that prints a line.
+const TREE: &str =
+    "id = \"t\"\n[[child]]\nid = \"web\"\ncommand = [\"sh\", \"-c\", \"echo started $$; exec sleep 1000\"]\n";
