@@ -157,6 +157,7 @@ lint-rust:
 	cargo clippy --workspace --all-targets -- -D warnings
 
 lint: lint-rust
+	RUSTDOCFLAGS="-D warnings" cargo doc --quiet --workspace --no-deps
 	cargo package --quiet --workspace --no-verify --allow-dirty
 	tests/lint/run
 

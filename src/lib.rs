@@ -50,6 +50,7 @@
 pub mod acs;
 #[cfg(feature = "full")]
 mod alert;
+mod atomic_file;
 #[cfg(feature = "full")]
 mod audit;
 #[cfg(feature = "full")]

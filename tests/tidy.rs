@@ -5,11 +5,12 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The rooms of `src/`, each knowing only those before it. `engine`, `keeper` and `capi` are crates of their own.
-const ROOMS: [&str; 38] = [
+/// The modules of `src/`. Each may use only those before it. `engine`, `keeper` and `capi` are crates of their own.
+const MODULES: [&str; 39] = [
     "engine",
     "keeper",
     "sync",
+    "atomic_file",
     "secrets",
     "input",
     "values",
@@ -53,10 +54,10 @@ struct Source {
 }
 
 impl Source {
-    fn room(&self) -> Option<&'static str> {
+    fn module(&self) -> Option<&'static str> {
         let below = self.path.strip_prefix(root().join("src")).expect("only files of src are read");
         let first = below.iter().next()?.to_str()?;
-        ROOMS.into_iter().find(|room| first == *room || first == format!("{room}.rs"))
+        MODULES.into_iter().find(|module| first == *module || first == format!("{module}.rs"))
     }
 
     /// Returns the lines without their comments, numbered from 1.
@@ -128,7 +129,7 @@ fn the_engine_has_no_clock_and_no_unsafe() {
     check(|s| {
         let aside =
             |c: std::path::Component| ["tests", "examples", "benches"].iter().any(|d| c.as_os_str() == *d);
-        if s.room() != Some("engine") || s.path.components().any(aside) {
+        if s.module() != Some("engine") || s.path.components().any(aside) {
             return Vec::new();
         }
         let outside = [
@@ -156,7 +157,7 @@ fn the_keeper_depends_only_on_libc() {
 
 #[test]
 fn unsafe_code_is_only_in_keeper_os_and_capi() {
-    check(|s| match s.room() {
+    check(|s| match s.module() {
         Some("keeper" | "os" | "capi") => Vec::new(),
         _ => s
             .code()
@@ -183,18 +184,18 @@ fn every_unsafe_block_has_a_safety_comment() {
 }
 
 #[test]
-fn a_room_knows_only_the_rooms_before_it() {
+fn a_module_uses_only_the_modules_before_it() {
     check(|s| {
         // Engine and keeper are crates of their own, in which `crate` is not this house; their manifests are looked at.
-        let room = s.room().filter(|room| !matches!(*room, "engine" | "keeper" | "capi"));
-        let Some(own) = room.and_then(|room| ROOMS.iter().position(|r| *r == room)) else {
+        let module = s.module().filter(|module| !matches!(*module, "engine" | "keeper" | "capi"));
+        let Some(own) = module.and_then(|module| MODULES.iter().position(|r| *r == module)) else {
             return Vec::new();
         };
         s.code()
             .flat_map(|(n, line)| {
                 let later =
-                    ROOMS[own + 1..].iter().filter(move |room| names(line, &format!("crate::{room}")));
-                later.map(move |room| (n, format!("{} must not know {room}", ROOMS[own])))
+                    MODULES[own + 1..].iter().filter(move |module| names(line, &format!("crate::{module}")));
+                later.map(move |module| (n, format!("{} must not use {module}", MODULES[own])))
             })
             .collect()
     });

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
+use crate::values::fnv1a;
+
 /// The start of the line that marks a tree as imported. It is followed by a checksum of the text below that
 /// line.
 const MARKER: &str = "# imported from an ACS database: ";
@@ -34,8 +36,7 @@ pub fn hand(text: &str) -> Hand {
 
 /// Returns the FNV-1a hash of `text`. It detects accidental changes, not tampering.
 fn checksum(text: &str) -> u64 {
-    text.bytes()
-        .fold(0xcbf2_9ce4_8422_2325, |sum, byte| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+    fnv1a(text.bytes())
 }
 
 /// Returns each container's port as an offset from the first container port, by container ID.

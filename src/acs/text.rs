@@ -4,6 +4,8 @@
 //! Real databases declare ISO-8859-1 or UTF-8, in upper or lower case. The single-byte variants of Latin-1
 //! take only a few lines, so they need no crate. Any other encoding is an error at its declaration.
 
+use crate::values::encoding::{Marked, NOT_UTF_16, read_mark};
+
 /// The reason why a file cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DecodeError {
@@ -34,11 +36,15 @@ const WINDOWS_DIFFERENCES: [char; 32] = [
 
 /// Decodes the contents of an XML file.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf_8(rest),
-        [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        _ => decode_as_declared(bytes),
+    match read_mark(bytes) {
+        Marked::Utf8(rest) => utf_8(rest),
+        Marked::Utf16(text) => text.ok_or_else(|| DecodeError {
+            text: String::new(),
+            at: 0,
+            message: NOT_UTF_16.to_owned(),
+            hint: "save it as UTF-8",
+        }),
+        Marked::Unmarked => decode_as_declared(bytes),
     }
 }
 
@@ -95,16 +101,6 @@ fn utf_8(bytes: &[u8]) -> Result<String, DecodeError> {
             hint: "if the file is in Latin-1, declare encoding=\"ISO-8859-1\" in the first line",
         }),
     }
-}
-
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
-    let units: Vec<u16> = bytes.chunks(2).map(|two| unit([two[0], *two.get(1).unwrap_or(&0)])).collect();
-    String::from_utf16(&units).map_err(|_| DecodeError {
-        text: String::new(),
-        at: 0,
-        message: "the file starts with a UTF-16 byte order mark, but the rest is not UTF-16".to_owned(),
-        hint: "save it as UTF-8",
-    })
 }
 
 #[cfg(test)]

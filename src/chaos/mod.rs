@@ -1,5 +1,4 @@
-//! `woodward chaos`: injects faults into a running tree on a seeded schedule, and checks that the tree
-//! recovers.
+//! Injects faults into a running tree on a seeded schedule, and checks that the tree recovers.
 //!
 //! ```text
 //! planned ─ its branch is up ─► injected ─ all is up again, and explained ─► recovered

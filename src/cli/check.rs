@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::container;
 use crate::daemon::capacity;
 use crate::daemon::trees::installed_tree_files;
-use crate::daemon::trees::{cannot_read_settings, split_brain_risks};
+use crate::daemon::trees::{cannot_read_settings, split_brain_risks, variable};
 use crate::diagnostic::{Diagnostic, Severity};
 use crate::input::{self, limits};
 use crate::plan::{Plan, failing, site, together};
@@ -220,12 +220,6 @@ pub fn summary(diagnostics: &[Diagnostic]) -> String {
 
 fn count(n: usize, what: &str) -> String {
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
-}
-
-/// Parses the `NAME=VALUE` argument of `--var`.
-pub fn variable(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
-    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Reads a tree file for a command that needs its plan. Errors go to standard output, in the format of

@@ -73,7 +73,7 @@ use report::{Code, Failure};
 #[command(name = "woodward", version, max_term_width = 80)]
 struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    command: Verb,
 }
 
 // `defer` builds the options and help of a command only when that command is used. Building them all would
@@ -166,10 +166,10 @@ pub fn main() -> ExitCode {
             return report_parse_error(&whole.err().unwrap_or(error), words.get(1..).unwrap_or_default());
         }
     };
-    if !matches!(cli.verb, Verb::Run(_)) {
+    if !matches!(cli.command, Verb::Run(_)) {
         woodward_keeper::first::unblock();
     }
-    match cli.verb {
+    match cli.command {
         Verb::Run(args) => run::run(args),
         Verb::Daemon(args) => daemon::run(args),
         Verb::Attend(args) => attend::run(args),

@@ -1,6 +1,7 @@
 //! `woodward simulate`.
 
-use crate::cli::check::{read_tree_with_format, variable};
+use crate::cli::check::read_tree_with_format;
+use crate::daemon::trees::variable;
 use crate::report::{self, Code, Failure};
 use crate::simulate::{Fault, resolve_fault_path, run_simulation};
 use crate::tree::Options;

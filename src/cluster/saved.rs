@@ -15,6 +15,7 @@ use woodward_engine::cluster::config::Held;
 use woodward_engine::cluster::register::{Owner, Why};
 use woodward_engine::cluster::{Epoch, Saved, Term, Timing, Value};
 
+use crate::atomic_file;
 use crate::os::{clock, lease};
 use crate::store::codec::{self, Prefix};
 
@@ -125,9 +126,7 @@ impl SavedFile {
                 _ => Ok(()),
             };
         };
-        let new = self.path.with_extension("new");
-        fs::write(&new, serde_json::to_vec(words)?)?;
-        fs::rename(&new, &self.path)
+        atomic_file::replace(&self.path, serde_json::to_vec(words)?, atomic_file::ORDINARY)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The hidden command `woodward contain`: a wrapper process that represents a container in a tree
+//! The wrapper process (`woodward contain`) that represents a container in a tree
 //! (`container` in a tree file).
 //!
 //! ```text

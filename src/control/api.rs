@@ -309,3 +309,17 @@ impl DaemonApi for Handle {
         self.start_instance(path, args, who).await
     }
 }
+
+/// Returns the last `count` lines of one generation only, because the next one may already be writing.
+pub(super) async fn last_lines(
+    daemon: &impl DaemonApi,
+    path: &str,
+    generation: u64,
+    count: usize,
+) -> Vec<Line> {
+    let path = [path.to_owned()];
+    daemon.read_out(&path).await;
+    let lines = daemon.lines(&path, usize::MAX);
+    let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
+    own[own.len().saturating_sub(count)..].iter().map(|line| (***line).clone()).collect()
+}

@@ -8,6 +8,8 @@
 //! answered from the published view, so only commands that change something wait for the dispatcher. This
 //! module makes no supervision decisions.
 //!
+//! The table is an overview. `docs/openapi.json` has every parameter, and a test compares it with the server.
+//!
 //! | Request | Response |
 //! |---|---|
 //! | `GET /v1` | The daemon's version, PID, host and trees |
@@ -26,11 +28,14 @@
 //! | `GET /v1/chaos` | The processes of every generation (requires the `chaos` setting) |
 //! | `POST /v1/chaos?path=&fault=&time=&pick=` | Injects one fault (requires the `chaos` setting) |
 //! | `GET /v1/cluster` | The cluster status as this node sees it |
-//! | `GET /v1/cluster/record` | An array of all cluster events |
+//! | `GET /v1/cluster/record` | This node's record of its own cluster activity |
 //! | `GET /v1/cluster/foresee?dead=A,B` | Where the failover groups would go if these nodes failed |
+//! | `GET /v1/cluster/fence` | The result of testing a node's fence agents, without switching its power |
 //! | `POST /v1/cluster/move`, `drain`, `undrain`, `maintenance`, `forgive`, `start`, `confirm` `?group=&node=…` | Responds once the command is stored in the cluster state |
-//! | `POST /v1/apply?file=&undo=&dry_run=` | JSON lines: the forecast, events as they happen, then the outcomes |
+//! | `POST /v1/apply?file=&undo=&remove=&rollback=&dry_run=` | JSON lines: the forecast, events as they happen, then the outcomes |
 //! | `POST /v1/set?path=&set.KEY=&save=` | Like `apply`, for the resource limits of a running service |
+//! | `POST /v1/upgrade` | Switches the daemon and the keeper to a new binary |
+//! | `POST /v1/signal`, `reload` `?path=…` | Sends a signal to a service, or makes it reload its configuration |
 //! | `POST /v1/shutdown` | JSON lines of events until all services and the daemon have exited |
 //! | `POST /v1/start`, `stop`, `restart`, `hold`, `release` `?path=…` | JSON lines: progress, then the outcome |
 

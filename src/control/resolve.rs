@@ -38,29 +38,9 @@ pub fn nearest<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Opt
     let wanted = asked.rsplit('/').next().unwrap_or(asked);
     let (distance, path) = paths
         .into_iter()
-        .map(|path| (edit_distance(wanted, last(path)), path))
+        .map(|path| (strsim::osa_distance(wanted, last(path)), path))
         .min_by_key(|(distance, _)| *distance)?;
     (distance <= 1 + wanted.chars().count() / 4).then_some(path)
-}
-
-/// Returns the edit distance, counting insertions, deletions, substitutions and swaps of adjacent characters.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
-    let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];
-    for i in 0..=a.len() {
-        for j in 0..=b.len() {
-            rows[i][j] = match (i, j) {
-                (0, n) | (n, 0) => n,
-                _ => {
-                    let change = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-                    let one = change.min(rows[i - 1][j] + 1).min(rows[i][j - 1] + 1);
-                    let swapped = i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1];
-                    if swapped { one.min(rows[i - 2][j - 2] + 1) } else { one }
-                }
-            };
-        }
-    }
-    rows[a.len()][b.len()]
 }
 
 #[cfg(test)]

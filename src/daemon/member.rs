@@ -20,6 +20,7 @@ use crate::runtime::groups::Groups;
 use crate::settings::{self, Settings};
 use crate::store::Store;
 use crate::store::etcd::{self, Etcd};
+use crate::values::fnv1a;
 
 /// A cluster node that is ready to join.
 pub(super) struct Member {
@@ -122,10 +123,7 @@ fn shared_settings_hash(settings: &Settings) -> String {
     let mut members = settings.etcd.0.clone();
     members.sort();
     let alike = [members.join(" "), settings.etcd_user.clone(), settings.mail_to.clone()].join("\n");
-    let hash = alike
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
-    format!("{hash:x}")
+    format!("{:x}", fnv1a(alike.bytes()))
 }
 
 /// Returns the settings for email and webhook alerts.

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use nix::unistd::Gid;
 
 use super::Args;
-use super::trees::{self, Trees, cannot_run_with_settings};
+use super::trees::{self, cannot_run_with_settings};
+use crate::atomic_file;
 use crate::diagnostic::Diagnostic;
 use crate::plan::{Plan, accounts};
 use crate::report::{Code, Failure, print_stderr};
@@ -113,9 +114,8 @@ pub(super) fn load_settings(args: &Args, follows: bool) -> Result<(Loaded, Optio
         Ok(loaded) => {
             // Save a copy. Without it, an invalid settings file would make every later daemon exit until the
             // file is fixed. The write is atomic, so a full disk leaves the previous copy intact.
-            let new = kept.with_extension("new");
-            let write = |json| std::fs::write(&new, json).and_then(|()| std::fs::rename(&new, &kept));
-            let _ = serde_json::to_vec(&loaded.said).map(write);
+            let _ = serde_json::to_vec(&loaded.said)
+                .map(|json| atomic_file::replace(&kept, json, atomic_file::ORDINARY));
             return Ok((loaded, None));
         }
         Err(why) => why,
@@ -175,6 +175,7 @@ pub(super) fn groups_from_external_token(plans: &[Plan], run: &Path) -> Groups {
 
 #[cfg(test)]
 mod tests {
+    use super::trees::Trees;
     use super::*;
 
     #[test]

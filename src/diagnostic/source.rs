@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::input::resolved;
+use crate::values::fnv1a;
 
 /// Identifies a file in [`Sources`]. A file that is included twice gets two IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -100,8 +101,7 @@ impl Sources {
     /// Returns a 64-bit FNV-1a hash of the contents of all files. The same files give the same hash on every
     /// host.
     pub fn version(&self) -> u64 {
-        let texts = self.files.iter().flat_map(|file| file.text.bytes().chain([0]));
-        texts.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+        fnv1a(self.files.iter().flat_map(|file| file.text.bytes().chain([0])))
     }
 
     /// Adds a file and returns its ID.

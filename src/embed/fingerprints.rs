@@ -5,10 +5,10 @@
 //! left out, so that a different login restarts nothing.
 
 use std::collections::{BTreeMap, HashSet};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::atomic_file;
 use crate::plan::{Plan, WorkerPlan};
 use crate::runtime::applied::Applied;
 
@@ -47,12 +47,8 @@ impl Fingerprints {
 }
 
 fn write(state: &Path, services: &BTreeMap<String, String>) -> io::Result<()> {
-    let new = state.join(format!("{FILE}.new"));
-    let mut options = std::fs::OpenOptions::new();
     // Only the owner may read the file, because it contains environment values.
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-    file.write_all(&serde_json::to_vec(services)?)?;
-    std::fs::rename(new, state.join(FILE))
+    atomic_file::replace(&state.join(FILE), serde_json::to_vec(services)?, atomic_file::PRIVATE)
 }
 
 /// Returns a text that covers the parts of a service's definition whose change requires a restart.

@@ -133,7 +133,7 @@ impl Engine {
 
     pub(crate) fn begin_turn(&mut self, now: Time, effects: &mut Vec<Effect>) {
         self.now = self.now.max(now);
-        self.paths.bury();
+        self.paths.free_removed();
         std::mem::swap(&mut self.effects, effects);
     }
 

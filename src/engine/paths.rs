@@ -285,7 +285,7 @@ impl PathTable {
     }
 
     /// Frees the records that were removed in the previous call of `handle`.
-    pub fn bury(&mut self) {
+    pub fn free_removed(&mut self) {
         for id in std::mem::take(&mut self.removed) {
             if self[id].child.is_none() && self.contains(id) {
                 if self.is_occupied_below(id) { self.removed.push(id) } else { self.free_subtree(id) }

@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use crate::values::encoding::{Marked, NOT_UTF_16, read_mark};
+
 /// Reads and decodes a file. The error is a message for the user.
 pub fn read(path: &Path) -> Result<String, String> {
     let name = path.display();
@@ -13,11 +15,10 @@ pub fn read(path: &Path) -> Result<String, String> {
 
 /// Decodes the contents of a file, and converts all line endings to `\n`.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    let text = match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf_8(rest),
-        [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        _ => utf_8(bytes),
+    let text = match read_mark(bytes) {
+        Marked::Utf8(rest) => utf_8(rest),
+        Marked::Utf16(text) => text.ok_or_else(|| NOT_UTF_16.to_owned()),
+        Marked::Unmarked => utf_8(bytes),
     }?;
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
@@ -41,12 +42,6 @@ fn utf_8(bytes: &[u8]) -> Result<String, String> {
             ))
         }
     }
-}
-
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let units: Vec<u16> = bytes.chunks(2).map(|two| unit([two[0], *two.get(1).unwrap_or(&0)])).collect();
-    String::from_utf16(&units)
-        .map_err(|_| "the file starts with a UTF-16 byte order mark, but the rest is not UTF-16".to_owned())
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use crate::daemon::DaemonState;
 use crate::keeper::{ENTRY_EVENT, Keeper};
+use crate::log::log_line;
 use crate::saved_table::{self, SavedEntry, Stage};
-use crate::setup::log_line;
 use crate::start::ClonedChild;
 use crate::table::EntryState;
 use crate::wire::Status;
@@ -45,13 +45,13 @@ pub(crate) struct ProcessIdentity {
 impl ProcessIdentity {
     /// Returns the identity of a child that was just cloned. `before` is the boot clock reading from before
     /// the clone.
-    pub fn of(child: &ClonedChild, before: u64) -> ProcessIdentity {
+    pub fn for_child(child: &ClonedChild, before: u64) -> ProcessIdentity {
         let inode = sys::pidfd_inode(child.pidfd.as_raw_fd()).unwrap_or(0);
         ProcessIdentity { pid: child.pid, inode, born: [before, sys::since_boot()] }
     }
 
     /// Returns the identity of an existing process, from its pidfd and its start time.
-    pub fn of_found(pid: i32, pidfd: &OwnedFd, stat: &ProcStat) -> ProcessIdentity {
+    pub fn for_found(pid: i32, pidfd: &OwnedFd, stat: &ProcStat) -> ProcessIdentity {
         let inode = sys::pidfd_inode(pidfd.as_raw_fd()).unwrap_or(0);
         ProcessIdentity { pid, inode, born: [stat.started * sys::tick_nanos(); 2] }
     }
@@ -64,7 +64,7 @@ impl ProcessIdentity {
             _ => {
                 // The start time is in clock ticks, so allow one tick of error on each side.
                 let tick = sys::tick_nanos();
-                let born = ProcStat::of(self.pid)?.started.saturating_mul(tick);
+                let born = ProcStat::read(self.pid)?.started.saturating_mul(tick);
                 self.born[0].saturating_sub(tick) <= born && born <= self.born[1].saturating_add(tick)
             }
         };
@@ -88,7 +88,7 @@ pub(crate) struct ProcStat {
 }
 
 impl ProcStat {
-    pub fn of(pid: i32) -> Option<ProcStat> {
+    pub fn read(pid: i32) -> Option<ProcStat> {
         let mut text = [0; sys::STAT_SIZE];
         let text = sys::read_stat(pid, &mut text)?;
         let end = text.iter().rposition(|&b| b == b')')?;
@@ -125,7 +125,7 @@ pub(crate) fn poll_exit_status(pidfd: RawFd, pid: i32) -> Option<Status> {
     Some(
         sys::pidfd_exit_status(pidfd)
             .or_else(|| {
-                ProcStat::of(pid).filter(|stat| stat.zombie && sys::is_root()).map(|stat| stat.status)
+                ProcStat::read(pid).filter(|stat| stat.zombie && sys::is_root()).map(|stat| stat.status)
             })
             // The process may have been reaped between the two previous attempts.
             .or_else(|| sys::pidfd_exit_status(pidfd))
@@ -217,14 +217,14 @@ impl Keeper {
         } else if !matches!(state, EntryState::Running | EntryState::Ended(_)) {
             return false;
         }
-        let (Some(stat), Some(pidfd)) = (ProcStat::of(pid), sys::pidfd_open(pid)) else { return false };
+        let (Some(stat), Some(pidfd)) = (ProcStat::read(pid), sys::pidfd_open(pid)) else { return false };
         let data = ENTRY_EVENT | (generation & 0x0fff_ffff) << 32 | u64::from(slot);
         let Some(entry) = self.table.get_mut(slot) else { return false };
         if let Some(former) = entry.pidfd.take() {
             self.epoll.remove(former.as_raw_fd());
         }
         let _ = self.epoll.add(pidfd.as_raw_fd(), libc::EPOLLIN, data);
-        entry.identity = ProcessIdentity::of_found(pid, &pidfd, &stat);
+        entry.identity = ProcessIdentity::for_found(pid, &pidfd, &stat);
         (entry.pid, entry.pidfd) = (pid, Some(pidfd));
         self.table.set_state(slot, EntryState::Running);
         self.remove_from_fd_store(slot, generation);
@@ -243,12 +243,12 @@ fn find_unrecorded(
     let tick = sys::tick_nanos();
     let oldest = members(&name, saved.generation)
         .into_iter()
-        .filter_map(|pid| Some((pid, ProcStat::of(pid)?)))
+        .filter_map(|pid| Some((pid, ProcStat::read(pid)?)))
         .filter(|(pid, stat)| stat.session == *pid && (stat.started + 1) * tick >= saved.identity.born[0])
         .min_by_key(|(pid, stat)| (stat.started, *pid));
     let Some((pid, stat)) = oldest else { return (ProcessIdentity::default(), None) };
     let Some(pidfd) = sys::pidfd_open(pid) else { return (ProcessIdentity::default(), None) };
-    (ProcessIdentity::of_found(pid, &pidfd, &stat), Some(pidfd))
+    (ProcessIdentity::for_found(pid, &pidfd, &stat), Some(pidfd))
 }
 
 /// Removes the pidfd of this process from `held` and returns it, if it is there.

@@ -75,7 +75,7 @@ impl Keeper {
                 self.start_count += 1;
                 if let Some(entry) = self.table.get_mut(slot) {
                     entry.pid = child.pid;
-                    entry.identity = ProcessIdentity::of(&child, entry.identity.born[0]);
+                    entry.identity = ProcessIdentity::for_child(&child, entry.identity.born[0]);
                     entry.pidfd = Some(child.pidfd);
                     entry.start_order = self.start_count;
                     entry.oom_score_adjust = child.oom_score_adjust;

@@ -25,7 +25,7 @@ use crate::CHANNEL;
 use crate::adoption::ProcessIdentity;
 use crate::children::{ORPHAN_REAP_DELAY, reap_blocking, try_wait};
 use crate::keeper::{DAEMON_EVENT, Keeper, LOG_TAKEOVER_DELAY, LogMonitor, SlotOwner};
-use crate::setup::log_line;
+use crate::log::log_line;
 use crate::start::{Failure, ImageSource, StartRequest};
 use crate::table::EntryState;
 use crate::wire::{MARK, Status};
@@ -148,7 +148,7 @@ impl Keeper {
             Ok(child) => {
                 self.owners[child.slot] = SlotOwner::Daemon;
                 let _ = self.epoll.add(child.pidfd.as_raw_fd(), libc::EPOLLIN, DAEMON_EVENT);
-                self.table.save_daemon(&ProcessIdentity::of(&child, born));
+                self.table.save_daemon(&ProcessIdentity::for_child(&child, born));
                 self.daemon.state = DaemonState::Alive {
                     pid: child.pid,
                     pidfd: child.pidfd,

@@ -149,7 +149,7 @@ impl LogPipes {
     ///
     /// Pipes that the daemon has not registered yet stay open for a while. If their service has exited,
     /// closing them would lose its last output.
-    pub fn give(&mut self, now: u64) {
+    pub fn hand_to_daemon(&mut self, now: u64) {
         let mut stale = Vec::new();
         for log in self.logs.iter_mut() {
             if let Some(log) = log.take_if(|log| !log.registered) {
@@ -169,7 +169,7 @@ impl LogPipes {
     }
 
     /// Closes the pipes that the daemon has not registered.
-    pub fn let_go(&mut self) {
+    pub fn close_unregistered(&mut self) {
         self.stale = None;
     }
 

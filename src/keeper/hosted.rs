@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::keeper::Keeper;
-use crate::{TRY_AGAIN, descendants, setup, sys};
+use crate::{TRY_AGAIN, descendants, lock, sys};
 
 /// The name of the socket in the state directory that the next host program connects to.
 pub const DOOR: &str = "keeper.sock";
@@ -94,7 +94,7 @@ fn kill_descendants() {
 fn wait_for_lock(state: &Path) -> io::Result<Option<std::fs::File>> {
     let until = sys::now() + LOCK_TIMEOUT.as_nanos() as u64;
     loop {
-        match setup::lock(state)? {
+        match lock::lock(state)? {
             Ok(lock) => return Ok(Some(lock)),
             Err(_) if sys::now() > until => return Ok(None),
             Err(_) => sys::sleep(FAST_POLL),

@@ -29,8 +29,8 @@ use std::os::fd::RawFd;
 use std::time::Duration;
 
 use crate::descendants::{self, Descendants};
+use crate::log::{log_line, write_line};
 use crate::memory::ReadOnlySegments;
-use crate::setup::{log_line, write_line};
 use crate::{first, sys};
 
 /// The options of `woodward run -- COMMAND`.

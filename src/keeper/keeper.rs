@@ -31,10 +31,12 @@ use crate::daemon::{DaemonState, RestartBackoff, SECOND, ShutdownStage};
 use crate::drain::LogPipes;
 use crate::held_descriptors::HeldDescriptors;
 use crate::lease::Lease;
+use crate::log::log_line;
 use crate::memory::trim_memory;
+use crate::notifier::Notifier;
 use crate::replace::{Handover, Replacement};
 use crate::saved_table::TableFile;
-use crate::setup::{self, Notifier, log_line};
+use crate::setup;
 use crate::start::{self, Starter};
 use crate::state_directory::StateDirectory;
 use crate::sys::{self, Epoll};
@@ -182,7 +184,7 @@ const TIMERS: [Timer; 11] = [
     Timer { at: Keeper::log_monitor_due, act: |keeper, _| keeper.advance_log_monitor() },
     Timer { at: Keeper::systemd_due, act: Keeper::notify_systemd },
     Timer { at: Keeper::watchdog_due, act: Keeper::feed_watchdog_if_safe },
-    Timer { at: |keeper| keeper.logs.held_until(), act: |keeper, _| keeper.logs.let_go() },
+    Timer { at: |keeper| keeper.logs.held_until(), act: |keeper, _| keeper.logs.close_unregistered() },
     Timer { at: Keeper::state_check_due, act: Keeper::restore_state_dir },
     Timer { at: Keeper::replace_due, act: |keeper, _| keeper.kill_daemon_for_replacement() },
     Timer { at: Keeper::daemon_start_due, act: Keeper::start_daemon_or_replace },

@@ -59,7 +59,10 @@ pub mod image;
 pub mod init;
 mod keeper;
 mod lease;
+mod lock;
+mod log;
 mod memory;
+mod notifier;
 #[cfg(test)]
 mod old_kernel;
 mod process_tree;
@@ -128,16 +131,16 @@ pub const TRY_AGAIN: u8 = 75;
 /// * 1 if the keeper cannot be set up (the error is printed to standard error).
 pub fn run(config: Config) -> u8 {
     let at = config.state.display();
-    let state = match setup::lock(&config.state) {
+    let state = match lock::lock(&config.state) {
         Ok(Ok(lock)) => lock,
         Ok(Err(pid)) => {
-            setup::write_line(format_args!(
+            log::write_line(format_args!(
                 "error: cannot run in {at}: another woodward is already running there (pid {pid})"
             ));
             return TRY_AGAIN;
         }
         Err(e) => {
-            setup::write_line(format_args!("error: cannot lock {at}: {e}"));
+            log::write_line(format_args!("error: cannot lock {at}: {e}"));
             return 1;
         }
     };
@@ -167,7 +170,7 @@ fn run_keeper(config: &Config, lock: File, handed: Option<Handover>) -> u8 {
             if config.init { init::terminate_remaining(code) } else { code }
         }
         Err(e) => {
-            setup::write_line(format_args!("error: cannot set up the keeper: {e}"));
+            log::write_line(format_args!("error: cannot set up the keeper: {e}"));
             1
         }
     }

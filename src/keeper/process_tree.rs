@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use crate::adoption::ProcStat;
 use crate::saved_table::{self, Stage};
-use crate::{setup, sys};
+use crate::{lock, sys};
 
 /// How long to wait for an exec to finish before assuming that a process has no environment, in milliseconds.
 const EXEC_WAIT_MS: usize = 50;
@@ -40,7 +40,7 @@ pub fn noted(state: &Path) -> Vec<Noted> {
     let marks = saved_table::read_entries(state).unwrap_or_default().into_iter();
     let alive = marks.filter(|mark| mark.stage == Stage::Alive && mark.identity.open().is_some());
     alive
-        .filter(|mark| ProcStat::of(mark.identity.pid).is_some_and(|stat| !stat.zombie))
+        .filter(|mark| ProcStat::read(mark.identity.pid).is_some_and(|stat| !stat.zombie))
         .map(|mark| Noted {
             name: String::from_utf8_lossy(&mark.name).into_owned(),
             generation: mark.generation,
@@ -51,7 +51,7 @@ pub fn noted(state: &Path) -> Vec<Noted> {
 
 /// Returns the PID of the keeper that has locked this state directory, if there is one.
 pub fn served(state: &Path) -> Option<i32> {
-    setup::locked_by(state)
+    lock::locked_by(state)
 }
 
 /// Returns the processes that are in a session created by one of `leaders`, or that have an environment
@@ -77,7 +77,7 @@ pub(crate) fn process_tree_among(
     let sessions_of_ours = unsafe { [libc::getsid(0), libc::getsid(parent)] };
     let others = pids.filter(|pid| *pid > 1 && *pid != own && *pid != parent);
     let all: HashMap<i32, ProcStat> =
-        others.filter_map(|pid| Some((pid, ProcStat::of(pid).filter(|stat| !stat.zombie)?))).collect();
+        others.filter_map(|pid| Some((pid, ProcStat::read(pid).filter(|stat| !stat.zombie)?))).collect();
     let mut found: HashSet<i32> = all
         .iter()
         .filter(|(pid, stat)| leaders.contains(&stat.session) || is_marked(**pid, marks))
@@ -120,7 +120,7 @@ pub fn environment(pid: i32) -> Vec<u8> {
     for _ in 0..EXEC_WAIT_MS {
         match read() {
             Ok(none)
-                if none.is_empty() && ProcStat::of(pid).is_some_and(|stat| stat.may_have_environment()) =>
+                if none.is_empty() && ProcStat::read(pid).is_some_and(|stat| stat.may_have_environment()) =>
             {
                 sys::sleep(Duration::from_millis(1));
             }

@@ -25,7 +25,7 @@ use crate::adoption::Members;
 use crate::daemon::{DaemonState, SECOND, ShutdownStage};
 use crate::keeper::{Keeper, SlotOwner};
 use crate::lease::{self, GroupHandover, HandoverItem};
-use crate::setup::log_line;
+use crate::log::log_line;
 use crate::start::Inherited;
 use crate::{Config, first, sys};
 

@@ -11,7 +11,7 @@ use crate::channel::{Channel, Closed, Phase, receive};
 use crate::children::QueuedStart;
 use crate::daemon::{DaemonState, SECOND, STOP_SIGNALS, ShutdownStage};
 use crate::keeper::{CHANNEL_EVENT, Disconnect, Keeper, LogMonitor};
-use crate::setup::log_line;
+use crate::log::log_line;
 use crate::start::Failure;
 use crate::sys;
 use crate::table::{EntryImage, EntryState};
@@ -220,7 +220,7 @@ impl Keeper {
             }
             Order::DropLog { slot } => self.logs.drop(slot),
             Order::Logs => {
-                self.logs.give(now);
+                self.logs.hand_to_daemon(now);
                 self.watch_logs();
                 if let Some(channel) = &mut self.daemon.channel {
                     channel.log_reader_changed = true;

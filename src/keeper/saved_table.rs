@@ -264,7 +264,7 @@ impl TableFile {
             error => Err(error),
         };
         if let Err(error) = made {
-            crate::setup::log_line(&format!("cannot save the process table in {FILE}: {error}"));
+            crate::log::log_line(&format!("cannot save the process table in {FILE}: {error}"));
             return false;
         }
         self.reserved = places;
@@ -351,7 +351,7 @@ fn header() -> Vec<u8> {
 
 /// Returns whether any record was cloned before PID 1 of this namespace started, according to `/proc`.
 fn predates_pid_1(found: &[(usize, Record)]) -> bool {
-    let began = ProcStat::of(1).map_or(0, |first| first.started.saturating_mul(sys::tick_nanos()));
+    let began = ProcStat::read(1).map_or(0, |first| first.started.saturating_mul(sys::tick_nanos()));
     // A time of 0 means that nothing was cloned.
     found.iter().any(|(_, record)| (1..began).contains(&record.born[0]))
 }
@@ -477,7 +477,7 @@ mod tests {
     fn a_table_older_than_pid_1_is_discarded() {
         let dir = Dir::new("life");
         let (mut tab, _) = TableFile::open(&dir.0).expect("a table");
-        let began = ProcStat::of(1).expect("a first process").started * sys::tick_nanos();
+        let began = ProcStat::read(1).expect("a first process").started * sys::tick_nanos();
         let mut former = saved_entry(1, Stage::Alive);
         former.identity.born = [began, began + 1];
         tab.write(record_index(7), &former);

@@ -13,8 +13,9 @@ use std::path::{Path, PathBuf};
 use crate::adoption::{ProcStat, ProcessIdentity};
 use crate::daemon::{DaemonState, SECOND};
 use crate::keeper::{Keeper, STATE_EVENT};
+use crate::lock;
+use crate::log::log_line;
 use crate::saved_table::TableFile;
-use crate::setup::{self, log_line};
 use crate::{start, sys};
 
 /// The delay between the first deletion and the repair. Without it, a recursive delete would find the
@@ -73,11 +74,11 @@ impl Keeper {
 
     fn restore_lock(&mut self, state: &Path) -> Result<(), String> {
         let Some(lock) = self.replace.lock() else { return Ok(()) };
-        if !is_removed(lock, &state.join(setup::LOCK)) {
+        if !is_removed(lock, &state.join(lock::LOCK)) {
             return Ok(());
         }
         let at = state.display();
-        match setup::lock(state) {
+        match lock::lock(state) {
             Ok(Ok(new)) => {
                 // Move the lock above the starter's descriptor windows, so that a child that hangs in exec
                 // does not keep it open.
@@ -103,9 +104,9 @@ impl Keeper {
             .map_err(|e| format!("cannot save the process table in {}: {e}", state.display()))?;
         self.table.save_all_to(tab);
         if let DaemonState::Alive { pid, pidfd, .. } = &self.daemon.state
-            && let Some(stat) = ProcStat::of(*pid)
+            && let Some(stat) = ProcStat::read(*pid)
         {
-            self.table.save_daemon(&ProcessIdentity::of_found(*pid, pidfd, &stat));
+            self.table.save_daemon(&ProcessIdentity::for_found(*pid, pidfd, &stat));
         }
         Ok(())
     }

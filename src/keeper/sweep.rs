@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::adoption::{ProcStat, ProcessIdentity};
 use crate::process_tree::process_tree;
 use crate::saved_table::{self, Stage, TableFile};
-use crate::{setup, sys};
+use crate::{lock, sys};
 
 /// The maximum number of `/proc` scans. A process that is forked during one round of kills is found by the
 /// next scan.
@@ -24,7 +24,7 @@ const MAX_SCANS: usize = 100;
 /// Returns the number of processes that were running. If a keeper is still using the directory, the inner
 /// error is its PID.
 pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<Result<usize, i32>> {
-    let _lock = match setup::lock(state)? {
+    let _lock = match lock::lock(state)? {
         Ok(lock) => lock,
         Err(pid) => return Ok(Err(pid)),
     };
@@ -62,7 +62,7 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
 /// process is skipped.
 pub(crate) fn kill_sessions<'i>(leaders: impl Iterator<Item = &'i ProcessIdentity>) {
     let leads = |identity: &&ProcessIdentity| {
-        identity.pid > 1 && (identity.open().is_some() || ProcStat::of(identity.pid).is_none())
+        identity.pid > 1 && (identity.open().is_some() || ProcStat::read(identity.pid).is_none())
     };
     let leaders: Vec<i32> = leaders.filter(leads).map(|identity| identity.pid).collect();
     if leaders.is_empty() {

@@ -13,7 +13,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use crate::daemon::{DaemonState, SECOND};
 use crate::keeper::Keeper;
-use crate::setup::Notifier;
+use crate::notifier::Notifier;
 use crate::sys;
 
 const FD_NAME_PREFIX: &str = "woodward-";

@@ -1,5 +1,4 @@
-//! `woodward run --detach`: forks woodward into the background, and waits in the foreground until all
-//! services are up.
+//! Forks woodward into the background, and waits in the foreground until all services are up.
 
 use std::fs::File;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! `woodward is-up`: checks or waits until services are up.
+//! Checks whether services are up, or waits until they are.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `woodward shutdown`: stops all services, then woodward itself and its systemd unit.
+//! Stops all services, then woodward itself and its systemd unit.
 
 #![allow(clippy::disallowed_methods, reason = "a foreground command runs systemctl; it is not a service")]
 

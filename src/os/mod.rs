@@ -14,6 +14,7 @@ mod cgroup;
 mod cgroup_cache;
 mod client;
 pub mod clock;
+mod compat;
 #[cfg(feature = "full")]
 pub mod dead_man_timer;
 #[cfg(feature = "full")]
@@ -51,20 +52,14 @@ mod tree_group;
 #[cfg(feature = "full")]
 pub mod usage;
 
-/// The names that these modules had in version 0.1.
-#[doc(hidden)]
-#[cfg(feature = "full")]
-pub use {dead_man_timer as fuse, sidecar as aside};
-/// The names that these modules had in version 0.1.
-#[doc(hidden)]
-pub use {held_sockets as bank, lease as guard};
-
 use std::os::fd::{OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sd_notify::NotifyState;
 
+#[doc(hidden)]
+pub use compat::*;
 pub use process_list::Members;
 pub use process_tree::{ends_within, is_suspended};
 pub use program::{group_number, make_directories, user_numbers};

@@ -1,5 +1,5 @@
-//! `woodward ocf ACTION`: the OCF resource agent that runs a tree under Pacemaker. The script
-//! `units/ocf/tree` only calls this command.
+//! The OCF resource agent that runs a tree under Pacemaker. The script `units/ocf/tree` only calls
+//! `woodward ocf ACTION`.
 //!
 //! | Action | What it does | Meaning of exit code 0 |
 //! |---|---|---|
@@ -29,6 +29,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use crate::atomic_file;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::offline;
 use crate::control::places::Host;
@@ -461,7 +462,9 @@ impl Agent {
         let why = self.failure_reason(begun).unwrap_or_else(|| format!("{} exited: {status}", self.id));
         // Write the file atomically, because a waiting action reads it as soon as it exists.
         let (gave_up, new) = (self.marker_file(&host, "gave-up"), self.marker_file(&host, "gives-up"));
-        let kept = fs::write(&new, format!("{why}\n")).and_then(|()| fs::rename(&new, &gave_up));
+        let kept =
+            atomic_file::replace_via(&new, &gave_up, format!("{why}\n").as_bytes(), atomic_file::ORDINARY)
+                .map(drop);
         if !self.resource.is_empty() && is_called_by_pacemaker() {
             self.publish_failure_reason(&why);
             // If the file is gone, a stop or a new start has already handled the failure.

@@ -35,8 +35,6 @@ const REQUIREMENTS: &str = "cluster properties are left as they are: failover ne
 pub struct Config {
     /// The name of the resource group, which is derived from the tree's name.
     pub group: String,
-    /// Always empty: woodward does not set properties of the whole cluster.
-    pub properties: Vec<(&'static str, &'static str)>,
     /// A stonith resource for each node that one of the tree's fence agents covers.
     pub fences: Vec<Primitive>,
     /// The tree and its addresses, in start order.
@@ -120,7 +118,6 @@ impl Config {
             operations: operations(start, stop, 1),
         };
         let mut config = Config {
-            properties: Vec::new(),
             fences: Vec::new(),
             members: vec![tree],
             meta: vec![

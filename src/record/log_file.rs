@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use super::file_writer::{AppendOutcome, LossTrackingFile};
 use super::format;
+use super::loss_tracking::{AppendOutcome, LossTrackingFile};
 use super::permissions::LogPermissions;
 use super::rotate::{RotatingFile, UnfinishedLine};
 use super::spans::Spans;

@@ -35,6 +35,7 @@ pub mod kinds;
 mod last_lines;
 mod log_file;
 mod logger;
+mod loss_tracking;
 mod mounts;
 mod packed;
 mod rate;

@@ -14,6 +14,7 @@ use super::event_store::EventStore;
 use super::fact::FactLine;
 use super::history;
 use super::rotate::RotatingFile;
+use crate::atomic_file;
 use crate::os::clock;
 
 /// The file of recent events in the run state.
@@ -88,9 +89,9 @@ pub(super) fn last_alerted_seq(run: &Path) -> Option<u64> {
 /// Stores the sequence number up to which alerts have been sent. If that fails, the next daemon repeats them.
 #[cfg(feature = "full")]
 pub(super) fn set_last_alerted_seq(run: &Path, seq: u64) {
-    let (file, new) = (alerted_file(run), run.join("facts.told.new"));
     // Replace the file atomically, so that the previous value survives if the daemon dies here.
-    let _ = std::fs::write(&new, seq.to_string()).and_then(|()| std::fs::rename(&new, file));
+    let (file, new) = (alerted_file(run), run.join("facts.told.new"));
+    let _ = atomic_file::replace_via(&new, &file, seq.to_string().as_bytes(), atomic_file::ORDINARY);
 }
 
 fn alerted_file(run: &Path) -> PathBuf {

@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::permissions;
+use crate::atomic_file;
 
 /// The most rotated files that can be configured. A higher number is a date or a year.
 const MAX_FILES: u32 = 1000;
@@ -212,7 +213,7 @@ fn write_manifest(path: &Path, moves: &[(u32, u32)]) -> io::Result<()> {
     }
     // Replace the manifest atomically, because a file that is missing from it is never deleted.
     let (list, new) = (manifest_path(path), hidden_sibling(path, ".rotated.new"));
-    std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, list))
+    atomic_file::replace_via(&new, &list, text.as_ref(), atomic_file::ORDINARY).map(drop)
 }
 
 fn manifest_path(path: &Path) -> PathBuf {

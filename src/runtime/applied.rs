@@ -11,13 +11,13 @@
 //! differs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::set;
+use crate::atomic_file;
 use crate::os::clock;
 use crate::plan::{Plan, WorkerPlan, diff};
 use crate::tree::files::{Files, Seen};
@@ -289,12 +289,8 @@ impl Applied {
     /// Writes the configuration to the run state atomically.
     pub fn keep(&self) -> io::Result<()> {
         let Some(run) = &self.run else { return Ok(()) };
-        let new = run.join(format!("{FILE}.new"));
         // Only the owner may read the file, because it contains the values of environment files.
-        let mut options = std::fs::OpenOptions::new();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        std::fs::rename(new, run.join(FILE))
+        atomic_file::replace(&run.join(FILE), serde_json::to_vec(self)?, atomic_file::PRIVATE)
     }
 }
 

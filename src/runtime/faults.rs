@@ -26,6 +26,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 
+use crate::atomic_file;
 use crate::os::{Members, Os, Role, Scope, SpawnError, clock};
 use crate::record::Record;
 use crate::record::fact::FactLine;
@@ -276,7 +277,7 @@ impl Faults {
                 self.flood(path, &output, time).map_err(failed)?;
                 format!("a flood of lines for {}", span(time))
             }
-            Kind::Daemon => return Err(FaultError::NotUp(name, path.clone())),
+            Kind::Daemon => unreachable!("a fault of the daemon has no target and is handled above"),
         };
         Ok(self.record_injection(fault, generation, text))
     }
@@ -364,9 +365,7 @@ impl Faults {
         let table = self.lock();
         let mut text = String::new();
         table.paused.iter().for_each(|(path, generation)| text += &format!("{path} {generation}\n"));
-        let new = file.with_extension("new");
-        fs::write(&new, text)?;
-        fs::rename(&new, file)
+        atomic_file::replace(file, text, atomic_file::ORDINARY)
     }
 
     fn wait_for_start(&self, path: &str, what: AtStart) {

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use woodward_engine::Gen;
 
+use crate::atomic_file;
+
 /// How many generation numbers one write reserves.
 const BLOCK_SIZE: u64 = 10_000;
 
@@ -34,9 +36,7 @@ impl GenerationBound {
         }
         let bound = generation.0 + BLOCK_SIZE;
         if let Some(file) = &self.file {
-            let new = file.with_extension("new");
-            fs::write(&new, format!("{bound}\n"))?;
-            fs::rename(&new, file)?;
+            atomic_file::replace(file, format!("{bound}\n"), atomic_file::ORDINARY)?;
         }
         self.bound = bound;
         Ok(())

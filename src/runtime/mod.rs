@@ -26,6 +26,7 @@ pub(crate) mod apply_first;
 pub(crate) mod branch;
 pub(crate) mod command;
 mod compact_view;
+mod compat;
 pub(crate) mod directory;
 mod dispatcher;
 pub mod faults;
@@ -37,14 +38,11 @@ mod inbox;
 pub(crate) mod own_unit;
 mod publish;
 pub(crate) mod readiness;
-mod state_log;
-/// The name of this module in version 0.1.
-#[doc(hidden)]
-pub use apply as reload;
 mod rows;
 mod running_plan;
 pub mod set;
 mod sockets;
+mod state_log;
 mod table;
 pub mod task;
 #[cfg(test)]
@@ -70,6 +68,8 @@ pub use crate::record::{Who, view};
 use applied::Applied;
 use branch::Branch;
 use compact_view::CompactView;
+#[doc(hidden)]
+pub use compat::*;
 use faults::Faults;
 use groups::Groups;
 use inbox::{Inbox, Input};
@@ -120,10 +120,6 @@ pub enum InstanceError {
     },
 }
 
-/// The names of these types in version 0.1.
-#[doc(hidden)]
-pub use {ServiceAction as Nudge, ServiceActionError as NudgeError};
-
 /// An action on a running service that does not involve the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceAction {
@@ -162,10 +158,6 @@ pub enum ServiceActionError {
         why: String,
     },
 }
-
-/// The name of this type in version 0.1.
-#[doc(hidden)]
-pub use KernelConfig as Surroundings;
 
 /// Everything that the dispatcher needs besides the plans.
 pub struct KernelConfig {

@@ -1,4 +1,4 @@
-//! `woodward simulate`: runs the engine on a tree file with a virtual clock, without starting any process.
+//! The simulator, which runs the engine on a tree file with a virtual clock, without starting any process.
 
 mod fault;
 mod world;

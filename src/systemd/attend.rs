@@ -1,4 +1,4 @@
-//! The hidden command `woodward attend`: a proxy process that represents a systemd service in a tree (`unit`
+//! The proxy process (`woodward attend`) that represents a systemd service in a tree (`unit`
 //! in a tree file).
 //!
 //! ```text

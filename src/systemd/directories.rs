@@ -1,4 +1,4 @@
-//! `woodward units directories`: implements the tree key `directories` for generated units, which call it in
+//! Implements the tree key `directories` for generated units, which call `woodward units directories` in
 //! `ExecStartPre=`.
 
 use std::path::PathBuf;

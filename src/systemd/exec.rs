@@ -1,4 +1,4 @@
-//! `woodward units exec`: executes a command line, expanding it at each start as systemd would.
+//! Executes a command line for `woodward units exec`, expanding it at each start as systemd would.
 //!
 //! Imported trees use it for systemd features that have no tree key: variables in arguments, defaults that an
 //! environment file overrides, and a different `argv[0]`.

@@ -1,4 +1,4 @@
-//! `woodward units package`: builds a distribution package from a tree. Installing it starts the services,
+//! Builds a distribution package from a tree. Installing it starts the services,
 //! upgrading it restarts those that changed, and removing it leaves nothing behind.
 //!
 //! ```text

@@ -50,6 +50,7 @@ mod worker;
 pub(crate) mod write;
 mod written_keys;
 
+use crate::values::fnv1a;
 use crate::values::nearest;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -408,8 +409,7 @@ fn plan_root(
 /// Returns an FNV-1a hash as the seed for jitter, so that jitter differs between trees and hosts but not
 /// between starts.
 fn jitter_seed(parts: &[&str]) -> u64 {
-    let bytes = parts.iter().flat_map(|part| part.bytes().chain([0]));
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+    fnv1a(parts.iter().flat_map(|part| part.bytes().chain([0])))
 }
 
 #[cfg(test)]

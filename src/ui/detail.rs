@@ -168,11 +168,6 @@ fn format_log_lines(row: &Row, lines: &[Line], looks: RenderContext) -> String {
     out
 }
 
-/// Makes a line of a service's output safe to print on a terminal.
-pub fn printable_line(text: &str, _: Style) -> String {
-    format::printable(text).into_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

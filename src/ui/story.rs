@@ -1,4 +1,4 @@
-//! `woodward replay` for a real run: steps through its history and shows which state each event changed.
+//! Steps through the history of a real run for `woodward replay`, and shows which state each event changed.
 //!
 //! It replays the recorded events, not the engine's input events. The history is complete as far back as it
 //! goes, across restarts of the daemon and the machine. The engine could only be rerun from the start of its

@@ -40,7 +40,6 @@ impl Picture {
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height}\" width=\"{width:.0}\" \
              height=\"{height}\" role=\"img\">\n<title>{}</title>\n<style>text{{font:{FONT}px monospace;fill:#222}}\
              .dim{{fill:#777}}.bad{{fill:#b00020}}.good{{fill:#0a6b2d}}.bar{{fill:#8fb3e2}}.line{{stroke:#999;fill:none}}\
-             .with{{stroke:#b06000;fill:none;stroke-width:1.5}}\
              @media(prefers-color-scheme:dark){{text{{fill:#ddd}}.dim{{fill:#999}}.bad{{fill:#ff8a80}}.good{{fill:#7bd69a}}\
              .bar{{fill:#3d5f8f}}}}</style>\n{}</svg>\n",
             escaped(title),

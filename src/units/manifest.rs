@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Mode, Options, Rendering, Scope, Section, Unit, escape};
 use crate::plan::Plan;
+use crate::values::fnv1a;
 
 /// The file name of the manifest in a unit directory.
 pub const FILE: &str = ".woodward-units.json";
@@ -234,10 +235,7 @@ fn parse_markers(text: &str) -> Option<Markers<'_>> {
 
 /// Hashes text with 64-bit FNV-1a. This detects edits, but is not cryptographically secure.
 fn hash(text: &str) -> String {
-    let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    format!("{hash:016x}")
+    format!("{:016x}", fnv1a(text.bytes()))
 }
 
 /// Returns the steps that replace a tree's current files with `files`. They are in the order of `files`, with

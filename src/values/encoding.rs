@@ -9,24 +9,44 @@ use std::path::{Path, PathBuf};
 
 /// The code point that would represent byte 0. Only the code points for bytes 0x80 to 0xff are used.
 const RAW_BYTE_BASE: u32 = 0x0010_fe00;
+/// The message for a file that has a UTF-16 byte order mark and other contents.
+#[cfg(feature = "full")]
+pub const NOT_UTF_16: &str = "the file starts with a UTF-16 byte order mark, but the rest is not UTF-16";
 
-/// Decodes the contents of a file and removes its byte order mark. The error is a message for the user.
-pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
+/// The contents of a file after its byte order mark.
+pub enum Marked<'a> {
+    Utf8(&'a [u8]),
+    /// The decoded text, or `None` if it is not valid UTF-16. An odd last byte is padded with a zero.
+    Utf16(Option<String>),
+    /// The file has no byte order mark.
+    Unmarked,
+}
+
+/// Reads the byte order mark of a file. What happens to invalid bytes is left to the caller.
+pub fn read_mark(bytes: &[u8]) -> Marked<'_> {
     match bytes {
-        [0xef, 0xbb, 0xbf, text @ ..] => Ok(from_bytes(text)),
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        [1..=255, 0, 1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=255, 0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => Ok(from_bytes(bytes)),
+        [0xef, 0xbb, 0xbf, text @ ..] => Marked::Utf8(text),
+        [0xff, 0xfe, text @ ..] => Marked::Utf16(utf16(text, u16::from_le_bytes)),
+        [0xfe, 0xff, text @ ..] => Marked::Utf16(utf16(text, u16::from_be_bytes)),
+        _ => Marked::Unmarked,
     }
 }
 
-fn utf16(bytes: &[u8], number: fn([u8; 2]) -> u16) -> Result<String, &'static str> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().map(|pair| number(*pair)).collect();
-    let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-    text.ok_or("the file starts as UTF-16 but continues in another encoding: save it as UTF-8")
+/// Decodes the contents of a file and removes its byte order mark. The error is a message for the user.
+pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
+    let wide = match (read_mark(bytes), bytes) {
+        (Marked::Utf16(text), _) => text,
+        (Marked::Unmarked, [1..=255, 0, 1..=255, 0, ..]) => utf16(bytes, u16::from_le_bytes),
+        (Marked::Unmarked, [0, 1..=255, 0, 1..=255, ..]) => utf16(bytes, u16::from_be_bytes),
+        (Marked::Utf8(text), _) | (Marked::Unmarked, text) => return Ok(from_bytes(text)),
+    };
+    let whole = wide.filter(|_| bytes.len().is_multiple_of(2));
+    whole.ok_or("the file starts as UTF-16 but continues in another encoding: save it as UTF-8")
+}
+
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
+    let units: Vec<u16> = bytes.chunks(2).map(|two| unit([two[0], *two.get(1).unwrap_or(&0)])).collect();
+    String::from_utf16(&units).ok()
 }
 
 /// Converts bytes to a string without loss. [`to_bytes`] reverses the conversion.

@@ -6,8 +6,9 @@ mod json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::check::{read_tree_with_format, variable};
+use super::check::read_tree_with_format;
 use crate::control::resolve;
+use crate::daemon::trees::variable;
 use crate::report::{self, Code, Failure};
 use crate::secrets::hide_value;
 use crate::tree::{Options, Reading, WrittenKey};

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::super::check::{read_tree, variable};
+use super::super::check::read_tree;
 use super::render_args::RenderArgs;
+use crate::daemon::trees::variable;
 use crate::report::{self, Code, Failure, print_stderr};
 use crate::secrets::hide;
 use crate::systemd::search_path::UnitSelection;

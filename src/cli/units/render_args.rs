@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::check::{read_tree, variable};
+use super::super::check::read_tree;
+use crate::daemon::trees::variable;
 use crate::diagnostic::Severity;
 use crate::report::{Code, Failure};
 use crate::systemd::systemctl;

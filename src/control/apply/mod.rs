@@ -18,6 +18,7 @@ use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
 
 use super::api::DaemonApi;
+use super::api::last_lines;
 use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
@@ -267,7 +268,7 @@ impl<H: DaemonApi> ApplyTask<H> {
         let (tree, lines) = match first {
             Some(fact) => {
                 let tree = fact.path.split('/').next().unwrap_or_default().to_owned();
-                (tree, self.last_lines(&fact.path, fact.generation).await)
+                (tree, last_lines(&self.daemon, &fact.path, fact.generation, LAST_LINES).await)
             }
             None => Default::default(),
         };
@@ -350,7 +351,7 @@ impl<H: DaemonApi> ApplyTask<H> {
                 Progress::Failed { why, history, path, generation } => {
                     let problem = Problem::with_code(Code::Failed, format!("applied, but not up: {why}"));
                     let problem = problem.hint(format!("find the cause with woodward why {path}"));
-                    let lines = self.last_lines(&path, generation).await;
+                    let lines = last_lines(&self.daemon, &path, generation, LAST_LINES).await;
                     return Err(Failure { problem, lines, needs_undo: true, culprit: Some((path, history)) });
                 }
                 Progress::TreeDown(why) => {
@@ -398,15 +399,6 @@ impl<H: DaemonApi> ApplyTask<H> {
 
     fn timed_out(&self, what: &str) -> String {
         format!("timed out after {} waiting for {what}", span(self.timeout.unwrap_or_default()))
-    }
-
-    /// Returns the last output of one generation of a service.
-    async fn last_lines(&self, path: &str, generation: u64) -> Vec<Line> {
-        let path = [path.to_owned()];
-        self.daemon.read_out(&path).await;
-        let lines = self.daemon.lines(&path, usize::MAX);
-        let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
-        own[own.len().saturating_sub(LAST_LINES)..].iter().map(|line| (***line).clone()).collect()
     }
 
     async fn send_outcome(&mut self, path: String, failure: Option<Failure>) {

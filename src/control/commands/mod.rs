@@ -16,6 +16,7 @@ use woodward_engine::{Reply, Verb};
 
 use self::guarantee::{Progress, StartGuarantee, is_below_any, nearest_held};
 use super::api::DaemonApi;
+use super::api::last_lines;
 use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
@@ -293,7 +294,9 @@ impl<H: DaemonApi> CommandTask<H> {
             )),
         };
         let lines = match (&problem, &told.failed) {
-            (Some(_), Some((path, generation))) => self.last_lines(path, *generation).await,
+            (Some(_), Some((path, generation))) => {
+                last_lines(&self.daemon, path, *generation, LAST_LINES).await
+            }
             _ => Vec::new(),
         };
         self.send(&self.outcome(about, problem, lines)).await;
@@ -346,15 +349,6 @@ impl<H: DaemonApi> CommandTask<H> {
             _ => (kind.clause().to_owned(), hint(*kind, path, &rows)),
         };
         Some(Problem { hint, ..Problem::with_code(Code::Failed, format!("cannot {verb} {path}: {why}")) })
-    }
-
-    /// Returns the last output of this generation only. The next generation may already be writing.
-    async fn last_lines(&self, path: &str, generation: u64) -> Vec<Line> {
-        let path = [path.to_owned()];
-        self.daemon.read_out(&path).await;
-        let lines = self.daemon.lines(&path, usize::MAX);
-        let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
-        own[own.len().saturating_sub(LAST_LINES)..].iter().map(|line| (***line).clone()).collect()
     }
 
     fn outcome(&self, path: &str, problem: Option<Problem>, lines: Vec<Line>) -> Step {

@@ -46,8 +46,8 @@ use self::real_time::RealTime;
 use self::watchdog::Watchdog;
 use crate::daemon::DaemonState;
 use crate::keeper::{Keeper, LEASE_EVENT};
+use crate::log::log_line;
 use crate::process_tree::process_tree;
-use crate::setup::log_line;
 use crate::wire::lease::{self as renewals, Standing, When};
 use crate::wire::{HELPER, MARK};
 

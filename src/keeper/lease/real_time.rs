@@ -5,7 +5,7 @@
 //! priority. If either is denied, the keeper logs a warning. On a busy host it may then miss the deadline by
 //! milliseconds.
 
-use crate::setup::log_line;
+use crate::log::log_line;
 use crate::wire::lease::{MEMORY, REAL_TIME};
 
 /// The lowest real-time priority, which is enough to run before all ordinary processes.

@@ -22,6 +22,7 @@ use woodward_engine::{Reply, Verb};
 use super::inbox::{ApplyStep, Input};
 use super::set::{self, Set};
 use super::{Handle, Who, apply_first, command, values};
+use crate::atomic_file;
 use crate::input::{READ_TIMEOUT, hang};
 use crate::tree::{self, Options};
 use proposal::source_of;
@@ -257,13 +258,10 @@ impl Handle {
         let Some(source) = source_of(&applied, path).cloned() else { return Ok(()) };
         let layer = set::layer_of(&source.file);
         // Write atomically, because a partial file on a full disk would make the tree unreadable.
-        let new = layer.with_extension("new");
         let (file, text) = (layer.clone(), applied.override_layer(&source.file));
         let write = move || {
             std::fs::create_dir_all(file.parent().unwrap_or(Path::new("/")))
-                .and_then(|()| std::fs::write(&new, &text))
-                .and_then(|()| std::fs::rename(&new, &file))
-                .inspect_err(|_| drop(std::fs::remove_file(&new)))
+                .and_then(|()| atomic_file::replace(&file, &text, atomic_file::ORDINARY))
         };
         let written = tokio::time::timeout(READ_TIMEOUT, hang::in_background("save", &[&layer], write)).await;
         let written = written.unwrap_or_else(|_| Err(hang::timed_out()));

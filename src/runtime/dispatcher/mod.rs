@@ -45,7 +45,7 @@ use arc_swap::ArcSwap;
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use sd_notify::NotifyState;
 use tokio::sync::oneshot;
-use woodward_engine::{Effect, Engine, Event, Gen, Incident, PathId, Time, Verb};
+use woodward_engine::{Effect, Engine, Event, Gen, Incident, PathId, Time};
 
 use super::annotations::Annotations;
 use super::applied::Applied;
@@ -419,7 +419,7 @@ impl Dispatcher {
             }
             #[cfg(test)]
             Input::PanicDispatcher { path } => {
-                self.request(&path, Verb::Hold { until: None });
+                self.request(&path, woodward_engine::Verb::Hold { until: None });
                 panic!("a fault in the dispatcher");
             }
             #[cfg(test)]

@@ -4,12 +4,14 @@
 //! no process of the group is left means that the lease expired first, or that the keeper died. The cluster then runs the hooks.
 
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+use crate::atomic_file;
+use crate::values::fnv1a;
 
 /// The hooks that one service has not run yet.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,12 +43,8 @@ impl PendingHooks {
             };
         }
         fs::create_dir_all(file.parent().unwrap_or(file))?;
-        let new = file.with_extension("new");
-        let mut options = fs::File::options();
         // The environment may contain secrets.
-        options.write(true).create(true).truncate(true).mode(0o600);
-        options.open(&new)?.write_all(&serde_json::to_vec(self)?)?;
-        fs::rename(new, file)
+        atomic_file::replace(file, serde_json::to_vec(self)?, atomic_file::PRIVATE)
     }
 }
 
@@ -105,6 +103,5 @@ fn directory(run: &Path, group: &str) -> PathBuf {
 
 /// The name is an FNV-1a hash, because a service's path can be longer than a file name and the next release must find the file.
 fn file(run: &Path, path: &str) -> PathBuf {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    directory(run, super::root(path)).join(format!("{:016x}", path.bytes().fold(0xcbf2_9ce4_8422_2325, step)))
+    directory(run, super::root(path)).join(format!("{:016x}", fnv1a(path.bytes())))
 }

@@ -4,6 +4,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::atomic_file;
+
 /// Returns the path of a group's token file in the run state.
 pub fn place(run: &Path, group: &str) -> PathBuf {
     run.join("token").join(group)
@@ -15,6 +17,5 @@ pub fn write(file: &Path, epoch: u64) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let new = directory.join(format!(".{name}.new"));
-    fs::write(&new, format!("{}\n", epoch))?;
-    fs::rename(&new, file)
+    atomic_file::replace_via(&new, file, format!("{epoch}\n").as_bytes(), atomic_file::ORDINARY).map(drop)
 }

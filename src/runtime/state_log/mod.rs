@@ -37,6 +37,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use tokio::task::AbortHandle;
 use woodward_engine::Time;
 
+use crate::atomic_file;
 use crate::os::{clock, run_state};
 pub(super) use records::{LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath};
 
@@ -287,9 +288,7 @@ fn create(path: &Path, writer: &LogOwner, all: &LogRecord) -> io::Result<(File, 
     let mut bytes = Vec::new();
     append_record(&mut bytes, writer)?;
     append_record(&mut bytes, all)?;
-    let mut file = File::options().create(true).write(true).truncate(true).open(&new)?;
-    file.write_all(&bytes)?;
-    fs::rename(&new, path)?;
+    let file = atomic_file::replace_via(&new, path, &bytes, atomic_file::ORDINARY)?;
     Ok((file, bytes.len() as u64))
 }
 

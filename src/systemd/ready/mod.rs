@@ -1,4 +1,4 @@
-//! `woodward ready`: runs a tree's readiness probes and health checks inside systemd units.
+//! Runs a tree's readiness probes and health checks inside systemd units, which call `woodward ready`.
 //!
 //! ```text
 //! ExecStartPost=woodward ready --tcp H:P              probes, and exits with 0 when the service is ready

@@ -1,4 +1,4 @@
-//! `woodward cluster status`: one page that shows which nodes are alive, and where each group runs, since
+//! Renders the page of `woodward cluster status`: which nodes are alive, and where each group runs, since
 //! when and why.
 
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};

@@ -3,11 +3,11 @@
 use crate::control::message::{Problem, Step};
 use crate::os::clock;
 use crate::record::fact::FactLine;
+use crate::record::format::printable;
 use crate::record::format::{self, about, leaf, parent};
 use crate::record::kinds::FactKind;
 use crate::report::{Code, Failure};
 use crate::runtime::view::{Row, State};
-use crate::ui::detail::printable_line;
 use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
 use std::collections::HashMap;
@@ -65,7 +65,7 @@ impl ProgressPrinter {
                 let mut out = self.close_line();
                 let indent = blanks(width(self.short_name(path)) + 2);
                 for line in lines {
-                    out.push_str(&format!("{indent}| {}\n", printable_line(&line.text, self.style)));
+                    out.push_str(&format!("{indent}| {}\n", printable(&line.text)));
                 }
                 out.push_str(&self.summary(path, row.as_deref(), problem.as_ref(), now));
                 self.outcomes.push(problem.clone());

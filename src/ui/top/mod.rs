@@ -1,4 +1,4 @@
-//! `woodward top`: an interactive, live view of the trees in the terminal.
+//! The interactive, live view of the trees that `woodward top` shows in the terminal.
 //!
 //! ```text
 //! daemons ─ status and usage, every second ─► Board (rows, selection, mode) ─► draw

@@ -10,32 +10,23 @@
 //! The rules come from `systemd.syntax(7)` and `systemd.unit(5)` and, where those are silent, from the
 //! behaviour of systemd 252. This module does no I/O: a [`SearchPath`] holds the file contents.
 
+mod compat;
 mod exclusion;
+pub mod graph;
 pub mod host;
 pub mod import;
 pub mod keys;
 pub mod lint;
 pub mod load;
 pub mod quoting;
-/// The name of this module in version 0.1.
-#[doc(hidden)]
-pub use graph as scene;
-/// The name of this module in version 0.1.
-#[doc(hidden)]
-pub use quoting as words;
-pub mod graph;
 pub mod specifiers;
 pub mod text;
 pub mod values;
 
+#[doc(hidden)]
+pub use compat::*;
 pub use graph::UnitGraph;
-/// The name of this type in version 0.1.
-#[doc(hidden)]
-pub use graph::UnitGraph as Scene;
 pub use host::Host;
-/// The name of this type in version 0.1.
-#[doc(hidden)]
-pub use load::SearchPath as Shelf;
 pub use load::{Entry, Loaded, SearchPath};
 pub use quoting::Word;
 pub use text::{Assignment, File};

@@ -24,8 +24,6 @@ pub struct Checker {
     /// The trace of the run, if tracing is enabled.
     pub trace: Option<Vec<(u64, String)>>,
     pub moves: Vec<Move>,
-    /// The number of times that two `apart` groups were checked while both were running.
-    pub kept_apart: u64,
     nodes: Vec<Name>,
     groups: Vec<Group>,
     /// The highest fencing token with which each group was started, and on which node.
@@ -50,7 +48,6 @@ impl Checker {
             violation: None,
             trace: None,
             moves: Vec::new(),
-            kept_apart: 0,
             nodes: plan.nodes.clone(),
             groups: plan.groups.clone(),
             started: BTreeMap::new(),
@@ -226,7 +223,6 @@ impl Checker {
                     let text = format!("{one} and {other} shall be apart, and are both on n{}", n + 1);
                     self.report_violation(|| text);
                 }
-                self.kept_apart += 1;
             }
         }
     }

@@ -79,7 +79,6 @@ pub struct World {
     unanswered: HashSet<ReqId>,
     requests: u64,
     last_gen: u64,
-    ended: usize,
     suspended: HashSet<String>,
     /// Supervisors whose children an apply may have reordered.
     reordered: HashSet<String>,
@@ -119,7 +118,6 @@ impl World {
             unanswered: HashSet::new(),
             requests: 0,
             last_gen: 0,
-            ended: 0,
             suspended: HashSet::new(),
             reordered: HashSet::new(),
             order_unchecked: HashSet::new(),
@@ -412,7 +410,7 @@ impl World {
     /// Replaces the engine with a new one that adopts the running processes. Some of them may have exited or
     /// not be found, and the saved state may be lost.
     fn crash_and_adopt(&mut self) {
-        if self.processes.is_empty() || self.ended > 0 {
+        if self.processes.is_empty() {
             return;
         }
         // During an apply, some children are no longer planned, and a starting child may now come after

@@ -1,12 +1,12 @@
 //! `woodward web`: serves the web console and manages its accounts.
 
-use std::io::{BufRead, IsTerminal};
+mod users;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use axum::http::HeaderName;
-use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use sd_notify::NotifyState;
 
 use crate::control::offline::{self, LastKnown};
@@ -14,7 +14,7 @@ use crate::control::places::Host;
 use crate::control::target::{self, Target};
 use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::net::renewed::Reloadable;
-use crate::report::{self, Code, Failure, print_stderr, print_stderr_raw};
+use crate::report::{self, Code, Failure, print_stderr};
 use crate::settings::{self, Flag, Settings};
 use crate::web::absent::History;
 use crate::web::access::{Access, Entry, Proxy, new_key};
@@ -72,42 +72,13 @@ fn web(mut args: Args) -> Result<Code, Failure> {
     let file = Some(settings.web_accounts.clone()).filter(|file| !file.as_os_str().is_empty());
     let named = file.is_some();
     let file = file.unwrap_or_else(accounts::usual);
-    let wrong = |error: accounts::AccountsError| Failure::new(Code::Config, error.to_string());
-    if args.list_users {
-        let all = if file.try_exists().unwrap_or(true) {
-            accounts::list(&file).map_err(wrong)?
-        } else {
-            Vec::new()
-        };
-        if all.is_empty() {
-            print_stderr(format_args!("no accounts in {}", file.display()));
-        }
-        let longest = all.iter().map(|(name, ..)| name.len()).max().unwrap_or(0);
-        for (name, role, has_password) in all {
-            let login = if has_password { "password" } else { "proxy only" };
-            report::print(&format!("{name:<longest$}  {:<8}  {login}\n", role.name()));
-        }
-        return Ok(Code::Done);
-    }
-    if let (Some(name), Some(role)) = (&args.add_user, args.role) {
-        let password = if args.no_password { None } else { Some(read_password(name)?) };
-        accounts::add(&file, name, role, password.as_deref()).map_err(wrong)?;
-        report::print(&format!("saved account {name} with role {} in {}\n", role.name(), file.display()));
-        return Ok(Code::Done);
-    }
-    if let Some(name) = &args.remove_user {
-        if !accounts::remove(&file, name).map_err(wrong)? {
-            return Err(Failure::usage(format!(
-                "cannot remove {name}: no such account in {}",
-                file.display()
-            )));
-        }
-        return Ok(Code::Done);
+    if args.list_users || args.add_user.is_some() || args.remove_user.is_some() {
+        return users::manage(&args, &file);
     }
     let entry = match named || file.exists() {
         true => Entry::Accounts(Arc::new(
             Accounts::open(&file)
-                .map_err(|error| wrong(error).hint("woodward web --add-user NAME --role admin"))?,
+                .map_err(|error| users::failure(error).hint("woodward web --add-user NAME --role admin"))?,
         )),
         false => Entry::Link { key: new_key(), name: current_user_name() },
     };
@@ -207,28 +178,4 @@ fn read_proxy_secret(file: &Path) -> Result<String, Failure> {
 fn current_user_name() -> String {
     let own = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten();
     own.map_or_else(|| "you".to_owned(), |user| user.name)
-}
-
-/// Reads a password from the first line of standard input. On a terminal, prompts for it and turns off the
-/// echo.
-fn read_password(name: &str) -> Result<String, Failure> {
-    let input = std::io::stdin();
-    let cannot = |why: &dyn std::fmt::Display| {
-        Failure::new(Code::Failed, format!("cannot read the password of {name}: {why}"))
-    };
-    let shown = input.is_terminal().then(|| tcgetattr(&input)).transpose().map_err(|error| cannot(&error))?;
-    if let Some(shown) = &shown {
-        print_stderr_raw(format_args!("password for {name}: "));
-        let mut hidden = shown.clone();
-        hidden.local_flags.remove(LocalFlags::ECHO);
-        tcsetattr(&input, SetArg::TCSANOW, &hidden).map_err(|error| cannot(&error))?;
-    }
-    let mut line = String::new();
-    let read = input.lock().read_line(&mut line);
-    if let Some(shown) = &shown {
-        report::print_stderr("");
-        tcsetattr(&input, SetArg::TCSANOW, shown).map_err(|error| cannot(&error))?;
-    }
-    read.map_err(|error| cannot(&error))?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
