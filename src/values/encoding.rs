@@ -15,6 +15,7 @@ pub const NOT_UTF_16: &str = "the file starts with a UTF-16 byte order mark, but
 
 /// The contents of a file after its byte order mark.
 pub enum Marked<'a> {
+    /// The bytes after a UTF-8 mark, which have not been validated.
     Utf8(&'a [u8]),
     /// The decoded text, or `None` if it is not valid UTF-16. An odd last byte is padded with a zero.
     Utf16(Option<String>),
