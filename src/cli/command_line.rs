@@ -10,13 +10,15 @@ use crate::report::Failure;
 pub type Arguments = VecDeque<OsString>;
 
 /// Short options and aliases, each with the name of its long option.
-const ALIASES: [(&str, &str); 6] = [
+const ALIASES: [(&str, &str); 8] = [
     ("-f", "follow"),
     ("-n", "lines"),
     ("--tail", "lines"),
     ("-m", "message"),
     ("-g", "grep"),
     ("-v", "verbose"),
+    ("-r", "read-only"),
+    ("-T", "no-tty"),
 ];
 
 /// A parsed command line.

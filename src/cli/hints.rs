@@ -5,7 +5,6 @@ use crate::control::resolve;
 /// Commands of tools such as `systemctl`, `supervisorctl`, `docker compose` and `svc`, each with its woodward
 /// equivalent.
 const FOREIGN_COMMANDS: &[(&str, &str)] = &[
-    ("attach", "woodward cannot attach to a service; to follow its output, use woodward logs -f PATH"),
     ("cat", "woodward plan FILE PATH"),
     ("crm_mon", "woodward cluster status"),
     ("crm_resource", "woodward cluster move GROUP NODE"),
@@ -17,7 +16,6 @@ const FOREIGN_COMMANDS: &[(&str, &str)] = &[
     ("down", "woodward stop PATH, or woodward shutdown to stop everything"),
     ("drain", "woodward cluster drain NODE"),
     ("enable", "woodward units install FILE"),
-    ("exec", "woodward cannot run a command inside a service; woodward status PATH shows its PID"),
     ("exit", "woodward shutdown"),
     ("failover", "woodward cluster move GROUP"),
     ("journalctl", "woodward logs [PATH]"),

@@ -7,6 +7,7 @@
 
 mod act;
 mod apply;
+mod attach;
 mod availability;
 mod chaos;
 mod check;
@@ -14,6 +15,7 @@ mod cluster;
 mod command;
 mod completions;
 mod events;
+mod exec;
 mod forget;
 mod guard;
 mod help;
@@ -111,6 +113,8 @@ enum Verb {
     Release(release::Args),
     Signal(signal::Args),
     Reload(reload::Args),
+    Attach(attach::Args),
+    Exec(exec::Args),
     Logs(logs::Args),
     Events(events::Args),
     Availability(availability::Args),
@@ -195,6 +199,8 @@ pub fn main() -> ExitCode {
         Verb::Release(args) => release::run(args),
         Verb::Signal(args) => signal::run(args),
         Verb::Reload(args) => reload::run(args),
+        Verb::Attach(args) => attach::run(args),
+        Verb::Exec(args) => exec::run(args),
         Verb::Logs(args) => logs::run(args),
         Verb::Events(args) => events::run(args),
         Verb::Availability(args) => availability::run(args),

@@ -3,11 +3,13 @@
 //! refused by name.
 
 mod act;
+mod attach;
 #[path = "without_cluster.rs"]
 mod cluster;
 mod command;
 mod command_line;
 mod events;
+mod exec;
 mod is_up;
 mod logs;
 mod run;
@@ -43,6 +45,8 @@ Usage: woodward run [OPTIONS] FILE...
        woodward why [PATH]...
        woodward logs|events [-f] [-n N] [--since TIME] [--until TIME] [PATH]...
        woodward start|stop|restart|reload [OPTIONS] PATH...|--all
+       woodward attach [--read-only] [--send TEXT] [--control-keys] PATH
+       woodward exec [--no-tty] PATH -- COMMAND [ARGS]...
 
 run FILE:       --socket PATH, --state DIR, --var NAME=VALUE, --set KEY=VALUE,
                 --at PATH (run only this subtree),
@@ -53,7 +57,9 @@ start, stop, restart, reload:
                 -m TEXT (the reason), --no-wait, --timeout TIME,
                 --arg NAME=VALUE (start), --only (restart),
                 --dry-run (stop, restart)
-All commands that talk to the daemon take --socket PATH and --json.
+attach, exec:   --timeout TIME
+All commands that talk to the daemon take --socket PATH. All but attach and
+exec take --json.
 
 This build has no other commands (apply, hold, plan, simulate, ...) and does
 not read settings files.
@@ -93,6 +99,8 @@ fn dispatch(name: &str, args: Arguments) -> Result<ExitCode, Failure> {
         "stop" => control("stop", args, &[], &["dry-run"])?,
         "restart" => control("restart", args, &[], &["dry-run", "only"])?,
         "reload" => control("reload", args, &[], &[])?,
+        "attach" => attach::run(parse_attach(args)?),
+        "exec" => exec::run(parse_exec(args)?),
         "--help" | "-h" | "help" => {
             report::print(HELP);
             Code::Done.into()
@@ -242,6 +250,43 @@ fn parse_logs(args: Arguments) -> Result<logs::Args, Failure> {
 fn parse_events(args: Arguments) -> Result<events::Args, Failure> {
     let logs::Args { paths, follow, lines, filter, json, state, target } = parse_logs(args)?;
     Ok(events::Args { paths, follow, lines, filter, json, state, target })
+}
+
+/// Returns the only operand, which is the path of a service.
+fn only_path(line: &CommandLine, usage: &str) -> Result<String, Failure> {
+    let [path] = <[String; 1]>::try_from(line.paths())
+        .map_err(|_| Failure::usage("cannot read the command line: expected one PATH").hint(usage))?;
+    Ok(path)
+}
+
+fn parse_attach(args: Arguments) -> Result<attach::Args, Failure> {
+    let line = CommandLine::parse(args, &["socket", "send", "timeout"], &["read-only", "control-keys"])?;
+    line.refuse_both("read-only", "send")?;
+    line.refuse_both("read-only", "control-keys")?;
+    Ok(attach::Args {
+        path: only_path(&line, "woodward attach PATH")?,
+        read_only: line.has("read-only"),
+        send: line.text("send").map(Into::into),
+        control_keys: line.has("control-keys"),
+        timeout: line.last("timeout", duration)?,
+        target: target(&line),
+    })
+}
+
+fn parse_exec(args: Arguments) -> Result<exec::Args, Failure> {
+    const USAGE: &str = "woodward exec PATH -- COMMAND";
+    let mut line = CommandLine::parse(args, &["socket", "timeout"], &["no-tty"])?;
+    let command = std::mem::take(&mut line.command);
+    if command.is_empty() {
+        return Err(Failure::usage("cannot read the command line: expected a command after --").hint(USAGE));
+    }
+    Ok(exec::Args {
+        path: only_path(&line, USAGE)?,
+        no_tty: line.has("no-tty"),
+        timeout: line.last("timeout", duration)?,
+        target: target(&line),
+        command,
+    })
 }
 
 /// Runs a command that acts on children. `valued` and `flags` are the options that only this command has.

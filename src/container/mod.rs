@@ -74,6 +74,12 @@ pub struct Args {
     /// Print nothing if the container does not exist yet
     #[arg(long, requires = "exec")]
     early: bool,
+    /// Connect the command to standard input
+    #[arg(long, requires = "exec")]
+    interactive: bool,
+    /// Connect the command to the terminal
+    #[arg(long, requires = "exec")]
+    tty: bool,
     /// Name of the container [default: derived from the service's path]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -110,12 +116,20 @@ pub fn run(args: Args) -> ExitCode {
             Engine::Docker => args.early && !container.is_running(),
             _ => sidecar::has_guests() == Some(false),
         };
+        let is_for_operator = args.interactive || args.tty;
+        if is_starting && is_for_operator {
+            return container.failure("run a command in", "it has not started yet").report();
+        }
         if is_starting {
             // Fail silently, because the runtime's error message would end up in the service's log.
             return Code::Failed.into();
         }
+        let mut words = vec!["exec"];
+        // crun and runc always pass on standard input.
+        words.extend((is_for_operator && !args.engine.is_runtime()).then_some("--interactive"));
+        words.extend(args.tty.then_some("--tty"));
         let command: Vec<OsString> =
-            container.runtime_command(&["exec"]).into_iter().chain(args.words).map(OsString::from).collect();
+            container.runtime_command(&words).into_iter().chain(args.words).map(OsString::from).collect();
         let error = sidecar::execute(&command, sidecar::OURS);
         return container.failure("run a command in", &error.to_string()).report();
     }

@@ -30,6 +30,11 @@ use crate::runtime::{Closed, Handle, InstanceError, ServiceAction, ServiceAction
 pub trait DaemonApi: Clone + Send + Sync + 'static {
     /// Returns the published view. Never blocks.
     fn view(&self) -> Arc<View>;
+    /// Returns the runtime, if there is one. Consoles and commands need its processes.
+    #[doc(hidden)]
+    fn runtime(&self) -> Option<Handle> {
+        None
+    }
     /// Calls `look` for each row of the view.
     fn each_row(&self, look: &mut dyn FnMut(&Row)) {
         self.view().rows().for_each(look);
@@ -158,6 +163,10 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
 }
 
 impl DaemonApi for Handle {
+    fn runtime(&self) -> Option<Handle> {
+        Some(self.clone())
+    }
+
     fn view(&self) -> Arc<View> {
         self.view()
     }

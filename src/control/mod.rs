@@ -36,6 +36,7 @@
 //! | `POST /v1/set?path=&set.KEY=&save=` | Like `apply`, for the resource limits of a running service |
 //! | `POST /v1/upgrade` | Switches the daemon and the keeper to a new binary |
 //! | `POST /v1/signal`, `reload` `?path=…` | Sends a signal to a service, or makes it reload its configuration |
+//! | `POST /v1/attach?path=`, `/v1/exec?path=` | Upgrades the connection to the byte stream in `stream` |
 //! | `POST /v1/shutdown` | JSON lines of events until all services and the daemon have exited |
 //! | `POST /v1/start`, `stop`, `restart`, `hold`, `release` `?path=…` | JSON lines: progress, then the outcome |
 
@@ -65,6 +66,7 @@ mod shutdown;
 mod siblings;
 #[cfg(not(feature = "full"))]
 pub mod small;
+pub(crate) mod stream;
 pub(crate) mod target;
 mod transport;
 mod upgrade;

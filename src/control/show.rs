@@ -46,7 +46,7 @@ pub(super) async fn show<H: DaemonApi>(
     let plan = server.daemon.plan_of(&path);
     let planned = plan.as_deref().and_then(|plan| ChildPlan::find(plan, &path));
     let record = &server.daemon;
-    let shown = Shown {
+    let mut shown = Shown {
         path: path.clone(),
         rows: view.rows().filter(|row| is_within(&row.path, &path)).cloned().collect(),
         description: planned
@@ -67,6 +67,10 @@ pub(super) async fn show<H: DaemonApi>(
         goes_along: siblings::restarted_together(plan.as_deref(), &path),
         stays_up: siblings::unaffected_dependents(plan.as_deref(), &path),
     };
+    let has_console = planned.and_then(|planned| planned.worker).is_some_and(|worker| worker.console.is_some());
+    if let Some(runtime) = server.daemon.runtime().filter(|_| has_console) {
+        shown.settings.push(("console".to_owned(), runtime.describe_console(&path).await));
+    }
     let conditions = Conditions::compute(view.rows().map(Cow::Borrowed), clock::wall());
     let rows: Vec<Status<'_>> =
         shown.rows.iter().map(|row| Status { row, verdict: conditions.get(row) }).collect();

@@ -48,7 +48,7 @@ impl From<Vec<u8>> for Body {
     }
 }
 
-/// The request line. No handler needs the headers or a body.
+/// The request line. No handler needs a body, and only an upgrade needs a header.
 struct Request {
     method: String,
     path: String,
@@ -99,6 +99,13 @@ async fn serve_connection(
     let request = Request::parse(&String::from_utf8_lossy(&head));
     let accepts_chunks = request.accepts_chunks;
     let response = match Peer::of(&stream).authorize(group, request.method != "GET").await {
+        Ok(peer) if request.method == "POST" && matches!(request.path.as_str(), "/v1/attach" | "/v1/exec") => {
+            let target = (request.path.as_str(), request.params);
+            return match super::stream::routes::upgrade(&server, &peer, target, head, stream).await {
+                Ok(()) => Ok(()),
+                Err((problem, stream)) => write_response(stream, problem_response(&problem), false).await,
+            };
+        }
         // The handler has its own task, so that a panic produces a response instead of closing the connection.
         Ok(peer) => tokio::spawn(route(server, peer, request))
             .await

@@ -42,10 +42,12 @@ pub(crate) mod run_state;
 pub(crate) mod runtime;
 #[cfg(feature = "full")]
 pub mod sidecar;
+pub(crate) mod signal_pipe;
 mod slots;
 mod socket;
 pub mod stage;
 pub(crate) mod stop_signals;
+pub(crate) mod terminal;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tree_group;
@@ -502,7 +504,8 @@ pub struct Launch {
     /// The descriptor for stdout and stderr, or `None` for `/dev/null`.
     pub output: Option<Arc<OwnedFd>>,
     /// Up to 14 extra descriptors, each with its number in the child. A number must be at least 3, or else 2
-    /// to give stderr a different destination than stdout.
+    /// to give stderr a different destination than stdout, or 0 to replace stdin. If that stdin is a terminal, it
+    /// becomes the controlling terminal.
     pub descriptors: Vec<(RawFd, Arc<OwnedFd>)>,
     /// The processes that a stop kills. With `process`, leftover processes are spared. Ignored for helpers.
     pub kill: KillMode,

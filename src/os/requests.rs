@@ -166,25 +166,29 @@ impl Client {
         let groups_of_v1 = self.limits.set(home, &program.path, &program.resources)?;
         let (mut image, variables) = program::image(program, &file)?;
         let mut watch = None;
-        let errors = descriptors.iter().position(|(number, _)| *number == libc::STDERR_FILENO);
-        let errors = errors.map(|at| descriptors.swap_remove(at).1);
-        if errors.is_some() || stage::is_needed(program, &groups_of_v1) {
+        let [input, errors] = [libc::STDIN_FILENO, libc::STDERR_FILENO].map(|standard| {
+            let at = descriptors.iter().position(|(number, _)| *number == standard);
+            at.map(|at| descriptors.swap_remove(at).1)
+        });
+        if input.is_some() || errors.is_some() || stage::is_needed(program, &groups_of_v1) {
             let exe = self.exe.clone();
             let exe = exe.ok_or_else(|| {
                 step(
                     "stage",
                     io::Error::other(
-                        "sandboxing, cgroup v1 limits and a separate stderr are not available when woodward is a shared library: link it into the program",
+                        "sandboxing, cgroup v1 limits, consoles and a separate stderr are not available when woodward is a shared library: link it into the program",
                     ),
                 )
             })?;
             let free = descriptors.iter().map(|&(number, _)| number + 1).max().unwrap_or(3);
             let errors_at = errors.as_ref().map(|_| free + 2);
-            let prepared = stage::prepare(&image, program, groups_of_v1, errors_at);
+            let input_at = input.as_ref().map(|_| free + 3);
+            let prepared = stage::prepare(&image, program, groups_of_v1, input_at, errors_at);
             let (ours, theirs) = prepared.map_err(|e| step("stage", e))?;
             stage::wrap(&mut image, free, free + 1);
             descriptors.extend([(free, exe), (free + 1, Arc::new(theirs))]);
             descriptors.extend(errors.map(|errors| (free + 2, errors)));
+            descriptors.extend(input.map(|input| (free + 3, input)));
             watch = Some(ours);
         }
         let targets: Vec<u32> = descriptors.iter().map(|&(number, _)| number as u32).collect();

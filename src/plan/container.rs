@@ -175,6 +175,11 @@ impl Container {
         plan.container = Some(Arc::new(self.clone()));
     }
 
+    /// Returns the command that runs an operator's `command` inside the container, connected to standard input.
+    pub(crate) fn exec_command(&self, has_terminal: bool, command: Vec<String>) -> Vec<String> {
+        self.wrapper_command(&["--exec", if has_terminal { "--tty" } else { "--interactive" }], command)
+    }
+
     fn wrapper_command(&self, flags: &[&str], words: impl IntoIterator<Item = String>) -> Vec<String> {
         let name = self.name.iter().map(|name| format!("--name={name}"));
         let own = [OWN, VERB].iter().chain(flags).map(|word| (*word).to_owned()).chain(name);

@@ -1,12 +1,12 @@
 //! Compares two plans of a child, and lists the tree file keys that differ and when each change takes effect.
 //!
 //! * **After a restart:** `command`, `kind`, `user`, `group`, `supplementary_groups`, `umask`, `nice`,
-//!   `oom_score_adjust`, `limits`, `working_directory`, `stdin`, `listen`, `lazy`, `output`, `stderr`,
+//!   `oom_score_adjust`, `limits`, `working_directory`, `stdin`, `console`, `listen`, `lazy`, `output`, `stderr`,
 //!   `log_rate_limit`, `stop.kill`, the variables that result from `environment`, `environment_file` and
 //!   `pass_environment`, and the sandbox keys.
 //! * **At the next start:** `command_on_restart`, `directories`, `before_start`, `after_ready`, `runtime_max`
 //!   and `ready`. A service that is not ready yet is started again.
-//! * **Immediately:** `health` (but a watchdog needs a restart), `stop.command`, `stop.signal`, `after_stop`,
+//! * **Immediately:** `health` (but a watchdog needs a restart), `stop.command`, `stop.input`, `stop.signal`, `after_stop`,
 //!   `reload`, `description`, and the cgroup limits where the host allows it. The same applies to everything
 //!   that the supervisor uses: `restart`, `significant`, `shutdown`, `backoff`, `limit`, `after`, the exit
 //!   statuses, every key of a supervisor, and the order of children.
@@ -61,6 +61,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         working_directory,
         directories,
         stdin,
+        console,
         environment: _,
         before_start,
         after_ready,
@@ -120,6 +121,8 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     record(*working_directory != new.working_directory, "working_directory", Restart);
     record(*directories != new.directories, "directories", NextStart);
     record(*stdin != new.stdin, "stdin", Restart);
+    record(console.is_some() != new.console.is_some(), "console", Restart);
+    record(old.stop_input() != new.stop_input(), "stop.input", Now);
     for name in differing_names(old, new) {
         record(true, &format!("environment.{name}"), Restart);
     }

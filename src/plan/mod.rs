@@ -132,6 +132,8 @@ pub struct WorkerPlan {
     pub directories: Vec<PathBuf>,
     /// The source of standard input.
     pub stdin: Stdin,
+    /// The console, if the service runs on a pseudo-terminal. It replaces `stdin` and `separate_errors`.
+    pub console: Option<Box<Console>>,
     /// The complete environment, sorted by name, including the variables that `pass_environment` selects.
     /// Services with equal environments share one allocation.
     pub environment: Arc<Vec<(String, String)>>,
@@ -178,6 +180,11 @@ pub struct WorkerPlan {
 }
 
 impl WorkerPlan {
+    /// Returns the keys that are typed to stop the service.
+    pub(crate) fn stop_input(&self) -> Option<&str> {
+        self.console.as_ref()?.stop_input.as_deref()
+    }
+
     /// Returns whether both plans handle their output in the same way.
     pub fn writes_like(&self, other: &WorkerPlan) -> bool {
         let way = |plan: &WorkerPlan| (plan.separate_errors, plan.log_rate_limit);
@@ -266,6 +273,14 @@ pub enum Resource {
     Rttime,
     Sigpending,
     Stack,
+}
+
+/// The console of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Console {
+    /// The keys that are typed to stop the service, which are `stop.input` in a tree file.
+    pub stop_input: Option<String>,
 }
 
 /// Standard input of a service.

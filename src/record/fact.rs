@@ -494,6 +494,9 @@ impl FactWriter<'_> {
         };
         let signal = format::signal(worker.stop.signal);
         self.put("signal", signal.clone());
+        if worker.stop_input().is_some() {
+            return format!("asked to stop: console input, then {signal}, timeout {time}");
+        }
         match worker.stop.command.as_ref().and_then(|command| command.first()) {
             Some(program) => format!("asked to stop: {program}, then {signal}, timeout {time}"),
             None => format!("asked to stop: {signal}, timeout {time}"),

@@ -101,6 +101,18 @@ kinds! {
     ClusterJoined "cluster_joined" Notice
         "This node has joined its cluster"
         "The node can now be assigned failover groups. Any groups that it ran before joining have been stopped. For details, run: woodward cluster status.";
+    ConsoleAttached "console_attached" Info
+        "An operator attached to a console"
+        "The operator named in the message sees the service's terminal. Only the most recent operator who is not read-only can type.";
+    ConsoleDetached "console_detached" Info
+        "An operator detached from a console"
+        "The service keeps running.";
+    ConsoleInput "console_input" Notice
+        "An operator typed a line into a console"
+        "The text is recorded only if it was visible on the terminal, so that passwords are left out.";
+    ConsoleLost "console_lost" Warning
+        "A running service has lost its terminal"
+        "Its output is not logged, and no operator can attach. To give it a new terminal, run: woodward restart @WOODWARD_PATH@.";
     DaemonStarted "daemon_started" Notice
         "A woodward daemon has started"
         "If this start was not requested, the previous daemon has died. Services keep running when that happens, and their output is kept.";
@@ -128,6 +140,12 @@ kinds! {
     Evicted "evicted" Warning
         "A process that should no longer run was stopped"
         "A new daemon found the process still running, but its service is no longer in the tree file, or this node may no longer run its failover group. The message says which.";
+    ExecFinished "exec_finished" Info
+        "An operator's command has finished"
+        "The command was started with `woodward exec`. Its exit status does not affect the service.";
+    ExecStarted "exec_started" Notice
+        "An operator runs a command in a service's environment"
+        "The command was started with `woodward exec`. It has the service's user, environment, limits and sandbox.";
     MoveRefused "move_refused" Warning
         "A failover group could not be moved"
         "The target node can no longer run the group, or a `before_move` command failed. The message says which. For details, run: woodward cluster why @WOODWARD_PATH@.";

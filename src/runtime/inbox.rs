@@ -41,6 +41,8 @@ pub(super) enum Input {
         who: Who,
         answer: oneshot::Sender<Result<(), ServiceActionError>>,
     },
+    /// A request for the plan and the current generation of a service.
+    FindService { path: Box<str>, answer: oneshot::Sender<Option<super::operator::FoundService>> },
     /// A signal to forward, which woodward received as an init process.
     ForwardSignal { path: Box<str>, signal: i32, answer: oneshot::Sender<Result<(), ServiceActionError>> },
     /// An event from a worker.

@@ -16,6 +16,7 @@
 //! | `directory` | Defines what hosts tell each other through etcd about the services that they depend on. |
 //! | [`apply`], [`set`], [`values`] | Change the plan of a running tree. |
 //! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
+//! | `console`, `operator` | Connect an operator to a service's terminal, or to a command in its environment. |
 //! | `command` | Runs helper commands for woodward itself. |
 //! | `own_unit` | Keeps systemd from restarting woodward after a shutdown. |
 
@@ -28,12 +29,14 @@ pub(crate) mod command;
 mod compact_view;
 mod compat;
 pub(crate) mod directory;
+mod console;
 mod dispatcher;
 pub mod faults;
 mod generations;
 pub mod groups;
 pub(crate) mod health;
 mod inbox;
+mod operator;
 #[cfg(feature = "full")]
 pub(crate) mod own_unit;
 mod publish;
@@ -70,6 +73,9 @@ use branch::Branch;
 use compact_view::CompactView;
 #[doc(hidden)]
 pub use compat::*;
+pub(crate) use console::{AttachMode, Attachment, ConsoleEvent, ShownOutput};
+pub(crate) use operator::ClientTerminal;
+pub(crate) use worker::{Execution, Streams};
 use faults::Faults;
 use groups::Groups;
 use inbox::{Inbox, Input};

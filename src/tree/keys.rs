@@ -294,7 +294,7 @@ pub const WORKER: &[Key] = &[
         "",
         "Files of environment variables. A leading - marks a file as optional.",
     ),
-    reserved("console", Support::Reserved, "A persistent terminal."),
+    key("console", Kind::Boolean, "false", "Run the service on a pseudo-terminal, for woodward attach."),
     reserved("schedule", Support::Reserved, "The schedule of a one-shot."),
     reserved("credentials", Support::Reserved, "Secrets passed as files."),
 ];
@@ -704,6 +704,7 @@ pub const STOP: &[Key] = &[
         "",
         "A command that stops the service. Processes that remain when it returns receive the signal.",
     ),
+    key("input", Kind::Text, "", "Text to type into the console. The signal follows after half of shutdown."),
     key("signal", Kind::Signal, "SIGTERM", "The stop signal."),
     key(
         "kill",

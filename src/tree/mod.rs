@@ -16,6 +16,7 @@
 
 mod addresses;
 mod advice;
+mod console;
 mod contained;
 mod decode;
 mod decoded;

@@ -178,6 +178,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
     health::worker(vars, own, settings, oneshot, path);
     unit::check(vars, own, settings, path);
     contained::check(vars, own, settings, path);
+    super::console::check(vars, own, settings, path);
 }
 
 /// The keys that a task may have. All other keys concern processes.

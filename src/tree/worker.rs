@@ -6,6 +6,7 @@ use std::time::Duration;
 use woodward_engine::spec::{self, Restart, Shutdown, Status};
 
 use super::advice;
+use super::console;
 use super::contained;
 use super::decode::{self, Section};
 use super::decoded::{DecodedTable, TypedValue};
@@ -60,7 +61,8 @@ pub fn worker(
     let settings = decode::table(&mut reader.vars, &merged, at, &context);
     // Workers share equal environments, so an environment counts only where a copy of it is kept.
     let expanded = reader.vars.expanded;
-    let environment = build_environment(reader, own, &settings, level, &context);
+    let mut environment = build_environment(reader, own, &settings, level, &context);
+    console::set_term(&settings, &mut environment);
     reader.vars.expanded = expanded;
     written_keys::record_keys(reader, &path, &settings, at.keys, level.otp);
     written_keys::record_environment(reader, &path, &environment);
@@ -242,6 +244,7 @@ fn build_plan(
             Some("inherit") => Stdin::Inherit,
             _ => Stdin::Null,
         },
+        console: console::read(settings),
         environment: reader.environments.shared(&mut reader.vars, span, environment),
         before_start: settings.commands("before_start"),
         after_ready: if lazy { Vec::new() } else { settings.commands("after_ready") },

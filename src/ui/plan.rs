@@ -46,6 +46,7 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     drawing.write_children(&plan.tree.root, &plan.tree.id, 0);
     drawing.write_restart_limits();
     drawing.write_shared_failures();
+    drawing.write_consoles();
     drawing.write_stop_time();
     drawing.text
 }
@@ -232,6 +233,15 @@ impl PlanFormatter<'_> {
                 None => {}
             }
             self.text += &wrap_indented(&text, 2);
+        }
+    }
+
+    /// Lists the services that have a console.
+    fn write_consoles(&mut self) {
+        let with_console = self.plan.workers.iter().filter(|worker| worker.console.is_some());
+        let paths: Vec<&str> = with_console.map(|worker| worker.path.as_str()).collect();
+        if !paths.is_empty() {
+            self.text += &wrap_indented(&format!("consoles: {}", paths.join(", ")), 2);
         }
     }
 

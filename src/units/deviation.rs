@@ -63,6 +63,8 @@ pub enum Deviation {
     LeftoversAsked,
     /// In systemd, the background processes of a finished one-shot keep running.
     BackgroundLives,
+    /// systemd has no terminal to which an operator could attach.
+    NoConsole,
 }
 
 /// An occurrence of a deviation at one child of the tree.
@@ -106,6 +108,7 @@ impl Deviation {
         Deviation::OneArgument,
         Deviation::LeftoversAsked,
         Deviation::BackgroundLives,
+        Deviation::NoConsole,
     ];
 
     /// Returns the name used on the command line and in reports.
@@ -138,6 +141,7 @@ impl Deviation {
             Deviation::OneArgument => "one-argument",
             Deviation::LeftoversAsked => "leftovers-asked",
             Deviation::BackgroundLives => "background-lives",
+            Deviation::NoConsole => "no-console",
         }
     }
 
@@ -206,6 +210,7 @@ impl Deviation {
                 "Processes left by a dead main process are signaled and waited for, not killed at once."
             }
             Deviation::BackgroundLives => "Processes that a one-shot leaves in the background keep running.",
+            Deviation::NoConsole => "The service has no terminal, and stop.input is not typed.",
         }
     }
 
@@ -235,6 +240,7 @@ impl Deviation {
                 | Deviation::FileWins
                 | Deviation::OneArgument
                 | Deviation::BackgroundLives
+                | Deviation::NoConsole
         )
     }
 

@@ -62,6 +62,7 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
                     external.provider.into_iter().for_each(|path| entry["provider"] = json!(path));
                 }
                 entry["ready_when"] = json!(ready_when(planned, child, &plan.secrets));
+                entry["console"] = json!(planned.is_some_and(|planned| planned.console.is_some()));
                 out.push(entry);
             }
             Kind::Supervisor(inner) => {

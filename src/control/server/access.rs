@@ -53,6 +53,11 @@ impl Peer {
         Ok(peer)
     }
 
+    /// Returns whether the peer is the daemon's own user or root.
+    pub(in crate::control) fn is_owner_or_root(&self) -> bool {
+        self.is_allowed(geteuid().as_raw(), None)
+    }
+
     /// Returns whether the peer is the daemon's own user, root, or a member of `group`.
     pub(super) fn is_allowed(&self, own: u32, group: Option<Gid>) -> bool {
         let Some(uid) = self.uid else { return false };

@@ -24,6 +24,7 @@ use crate::control::api::DaemonApi;
 use crate::control::bind::SocketFileGuard;
 use crate::control::message::Problem;
 use crate::control::{
+    stream,
     apply, chaos, cluster, commands, follow, request_size, show, shutdown, upgrade, uptime, usage,
 };
 use crate::report::Code;
@@ -60,6 +61,8 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/upgrade", post(upgrade::upgrade::<H>))
         .route("/v1/apply", post(apply::apply::<H>))
         .route("/v1/set", post(apply::set::<H>))
+        .route("/v1/attach", post(stream::routes::upgrade::<H>))
+        .route("/v1/exec", post(stream::routes::upgrade::<H>))
         .route("/v1/shutdown", post(shutdown::shut_down::<H>))
         .route("/v1/chaos", get(chaos::processes::<H>).post(chaos::inject::<H>))
         .route("/v1/cluster", get(cluster::show::<H>))

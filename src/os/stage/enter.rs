@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::ffi::{CString, OsString};
 use std::fs;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, IsTerminal, Write};
 use std::os::fd::FromRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::net::UnixStream;
@@ -48,14 +48,18 @@ fn set_up_and_exec(
     args: impl Iterator<Item = OsString>,
 ) -> Result<Infallible, StageError> {
     let settings = read_settings(daemon).map_err(StageError::custom("stage"))?;
-    if let Some(errors) = settings.errors {
+    for (passed, standard) in [(settings.input, libc::STDIN_FILENO), (settings.errors, libc::STDERR_FILENO)] {
+        let Some(passed) = passed else { continue };
         // SAFETY: the daemon passed this descriptor for this purpose, and nothing else owns it.
         let moved = unsafe {
-            let moved = libc::dup2(errors, libc::STDERR_FILENO);
-            libc::close(errors);
+            let moved = libc::dup2(passed, standard);
+            libc::close(passed);
             moved
         };
         check(moved).map_err(StageError::at_step(Step::Descriptors))?;
+    }
+    if settings.input.is_some() && io::stdin().is_terminal() {
+        take_terminal(&settings).map_err(StageError::custom("terminal"))?;
     }
     for group in &settings.groups_of_v1 {
         fs::write(group, "0").map_err(StageError::custom(format!("cgroup {}", group.display())))?;
@@ -135,6 +139,16 @@ fn set_up_and_exec(
         io::Error::last_os_error()
     };
     Err(StageError::at_step(Step::Execute)(error))
+}
+
+/// Makes standard input the controlling terminal of the session that the keeper has created.
+fn take_terminal(settings: &Settings) -> io::Result<()> {
+    // SAFETY: the call takes no pointers.
+    check(unsafe { libc::ioctl(libc::STDIN_FILENO, libc::TIOCSCTTY, 0) })?;
+    // A program that opens `/dev/stdout` opens the terminal again, which only its owner may do. The inherited
+    // descriptors work even if the owner cannot be changed.
+    let _ = std::os::unix::fs::fchown(io::stdin(), settings.ids.as_ref().map(|(uid, _, _)| *uid), None);
+    Ok(())
 }
 
 unsafe extern "C" {

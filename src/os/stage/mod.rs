@@ -52,6 +52,8 @@ pub const VERB: &str = "stage";
 /// The setup that the stage performs, in this order.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Settings {
+    /// The descriptor that becomes standard input and, if it is a terminal, the controlling terminal.
+    input: Option<i32>,
     /// The descriptor that becomes standard error.
     errors: Option<i32>,
     /// The `cgroup.procs` files of the v1 cgroups to enter.
@@ -163,6 +165,7 @@ pub(super) fn prepare(
     image: &Image,
     program: &Program,
     groups_of_v1: Vec<PathBuf>,
+    input: Option<i32>,
     errors: Option<i32>,
 ) -> io::Result<(OutcomeReader, OwnedFd)> {
     use std::os::unix::ffi::OsStrExt;
@@ -172,6 +175,7 @@ pub(super) fn prepare(
     let path = |bytes: &Vec<u8>| PathBuf::from(std::ffi::OsStr::from_bytes(bytes));
     let mounts = sandbox.needs_mounts() || (can_mount && !sandbox.read_only_paths.is_empty());
     let settings = Settings {
+        input,
         errors,
         groups_of_v1,
         mounts: mounts.then(|| Mounts {

@@ -144,6 +144,8 @@ struct Chain<'a> {
     path: &'a str,
     /// The events of the incident, beginning with the cause. It is empty if nothing has happened to the path.
     events: Vec<&'a FactLine>,
+    /// What an operator typed into the service or ran in it just before the cause, if anything.
+    operator: Option<&'a FactLine>,
     /// The injected fault that led to the cause, if there was one.
     chaos: Option<&'a FactLine>,
 }
@@ -163,7 +165,7 @@ impl<'a> Chain<'a> {
         };
         let any = |run: &'a [FactLine]| Some((run, run.iter().rfind(touched)?.incident));
         let last = runs().find_map(happened).or_else(|| runs().find_map(any));
-        let Some((run, incident)) = last else { return Chain { path, events: Vec::new(), chaos: None } };
+        let Some((run, incident)) = last else { return Chain { path, events: Vec::new(), operator: None, chaos: None } };
         let events = match failure_that_ended(run, path) {
             // The last events of a tree can carry the incident of its first start, which explains nothing.
             Some(failure) => {
@@ -172,9 +174,10 @@ impl<'a> Chain<'a> {
             }
             None => run.iter().filter(|fact| fact.incident == incident).collect(),
         };
-        let chain = Chain { path, events, chaos: None };
+        let chain = Chain { path, events, operator: None, chaos: None };
         let chaos = chain.cause().and_then(|cause| injected_fault(run, cause));
-        Chain { chaos, ..chain }
+        let operator = chain.cause().and_then(|cause| operator_action(run, cause));
+        Chain { operator, chaos, ..chain }
     }
 
     /// Returns the event that began the incident.
@@ -204,13 +207,13 @@ impl<'a> Chain<'a> {
             fact: (**fact).clone(),
         };
         let told = self.events.iter().enumerate().filter(|(at, fact)| self.is_shown(*at, fact));
-        let injected = self.chaos.map(|fact| Step {
+        let earlier = self.operator.into_iter().chain(self.chaos).map(|fact| Step {
             after: 0,
             who: fact.path.clone(),
             text: fact.text.clone(),
             fact: fact.clone(),
         });
-        injected.into_iter().chain(told.map(step)).collect()
+        earlier.chain(told.map(step)).collect()
     }
 
     /// Returns whether an event concerns this path and is not covered better by another event.
@@ -324,6 +327,19 @@ fn list_names(names: &[&str]) -> String {
         [one, two] => format!("{one} and {two}"),
         [one, two, more @ ..] => format!("{one}, {two} and {} more", more.len()),
     }
+}
+
+/// Returns the last line that an operator typed into a service, or the last command run in it, if the service
+/// exited by itself soon afterwards.
+fn operator_action<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
+    /// An action counts if it was at most this many milliseconds before the exit.
+    const SOON: u64 = 10_000;
+    let is_action = |fact: &&FactLine| {
+        (fact.path == cause.path && fact.generation == cause.generation && fact.seq < cause.seq)
+            && (fact.is(FactKind::ConsoleInput) || fact.is(FactKind::ExecStarted))
+    };
+    let has_exited = cause.is(FactKind::Ended) && !cause.flag("asked");
+    run.iter().rfind(is_action).filter(|fact| has_exited && cause.at.saturating_sub(fact.at) <= SOON)
 }
 
 /// Returns the `woodward chaos` event that killed the process whose exit is `cause`, if there is one.

@@ -256,6 +256,7 @@ impl Dispatcher {
                 faults,
                 groups: groups.clone(),
                 tasks: tasks.clone(),
+                consoles: Default::default(),
             }),
             tasks,
             record,
@@ -403,6 +404,8 @@ impl Dispatcher {
             Input::AddChild { above, branch, who, answer } => self.add_child(above, *branch, who, answer),
             Input::WakeWorker { generation } => self.advance_worker(generation),
             Input::ServiceAction { path, action, who, answer } => self.act(&path, action, &who, answer),
+            // The client may have disconnected.
+            Input::FindService { path, answer } => drop(answer.send(self.find_service(&path))),
             Input::ForwardSignal { path, signal, answer } => self.forward_signal(&path, signal, answer),
             Input::WorkerEvent { generation, event } => self.handle_worker_event(generation, event),
             Input::WorkerFailed { actor, why } => self.worker_failed(actor, &why),

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use woodward_engine::view::State;
 use woodward_engine::{Exit, Gen};
 
+use super::super::operator::FoundService;
 use super::super::worker::run_reload_command;
 use super::super::{ServiceAction, ServiceActionError, Who};
 use super::Dispatcher;
@@ -32,6 +33,14 @@ impl ServiceActionError {
 }
 
 impl Dispatcher {
+    /// Returns the plan and the current generation of a service, or `None` if `path` is not a service.
+    pub(super) fn find_service(&self, path: &str) -> Option<FoundService> {
+        let row = self.engine.row(self.engine.find(path)?)?;
+        let plan = self.table.worker(row.key?)?.plan.clone();
+        let worker = self.live.get(&row.generation).map(|live| live.worker.clone());
+        Some(FoundService { plan, worker, context: self.context.clone() })
+    }
+
     /// Forwards a signal that woodward received as an init process.
     pub(super) fn forward_signal(
         &mut self,

@@ -31,6 +31,7 @@
 //! panic, a new actor therefore continues with the same state, and the service is not affected.
 
 mod commands;
+mod execution;
 mod listening;
 mod probe_output;
 mod probing;
@@ -45,6 +46,7 @@ use woodward_engine::Exit;
 use super::health::WatchdogMessage;
 use super::readiness::NotReady;
 use crate::os::SpawnError;
+pub(crate) use execution::{Execution, Streams};
 pub(super) use probing::{probe_once, run_reload_command};
 pub(super) use state::{Child, WorkerContext, WorkerState};
 

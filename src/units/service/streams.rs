@@ -24,6 +24,10 @@ pub(super) fn log_in_own_directory(plan: &WorkerPlan) -> Option<&PathBuf> {
 impl Writer<'_> {
     pub(super) fn add_streams(&mut self) {
         let plan = self.plan;
+        if plan.console.is_some() {
+            let stop = if plan.stop_input().is_some() { ", and it gets the stop signal instead of `stop.input`" } else { "" };
+            self.add_deviation(Deviation::NoConsole, format!("`console` has no effect; the service has no terminal{stop}"));
+        }
         match plan.stdin {
             Stdin::Null => {
                 self.set("StandardInput", "null", "stdin", "Standard input is empty.");

@@ -231,6 +231,13 @@ fn deviation_file_wins() {
 }
 
 #[test]
+fn deviation_no_console() {
+    let tree = script("test -t 0 || echo no terminal; exec sleep infinity", "console = true");
+    let mut bed = start_with_deviation(Deviation::NoConsole, "t/a", &tree);
+    bed.wait("journalctl -o cat -u t-a | grep -qx 'no terminal'");
+}
+
+#[test]
 fn deviation_no_generation() {
     let tree = script("echo \"number:$WOODWARD_GENERATION:\"; exec sleep infinity", "");
     let mut bed = start_with_deviation(Deviation::NoGeneration, "t/a", &tree);

@@ -71,14 +71,28 @@ impl WorkerState {
                 }
             }
         }
-        descriptors.extend(self.child.stream.as_ref().and_then(Stream::errors).map(|errors| (2, errors)));
+        let output = match plan.console.as_ref().map(|_| self.open_terminal()) {
+            None => {
+                descriptors.extend(self.child.stream.as_ref().and_then(Stream::errors).map(|errors| (2, errors)));
+                self.log_pipe()
+            }
+            Some(Ok(terminal)) => {
+                descriptors.push((0, terminal.clone()));
+                Some(terminal)
+            }
+            Some(Err(source)) => {
+                let step = "pseudo-terminal".to_owned();
+                self.lock().main = MainProcess::SpawnFailed(SpawnError::Step { step, source }.into());
+                return;
+            }
+        };
         self.lock().main = MainProcess::Launched;
         self.context.os.launch(Launch {
             program: self.with_limits(self.child.program(self.first)),
             generation: self.generation.0,
             role: Role::Main,
             additions,
-            output: self.log_pipe(),
+            output,
             descriptors,
             kill: plan.stop.kill,
             sink: self.main_sink(),
@@ -205,10 +219,22 @@ impl WorkerState {
         output: Option<Arc<OwnedFd>>,
         sink: impl FnMut(ProcessEvent) + Send + 'static,
     ) {
+        self.context.os.launch(self.helper_launch(number, command, additions, output, sink));
+    }
+
+    /// Returns the request that starts `command` as helper `number` of this generation.
+    pub(in crate::runtime::worker) fn helper_launch(
+        &self,
+        number: u32,
+        command: &[String],
+        additions: ExtraVariables,
+        output: Option<Arc<OwnedFd>>,
+        sink: impl FnMut(ProcessEvent) + Send + 'static,
+    ) -> Launch {
         let mut additions = additions;
         additions.extend(self.identity_variables());
         additions.extend(self.context.groups.variables(&self.child.path));
-        self.context.os.launch(Launch {
+        Launch {
             program: self.with_limits(commands::helper(&self.child.path, &self.child.plan, command)),
             generation: self.generation.0,
             role: Role::Helper(number),
@@ -217,7 +243,7 @@ impl WorkerState {
             descriptors: Vec::new(),
             kill: self.child.plan.stop.kill,
             sink: Box::new(sink),
-        });
+        }
     }
 
     /// Allocates a number for a helper that is not part of a step, such as a probe or a reload command.

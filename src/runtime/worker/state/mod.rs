@@ -8,11 +8,13 @@
 //! * `launch` starts the processes of a generation and handles their events.
 //! * `task` does the same for a generation that is a future instead of a process.
 //! * `external` has the generation of an external child, which runs nothing.
+//! * `terminal` manages the pseudo-terminal of a service that has a console.
 
 mod external;
 mod launch;
 mod steps;
 mod task;
+mod terminal;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -30,6 +32,7 @@ use crate::os::{self, ExitStatus, Os, Program, SpawnError, clock};
 use crate::plan::container::OWN;
 use crate::plan::{Probe, WorkerPlan};
 use crate::record::Stream;
+use crate::runtime::console::{Consoles, OpenTerminal};
 use crate::runtime::faults::Faults;
 use crate::runtime::groups::Groups;
 use crate::runtime::inbox::{Inbox, Input, Turn};
@@ -51,6 +54,8 @@ pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) groups: Groups,
     /// The task functions and checks of an embedding program.
     pub(in crate::runtime) tasks: Tasks,
+    /// The consoles of the services that have one.
+    pub(in crate::runtime) consoles: Consoles,
 }
 
 /// The data that all generations of one child share.
@@ -152,6 +157,8 @@ pub(super) struct Progress {
 /// The fields that few services need.
 #[derive(Default)]
 struct Rare {
+    /// The pseudo-terminal of a service that has a console.
+    terminal: Option<OpenTerminal>,
     /// The stamp of the readiness file from before the start.
     file_stamp: Option<FileStamp>,
     /// The read end of the pipe of an `fd` probe.
@@ -343,6 +350,7 @@ impl WorkerState {
             // Set the PID now, because the row is published before the `Started` event arrives.
             worker.lock().main = MainProcess::Running { pid };
         }
+        worker.adopt_terminal();
         worker
     }
 

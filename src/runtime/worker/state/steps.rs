@@ -188,6 +188,9 @@ impl WorkerState {
     fn begin_stop(self: &Arc<WorkerState>) -> Step {
         self.cancel_readiness_probe();
         let aim = self.lock().goal;
+        if aim == Goal::Stop && self.type_stop_input() {
+            return Step::Signalled;
+        }
         if aim != Goal::Stop || self.plan().stop.command.is_none() {
             return self.send_stop_signal();
         }
@@ -259,6 +262,7 @@ impl WorkerState {
         if !gone && !self.kill_leftovers() {
             return None;
         }
+        self.close_terminal();
         let mut progress = self.lock();
         progress.helper = Helper::Idle;
         progress.leftovers = Leftovers::Unknown;

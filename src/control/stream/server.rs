@@ -1,0 +1,354 @@
+//! The daemon's side of the stream, from the first frame on.
+//!
+//! Reading, typing and writing run concurrently, so that neither a slow client nor a process that does not
+//! read its input holds up the other direction.
+
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::{Mutex, mpsc};
+
+use super::frame::{self, Frame};
+use super::{AttachRequest, ExecRequest, INPUT_WINDOW};
+use crate::control::message::Problem;
+use crate::os::terminal::{Nonblocking, WindowSize};
+use crate::report::{Code, Failure};
+use crate::runtime::{AttachMode, Attachment, ConsoleEvent, Execution, Handle, Streams, Who};
+
+/// How long a client has to send its request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which a client of a stopped service checks that the service still has a console.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of bytes of a command's output that are read at once.
+const PIECE: usize = 64 << 10;
+/// The number of reads after a command has exited. Its background processes could write forever.
+const LAST_PIECES: usize = 32;
+/// The keys that would interrupt, end, suspend or abort a service, with their names.
+const CONTROL_KEYS: [(u8, &str); 4] = [(0x03, "Ctrl-C"), (0x04, "Ctrl-D"), (0x1a, "Ctrl-Z"), (0x1c, "Ctrl-\\")];
+
+/// What a client wants to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Attach,
+    Exec,
+}
+
+/// A request that the HTTP server has accepted.
+pub(super) struct Session {
+    pub handle: Handle,
+    pub action: Action,
+    /// The full path of the service.
+    pub path: String,
+    pub who: Who,
+    /// Whether the client may run commands and type. Otherwise it may only watch a console.
+    pub is_trusted: bool,
+}
+
+/// The reason why a stream ends early.
+enum Abort {
+    Disconnected,
+    Failed(Failure),
+}
+
+impl From<io::Error> for Abort {
+    fn from(error: io::Error) -> Abort {
+        match error.kind() {
+            io::ErrorKind::InvalidData => Abort::Failed(Failure::usage(format!("cannot read the request: {error}"))),
+            _ => Abort::Disconnected,
+        }
+    }
+}
+
+impl From<Failure> for Abort {
+    fn from(failure: Failure) -> Abort {
+        Abort::Failed(failure)
+    }
+}
+
+/// A connection, whose halves are boxed so that this module is compiled only once.
+trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+
+struct Reader {
+    half: ReadHalf<Box<dyn Duplex>>,
+    received: Vec<u8>,
+}
+
+impl Reader {
+    async fn next(&mut self) -> io::Result<Frame> {
+        loop {
+            if let Some(frame) = Frame::take(&mut self.received)? {
+                return Ok(frame);
+            }
+            self.received.reserve(4 << 10);
+            if self.half.read_buf(&mut self.received).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+
+    async fn request<T: DeserializeOwned>(&mut self) -> Result<T, Abort> {
+        let frame = tokio::time::timeout(REQUEST_TIMEOUT, self.next()).await.map_err(|_| Abort::Disconnected)??;
+        let invalid = |why: &dyn std::fmt::Display| Failure::usage(format!("cannot read the request: {why}")).into();
+        match frame.kind {
+            frame::REQUEST => frame.parse().map_err(|error| invalid(&error)),
+            _ => Err(invalid(&"the first frame is not a request")),
+        }
+    }
+
+    /// Handles frames until the client disconnects. Input goes to `input`, where `None` marks its end.
+    async fn dispatch(
+        &mut self,
+        input: mpsc::Sender<Option<Vec<u8>>>,
+        resize: impl Fn(WindowSize),
+    ) -> Result<Infallible, Abort> {
+        loop {
+            let frame = self.next().await?;
+            // A send fails if the process no longer takes input, which is then discarded.
+            match frame.kind {
+                frame::INPUT => drop(input.send(Some(frame.payload)).await),
+                frame::END => drop(input.send(None).await),
+                frame::RESIZE => resize(frame.parse()?),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// The sending half. It keeps what it has not sent yet, so a cancelled send cannot leave half a frame.
+struct Writer(Mutex<(WriteHalf<Box<dyn Duplex>>, Vec<u8>)>);
+
+impl Writer {
+    async fn send(&self, frame: Frame) -> io::Result<()> {
+        let mut locked = self.0.lock().await;
+        let (half, unsent) = &mut *locked;
+        unsent.extend(frame.encode());
+        while !unsent.is_empty() {
+            match half.write(unsent).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => drop(unsent.drain(..written)),
+            }
+        }
+        half.flush().await
+    }
+}
+
+impl Session {
+/// Serves a connection that has been upgraded. `received` has the bytes that followed the HTTP request.
+pub(super) async fn serve(
+    self,
+    connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    received: Vec<u8>,
+) {
+    let (reading, writing) = tokio::io::split(Box::new(connection) as Box<dyn Duplex>);
+    let (mut reader, writer) = (Reader { half: reading, received }, Writer(Mutex::new((writing, Vec::new()))));
+    let outcome = match self.action {
+        Action::Attach => attach(self, &mut reader, &writer).await,
+        Action::Exec => exec(self, &mut reader, &writer).await,
+    };
+    let last = match outcome {
+        Ok(code) => Frame::json(frame::EXIT, &code),
+        Err(Abort::Failed(Failure { code, message, hint })) => {
+            Frame::json(frame::PROBLEM, &Problem { hint, ..Problem::with_code(code, message) })
+        }
+        Err(Abort::Disconnected) => return,
+    };
+    // The client may have disconnected.
+    let _ = writer.send(last).await;
+}
+}
+
+fn not_permitted(what: &str, session: &Session) -> Abort {
+    let message = format!("cannot {what} {}: access denied for {}", session.path, session.who.by);
+    Failure::new(Code::NotPermitted, message).hint("run the command as woodward's user or as root").into()
+}
+
+async fn attach(session: Session, reader: &mut Reader, writer: &Writer) -> Result<u8, Abort> {
+    let request: AttachRequest = reader.request().await?;
+    if request.mode != AttachMode::Watch && !session.is_trusted {
+        return Err(not_permitted("type into", &session));
+    }
+    let Session { handle, path, who, .. } = session;
+    let (attachment, screen, events) = handle.attach(&path, request.mode, request.size, who).await?;
+    writer.send(Frame::new(frame::ACCEPTED, path.as_str())).await?;
+    if !request.no_screen {
+        for piece in screen.chunks(PIECE) {
+            writer.send(Frame::new(frame::OUTPUT, piece)).await?;
+        }
+    }
+    if !attachment.has_terminal() && !request.strict {
+        writer.send(Frame::new(frame::NOTICE, format!("{path} is not running; waiting for it to start"))).await?;
+    }
+    let (sender, input) = mpsc::channel(INPUT_WINDOW + 1);
+    let Err(abort) = tokio::select! {
+        ended = reader.dispatch(sender, |size| attachment.resize(size)) => ended,
+        ended = show_console(&attachment, events, writer) => ended,
+        ended = watch_for_removal(&handle, &path, &attachment) => ended,
+        typed = type_input(&attachment, &path, &request, input, writer) => return typed.map(|()| 0),
+    };
+    Err(abort)
+}
+
+/// Sends the console's output and notices to the client.
+async fn show_console(
+    attachment: &Attachment,
+    mut events: broadcast::Receiver<ConsoleEvent>,
+    writer: &Writer,
+) -> Result<Infallible, Abort> {
+    let mut was_typist = None;
+    loop {
+        let is_typist = attachment.is_typist();
+        if was_typist.replace(is_typist) != Some(is_typist) {
+            writer.send(Frame::json(frame::TYPIST, &is_typist)).await?;
+        }
+        let frame = match events.recv().await {
+            Ok(ConsoleEvent::Output(bytes)) => Frame::new(frame::OUTPUT, &*bytes),
+            Ok(ConsoleEvent::Notice(_, except)) if except == Some(attachment.number()) => continue,
+            Ok(ConsoleEvent::Notice(text, _)) => Frame::new(frame::NOTICE, &*text),
+            Err(RecvError::Lagged(_)) => {
+                // Continue with the newest output. The oldest that is left would be overtaken again at once.
+                events = events.resubscribe();
+                Frame::new(frame::NOTICE, "output was skipped because this client reads too slowly")
+            }
+            Err(RecvError::Closed) => return Err(Abort::Disconnected),
+        };
+        writer.send(frame).await?;
+    }
+}
+
+/// Fails when an apply has removed the service or its console.
+async fn watch_for_removal(handle: &Handle, path: &str, attachment: &Attachment) -> Result<Infallible, Abort> {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if !attachment.has_terminal() {
+            handle.check_console(path).await?;
+        }
+    }
+}
+
+/// Types the client's input, and returns at its end.
+async fn type_input(
+    attachment: &Attachment,
+    path: &str,
+    request: &AttachRequest,
+    mut input: mpsc::Receiver<Option<Vec<u8>>>,
+    writer: &Writer,
+) -> Result<(), Abort> {
+    let cannot = |why: &str| Failure::new(Code::Failed, format!("cannot type into {path}: {why}"));
+    let filtered = |key: &u8| CONTROL_KEYS.iter().find(|(control, _)| control == key && !request.control_keys);
+    while let Some(mut keys) = input.recv().await.ok_or(Abort::Disconnected)? {
+        if let Some((_, name)) = keys.iter().find_map(filtered) {
+            if request.strict {
+                return Err(cannot(&format!("{name} is filtered")).hint("add --control-keys to send it").into());
+            }
+            let text = format!("{name} was not sent. Ctrl-] detaches, and --control-keys allows {name}");
+            writer.send(Frame::new(frame::NOTICE, text)).await?;
+            keys.retain(|key| filtered(key).is_none());
+        }
+        match attachment.type_keys(&keys).await {
+            Err(why) if request.strict => return Err(cannot(&why).into()),
+            Err(why) if !keys.is_empty() => writer.send(Frame::new(frame::NOTICE, format!("not sent: {why}"))).await?,
+            _ => {}
+        }
+        writer.send(Frame::new(frame::ACK, [])).await?;
+    }
+    Ok(())
+}
+
+async fn exec(session: Session, reader: &mut Reader, writer: &Writer) -> Result<u8, Abort> {
+    let ExecRequest { command, terminal } = reader.request().await?;
+    if !session.is_trusted {
+        return Err(not_permitted("run a command in", &session));
+    }
+    let Session { handle, path, who, .. } = session;
+    let Execution { streams, mut process } = handle.execute(&path, command, terminal, who).await?;
+    let (pty, stdin, pipes) = match streams {
+        Streams::Terminal(pty) => (Some(pty), None, None),
+        Streams::Pipes { input, output, errors } => (None, Some(input), Some((output, errors))),
+    };
+    let master = pty.as_ref().map(|pty| &pty.master);
+    let output = master.or(pipes.as_ref().map(|(output, _)| output));
+    let errors = pipes.as_ref().map(|(_, errors)| errors);
+    let (exited, has_exited) = tokio::sync::watch::channel(false);
+    let mut finished = None;
+    let (sender, input) = mpsc::channel(INPUT_WINDOW + 1);
+    let run = async {
+        writer.send(Frame::new(frame::ACCEPTED, path.as_str())).await?;
+        let wait = async {
+            finished = Some(process.wait().await);
+            exited.send_replace(true);
+            Ok(())
+        };
+        let copy = |from, kind| copy_output(from, kind, has_exited.clone(), writer);
+        tokio::select! {
+            ended = reader.dispatch(sender, |size| pty.iter().for_each(|pty| pty.resize(size))) => ended.map(drop),
+            ended = copy_input(input, stdin, master, writer) => ended.map(drop),
+            done = async { tokio::try_join!(wait, copy(output, frame::OUTPUT), copy(errors, frame::ERRORS)) } => {
+                done.map(drop)
+            }
+        }
+    };
+    let ran: Result<(), Abort> = run.await;
+    let Some(finished) = finished else {
+        // Closing the streams first hangs up the terminal, which also reaches a shell's foreground job.
+        drop((pty, pipes));
+        process.hang_up().await;
+        return ran.and(Err(Abort::Disconnected));
+    };
+    ran?;
+    if let Some(error) = finished.error {
+        writer.send(Frame::new(frame::NOTICE, error)).await?;
+    }
+    Ok(finished.code)
+}
+
+/// Writes the client's input to a command's pipe or terminal. The pipe is closed at the end of the input.
+async fn copy_input(
+    mut input: mpsc::Receiver<Option<Vec<u8>>>,
+    mut pipe: Option<Nonblocking>,
+    terminal: Option<&Nonblocking>,
+    writer: &Writer,
+) -> Result<Infallible, Abort> {
+    loop {
+        let Some(bytes) = input.recv().await.ok_or(Abort::Disconnected)? else {
+            pipe = None;
+            continue;
+        };
+        // Without an acknowledgement, the client stops reading input that the command no longer takes.
+        if let Some(target) = pipe.as_ref().or(terminal)
+            && target.write_all(&bytes).await.is_ok()
+        {
+            writer.send(Frame::new(frame::ACK, [])).await?;
+        }
+    }
+}
+
+/// Sends one output stream of a command to the client, until it ends or the command has exited.
+async fn copy_output(
+    from: Option<&Nonblocking>,
+    kind: u8,
+    mut has_exited: tokio::sync::watch::Receiver<bool>,
+    writer: &Writer,
+) -> Result<(), Abort> {
+    let Some(from) = from else { return Ok(()) };
+    let mut piece = vec![0; PIECE];
+    loop {
+        let read = tokio::select! {
+            biased;
+            _ = has_exited.changed() => break,
+            read = from.when_readable(|| from.try_read(&mut piece)) => read,
+        };
+        let Ok(length @ 1..) = read else { return Ok(()) };
+        writer.send(Frame::new(kind, &piece[..length])).await?;
+        tokio::task::yield_now().await;
+    }
+    for _ in 0..LAST_PIECES {
+        let Ok(length @ 1..) = from.try_read(&mut piece) else { break };
+        writer.send(Frame::new(kind, &piece[..length])).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,222 @@
+//! The pseudo-terminal of one run of a service, and the task that carries its output to the console and the
+//! log.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::lines::Lines;
+use super::scanner::Scanner;
+use super::typed::{Typed, TypedLine};
+use super::{Console, ConsoleEvent, Operator};
+use crate::input::hang::Task;
+use crate::os::terminal::{Nonblocking, Pty};
+use crate::record::Stream;
+use crate::sync::Locked;
+
+/// The number of bytes that are read at once.
+const PIECE: usize = 16 << 10;
+/// The number of pieces that are read after the service has exited. A terminal holds less, but a process
+/// that has escaped could write forever.
+const LAST_PIECES: usize = 8;
+/// After this time without output, an unfinished line such as a prompt is logged.
+const IDLE: Duration = Duration::from_millis(100);
+/// How long a program has to echo a typed line. After that, the line is recorded without its text.
+const ECHO_TIMEOUT: Duration = Duration::from_secs(5);
+/// The key that erases the line being typed, which is Ctrl-U.
+const ERASE_LINE: u8 = 0x15;
+
+/// An open terminal, as the console and its clients see it.
+pub(super) struct Terminal {
+    console: Arc<Console>,
+    pub pty: Pty,
+    generation: u64,
+    /// The service's log pipe, if its output is captured.
+    log: Option<Nonblocking>,
+    text: Mutex<Text>,
+    /// Becomes true when the terminal is closed.
+    closed: tokio::sync::watch::Sender<bool>,
+}
+
+#[derive(Default)]
+struct Text {
+    scanner: Scanner,
+    lines: Lines,
+    typed: Typed<Arc<Operator>>,
+}
+
+/// The worker's handle on its terminal. Dropping it stops the task that reads the output.
+pub(in crate::runtime) struct OpenTerminal {
+    terminal: Arc<Terminal>,
+    _pump: Task,
+}
+
+impl OpenTerminal {
+    /// Connects a pseudo-terminal to the console and to the log pipe.
+    pub fn new(
+        console: Arc<Console>,
+        pty: Pty,
+        generation: u64,
+        log: Option<&OwnedFd>,
+    ) -> io::Result<OpenTerminal> {
+        let log = log.map(Nonblocking::reopen).transpose()?;
+        let (text, closed) = (Mutex::default(), tokio::sync::watch::Sender::new(false));
+        let terminal = Arc::new(Terminal { console, pty, generation, log, text, closed });
+        terminal.console.connect(&terminal);
+        let pump = Task(tokio::spawn(terminal.clone().pump()).abort_handle());
+        Ok(OpenTerminal { terminal, _pump: pump })
+    }
+
+    /// Returns the pseudo-terminal.
+    pub fn pty(&self) -> &Pty {
+        &self.terminal.pty
+    }
+
+    /// Types the text of `stop.input`, after erasing what an operator has begun to type. Returns whether the
+    /// terminal has taken all of it.
+    pub fn type_stop_input(&self, input: &[u8]) -> bool {
+        let erase = self.terminal.text.locked().typed.has_unfinished().then_some(ERASE_LINE);
+        let keys: Vec<u8> = erase.into_iter().chain(input.iter().copied()).collect();
+        self.terminal.pty.master.try_write(&keys).is_ok_and(|written| written == keys.len())
+    }
+
+    /// Logs the remaining output of a service that has exited, and shows `notice` to the attached clients.
+    pub fn close(self, stream: Option<&Stream>, notice: String) {
+        let terminal = &self.terminal;
+        let mut piece = vec![0; PIECE];
+        for _ in 0..LAST_PIECES {
+            if terminal.read(&mut piece).is_err() {
+                break;
+            }
+        }
+        let unconfirmed = {
+            let mut text = terminal.text.locked();
+            text.lines.finish();
+            text.typed.expire(u64::MAX)
+        };
+        terminal.record(unconfirmed);
+        if let (Err(_), Some(stream)) = (terminal.write_log(), stream) {
+            // Ending the stream empties its pipe. What does not fit even then is lost.
+            stream.end();
+            let _ = terminal.write_log();
+        }
+        terminal.console.disconnect(notice);
+    }
+}
+
+impl Drop for OpenTerminal {
+    fn drop(&mut self) {
+        self.terminal.closed.send_replace(true);
+    }
+}
+
+impl Terminal {
+    /// Types keys for an operator, and records the lines that they complete. This waits while the service
+    /// does not read, and fails if the service exits in the meantime.
+    pub async fn type_keys(self: &Arc<Terminal>, mut keys: &[u8], operator: &Arc<Operator>) -> io::Result<()> {
+        let (master, mut closed) = (&self.pty.master, self.closed.subscribe());
+        while !keys.is_empty() {
+            let attempt = || {
+                let echo = self.pty.echo();
+                let written = master.try_write(keys)?;
+                self.note_keys(&keys[..written], echo, operator);
+                Ok(written)
+            };
+            let written = tokio::select! {
+                biased;
+                _ = closed.wait_for(|closed| *closed) => return Err(io::ErrorKind::BrokenPipe.into()),
+                written = master.when_writable(attempt) => written?,
+            };
+            keys = &keys[written..];
+        }
+        Ok(())
+    }
+
+    fn note_keys(self: &Arc<Terminal>, keys: &[u8], echo: crate::os::terminal::Echo, operator: &Arc<Operator>) {
+        let mut text = self.text.locked();
+        let before = text.typed.count;
+        let done = text.typed.push(keys, echo, operator);
+        let count = text.typed.count;
+        drop(text);
+        self.record(done);
+        if count > before {
+            let terminal = Arc::downgrade(self);
+            tokio::spawn(async move {
+                tokio::time::sleep(ECHO_TIMEOUT).await;
+                if let Some(terminal) = terminal.upgrade() {
+                    let expired = terminal.text.locked().typed.expire(count);
+                    terminal.record(expired);
+                }
+            });
+        }
+    }
+
+    fn record(&self, lines: Vec<TypedLine<Arc<Operator>>>) {
+        for TypedLine { typist, text } in lines {
+            typist.record_typed(self.generation, text.as_deref());
+        }
+    }
+
+    /// Carries the output until the task is aborted.
+    async fn pump(self: Arc<Terminal>) {
+        let mut piece = vec![0; PIECE];
+        loop {
+            let has_unfinished = self.text.locked().lines.has_unfinished();
+            tokio::select! {
+                biased;
+                read = self.pty.master.when_readable(|| self.read(&mut piece)) => {
+                    if let Err(error) = read {
+                        tracing::warn!(child = &*self.console.path, %error, "cannot read the console");
+                        return;
+                    }
+                }
+                () = tokio::time::sleep(IDLE), if has_unfinished => self.text.locked().lines.flush_unfinished(),
+            }
+            if let (Err(_), Some(log)) = (self.write_log(), &self.log)
+                && log.when_writable(|| self.write_log()).await.is_err()
+            {
+                self.text.locked().lines.output.clear();
+            }
+            // A service that writes without a pause must not delay the supervision of the others.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Reads one piece of output without waiting, and passes it to the console and the line buffer.
+    fn read(&self, piece: &mut [u8]) -> io::Result<()> {
+        let length = self.pty.master.try_read(piece)?;
+        if length == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let (bytes, columns) = (&piece[..length], usize::from(self.pty.size().columns));
+        let mut confirmed = Vec::new();
+        {
+            let (mut text, mut console) = (self.text.locked(), self.console.state.locked());
+            let Text { scanner, lines, typed } = &mut *text;
+            scanner.scan(bytes, |token| {
+                console.screen.push(token);
+                if let Some(line) = lines.push(token, columns) {
+                    confirmed.extend(typed.confirm(&line));
+                }
+            });
+            if !console.clients.is_empty() {
+                self.console.send(ConsoleEvent::Output(bytes.into()));
+            }
+        }
+        self.record(confirmed);
+        Ok(())
+    }
+
+    /// Writes the clean lines to the log pipe. Fails with `WouldBlock` if they do not all fit.
+    fn write_log(&self) -> io::Result<()> {
+        let mut text = self.text.locked();
+        let output = &mut text.lines.output;
+        while let Some(log) = self.log.as_ref().filter(|_| !output.is_empty()) {
+            let written = log.try_write(output)?;
+            output.drain(..written);
+        }
+        output.clear();
+        Ok(())
+    }
+}

@@ -1,0 +1,155 @@
+//! Runs an operator's command (`woodward exec`) as a helper process of a generation.
+//!
+//! Like a hook, the command gets the service's user, environment, limits and sandbox. It is in the service's
+//! cgroup, so it is killed when the service stops.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use tokio::sync::mpsc;
+
+use super::{StartError, WorkerState};
+use crate::os::terminal::{Nonblocking, Pty};
+use crate::os::{ExitStatus, ProcessEvent};
+use crate::record::format;
+use crate::runtime::command::to_engine_exit;
+use crate::runtime::operator::{ClientTerminal, Operator};
+
+/// How long a command has to exit after SIGHUP before it is killed.
+const HANGUP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+/// The exit code for a command that could not be started, unless 126 or 127 describes the reason.
+const NOT_STARTED: u8 = 125;
+
+/// The daemon's ends of a command's standard streams.
+pub(crate) enum Streams {
+    /// The command runs on a pseudo-terminal.
+    Terminal(Pty),
+    /// The command has three pipes.
+    Pipes { input: Nonblocking, output: Nonblocking, errors: Nonblocking },
+}
+
+/// A command that has been launched.
+pub(crate) struct Execution {
+    pub streams: Streams,
+    pub process: RunningCommand,
+}
+
+/// The process of a command.
+pub(crate) struct RunningCommand {
+    worker: Arc<WorkerState>,
+    number: u32,
+    events: mpsc::UnboundedReceiver<ProcessEvent>,
+    pid: Option<i32>,
+    operator: Operator,
+    program: String,
+}
+
+/// How a command has finished.
+pub(crate) struct Finished {
+    /// The exit code that a shell would report.
+    pub code: u8,
+    /// The error message, if the command could not be started.
+    pub error: Option<String>,
+}
+
+impl Execution {
+    /// Launches a command. The main process of `worker` must be running.
+    pub(in crate::runtime) fn start(
+        worker: Arc<WorkerState>,
+        command: Vec<String>,
+        terminal: Option<ClientTerminal>,
+        operator: Operator,
+    ) -> io::Result<Execution> {
+        let (streams, output, descriptors) = match &terminal {
+            Some(terminal) => {
+                let pty = Pty::new(terminal.size)?;
+                let slave = pty.slave.clone();
+                (Streams::Terminal(pty), slave.clone(), vec![(libc::STDIN_FILENO, slave)])
+            }
+            None => {
+                let ((stdin, input), (output, stdout), (errors, stderr)) = (pipe()?, pipe()?, pipe()?);
+                let [input, output, errors] = [input, output, errors].map(Nonblocking::new);
+                let streams = Streams::Pipes { input: input?, output: output?, errors: errors? };
+                (streams, stdout, vec![(libc::STDIN_FILENO, stdin), (libc::STDERR_FILENO, stderr)])
+            }
+        };
+        let text = format!("{} runs: {}", operator.name(), operator.describe_command(&command));
+        operator.record(worker.generation.0, "exec_started", &text);
+        let program = operator.describe_command(&command[..1]);
+        let command = match &worker.child.plan.container {
+            Some(container) => container.exec_command(terminal.is_some(), command),
+            None => command,
+        };
+        let (sender, events) = mpsc::unbounded_channel();
+        let number = worker.next_helper();
+        // The receiver is gone if the command has outlived its SIGKILL.
+        let sink = move |event| drop(sender.send(event));
+        let mut launch = worker.helper_launch(number, &command, worker.main_pid_variable(), Some(output), sink);
+        launch.descriptors.extend(descriptors);
+        if let Some(term) = terminal.and_then(|terminal| terminal.term).filter(|term| !term.contains('\0')) {
+            let environment = Arc::make_mut(&mut Arc::make_mut(&mut launch.program).environment);
+            environment.retain(|(name, _)| name != "TERM");
+            environment.push(("TERM".to_owned(), term));
+        }
+        worker.context.os.launch(launch);
+        Ok(Execution { streams, process: RunningCommand { worker, number, events, pid: None, operator, program } })
+    }
+}
+
+/// Returns the read end and the write end of a new pipe.
+fn pipe() -> io::Result<(Arc<OwnedFd>, Arc<OwnedFd>)> {
+    let (reader, writer) = io::pipe()?;
+    Ok((Arc::new(reader.into()), Arc::new(writer.into())))
+}
+
+impl RunningCommand {
+    /// Waits until the command has finished, and records how. It is safe to cancel.
+    pub async fn wait(&mut self) -> Finished {
+        let (finished, how) = loop {
+            match self.events.recv().await {
+                Some(ProcessEvent::Started { pid }) => self.pid = Some(pid),
+                Some(ProcessEvent::Failed(error)) => {
+                    let StartError { text, status, .. } = StartError::from(&error);
+                    let code = status.and_then(|code| u8::try_from(code).ok()).unwrap_or(NOT_STARTED);
+                    let error = Some(format!("cannot run a command in {}: {text}", self.worker.child.path));
+                    break (Finished { code, error }, text);
+                }
+                Some(ProcessEvent::Exited(status)) => {
+                    let code = match status {
+                        ExitStatus::Code(code) => u8::try_from(code).ok(),
+                        ExitStatus::Signal(number) => u8::try_from(128 + number).ok(),
+                        ExitStatus::Unknown => None,
+                    };
+                    let finished = Finished { code: code.unwrap_or(NOT_STARTED), error: None };
+                    break (finished, format::exit(to_engine_exit(status)));
+                }
+                Some(ProcessEvent::Emptied) | None => {
+                    let how = "its exit status is unknown".to_owned();
+                    let error = Some(format!("cannot wait for {}: {how}", self.program));
+                    break (Finished { code: NOT_STARTED, error }, how);
+                }
+            }
+        };
+        let text = format!("{}, run by {}, has finished: {how}", self.program, self.operator.name());
+        self.operator.record(self.worker.generation.0, "exec_finished", &text);
+        finished
+    }
+
+    /// Terminates a command whose client has disconnected. Its process group gets SIGHUP, and then SIGKILL.
+    pub async fn hang_up(mut self) {
+        for signal in [Signal::SIGHUP, Signal::SIGKILL] {
+            match self.pid {
+                // The group may have exited just now.
+                Some(pid) => drop(killpg(Pid::from_raw(pid), signal)),
+                None if signal == Signal::SIGKILL => self.worker.kill_helper(self.number),
+                None => {}
+            }
+            if tokio::time::timeout(HANGUP_TIMEOUT, self.wait()).await.is_ok() {
+                return;
+            }
+        }
+    }
+}
