@@ -117,10 +117,10 @@ static:
 	CC_$(subst -,_,$(MUSL))=musl-gcc cargo build --release --target $(MUSL)
 	mkdir -p target/static && cp target/$(MUSL)/release/woodward target/static/woodward
 
-# The tests of the init, with this program; and the image of examples/container.
+# The tests of the init, of consoles and of exec, with this program; and the image of examples/container.
 small-check: small
 	PROGRAM_UNDER_TEST=$(CURDIR)/target/small/woodward \
-		cargo test --package woodward --test main init:: -- --test-threads=$(TEST_THREADS)
+		cargo test --package woodward --test main -- init:: supervision::console:: supervision::exec:: --test-threads=$(TEST_THREADS)
 
 demo:
 	examples/mini-acs/install

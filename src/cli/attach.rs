@@ -21,7 +21,10 @@ pub struct Args {
     #[cfg_attr(feature = "full", arg(long, short))]
     pub(super) read_only: bool,
     /// Type this line and Enter, then detach
-    #[cfg_attr(feature = "full", arg(long, value_name = "TEXT", conflicts_with = "read_only", allow_hyphen_values = true))]
+    #[cfg_attr(
+        feature = "full",
+        arg(long, value_name = "TEXT", conflicts_with = "read_only", allow_hyphen_values = true)
+    )]
     pub(super) send: Option<OsString>,
     /// Let Ctrl-C, Ctrl-D, Ctrl-Z and Ctrl-\ reach the service
     #[cfg_attr(feature = "full", arg(long, conflicts_with = "read_only"))]

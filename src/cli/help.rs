@@ -10,7 +10,10 @@ use crate::ui::style::WIDTH;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run", &["run", "apply", "shutdown", "upgrade"]),
     ("Inspect", &["status", "why", "logs", "events", "top", "web", "availability", "metrics", "is-up"]),
-    ("Control", &["start", "stop", "restart", "reload", "signal", "hold", "release", "set", "attach", "exec"]),
+    (
+        "Control",
+        &["start", "stop", "restart", "reload", "signal", "hold", "release", "set", "attach", "exec"],
+    ),
     ("Write and test trees", &["check", "plan", "simulate", "import", "chaos", "replay"]),
     ("Deploy", &["units", "cluster", "pacemaker"]),
     ("Advanced", &["settings", "trees", "sweep", "forget", "ready", "guard", "completions", "help"]),

@@ -67,7 +67,8 @@ pub(super) async fn show<H: DaemonApi>(
         goes_along: siblings::restarted_together(plan.as_deref(), &path),
         stays_up: siblings::unaffected_dependents(plan.as_deref(), &path),
     };
-    let has_console = planned.and_then(|planned| planned.worker).is_some_and(|worker| worker.console.is_some());
+    let has_console =
+        planned.and_then(|planned| planned.worker).is_some_and(|worker| worker.console.is_some());
     if let Some(runtime) = server.daemon.runtime().filter(|_| has_console) {
         shown.settings.push(("console".to_owned(), runtime.describe_console(&path).await));
     }

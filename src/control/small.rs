@@ -99,7 +99,9 @@ async fn serve_connection(
     let request = Request::parse(&String::from_utf8_lossy(&head));
     let accepts_chunks = request.accepts_chunks;
     let response = match Peer::of(&stream).authorize(group, request.method != "GET").await {
-        Ok(peer) if request.method == "POST" && matches!(request.path.as_str(), "/v1/attach" | "/v1/exec") => {
+        Ok(peer)
+            if request.method == "POST" && matches!(request.path.as_str(), "/v1/attach" | "/v1/exec") =>
+        {
             let target = (request.path.as_str(), request.params);
             return match super::stream::routes::upgrade(&server, &peer, target, head, stream).await {
                 Ok(()) => Ok(()),

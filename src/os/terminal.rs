@@ -65,7 +65,8 @@ impl Nonblocking {
 
     /// Opens a pipe a second time, so that its other writers keep blocking.
     pub fn reopen(pipe: &OwnedFd) -> io::Result<Nonblocking> {
-        let file = File::options().read(true).write(true).open(format!("/proc/self/fd/{}", pipe.as_raw_fd()))?;
+        let file =
+            File::options().read(true).write(true).open(format!("/proc/self/fd/{}", pipe.as_raw_fd()))?;
         Nonblocking::new(Arc::new(file.into()))
     }
 
@@ -167,7 +168,8 @@ impl Pty {
 
     /// Sends SIGWINCH to the foreground processes, which makes a full-screen program draw its screen again.
     pub fn request_redraw(&self) {
-        if let Some(group) = nix::unistd::tcgetpgrp(self.master.fd()).ok().filter(|group| group.as_raw() > 1) {
+        if let Some(group) = nix::unistd::tcgetpgrp(self.master.fd()).ok().filter(|group| group.as_raw() > 1)
+        {
             // The processes may have exited.
             let _ = nix::sys::signal::killpg(group, nix::sys::signal::Signal::SIGWINCH);
         }

@@ -28,8 +28,8 @@ pub(crate) mod branch;
 pub(crate) mod command;
 mod compact_view;
 mod compat;
-pub(crate) mod directory;
 mod console;
+pub(crate) mod directory;
 mod dispatcher;
 pub mod faults;
 mod generations;
@@ -74,14 +74,14 @@ use compact_view::CompactView;
 #[doc(hidden)]
 pub use compat::*;
 pub(crate) use console::{AttachMode, Attachment, ConsoleEvent, ShownOutput};
-pub(crate) use operator::ClientTerminal;
-pub(crate) use worker::{Execution, Streams};
 use faults::Faults;
 use groups::Groups;
 use inbox::{Inbox, Input};
+pub(crate) use operator::ClientTerminal;
 use running_plan::RunningPlan;
 use task::Tasks;
 use view::View;
+pub(crate) use worker::{Execution, Streams};
 
 /// A handle through which the rest of the program talks to the dispatcher. It is cheap to clone.
 #[derive(Clone)]

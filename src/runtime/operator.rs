@@ -45,7 +45,8 @@ impl Operator {
     /// Records an event in the operator's name.
     pub fn record(&self, generation: u64, kind: &str, text: &str) {
         let text = printable(&secrets::hide(&self.secrets, text)).into_owned();
-        self.record.fact(FactLine::note(clock::wall(), 0, &self.path, generation, kind, text).wanted_by(&self.who));
+        self.record
+            .fact(FactLine::note(clock::wall(), 0, &self.path, generation, kind, text).wanted_by(&self.who));
     }
 
     /// Records a typed line, which has no text if it was not visible.
@@ -89,7 +90,8 @@ impl Handle {
         if screen.is_empty() {
             // The service has exited, or an earlier daemon has read its output.
             let lines = self.record.lines(&[path.to_owned()], usize::from(size.unwrap_or_default().rows));
-            screen = lines.iter().flat_map(|line| format!("{}\r\n", printable(&line.text)).into_bytes()).collect();
+            screen =
+                lines.iter().flat_map(|line| format!("{}\r\n", printable(&line.text)).into_bytes()).collect();
         }
         Ok((attachment, screen, events))
     }
@@ -119,9 +121,13 @@ impl Handle {
         if command.is_empty() || command.iter().any(|word| word.contains('\0')) {
             return Err(cannot(Code::Usage, "the command is empty or contains a NUL byte"));
         }
-        let service = self.find_service(path).await?.ok_or_else(|| cannot(Code::Usage, "it is not a service"))?;
+        let service =
+            self.find_service(path).await?.ok_or_else(|| cannot(Code::Usage, "it is not a service"))?;
         if service.plan.task {
             return Err(cannot(Code::Failed, "it is a task, which has no process"));
+        }
+        if service.plan.external().is_some() {
+            return Err(cannot(Code::Failed, "it is external, and has no process on this host"));
         }
         if let Some(unit) = &service.plan.unit {
             return Err(cannot(Code::Failed, &format!("systemd runs it as {unit}")));
@@ -135,7 +141,8 @@ impl Handle {
 
     async fn find_console(&self, path: &str) -> Result<Arc<super::console::Console>, Failure> {
         let cannot = |code, why: &str| Failure::new(code, format!("cannot attach to {path}: {why}"));
-        let service = self.find_service(path).await?.ok_or_else(|| cannot(Code::Usage, "it is not a service"))?;
+        let service =
+            self.find_service(path).await?.ok_or_else(|| cannot(Code::Usage, "it is not a service"))?;
         if service.plan.console.is_none() {
             let hint = format!("set console = true for it in the tree file, or run: woodward logs -f {path}");
             return Err(cannot(Code::Failed, "it has no console").hint(hint));

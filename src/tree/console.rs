@@ -20,7 +20,9 @@ pub fn read(settings: &DecodedTable) -> Option<Box<Console>> {
 /// Sets `TERM` for a service with a console, unless the tree file sets it. woodward's own value describes
 /// another terminal.
 pub fn set_term(settings: &DecodedTable, environment: &mut Environment) {
-    if settings.boolean("console") && environment.get("TERM").is_none_or(|(_, from)| *from == EnvSource::Inherited) {
+    if settings.boolean("console")
+        && environment.get("TERM").is_none_or(|(_, from)| *from == EnvSource::Inherited)
+    {
         environment.insert("TERM".to_owned(), (TERM.to_owned(), EnvSource::Inherited));
     }
 }

@@ -128,6 +128,21 @@ fn container_pids(own: i32) -> Option<(i32, i32)> {
 }
 
 #[test]
+fn exec_runs_inside_the_container_with_input_and_exit_code() {
+    let mut site = Site::new();
+    let file = site.0.write("tree.toml", TRAPS_SIGTERM).display().to_string();
+    site.run(&[file]);
+    site.0.wait_until_up();
+    let input = fs::File::open(site.0.write("input", "from outside\n")).expect("it is there");
+    let script = "read line; test -e /run/.containerenv && echo $line; exit 7";
+    let output = site.0.command().args(["exec", "s", "--", "sh", "-c", script]).stdin(input).output();
+    let Output { status, stdout, stderr } = output.expect("the program can be started");
+    let errors = String::from_utf8_lossy(&stderr);
+    assert_eq!((status.code(), stdout.as_slice()), (Some(7), &b"from outside\n"[..]), "{errors}");
+    site.0.client_ok(&["stop", "s"]);
+}
+
+#[test]
 fn a_container_restarts_whichever_of_its_processes_dies() {
     let mut site = Site::new();
     let port = free_port();

@@ -6,17 +6,17 @@ use crate::support::bed::{Bed, is_alive, kill, program};
 use crate::support::daemon::daemon_pid;
 
 /// A private tmux server. Dropping it kills everything that runs there.
-struct Terminal(String);
+pub(super) struct Terminal(pub(super) String);
 
 impl Terminal {
-    fn run(&self, args: &[&str]) -> String {
+    pub(super) fn run(&self, args: &[&str]) -> String {
         let out = Command::new("tmux").args(["-L", &self.0]).args(args).output();
         let out = out.expect("tmux is installed: make needs");
         assert!(out.status.success(), "{args:?}: {}", String::from_utf8_lossy(&out.stderr));
         String::from_utf8_lossy(&out.stdout).into_owned()
     }
 
-    fn shows(&self, text: &str) -> bool {
+    pub(super) fn shows(&self, text: &str) -> bool {
         self.run(&["capture-pane", "-p"]).contains(text)
     }
 }

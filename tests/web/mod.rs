@@ -197,7 +197,13 @@ fn roles_limit_commands_and_events_name_the_user() {
     assert!(facts.contains("\"ana through ") && facts.contains("lenses"), "{facts}");
     assert_eq!(console.status("POST /v1/apply", &[&operator]), 403);
     // Endpoints and parameters that the console does not forward are refused for every role.
-    for request in ["POST /v1/shutdown", "GET /v1/settings", "POST /v1/restart?path=t/b&by=eve"] {
+    for request in [
+        "POST /v1/shutdown",
+        "POST /v1/attach?path=t/b",
+        "POST /v1/exec?path=t/b",
+        "GET /v1/settings",
+        "POST /v1/restart?path=t/b&by=eve",
+    ] {
         assert!(matches!(console.status(request, &[&operator]), 400 | 404), "{request}");
     }
     drop(console);

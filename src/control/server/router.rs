@@ -24,8 +24,7 @@ use crate::control::api::DaemonApi;
 use crate::control::bind::SocketFileGuard;
 use crate::control::message::Problem;
 use crate::control::{
-    stream,
-    apply, chaos, cluster, commands, follow, request_size, show, shutdown, upgrade, uptime, usage,
+    apply, chaos, cluster, commands, follow, request_size, show, shutdown, stream, upgrade, uptime, usage,
 };
 use crate::report::Code;
 

@@ -72,7 +72,8 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
         strict: !on_terminal && !read_only,
         no_screen: is_sending,
     };
-    let mut connection = Connection::open(service, "attach", Frame::json(frame::REQUEST, &request), deadline)?;
+    let mut connection =
+        Connection::open(service, "attach", Frame::json(frame::REQUEST, &request), deadline)?;
     let mut client = Client::new(on_terminal, deadline)?;
     (client.is_console, client.is_silent) = (true, is_sending);
     (client.reads_input, client.discards_input) = (on_terminal || !(read_only || is_sending), read_only);
@@ -88,12 +89,16 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
         connection.send(&Frame::new(frame::END, []));
     }
     loop {
-        let waited_for = if is_sending { "it has not read its input" } else { "detached" };
         match client.run(&mut connection)? {
             Ending::Exit(code) => return Ok(code),
-            Ending::TimedOut => return Err(timed_out(&format!("stay attached to {}", connection.path), waited_for)),
+            Ending::TimedOut => {
+                let what = if request.strict { "finish typing into" } else { "stay attached to" };
+                return Err(timed_out(&format!("{what} {}", connection.path)));
+            }
             // Input may have been lost, which only an operator at a terminal can see and correct.
-            Ending::Disconnected if request.strict => return Err(disconnected(&format!("type into {}", connection.path))),
+            Ending::Disconnected if request.strict => {
+                return Err(disconnected(&format!("type into {}", connection.path)));
+            }
             Ending::Disconnected => {}
         }
         client.notice("the daemon has gone away; waiting for the next one");
@@ -127,13 +132,13 @@ pub(crate) fn exec(service: &Service<'_>, options: ExecOptions) -> Result<u8, Fa
     let what = format!("finish the command in {}", connection.path);
     match Client::new(on_terminal, deadline)?.run(&mut connection)? {
         Ending::Exit(code) => Ok(code),
-        Ending::TimedOut => Err(timed_out(&what, "the command is being terminated")),
+        Ending::TimedOut => Err(timed_out(&what)),
         Ending::Disconnected => Err(disconnected(&what)),
     }
 }
 
-fn timed_out(what: &str, consequence: &str) -> Failure {
-    Failure::new(Code::TryAgain, format!("cannot {what}: the timeout has expired; {consequence}"))
+fn timed_out(what: &str) -> Failure {
+    Failure::new(Code::TryAgain, format!("cannot {what}: the timeout has expired"))
 }
 
 fn disconnected(what: &str) -> Failure {
@@ -151,24 +156,38 @@ struct Connection {
 }
 
 impl Connection {
-    fn open(service: &Service<'_>, verb: &str, request: Frame, deadline: Option<Time>) -> Result<Connection, Failure> {
+    fn open(
+        service: &Service<'_>,
+        verb: &str,
+        request: Frame,
+        deadline: Option<Time>,
+    ) -> Result<Connection, Failure> {
         let at = service.socket.display();
         let stream = UnixStream::connect(service.socket).map_err(|error| {
             let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
             let code = if is_denied { Code::NotPermitted } else { Code::NoDaemon };
             Failure::new(code, format!("cannot reach a daemon at {at}: {error}"))
         })?;
-        let mut connection = Connection { stream, received: Vec::new(), path: String::new(), unacknowledged: 0 };
+        let mut connection =
+            Connection { stream, received: Vec::new(), path: String::new(), unacknowledged: 0 };
         let left = deadline.map_or(RESPONSE_TIMEOUT, |deadline| deadline.since(clock::now()));
         match connection.handshake(verb, service.path, &request, left.clamp(RETRY_DELAY, RESPONSE_TIMEOUT)) {
             Ok(Ok(())) => Ok(connection),
             Ok(Err(problem)) => Err(problem.into()),
-            Err(error) => Err(Failure::new(Code::TryAgain, format!("no response from the daemon at {at}: {error}"))),
+            Err(error) => {
+                Err(Failure::new(Code::TryAgain, format!("no response from the daemon at {at}: {error}")))
+            }
         }
     }
 
     /// Upgrades the connection and sends the request. The inner error is the daemon's refusal.
-    fn handshake(&mut self, verb: &str, path: &str, request: &Frame, within: Duration) -> io::Result<Result<(), Problem>> {
+    fn handshake(
+        &mut self,
+        verb: &str,
+        path: &str,
+        request: &Frame,
+        within: Duration,
+    ) -> io::Result<Result<(), Problem>> {
         self.stream.set_read_timeout(Some(within))?;
         let path: String = path.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let head = format!(
@@ -218,7 +237,9 @@ impl Connection {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(length) => self.received.extend_from_slice(&piece[..length]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(io::ErrorKind::TimedOut.into()),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
             Err(error) => return Err(error),
         }
         Ok(())
@@ -269,7 +290,8 @@ impl Client {
 
     /// Relays between the connection and the standard streams until one of them ends.
     fn run(&mut self, connection: &mut Connection) -> Result<Ending, Failure> {
-        let invalid = |error| Failure::new(Code::TryAgain, format!("cannot parse the daemon's response: {error}"));
+        let invalid =
+            |error| Failure::new(Code::TryAgain, format!("cannot parse the daemon's response: {error}"));
         loop {
             while let Some(frame) = Frame::take(&mut connection.received).map_err(invalid)? {
                 let written = match frame.kind {
@@ -279,7 +301,9 @@ impl Client {
                     frame::PROBLEM => return Err(frame.parse::<Problem>().map_err(invalid)?.into()),
                     kind => {
                         match kind {
-                            frame::ACK => connection.unacknowledged = connection.unacknowledged.saturating_sub(1),
+                            frame::ACK => {
+                                connection.unacknowledged = connection.unacknowledged.saturating_sub(1)
+                            }
                             frame::TYPIST => self.is_typist = frame.parse().map_err(invalid)?,
                             frame::NOTICE => self.notice(&String::from_utf8_lossy(&frame.payload)),
                             _ => {}
@@ -294,7 +318,9 @@ impl Client {
                         let is_watching = self.is_console && self.discards_input;
                         return Ok(Ending::Exit(if is_watching { 0 } else { 128 + libc::SIGPIPE as u8 }));
                     }
-                    Err(error) => return Err(Failure::new(Code::Failed, format!("cannot write the output: {error}"))),
+                    Err(error) => {
+                        return Err(Failure::new(Code::Failed, format!("cannot write the output: {error}")));
+                    }
                 }
             }
             if let Some(ending) = self.wait(Some(&mut *connection), self.deadline)? {
@@ -304,7 +330,11 @@ impl Client {
     }
 
     /// Connects to the next daemon. The inner error is the exit code if the operator leaves first.
-    fn reconnect(&mut self, service: &Service<'_>, request: &AttachRequest) -> Result<Result<Connection, u8>, Failure> {
+    fn reconnect(
+        &mut self,
+        service: &Service<'_>,
+        request: &AttachRequest,
+    ) -> Result<Result<Connection, u8>, Failure> {
         let give_up = clock::now() + RECONNECT_TIMEOUT;
         let give_up = self.deadline.map_or(give_up, |deadline| deadline.min(give_up));
         loop {
@@ -312,7 +342,8 @@ impl Client {
                 return Ok(Err(code));
             }
             match Connection::open(service, "attach", Frame::json(frame::REQUEST, request), Some(give_up)) {
-                Err(failure) if matches!(failure.code, Code::NoDaemon | Code::TryAgain) && clock::now() < give_up => {}
+                Err(failure)
+                    if matches!(failure.code, Code::NoDaemon | Code::TryAgain) && clock::now() < give_up => {}
                 opened => return opened.map(Ok),
             }
         }
@@ -320,7 +351,11 @@ impl Client {
 
     /// Waits for data from the daemon, for input or for a signal, and handles the last two. Without a
     /// connection, input is discarded.
-    fn wait(&mut self, mut connection: Option<&mut Connection>, until: Option<Time>) -> Result<Option<Ending>, Failure> {
+    fn wait(
+        &mut self,
+        mut connection: Option<&mut Connection>,
+        until: Option<Time>,
+    ) -> Result<Option<Ending>, Failure> {
         let left = until.map(|until| until.since(clock::now()));
         if left.is_some_and(|left| left.is_zero()) {
             return Ok(Some(Ending::TimedOut));
@@ -334,18 +369,23 @@ impl Client {
             (self.reads_input && (has_room || may_detach)).then(|| stdin.as_fd()),
             self.raw_mode.as_ref().map(|raw| raw.signals.fd()),
         ];
-        let mut polled: Vec<PollFd> = sources.iter().flatten().map(|fd| PollFd::new(*fd, PollFlags::POLLIN)).collect();
-        let timeout = left.map_or(PollTimeout::NONE, |left| PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX));
+        let mut polled: Vec<PollFd> =
+            sources.iter().flatten().map(|fd| PollFd::new(*fd, PollFlags::POLLIN)).collect();
+        let timeout =
+            left.map_or(PollTimeout::NONE, |left| PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX));
         match poll(&mut polled, timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(Failure::new(Code::Failed, format!("cannot wait for input: {error}"))),
         }
         let mut results = polled.iter().map(|fd| fd.any().unwrap_or(true));
-        let [has_data, has_input, has_signal] = sources.map(|fd| fd.is_some() && results.next() == Some(true));
+        let [has_data, has_input, has_signal] =
+            sources.map(|fd| fd.is_some() && results.next() == Some(true));
 
         let signal = self.raw_mode.as_ref().filter(|_| has_signal).and_then(|raw| raw.signals.receive().ok());
         match (signal.map(i32::from), &mut connection, WindowSize::of(io::stdout())) {
-            (Some(libc::SIGWINCH), Some(connection), Some(size)) => connection.send(&Frame::json(frame::RESIZE, &size)),
+            (Some(libc::SIGWINCH), Some(connection), Some(size)) => {
+                connection.send(&Frame::json(frame::RESIZE, &size))
+            }
             (Some(libc::SIGWINCH) | None, _, _) => {}
             (Some(number), _, _) => return Ok(Some(Ending::Exit(128 + number as u8))),
         }
@@ -356,20 +396,27 @@ impl Client {
         Ok(is_closed.then_some(Ending::Disconnected))
     }
 
-    fn forward_input(&mut self, connection: Option<&mut Connection>, has_room: bool) -> Result<Option<Ending>, Failure> {
+    fn forward_input(
+        &mut self,
+        connection: Option<&mut Connection>,
+        has_room: bool,
+    ) -> Result<Option<Ending>, Failure> {
         let mut piece = [0; PIECE];
         let length = match nix::unistd::read(io::stdin(), &mut piece) {
             Ok(length) => length,
             Err(Errno::EINTR | Errno::EAGAIN) => return Ok(None),
             // `nohup` leaves a standard input that is open only for writing.
             Err(Errno::EBADF | Errno::EIO) => 0,
-            Err(error) => return Err(Failure::new(Code::Failed, format!("cannot read standard input: {error}"))),
+            Err(error) => {
+                return Err(Failure::new(Code::Failed, format!("cannot read standard input: {error}")));
+            }
         };
         let on_terminal = self.raw_mode.is_some();
         if length == 0 && on_terminal {
             return Ok(Some(Ending::Exit(128 + libc::SIGHUP as u8)));
         }
-        let detach = piece[..length].iter().position(|key| *key == DETACH).filter(|_| self.is_console && on_terminal);
+        let detach =
+            piece[..length].iter().position(|key| *key == DETACH).filter(|_| self.is_console && on_terminal);
         let keys = &piece[..detach.unwrap_or(length)];
         match connection {
             Some(connection) if length == 0 => {

@@ -8,7 +8,8 @@ use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use crate::os::signal_pipe::SignalPipe;
 
 /// The signals that the client handles itself, because it must restore the terminal before it exits.
-const SIGNALS: [Signal; 5] = [Signal::SIGWINCH, Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
+const SIGNALS: [Signal; 5] =
+    [Signal::SIGWINCH, Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
 
 /// Returns whether an operator both types and reads on a terminal.
 pub(super) fn is_interactive() -> bool {

@@ -25,7 +25,8 @@ fn accept<H: DaemonApi>(
         return Err(cannot(Code::Usage, "the request does not upgrade the connection")
             .hint(format!("send the header Upgrade: {PROTOCOL}, or use woodward attach or woodward exec")));
     }
-    let handle = server.daemon.runtime().ok_or_else(|| cannot(Code::Failed, "this server runs no services"))?;
+    let handle =
+        server.daemon.runtime().ok_or_else(|| cannot(Code::Failed, "this server runs no services"))?;
     let action = if endpoint.ends_with("/exec") { Action::Exec } else { Action::Attach };
     // In the full build, a member of the socket group can apply a tree file, and can therefore run any command
     // already. The small build has no `apply`, so there these endpoints would grant a new privilege.
@@ -73,12 +74,14 @@ pub(in crate::control) async fn upgrade<H: DaemonApi>(
     let frames = received.split_off(end);
     let head = String::from_utf8_lossy(&received);
     let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-    let protocol = headers.find(|(name, _)| name.eq_ignore_ascii_case("upgrade")).map(|(_, value)| value.trim());
+    let protocol =
+        headers.find(|(name, _)| name.eq_ignore_ascii_case("upgrade")).map(|(_, value)| value.trim());
     let session = match accept(server, peer, endpoint, params, protocol) {
         Ok(session) => session,
         Err(problem) => return Err((problem, stream)),
     };
-    let response = format!("HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: {PROTOCOL}\r\n\r\n");
+    let response =
+        format!("HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: {PROTOCOL}\r\n\r\n");
     if stream.write_all(response.as_bytes()).await.is_ok() {
         session.serve(stream, frames).await;
     }

@@ -21,6 +21,8 @@ use crate::runtime::{AttachMode, Attachment, ConsoleEvent, Execution, Handle, St
 
 /// How long a client has to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client has to disconnect after the last frame.
+const LINGER: Duration = Duration::from_secs(10);
 /// The interval at which a client of a stopped service checks that the service still has a console.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of bytes of a command's output that are read at once.
@@ -28,7 +30,8 @@ const PIECE: usize = 64 << 10;
 /// The number of reads after a command has exited. Its background processes could write forever.
 const LAST_PIECES: usize = 32;
 /// The keys that would interrupt, end, suspend or abort a service, with their names.
-const CONTROL_KEYS: [(u8, &str); 4] = [(0x03, "Ctrl-C"), (0x04, "Ctrl-D"), (0x1a, "Ctrl-Z"), (0x1c, "Ctrl-\\")];
+const CONTROL_KEYS: [(u8, &str); 4] =
+    [(0x03, "Ctrl-C"), (0x04, "Ctrl-D"), (0x1a, "Ctrl-Z"), (0x1c, "Ctrl-\\")];
 
 /// What a client wants to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +60,9 @@ enum Abort {
 impl From<io::Error> for Abort {
     fn from(error: io::Error) -> Abort {
         match error.kind() {
-            io::ErrorKind::InvalidData => Abort::Failed(Failure::usage(format!("cannot read the request: {error}"))),
+            io::ErrorKind::InvalidData => {
+                Abort::Failed(Failure::usage(format!("cannot read the request: {error}")))
+            }
             _ => Abort::Disconnected,
         }
     }
@@ -92,8 +97,10 @@ impl Reader {
     }
 
     async fn request<T: DeserializeOwned>(&mut self) -> Result<T, Abort> {
-        let frame = tokio::time::timeout(REQUEST_TIMEOUT, self.next()).await.map_err(|_| Abort::Disconnected)??;
-        let invalid = |why: &dyn std::fmt::Display| Failure::usage(format!("cannot read the request: {why}")).into();
+        let frame =
+            tokio::time::timeout(REQUEST_TIMEOUT, self.next()).await.map_err(|_| Abort::Disconnected)??;
+        let invalid =
+            |why: &dyn std::fmt::Display| Failure::usage(format!("cannot read the request: {why}")).into();
         match frame.kind {
             frame::REQUEST => frame.parse().map_err(|error| invalid(&error)),
             _ => Err(invalid(&"the first frame is not a request")),
@@ -138,28 +145,32 @@ impl Writer {
 }
 
 impl Session {
-/// Serves a connection that has been upgraded. `received` has the bytes that followed the HTTP request.
-pub(super) async fn serve(
-    self,
-    connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    received: Vec<u8>,
-) {
-    let (reading, writing) = tokio::io::split(Box::new(connection) as Box<dyn Duplex>);
-    let (mut reader, writer) = (Reader { half: reading, received }, Writer(Mutex::new((writing, Vec::new()))));
-    let outcome = match self.action {
-        Action::Attach => attach(self, &mut reader, &writer).await,
-        Action::Exec => exec(self, &mut reader, &writer).await,
-    };
-    let last = match outcome {
-        Ok(code) => Frame::json(frame::EXIT, &code),
-        Err(Abort::Failed(Failure { code, message, hint })) => {
-            Frame::json(frame::PROBLEM, &Problem { hint, ..Problem::with_code(code, message) })
+    /// Serves a connection that has been upgraded. `received` has the bytes that followed the HTTP request.
+    pub(super) async fn serve(
+        self,
+        connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        received: Vec<u8>,
+    ) {
+        let (reading, writing) = tokio::io::split(Box::new(connection) as Box<dyn Duplex>);
+        let (mut reader, writer) =
+            (Reader { half: reading, received }, Writer(Mutex::new((writing, Vec::new()))));
+        let outcome = match self.action {
+            Action::Attach => attach(self, &mut reader, &writer).await,
+            Action::Exec => exec(self, &mut reader, &writer).await,
+        };
+        let last = match outcome {
+            Ok(code) => Frame::json(frame::EXIT, &code),
+            Err(Abort::Failed(Failure { code, message, hint })) => {
+                Frame::json(frame::PROBLEM, &Problem { hint, ..Problem::with_code(code, message) })
+            }
+            Err(Abort::Disconnected) => return,
+        };
+        if writer.send(last).await.is_ok() && writer.0.lock().await.0.shutdown().await.is_ok() {
+            // Closing a socket that has unread input resets it, and a relay could then drop the last frames.
+            let _ =
+                tokio::time::timeout(LINGER, tokio::io::copy(&mut reader.half, &mut tokio::io::sink())).await;
         }
-        Err(Abort::Disconnected) => return,
-    };
-    // The client may have disconnected.
-    let _ = writer.send(last).await;
-}
+    }
 }
 
 fn not_permitted(what: &str, session: &Session) -> Abort {
@@ -181,7 +192,9 @@ async fn attach(session: Session, reader: &mut Reader, writer: &Writer) -> Resul
         }
     }
     if !attachment.has_terminal() && !request.strict {
-        writer.send(Frame::new(frame::NOTICE, format!("{path} is not running; waiting for it to start"))).await?;
+        writer
+            .send(Frame::new(frame::NOTICE, format!("{path} is not running; waiting for it to start")))
+            .await?;
     }
     let (sender, input) = mpsc::channel(INPUT_WINDOW + 1);
     let Err(abort) = tokio::select! {
@@ -221,11 +234,19 @@ async fn show_console(
 }
 
 /// Fails when an apply has removed the service or its console.
-async fn watch_for_removal(handle: &Handle, path: &str, attachment: &Attachment) -> Result<Infallible, Abort> {
+async fn watch_for_removal(
+    handle: &Handle,
+    path: &str,
+    attachment: &Attachment,
+) -> Result<Infallible, Abort> {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        if !attachment.has_terminal() {
-            handle.check_console(path).await?;
+        // A daemon that is stopping may have a successor, to which the client attaches again.
+        if !attachment.has_terminal()
+            && let Err(failure) = handle.check_console(path).await
+            && failure.code != Code::TryAgain
+        {
+            return Err(failure.into());
         }
     }
 }
@@ -239,11 +260,14 @@ async fn type_input(
     writer: &Writer,
 ) -> Result<(), Abort> {
     let cannot = |why: &str| Failure::new(Code::Failed, format!("cannot type into {path}: {why}"));
-    let filtered = |key: &u8| CONTROL_KEYS.iter().find(|(control, _)| control == key && !request.control_keys);
+    let filtered =
+        |key: &u8| CONTROL_KEYS.iter().find(|(control, _)| control == key && !request.control_keys);
     while let Some(mut keys) = input.recv().await.ok_or(Abort::Disconnected)? {
         if let Some((_, name)) = keys.iter().find_map(filtered) {
             if request.strict {
-                return Err(cannot(&format!("{name} is filtered")).hint("add --control-keys to send it").into());
+                return Err(cannot(&format!("{name} is filtered"))
+                    .hint("add --control-keys to send it")
+                    .into());
             }
             let text = format!("{name} was not sent. Ctrl-] detaches, and --control-keys allows {name}");
             writer.send(Frame::new(frame::NOTICE, text)).await?;
@@ -251,7 +275,9 @@ async fn type_input(
         }
         match attachment.type_keys(&keys).await {
             Err(why) if request.strict => return Err(cannot(&why).into()),
-            Err(why) if !keys.is_empty() => writer.send(Frame::new(frame::NOTICE, format!("not sent: {why}"))).await?,
+            Err(why) if !keys.is_empty() => {
+                writer.send(Frame::new(frame::NOTICE, format!("not sent: {why}"))).await?
+            }
             _ => {}
         }
         writer.send(Frame::new(frame::ACK, [])).await?;

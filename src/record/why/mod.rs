@@ -165,7 +165,9 @@ impl<'a> Chain<'a> {
         };
         let any = |run: &'a [FactLine]| Some((run, run.iter().rfind(touched)?.incident));
         let last = runs().find_map(happened).or_else(|| runs().find_map(any));
-        let Some((run, incident)) = last else { return Chain { path, events: Vec::new(), operator: None, chaos: None } };
+        let Some((run, incident)) = last else {
+            return Chain { path, events: Vec::new(), operator: None, chaos: None };
+        };
         let events = match failure_that_ended(run, path) {
             // The last events of a tree can carry the incident of its first start, which explains nothing.
             Some(failure) => {

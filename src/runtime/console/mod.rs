@@ -129,7 +129,8 @@ impl Console {
         let state = self.state.locked();
         let typist = state.typist();
         let is_watching = |client: &&Client| typist.is_none_or(|typist| typist.number != client.number);
-        let watching: Vec<&str> = state.clients.iter().filter(is_watching).map(|client| &*client.name).collect();
+        let watching: Vec<&str> =
+            state.clients.iter().filter(is_watching).map(|client| &*client.name).collect();
         match (typist, watching.join(", ")) {
             (None, names) if names.is_empty() => "no client is attached".to_owned(),
             (None, names) => format!("watching: {names}"),
@@ -167,7 +168,9 @@ impl Console {
         if mode == AttachMode::Type {
             self.send(ConsoleEvent::Notice(text.as_str().into(), displaced.is_none().then_some(number)));
         }
-        if let Some(terminal) = state.terminal.upgrade().filter(|_| size.is_some()) {
+        if let Some(terminal) =
+            state.terminal.upgrade().filter(|_| mode == AttachMode::Type && size.is_some())
+        {
             terminal.pty.request_redraw();
         }
         drop(state);
@@ -219,7 +222,11 @@ impl Attachment {
     /// Sets this client's window size, which the terminal gets while the client is the typist.
     pub fn resize(&self, size: WindowSize) {
         let mut state = self.console.state.locked();
-        state.clients.iter_mut().filter(|client| client.number == self.number).for_each(|own| own.size = Some(size));
+        state
+            .clients
+            .iter_mut()
+            .filter(|client| client.number == self.number)
+            .for_each(|own| own.size = Some(size));
         state.apply_size();
     }
 

@@ -50,7 +50,9 @@ impl Scanner {
                 }
                 _ if self.sequence.len() >= MAX_SEQUENCE => State::Text,
                 (State::Escape, b'[') if self.sequence.is_empty() => State::Control,
-                (State::Escape, b']' | b'P' | b'X' | b'^' | b'_') if self.sequence.is_empty() => State::String,
+                (State::Escape, b']' | b'P' | b'X' | b'^' | b'_') if self.sequence.is_empty() => {
+                    State::String
+                }
                 (State::Escape, 0x30..) => {
                     self.sequence.push(byte);
                     emit(Token::Escape(&self.sequence));

@@ -63,7 +63,9 @@ impl Screen {
         let is_on = |mode: &usize| self.modes.get(mode) == Some(&true);
         let from = match ALTERNATE_SCREEN.iter().any(is_on) {
             true => 0,
-            false => memchr::memrchr_iter(b'\n', &self.bytes).nth(rows.saturating_sub(1)).map_or(0, |at| at + 1),
+            false => {
+                memchr::memrchr_iter(b'\n', &self.bytes).nth(rows.saturating_sub(1)).map_or(0, |at| at + 1)
+            }
         };
         // Only the cursor is on by default.
         let changed = self.modes.iter().filter(|(mode, on)| **on != (**mode == 25));

@@ -114,7 +114,11 @@ impl Drop for OpenTerminal {
 impl Terminal {
     /// Types keys for an operator, and records the lines that they complete. This waits while the service
     /// does not read, and fails if the service exits in the meantime.
-    pub async fn type_keys(self: &Arc<Terminal>, mut keys: &[u8], operator: &Arc<Operator>) -> io::Result<()> {
+    pub async fn type_keys(
+        self: &Arc<Terminal>,
+        mut keys: &[u8],
+        operator: &Arc<Operator>,
+    ) -> io::Result<()> {
         let (master, mut closed) = (&self.pty.master, self.closed.subscribe());
         while !keys.is_empty() {
             let attempt = || {
@@ -133,7 +137,12 @@ impl Terminal {
         Ok(())
     }
 
-    fn note_keys(self: &Arc<Terminal>, keys: &[u8], echo: crate::os::terminal::Echo, operator: &Arc<Operator>) {
+    fn note_keys(
+        self: &Arc<Terminal>,
+        keys: &[u8],
+        echo: crate::os::terminal::Echo,
+        operator: &Arc<Operator>,
+    ) {
         let mut text = self.text.locked();
         let before = text.typed.count;
         let done = text.typed.push(keys, echo, operator);

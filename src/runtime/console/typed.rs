@@ -91,7 +91,10 @@ impl<T: Clone> Typed<T> {
     /// Stops waiting for the echo of the lines up to this [count](Typed::count), and returns them without text.
     pub fn expire(&mut self, count: u64) -> Vec<TypedLine<T>> {
         let expired = self.waiting.iter().take_while(|waiting| waiting.number <= count).count();
-        self.waiting.drain(..expired).map(|waiting| TypedLine { typist: waiting.typist, text: None }).collect()
+        self.waiting
+            .drain(..expired)
+            .map(|waiting| TypedLine { typist: waiting.typist, text: None })
+            .collect()
     }
 
     fn enter(&mut self, typist: &T) -> Vec<TypedLine<T>> {
@@ -103,7 +106,11 @@ impl<T: Clone> Typed<T> {
             Echo::Off => vec![TypedLine { typist, text: None }],
             Echo::Program => {
                 self.count += 1;
-                self.waiting.push_back(Waiting { number: self.count, typist, text: (!is_edited).then_some(line) });
+                self.waiting.push_back(Waiting {
+                    number: self.count,
+                    typist,
+                    text: (!is_edited).then_some(line),
+                });
                 self.expire(self.count.saturating_sub(MAX_WAITING as u64))
             }
         }
@@ -115,7 +122,9 @@ mod tests {
     use super::*;
 
     fn texts(lines: Vec<TypedLine<()>>) -> Vec<String> {
-        let text = |line: TypedLine<()>| line.text.map_or("hidden".into(), |text| String::from_utf8(text).expect("text"));
+        let text = |line: TypedLine<()>| {
+            line.text.map_or("hidden".into(), |text| String::from_utf8(text).expect("text"))
+        };
         lines.into_iter().map(text).collect()
     }
 

@@ -87,7 +87,8 @@ impl Execution {
         let number = worker.next_helper();
         // The receiver is gone if the command has outlived its SIGKILL.
         let sink = move |event| drop(sender.send(event));
-        let mut launch = worker.helper_launch(number, &command, worker.main_pid_variable(), Some(output), sink);
+        let mut launch =
+            worker.helper_launch(number, &command, worker.main_pid_variable(), Some(output), sink);
         launch.descriptors.extend(descriptors);
         if let Some(term) = terminal.and_then(|terminal| terminal.term).filter(|term| !term.contains('\0')) {
             let environment = Arc::make_mut(&mut Arc::make_mut(&mut launch.program).environment);
@@ -95,13 +96,18 @@ impl Execution {
             environment.push(("TERM".to_owned(), term));
         }
         worker.context.os.launch(launch);
-        Ok(Execution { streams, process: RunningCommand { worker, number, events, pid: None, operator, program } })
+        Ok(Execution {
+            streams,
+            process: RunningCommand { worker, number, events, pid: None, operator, program },
+        })
     }
 }
 
 /// Returns the read end and the write end of a new pipe.
 fn pipe() -> io::Result<(Arc<OwnedFd>, Arc<OwnedFd>)> {
     let (reader, writer) = io::pipe()?;
+    // A command that opens `/dev/stdout` opens the pipe again, possibly as another user.
+    nix::sys::stat::fchmod(&reader, nix::sys::stat::Mode::from_bits_truncate(0o666))?;
     Ok((Arc::new(reader.into()), Arc::new(writer.into())))
 }
 

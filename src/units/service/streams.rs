@@ -25,8 +25,15 @@ impl Writer<'_> {
     pub(super) fn add_streams(&mut self) {
         let plan = self.plan;
         if plan.console.is_some() {
-            let stop = if plan.stop_input().is_some() { ", and it gets the stop signal instead of `stop.input`" } else { "" };
-            self.add_deviation(Deviation::NoConsole, format!("`console` has no effect; the service has no terminal{stop}"));
+            let stop = if plan.stop_input().is_some() {
+                ", and it gets the stop signal instead of `stop.input`"
+            } else {
+                ""
+            };
+            self.add_deviation(
+                Deviation::NoConsole,
+                format!("`console` has no effect; the service has no terminal{stop}"),
+            );
         }
         match plan.stdin {
             Stdin::Null => {

@@ -73,7 +73,8 @@ impl WorkerState {
         }
         let output = match plan.console.as_ref().map(|_| self.open_terminal()) {
             None => {
-                descriptors.extend(self.child.stream.as_ref().and_then(Stream::errors).map(|errors| (2, errors)));
+                descriptors
+                    .extend(self.child.stream.as_ref().and_then(Stream::errors).map(|errors| (2, errors)));
                 self.log_pipe()
             }
             Some(Ok(terminal)) => {

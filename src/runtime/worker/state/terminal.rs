@@ -28,7 +28,12 @@ impl WorkerState {
     pub(super) fn adopt_terminal(&self) {
         let adopted = self.context.os.kept(&self.terminal_name()).map(|master| {
             let console = self.context.consoles.open(&self.child.path);
-            OpenTerminal::new(console, Pty::from_master(master)?, self.generation.0, self.log_pipe().as_deref())
+            OpenTerminal::new(
+                console,
+                Pty::from_master(master)?,
+                self.generation.0,
+                self.log_pipe().as_deref(),
+            )
         });
         let why = match adopted {
             Some(Ok(terminal)) => {
