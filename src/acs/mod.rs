@@ -62,6 +62,8 @@ pub struct Options {
     /// Pairs of a container name and its host. A pair without a name applies to every container that has no
     /// other host.
     pub hosts: Vec<(Option<String>, String)>,
+    /// Whether the other hosts follow the manager through etcd. Otherwise they probe its CORBA object.
+    pub etcd: bool,
     /// The short name of the local host.
     pub here: String,
     /// The text of the existing tree files, by host. Their containers keep their ports.

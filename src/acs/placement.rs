@@ -26,6 +26,8 @@ pub(super) struct Placement {
     pub instance: u8,
     /// The short name of the host that runs the manager and all ACS services.
     pub manager: String,
+    /// Whether the other hosts follow the manager through etcd.
+    pub etcd: bool,
     /// The user that the project specifies.
     pub account: Option<String>,
     /// Whether the configuration database is relational.
@@ -106,6 +108,7 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
         ping: deployment.manager.ping,
         channels: deployment.channels.clone(),
         manager,
+        etcd: options.etcd,
         hosts,
     }
 }

@@ -73,6 +73,7 @@ fn options(instance: u8) -> Options {
         instance: Some(instance),
         manager_host: Some("gas01".to_owned()),
         hosts: vec![(None, "gas01".to_owned())],
+        etcd: false,
         here: "here".to_owned(),
         there: BTreeMap::new(),
     }

@@ -188,7 +188,7 @@ fn container_groups(placement: &Placement, containers: &[PlacedContainer], main:
         text += &container_group(placement, "containers-ifr", &after, &with);
     } else {
         text += &format!(
-            "# The containers keep trying to reach the manager on {}. A container that gives up is retried after a while.\n# They have no corbaloc name, so their port is probed. The manager detects a container that hangs with its port open.\n\n",
+            "# A container starts, or restarts, only while the manager on {} is ready. Running containers log in again by themselves.\n# They have no corbaloc name, so their port is probed. The manager detects a container that hangs with its port open.\n\n",
             placement.manager
         );
         text += &container_group(placement, "containers", &[], &containers.iter().collect::<Vec<_>>());
@@ -226,12 +226,38 @@ fn container_group(
         text += line.trim_end();
         text.push('\n');
     }
+    // The manager is a sibling of the containers, because the supervisor's own `after` would not delay their restarts.
+    let manager = after.is_empty().then(|| external_manager_id(containers));
+    if let Some(id) = &manager {
+        text.push('\n');
+        text += &external_manager_table(placement, id);
+    }
     for container in containers {
         text.push('\n');
-        text += &container_table(placement, container);
+        text += &container_table(placement, container, manager.as_deref());
     }
     text.push('\n');
     text
+}
+
+/// Returns an ID for the manager that none of these containers has.
+fn external_manager_id(containers: &[&PlacedContainer]) -> String {
+    let mut id = "manager".to_owned();
+    while containers.iter().any(|container| container.id.eq_ignore_ascii_case(&id)) {
+        id.insert_str(0, "acs-");
+    }
+    id
+}
+
+/// Returns the external child that stands for the manager on a host that runs only containers.
+fn external_manager_table(placement: &Placement, id: &str) -> String {
+    let ready = if placement.etcd {
+        "{ service = \"acs/manager\" }    # needs the `etcd` setting on this host and on the manager's"
+            .to_owned()
+    } else {
+        format!("{{ corbaloc = \"corbaloc::{}:${{base}}/Manager\" }}", placement.manager)
+    };
+    format!("  [[child.child]]\n  id    = \"{id}\"\n  kind  = \"external\"\n  ready = {ready}\n")
 }
 
 /// Returns `text` as a TOML string literal.
@@ -239,8 +265,8 @@ fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-/// Returns the `[[child.child]]` table of one container.
-fn container_table(placement: &Placement, container: &PlacedContainer) -> String {
+/// Returns the `[[child.child]]` table of one container, which waits for the sibling `after`.
+fn container_table(placement: &Placement, container: &PlacedContainer, after: Option<&str>) -> String {
     let port = match container.port_offset {
         0 => "${ports}".to_owned(),
         more => format!("${{ports + {more}}}"),
@@ -252,6 +278,9 @@ fn container_table(placement: &Placement, container: &PlacedContainer) -> String
         ("command", container_command(container, &port), ""),
         ("health", format!("{{ tcp = \"${{addr}}:{port}\"{every} }}"), ""),
     ];
+    if let Some(after) = after {
+        lines.insert(2, ("after", format!("[{}]", quoted(after)), ""));
+    }
     if let Some(heap) = container.heap {
         lines.push((
             "environment",

@@ -253,6 +253,22 @@ fn the_tree_of_an_unused_host_is_reported_but_kept() {
 }
 
 #[test]
+fn containers_on_other_hosts_wait_for_the_manager_with_or_without_etcd() {
+    let site = Site::new(&["a", "manager"]);
+    let hosts = ["--host", "a=dv01", "--host", "manager=dv02"];
+    site.import(&hosts, 0, &[]);
+    assert!(site.text("dv01").contains("ready = { corbaloc = \"corbaloc::gas01:${base}/Manager\" }"));
+    assert!(site.text("dv01").contains("after       = [\"manager\"]"));
+    assert!(site.text("dv02").contains("after       = [\"acs-manager\"]"), "a container has the usual ID");
+    ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
+
+    let output = site.import(&[&hosts[..], &["--etcd"]].concat(), 0, &["  ~ containers/manager: ready\n"]);
+    assert!(!output.contains("gas01/acs.toml"), "{output}");
+    assert!(site.text("dv01").contains("ready = { service = \"acs/manager\" }"));
+    ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
+}
+
+#[test]
 fn a_damaged_record_writes_nothing() {
     let site = Site::new(&["a"]);
     site.write("Containers/b/b.xml", "<Container ImplLang=\"cpp\">\n  <Autoload>\n</Container>\n");

@@ -26,8 +26,8 @@ use crate::ui::style::Style;
 ///
 /// Writes one tree for each host, DIR/HOST/acs.toml. The tree of the manager's
 /// host has the ACS services and that host's containers; the other trees have
-/// only containers. Put local changes in layers next to the tree, acs.d/*.toml.
-/// A tree that was edited manually is not overwritten.
+/// containers that wait for the manager. Put local changes in layers next to the
+/// tree, acs.d/*.toml. A tree that was edited manually is not overwritten.
 #[derive(clap::Args)]
 pub(super) struct AcsCdb {
     /// The directory that contains CDB (ACS_CDB), or CDB itself
@@ -47,6 +47,9 @@ pub(super) struct AcsCdb {
     /// Host of one container, or of all containers that have no host
     #[arg(long = "host", value_name = "[CONTAINER=]HOST", value_parser = parse_host)]
     hosts: Vec<(Option<String>, String)>,
+    /// Follow the manager through etcd instead of probing it
+    #[arg(long)]
+    etcd: bool,
     /// Directory to write the trees to
     #[arg(short, long = "output", value_name = "DIR", required_unless_present = "dry_run")]
     output: Option<PathBuf>,
@@ -83,6 +86,7 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         instance: args.instance,
         manager_host: args.manager_host.clone(),
         hosts: args.hosts.clone(),
+        etcd: args.etcd,
         here: tree::Options::of_this_process().host,
         there: there.clone(),
     };
