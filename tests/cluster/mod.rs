@@ -10,6 +10,7 @@ mod commands;
 mod container;
 mod diagnosis;
 mod engines;
+mod external;
 mod fault;
 mod guards;
 mod late_hooks;

@@ -9,6 +9,7 @@ mod console;
 mod deploy;
 mod deploy_interrupted;
 mod exec;
+mod external;
 mod health;
 mod many;
 pub mod notify;

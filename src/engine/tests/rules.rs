@@ -4,6 +4,8 @@
 mod essential;
 #[path = "rules/extended.rs"]
 mod extended;
+#[path = "rules/external.rs"]
+mod external;
 #[path = "rules/operator.rs"]
 mod operator;
 #[path = "common/play.rs"]

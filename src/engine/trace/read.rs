@@ -285,6 +285,12 @@ fn read_backoff(keys: &Keys<'_>) -> Result<Option<Backoff>, String> {
 }
 
 fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
+    if keys.flag("external") {
+        return Ok(Worker::external(
+            Key(keys.parsed("key")?.unwrap_or(0)),
+            keys.time("settle")?.unwrap_or_default(),
+        ));
+    }
     let limit = match keys.list("limit").as_slice() {
         [] => None,
         [intensity, period, exhausted, after @ ..] => Some(Limit {
