@@ -106,7 +106,9 @@ impl Annotations {
         let held = row
             .hold
             .map(|hold| held(hold, annotation.and_then(|annotation| annotation.operator.as_ref()), &moment));
-        let reason = shown_reason(row, state, annotation);
+        // While an external child is up, where its provider runs matters more than why it last went down.
+        let reason =
+            shown_reason(row, state, annotation).filter(|_| external.is_none() || state != State::Up);
         let whole = Row {
             after: after.to_vec(),
             path,

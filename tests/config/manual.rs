@@ -8,10 +8,11 @@ use serde_json::Value;
 use crate::support::bed::{Bed, repository};
 
 /// The pages that show complete trees which `woodward run` accepts.
-const PAGES_WITH_TREES: [&str; 6] = [
+const PAGES_WITH_TREES: [&str; 7] = [
     "README.md",
     "docs/concepts/supervision.md",
     "docs/guides/control-systems.md",
+    "docs/guides/dependencies-between-hosts.md",
     "docs/guides/deploying.md",
     "docs/guides/failover.md",
     "docs/guides/health-checks.md",

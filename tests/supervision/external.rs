@@ -138,7 +138,7 @@ fn plan_simulate_and_units_know_external_children() {
         plan.contains("external: service acs/manager") && plan.contains("db, app; not counted"),
         "{plan}"
     );
-    let simulated = bed.client_ok(&["simulate", "t.toml", "--fail", "db*20"]);
+    let simulated = bed.client_ok(&["simulate", "t.toml", "--fault", "db*20"]);
     assert!(simulated.contains("an external child does not count toward the limit"), "{simulated}");
 
     let native = bed.client(&["units", "generate", "t.toml", "--mode", "native"]);
