@@ -44,6 +44,8 @@
 // `println!` and `eprintln!` panic when the write fails, for example on a full disk. A keeper or a gate must
 // survive that.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+// The hidden modules are read with `--document-private-items`, where such links work.
+#![allow(rustdoc::private_intra_doc_links)]
 
 #[cfg(feature = "full")]
 #[doc(hidden)]
@@ -72,6 +74,7 @@ mod container;
 pub mod control;
 mod daemon;
 mod diagnostic;
+#[warn(rustdoc::private_intra_doc_links)]
 pub mod embed;
 #[cfg(feature = "full")]
 mod guard;

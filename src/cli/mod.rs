@@ -5,6 +5,11 @@
 //! `hint: …` on the next line. Commands that talk to a daemon use [`crate::control::client`], and format its
 //! responses with pure functions.
 
+#![allow(
+    rustdoc::broken_intra_doc_links,
+    reason = "doc comments are help texts here, and brackets are literal"
+)]
+
 mod act;
 mod apply;
 mod attach;

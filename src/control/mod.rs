@@ -1,6 +1,6 @@
 //! The control API: HTTP and JSON over a Unix socket.
 //!
-//! A daemon listens on one socket ([`bind`], [`serve`]). A client ([`client`]) finds the sockets of all
+//! A daemon listens on one socket ([`bind()`], [`serve`]). A client ([`client`]) finds the sockets of all
 //! daemons that it may talk to. Both sides share the file locations in [`places`], the path resolution in
 //! [`resolve`] and the message types in [`message`].
 //!

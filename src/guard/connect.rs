@@ -21,6 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// connections are forwarded instead. The token is read from FENCING_TOKEN_FILE,
 /// or else from FENCING_TOKEN. woodward sets these for the services of a tree with
 /// a [failover] table.
+#[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of a help text")]
 #[derive(clap::Args)]
 pub struct Args {
     /// The address of the guard proxy

@@ -11,7 +11,7 @@
 //! | a word in an `sh -c` script | [`shell`] |
 //!
 //! Text that cannot be escaped (a NUL, a path with a newline, a line over 1 MiB) is passed through.
-//! [`super::refuse`] later checks all lines and rejects it.
+//! [`super::refuse()`] later checks all lines and rejects it.
 
 use std::fmt::Write as _;
 use std::time::Duration;
