@@ -14,6 +14,7 @@ use super::event_store::EventStore;
 use super::fact::FactLine;
 use super::history;
 use super::rotate::RotatingFile;
+#[cfg(feature = "full")]
 use crate::atomic_file;
 use crate::os::clock;
 
