@@ -33,6 +33,7 @@ pub struct Selection {
 
 impl Selection {
     /// Selects the given paths.
+    #[cfg(feature = "full")]
     pub fn from_paths(paths: Vec<String>) -> Selection {
         Selection { paths, all: false }
     }

@@ -13,7 +13,6 @@ mod exec;
 mod is_up;
 mod logs;
 mod run;
-#[allow(dead_code)]
 mod selection;
 mod status;
 mod why;

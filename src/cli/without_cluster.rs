@@ -4,8 +4,12 @@ use crate::control::client::{Client, Endpoint};
 use crate::control::message::Problem;
 use crate::report::Failure;
 
-pub fn remote_groups(_: &Client, _: &Endpoint) -> Vec<(String, String)> {
+pub fn remote_group_lines(_: &Client, _: &Endpoint) -> Vec<String> {
     Vec::new()
+}
+
+pub fn refuse_on_standby(_: &Client, _: &[&str], _: impl Fn(&str) -> String) -> Result<(), Failure> {
+    Ok(())
 }
 
 pub fn locate_remote(_: &Client, _: &Endpoint, _: &str) -> Option<(String, String)> {

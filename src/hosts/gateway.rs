@@ -115,7 +115,8 @@ fn create_directory() -> std::io::Result<PathBuf> {
             let _ = fs::remove_dir_all(entry.path());
         }
     }
-    Ok(nix::unistd::mkdtemp(&parent.join(format!("{DIRECTORY_PREFIX}{}-XXXXXX", std::process::id())))?)
+    let template = format!("{DIRECTORY_PREFIX}{}-{}", std::process::id(), "X".repeat(6));
+    Ok(nix::unistd::mkdtemp(&parent.join(template))?)
 }
 
 /// One host and its latest answer.
