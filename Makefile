@@ -1,6 +1,6 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof operator-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean
+.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean
 
 help:
 	@echo "Build and install"
@@ -15,7 +15,7 @@ help:
 	@echo "Try it (these install Debian packages)"
 	@echo "  make demo            run 14 real services, kill three, and explain each restart"
 	@echo "  make chaos           inject faults into the same services (SEED=1 FOR=10m)"
-	@echo "  make failover-demo   fail a tree over between three hosts with etcd (root)"
+	@echo "  make failover-demo   fail a tree over between three hosts with etcd, then run a whole site (root)"
 	@echo "Test"
 	@echo "  make check           the quick tests; needs no root and installs nothing"
 	@echo "  make test            all tests; needs root and installs about 1 GB of packages"
@@ -24,6 +24,7 @@ help:
 	@echo "Long runs"
 	@echo "  make operator-proof  random commands and crashes on random trees (SEED=1 COUNT=2000)"
 	@echo "  make failover-proof  random faults on three hosts, checked for split brain (SEED=1 FOR=1h; root)"
+	@echo "  make site-proof      faults, updates and upgrades on a site of ten hosts (SEED=1 FROM=older program; root)"
 	@echo "  make sites           the example sites at full size, with measurements (root, 30 minutes)"
 	@echo "  make units-proof     compare random trees under woodward and as units (SEED=1 TREES=1000; root)"
 	@echo "  make units-packages  import and compare the services of 50 Debian packages (root, network)"
@@ -128,8 +129,14 @@ demo:
 	$(DEBUG) examples/mini-acs/demo
 
 failover-demo: build
-	examples/failover/install
+	examples/site/install
 	examples/failover/demo
+	examples/site/run target/release/woodward --short
+
+# All scenarios of examples/site. FROM names the program that the rolling upgrade starts with.
+site-proof: build
+	examples/site/install
+	examples/site/run target/release/woodward --seed $(SEED) $(if $(FROM),--from $(FROM))
 
 # Everything that may happen to three hosts, by a seed; a witness judges. ONLY names faults of tests/cluster/fault.rs.
 failover-proof: FOR ?= 1h
@@ -189,7 +196,7 @@ programs: lint
 # comparison of two cluster engines, which fills the machine, comes last and alone.
 TEST_THREADS ?= 6
 LATER = cluster::alerts:: cluster::array:: cluster::container:: cluster::proof:: cluster::storage:: cluster::nodes:: cluster::engines:: \
-	sites::examples:: kills:: keeper_death::killing_the_keeper upgrade::repeated
+	sites::examples:: sites::hosts:: kills:: keeper_death::killing_the_keeper upgrade::repeated
 ALONE = cluster::engines
 test: needs
 	$(MAKE) --jobs=3 --output-sync=target build small programs

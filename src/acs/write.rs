@@ -251,13 +251,16 @@ fn external_manager_id(containers: &[&PlacedContainer]) -> String {
 
 /// Returns the external child that stands for the manager on a host that runs only containers.
 fn external_manager_table(placement: &Placement, id: &str) -> String {
-    let ready = if placement.etcd {
-        "{ service = \"acs/manager\" }    # needs the `etcd` setting on this host and on the manager's"
+    let probe = if placement.etcd {
+        "ready  = { service = \"acs/manager\" }    # needs the `etcd` setting on this host and on the manager's"
             .to_owned()
     } else {
-        format!("{{ corbaloc = \"corbaloc::{}:${{base}}/Manager\" }}", placement.manager)
+        let (manager, every) = (&placement.manager, show(placement.ping));
+        format!(
+            "ready  = {{ corbaloc = \"corbaloc::{manager}:${{base}}/Manager\" }}\n  health = {{ every = \"{every}\" }}"
+        )
     };
-    format!("  [[child.child]]\n  id    = \"{id}\"\n  kind  = \"external\"\n  ready = {ready}\n")
+    format!("  [[child.child]]\n  id     = \"{id}\"\n  kind   = \"external\"\n  {probe}\n")
 }
 
 /// Returns `text` as a TOML string literal.

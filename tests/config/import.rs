@@ -257,14 +257,15 @@ fn containers_on_other_hosts_wait_for_the_manager_with_or_without_etcd() {
     let site = Site::new(&["a", "manager"]);
     let hosts = ["--host", "a=dv01", "--host", "manager=dv02"];
     site.import(&hosts, 0, &[]);
-    assert!(site.text("dv01").contains("ready = { corbaloc = \"corbaloc::gas01:${base}/Manager\" }"));
+    assert!(site.text("dv01").contains("{ corbaloc = \"corbaloc::gas01:${base}/Manager\" }"));
     assert!(site.text("dv01").contains("after       = [\"manager\"]"));
     assert!(site.text("dv02").contains("after       = [\"acs-manager\"]"), "a container has the usual ID");
     ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
 
-    let output = site.import(&[&hosts[..], &["--etcd"]].concat(), 0, &["  ~ containers/manager: ready\n"]);
+    let output =
+        site.import(&[&hosts[..], &["--etcd"]].concat(), 0, &["  ~ containers/manager: health, ready\n"]);
     assert!(!output.contains("gas01/acs.toml"), "{output}");
-    assert!(site.text("dv01").contains("ready = { service = \"acs/manager\" }"));
+    assert!(site.text("dv01").contains("{ service = \"acs/manager\" }"));
     ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
 }
 

@@ -3,3 +3,4 @@
 pub mod acs;
 pub mod acs_real;
 pub mod examples;
+pub mod hosts;

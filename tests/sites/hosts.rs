@@ -1,0 +1,12 @@
+//! Runs the short form of `examples/site`: the mini-ACS on a central pair and seven antennas, with real sshd and etcd.
+
+use std::process::Command;
+
+use crate::support::bed::{program, repository};
+
+#[test]
+fn a_site_starts_survives_a_crash_and_a_power_loss_and_stops_in_order() {
+    let out = Command::new(repository("examples/site/run")).arg(program()).arg("--short").output();
+    let out = out.expect("the script can be started");
+    assert!(out.status.success(), "{}", String::from_utf8_lossy(&[out.stdout, out.stderr].concat()));
+}
