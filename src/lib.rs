@@ -100,6 +100,7 @@ pub mod record;
 pub mod report;
 #[doc(hidden)]
 pub mod runtime;
+mod schedule;
 mod secrets;
 #[doc(hidden)]
 pub mod settings;

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/`. Each may use only those before it. `engine`, `keeper` and `capi` are crates of their own.
-const MODULES: [&str; 39] = [
+const MODULES: [&str; 40] = [
     "engine",
     "keeper",
     "sync",
@@ -14,6 +14,7 @@ const MODULES: [&str; 39] = [
     "secrets",
     "input",
     "values",
+    "schedule",
     "diagnostic",
     "report",
     "plan",

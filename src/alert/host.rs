@@ -229,6 +229,14 @@ impl Collector {
                 (format!("{path} is parked: {retry}"), true)
             }
             FactKind::Ready if self.reported_down.remove(path) => (format!("{path} is up again"), false),
+            FactKind::JobFailed => {
+                self.reported_down.insert(path.clone());
+                (format!("{path} has failed: {}", fact.text), true)
+            }
+            FactKind::JobMissed => (format!("{path} {}", fact.text), true),
+            FactKind::Done if self.reported_down.remove(path) => {
+                (format!("{path} has succeeded again"), false)
+            }
             FactKind::OutOfMemory => (format!("{path} was {}", fact.text), true),
             FactKind::Sick => {
                 let times = self.check_failures.entry(path.clone()).or_default();

@@ -80,6 +80,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("import supervisord", "Convert a supervisord configuration", "supervisord.conf -o shop.toml"),
     ("import procfile", "Convert a Procfile, with two web processes", "Procfile -m all=1,web=2 -o shop.toml"),
     ("import compose", "Convert a Compose file", "compose.yaml -o shop.toml"),
+    ("import crontab", "Convert the system crontab", "/etc/crontab -o jobs.toml"),
     ("chaos", "Inject faults for ten minutes (requires the setting chaos = \"on\")", "shop --seed 7 --for 10m"),
     ("chaos", "List the faults without injecting them", "shop --seed 7 --dry-run"),
     ("replay", "Step through the history of one service", "shop shop/web --step"),

@@ -33,6 +33,7 @@
 mod changes;
 pub mod fence;
 mod handle;
+pub(crate) mod job_claims;
 mod late_hooks;
 mod links;
 pub mod looks;

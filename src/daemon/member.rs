@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 use woodward_engine::cluster::{Name, Request, Timing};
 
+use crate::cluster::job_claims::JobClaims;
 use crate::cluster::mail::{self, Mail};
 use crate::cluster::{self, Prepared};
 use crate::net::tls::Files;
@@ -77,6 +78,7 @@ pub(super) async fn prepare(
     let watchdog = !settings.watchdog_device.as_os_str().is_empty();
     let site = crate::plan::failover::Site { members: settings.etcd.0.len(), watchdog };
     let prepared = prepared.with_settings(&shared_settings_hash(settings)).with_site(site);
+    prepared.groups().claim_jobs_in(Arc::new(JobClaims::new(store.clone(), &node)));
     let mail = Mail::start(alert_settings(settings, &node), os.clone()).map_err(wrong)?;
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))
 }

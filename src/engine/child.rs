@@ -182,6 +182,7 @@ pub(crate) struct SpecSummary {
     pub restart: Restart,
     pub significant: bool,
     pub supervisor: bool,
+    pub job: bool,
     /// The child is a worker that uses no feature beyond OTP.
     pub plain: bool,
 }
@@ -196,6 +197,7 @@ impl SpecSummary {
             restart: item.restart,
             significant: item.significant,
             supervisor: item.supervisor().is_some(),
+            job: item.worker().is_some_and(|worker| worker.job),
             plain: item.backoff.is_none() && item.worker().is_some_and(plain),
         }
     }

@@ -27,6 +27,9 @@ impl Engine {
     /// Handles the message that a child exited without being asked to.
     pub(crate) fn handle_unrequested_exit(&mut self, n: NodeIx, c: ChildIx) {
         let ChildStatus::Ended { reason, early } = self.child[c].st else { return };
+        if self.child[c].traits.job {
+            return self.finish_job_run(c, reason, Reply::Ok);
+        }
         let exit = self.child[c].past.exit.unwrap_or(Exit::Unknown);
         if n == FOREST_NODE && !early {
             self.set_state(c, ChildStatus::Down);
@@ -302,7 +305,7 @@ impl Engine {
     }
 
     fn restart_group_of(&self, n: NodeIx, c: ChildIx) -> Vec<ChildIx> {
-        if self.is_restarted_alone(n) {
+        if self.is_restarted_alone(n) || self.child[c].traits.job {
             vec![c]
         } else if self.nodes[n].by_dependencies() {
             self.group_by_dependencies(n, c)

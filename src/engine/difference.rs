@@ -104,6 +104,10 @@ impl Engine {
             return self.is_unparked_by(c, planned);
         };
         let unready = matches!(self.child[c].st, ChildStatus::Starting | ChildStatus::Up { ready: false });
+        if old.job || new.job {
+            // A changed job is neither interrupted nor run. Its next run uses the new plan.
+            return old.job != new.job;
+        }
         self.child[c].key != planned.key
             || old.oneshot != new.oneshot
             || unready && old.ready.probe != new.ready.probe

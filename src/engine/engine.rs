@@ -11,6 +11,7 @@
 //! | outcomes: started, ready, declined, failed, exited | `outcome` |
 //! | restart decisions, restart limits and parking | `decide`, `restart` |
 //! | final exits and essential children | `final_exit` |
+//! | one-shots that run on a schedule | `job` |
 //! | graceful stops, kills and subtree deadlines | `stop` |
 //! | OTP's supervisor API | `request` |
 //! | operator commands, and state stored per path | `hold`, `paths` |

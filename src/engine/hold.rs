@@ -79,6 +79,10 @@ impl Engine {
         self.collect_kept_down(path, &mut down);
         let mut requests = Vec::new();
         for to in down {
+            if self.spec_at(to).is_some_and(|item| item.worker().is_some_and(|worker| worker.job)) {
+                self.resume_job(to);
+                continue;
+            }
             match self.node_at(self.paths[to].parent).filter(|&n| !self.nodes[n].is_ending()) {
                 Some(n) => requests.push((n, to)),
                 None => {

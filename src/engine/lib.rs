@@ -26,6 +26,8 @@ mod final_exit;
 mod forest;
 mod hold;
 mod incarnation;
+#[doc(hidden)]
+pub mod job;
 mod listed;
 mod node;
 mod outcome;

@@ -105,6 +105,8 @@ pub(crate) enum WaitKind {
     RestartChild,
     /// A start requested by an operator. On failure the start is retried.
     OperatorStart,
+    /// The result of the run of a job that has been started.
+    JobResult,
     /// The child being down.
     Stopped,
 }

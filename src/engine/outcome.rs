@@ -25,11 +25,18 @@ impl Engine {
     /// Begins a start attempt with a new generation.
     pub(crate) fn begin_start(&mut self, c: ChildIx) {
         self.cancel_timer(c);
+        if self.child[c].traits.job {
+            return self.begin_job_start(c);
+        }
         if self.begin_trial(c) {
             self.child[c].key = self.child[c].wanted_key;
             self.record_fact(c, What::Done);
             return self.finish_without_process(c, Reply::Ok, false);
         }
+        self.start_generation(c);
+    }
+
+    pub(crate) fn start_generation(&mut self, c: ChildIx) {
         let generation = self.new_generation();
         self.generations.insert(generation, c);
         let child = &mut self.child[c];
@@ -105,6 +112,9 @@ impl Engine {
             self.mark_ready(c);
             return;
         }
+        if self.child[c].traits.job {
+            return self.set_state(c, ChildStatus::Up { ready: true });
+        }
         let Some(worker) = self.child[c].worker() else { return };
         let settle = worker.ready.settle;
         let waits = worker.ready.probe || worker.oneshot;
@@ -150,6 +160,9 @@ impl Engine {
         self.drop_unopened_supervisor(c);
         self.record_fact(c, What::Declined);
         match self.child[c].st {
+            st if st.is_live() && self.child[c].traits.job => {
+                self.finish_job_run(c, Reason::Normal, Reply::Ignored)
+            }
             ChildStatus::Starting | ChildStatus::Up { ready: false } => {
                 self.finish_without_process(c, Reply::Ignored, false)
             }
@@ -190,10 +203,7 @@ impl Engine {
     }
 
     pub(crate) fn handle_failed(&mut self, c: ChildIx, why: FailedStart) {
-        if !matches!(
-            self.child[c].st,
-            ChildStatus::Starting | ChildStatus::Up { ready: false } | ChildStatus::Stopping { .. }
-        ) {
+        if !self.is_starting(c) && !matches!(self.child[c].st, ChildStatus::Stopping { .. }) {
             return;
         }
         if self.child[c].sub.is_some_and(|n| self.nodes[n].phase != Phase::Opening) {
@@ -201,10 +211,21 @@ impl Engine {
         }
         self.generations.remove(&self.child[c].generation);
         self.drop_unopened_supervisor(c);
-        if let ChildStatus::Stopping { .. } = self.child[c].st {
+        if self.child[c].traits.job {
+            self.handle_failed_job_start(c, why);
+        } else if let ChildStatus::Stopping { .. } = self.child[c].st {
             self.finish_requested_stop(c, Reason::Shutdown);
         } else {
             self.fail_start(c, why);
+        }
+    }
+
+    /// Returns whether a child has been started and is not ready yet, or is a job that has not finished.
+    fn is_starting(&self, c: ChildIx) -> bool {
+        match self.child[c].st {
+            ChildStatus::Starting | ChildStatus::Up { ready: false } => true,
+            ChildStatus::Up { ready: true } => self.child[c].traits.job,
+            _ => false,
         }
     }
 
@@ -342,7 +363,10 @@ impl Engine {
             ),
             (_, None) => Reason::Crash,
         };
-        if st == (ChildStatus::Up { ready: true }) && !self.child[c].is_supervisor() {
+        if st == (ChildStatus::Up { ready: true })
+            && !self.child[c].is_supervisor()
+            && !self.child[c].traits.job
+        {
             self.child[c].incident = self.new_incident();
         }
         self.reset_backoff_if_stable(c);
@@ -350,6 +374,9 @@ impl Engine {
         let past = &mut self.child[c].past;
         (past.exit, past.reason) = (Some(exit), Some(reason));
         self.record_fact(c, What::Ended { exit, reason, asked });
+        if self.child[c].traits.job {
+            return self.handle_job_exit(c, reason);
+        }
         if let Some(until) = parks {
             self.set_state(c, ChildStatus::Ended { reason, early: false });
             self.park(c, until);
@@ -421,7 +448,7 @@ impl Engine {
         let goes = node.is_ending()
             || self.child[c].mark
             || node.op.as_ref().is_some_and(|op| op.stop.iter().any(|x| x == c));
-        if !goes && matches!(self.child[c].st, ChildStatus::Starting | ChildStatus::Up { ready: false }) {
+        if !goes && self.is_starting(c) {
             self.current_incident = self.child[c].incident;
             self.request_stop_because(c, Stop::TooLate);
         }

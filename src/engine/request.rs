@@ -386,6 +386,9 @@ impl Engine {
 
     fn start_by_operator(&mut self, n: NodeIx, id: ReqId, c: ChildIx) -> Option<Reply> {
         match self.child[c].st {
+            ChildStatus::Starting | ChildStatus::Up { .. } if self.child[c].traits.job => {
+                self.add_waiter(c, id, WaitKind::JobResult)
+            }
             ChildStatus::Up { ready: true } | ChildStatus::Ended { .. } => return Some(Reply::Ok),
             ChildStatus::Starting | ChildStatus::Up { ready: false } => {
                 self.add_waiter(c, id, WaitKind::OperatorStart)

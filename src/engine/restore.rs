@@ -187,7 +187,12 @@ impl Engine {
                     self.set_timer(c, until, Alarm::StopTimeout(c));
                 }
             }
-            (Some(state @ ChildStatus::Up { ready: true }), _) => self.restore_state(c, state),
+            (Some(state @ ChildStatus::Up { ready: true }), _) => {
+                self.restore_state(c, state);
+                if let Some(limit) = self.child[c].worker().filter(|w| w.job).and_then(|w| w.runtime_max) {
+                    self.set_timer(c, self.child[c].past.since + limit, Alarm::ReadyTimeout(c));
+                }
+            }
             (Some(_), Fate::Ended(exit)) => {
                 self.restore_state(c, ChildStatus::Up { ready: false });
                 ends.push((c, exit));

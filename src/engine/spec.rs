@@ -75,7 +75,10 @@ impl Supervisor {
     /// Returns the indices of the children that restart when the child at index `at` crashes. See
     /// [`restart_group`].
     pub fn restart_group(&self, at: usize) -> Vec<usize> {
-        restart_group(self.strategy, self.order, at, &after(self.list()))
+        match self.list().get(at) {
+            Some(child) if child.is_job() => vec![at],
+            _ => restart_group(self.strategy, self.order, at, &after(self.list())),
+        }
     }
 }
 
@@ -166,6 +169,13 @@ pub struct Child {
     pub kind: Kind,
 }
 
+impl Child {
+    /// Returns whether the child is a worker with [`Worker::job`].
+    pub fn is_job(&self) -> bool {
+        matches!(&self.kind, Kind::Worker(worker) if worker.job)
+    }
+}
+
 /// The kind of a child, with the settings for that kind.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kind {
@@ -183,6 +193,8 @@ pub struct Worker {
     /// The worker does a job and exits. A successful exit is treated like OTP's `ignore`, and any other as a
     /// failed start.
     pub oneshot: bool,
+    /// The one-shot runs only on request, and its failure has no consequences. See [`crate::job`].
+    pub job: bool,
     /// When the worker counts as ready.
     pub ready: Ready,
     /// The worker's own restart limit, which replaces the supervisor's.

@@ -251,6 +251,9 @@ impl Engine {
             key: sup.is_none().then_some(child.key),
             state: match child.st {
                 _ if ends => State::Stopping,
+                ChildStatus::Done if child.traits.job && self.paths[child.path].is_stopped() => {
+                    State::Stopped
+                }
                 ChildStatus::Down => State::Stopped,
                 ChildStatus::Waiting => State::Waiting,
                 ChildStatus::Starting | ChildStatus::Up { ready: false } => State::Starting,

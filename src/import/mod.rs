@@ -5,6 +5,7 @@
 //! | `supervisord.conf` and the files that it includes | [`supervisord`], parsed by `ini` |
 //! | a Procfile and its `.env`, as foreman runs them | [`procfile`] |
 //! | the services of a Compose file | [`compose`] |
+//! | a crontab, in the user or the system format | `crontab` |
 //! | text files in UTF-8 or UTF-16 | [`text`] |
 //!
 //! Every line is either converted or listed in [`Imported::left`] with the reason. Lines that were converted
@@ -12,6 +13,7 @@
 //! together, and any error means that no tree is produced.
 
 pub mod compose;
+pub(crate) mod crontab;
 mod dotenv;
 mod expansion;
 mod ini;

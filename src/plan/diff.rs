@@ -52,6 +52,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         path: _,
         description,
         oneshot,
+        schedule,
         task,
         unit,
         container,
@@ -102,6 +103,11 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         record(old.lost_timeout != new.lost_timeout, "lost_timeout", Now);
     }
     let has_command = unit.is_none() && externals == (None, None);
+    record(
+        *schedule != new.schedule,
+        "schedule",
+        if schedule.is_some() == new.schedule.is_some() { Now } else { Restart },
+    );
     record(*unit != new.unit, "unit", Restart);
     let stands = if container.is_some() || new.container.is_some() { "container" } else { "command" };
     let other = |old: &[String], new: &[String]| old != new && !differ_in_limits(old, new);
@@ -259,6 +265,7 @@ impl ChangeList {
             manual,
             key: _,
             oneshot: _,
+            job: _,
             pool: _,
         } = old;
         self.record(*manual != new.manual, "autostart");

@@ -68,7 +68,12 @@ impl Plan {
             Some(failover) if failover.isolate => Bound::Namespace,
             Some(_) => Bound::Keeper,
         };
+        let is_clustered = self.failover.is_some() || self.pacemaker.is_some();
         for worker in &mut self.workers {
+            if let Some(schedule) = worker.schedule.as_mut().filter(|_| is_clustered) {
+                // All nodes must agree on the due times.
+                Arc::make_mut(schedule).spread_by("", &worker.path);
+            }
             worker.bound = match bound {
                 // A container has its own PID namespace, and `contain` makes sure that it dies with the
                 // keeper.
@@ -112,6 +117,8 @@ pub struct WorkerPlan {
     pub description: Option<String>,
     /// Whether the service is a one-shot.
     pub oneshot: bool,
+    /// When the one-shot runs, if it is a scheduled job.
+    pub schedule: Option<Arc<crate::schedule::Schedule>>,
     /// Whether this is a task inside a program that embeds woodward. A task has no process and no command,
     /// and cannot be defined in a tree file.
     pub task: bool,

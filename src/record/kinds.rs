@@ -185,6 +185,21 @@ kinds! {
     HookFailed "hook_failed" Warning
         "A hook has failed"
         "A hook such as `before_start` or `after_stop` failed. The message names the command.";
+    JobDue "job_due" Info
+        "A scheduled job is due"
+        "The job is being started for the due time in the message.";
+    JobFailed "job_failed" Error
+        "A run of a scheduled job has failed"
+        "The run is not repeated, and the job runs again at its next due time. For its output, run: woodward logs @WOODWARD_PATH@. To run it now, run: woodward start @WOODWARD_PATH@.";
+    JobMissed "job_missed" Warning
+        "A run of a scheduled job was missed"
+        "The job could not start within `late` of its due time, for the reason in the message. To run it now, run: woodward start @WOODWARD_PATH@.";
+    JobReplaced "job_replaced" Notice
+        "A run of a scheduled job is stopped for the next one"
+        "The job was due while its previous run was still going, and its `overlap` is `replace`.";
+    JobSkipped "job_skipped" Notice
+        "A run of a scheduled job was skipped"
+        "The job was due while its previous run was still going. See `overlap` in its `schedule`.";
     JournalBack "journal_back" Notice
         "The journal accepts records again"
         "The message gives the number of records that were dropped. Dropped events are still in the history.";

@@ -463,6 +463,11 @@ impl Record {
         self.wait_for_sinks().await;
     }
 
+    /// Returns the directory whose files outlast a reboot, if there is one.
+    pub(crate) fn history_directory(&self) -> Option<PathBuf> {
+        self.0.places.history.clone()
+    }
+
     /// Saves the times of the last lines for the daemon that replaces this one.
     pub(crate) fn save_line_times(&self) {
         let mut times = LineTimes::default();

@@ -29,7 +29,8 @@ pub struct Row {
     pub reason: Option<String>,
     /// The hold that an operator has put on the child, if any.
     pub held: Option<Held>,
-    /// When the current backoff, parking period or readiness timeout ends, in the format of `since`.
+    /// When the current backoff, parking period or readiness timeout ends, or when a job is due, in the
+    /// format of `since`.
     pub next: Option<String>,
     /// The last exit status, such as `exit 1` or `SIGKILL`.
     pub exit: Option<String>,
@@ -45,7 +46,7 @@ pub struct Row {
     /// The restart budget of a supervisor, or of a child that has its own restart limit.
     pub limit: Option<Limit>,
     /// What the readiness probe of a starting child waits for, such as `tcp 127.0.0.1:3205`. For a waiting
-    /// child, the path of the sibling that it waits for.
+    /// child, the path of the sibling that it waits for. For a scheduled job, `schedule: ` and its schedule.
     pub waits_for: Option<String>,
     /// The number of output lines dropped since the daemon started, for example by a rate limit or a full
     /// disk.
@@ -60,7 +61,22 @@ pub struct Row {
     pub manual: bool,
 }
 
+/// Starts the `waits_for` of a scheduled job that is idle or running. The schedule follows it.
+pub(crate) const JOB_SCHEDULE: &str = "schedule: ";
+/// Starts the `reason` of a scheduled job whose last run has failed. The cause follows it.
+pub(crate) const JOB_FAILED: &str = "last run failed: ";
+
 impl Row {
+    /// Returns the schedule of a job that is idle or running.
+    pub(crate) fn schedule(&self) -> Option<&str> {
+        self.waits_for.as_deref()?.strip_prefix(JOB_SCHEDULE).filter(|_| self.kind != Kind::Supervisor)
+    }
+
+    /// Returns why the last run of a job failed, if it did.
+    pub(crate) fn job_failure(&self) -> Option<&str> {
+        self.schedule().and(self.reason.as_deref()?.strip_prefix(JOB_FAILED))
+    }
+
     /// Returns whether the child needs no attention: it is up, has completed, or waits for a manual start.
     pub fn is_as_planned(&self) -> bool {
         matches!(self.state, State::Up | State::Done) || self.manual

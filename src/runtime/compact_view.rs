@@ -103,7 +103,7 @@ impl CompactRow {
         }
     }
 
-    fn to_row(&self) -> Arc<Row> {
+    pub(super) fn to_row(&self) -> Arc<Row> {
         match self {
             CompactRow::Plain(row) => Arc::new(row.to_row()),
             CompactRow::Full(row) => row.clone(),

@@ -10,6 +10,7 @@
 //! | `publish`, `rows`, `compact_view` | Build the view that `status` reads without contacting the dispatcher. |
 //! | `table`, `running_plan` | Map the engine's keys to plans, and store those plans compactly. |
 //! | [`task`], `branch` | Run async tasks as children, and add children at run time. |
+//! | `jobs` | Keeps the progress of scheduled jobs, and decides when they are due. |
 //! | `sockets` | Decides which listening sockets stay open. |
 //! | [`faults`] | Injects faults for `woodward chaos`. |
 //! | [`groups`] | Starts and stops failover groups on behalf of the cluster. |
@@ -36,6 +37,7 @@ mod generations;
 pub mod groups;
 pub(crate) mod health;
 mod inbox;
+pub(crate) mod jobs;
 mod operator;
 #[cfg(feature = "full")]
 pub(crate) mod own_unit;

@@ -107,6 +107,13 @@ pub fn value(
         Kind::TableOrTables(_) if matches!(value.data, Data::Boolean(false)) => Some(TypedValue::Off),
         Kind::TableOrTables(keys) if value.list().is_some() => decoder.tables(keys, at),
         Kind::TableOrTables(keys) => decoder.table(value, keys, at).map(|one| TypedValue::Tables(vec![one])),
+        Kind::TextOrTable(_) if matches!(value.data, Data::Boolean(false)) => Some(TypedValue::Off),
+        Kind::TextOrTable(keys) if value.text().is_some() => {
+            let typed = TypedValue::Strings(vec![decoder.text()?]);
+            let entry = DecodedEntry { key: keys::names(keys).next()?, typed, span: value.span };
+            Some(TypedValue::Table(DecodedTable { entries: vec![entry] }))
+        }
+        Kind::TextOrTable(keys) => decoder.table(value, keys, at).map(TypedValue::Table),
         Kind::ChoiceOrTable(_, keys) if value.table().is_some() => {
             decoder.table(value, keys, at).map(TypedValue::Table)
         }

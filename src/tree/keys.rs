@@ -78,7 +78,7 @@ pub enum Kind {
     Choice(&'static [&'static str]),
     /// A list of strings.
     Strings,
-    /// One path or a list of paths.
+    /// One string or a list of strings, such as paths.
     Paths,
     /// A command: a list of arguments, or one string that is split at whitespace.
     Command,
@@ -100,6 +100,8 @@ pub enum Kind {
     TableOrTables(Keys),
     /// One of these keywords, or a table with these keys.
     ChoiceOrTable(&'static [&'static str], Keys),
+    /// A table with these keys, or a string as the value of its first key.
+    TextOrTable(Keys),
     /// The table of `each = { x = ... }`.
     Each,
     /// The table of `only = { name = ... }`.
@@ -295,7 +297,12 @@ pub const WORKER: &[Key] = &[
         "Files of environment variables. A leading - marks a file as optional.",
     ),
     key("console", Kind::Boolean, "false", "Run the service on a pseudo-terminal, for woodward attach."),
-    reserved("schedule", Support::Reserved, "The schedule of a one-shot."),
+    key(
+        "schedule",
+        Kind::TextOrTable(&[SCHEDULE]),
+        "",
+        "Run this one-shot on a schedule: a cron or systemd calendar expression, or a table.",
+    ),
     reserved("credentials", Support::Reserved, "Secrets passed as files."),
 ];
 
@@ -512,6 +519,26 @@ pub const CONTAINER: &[Key] = &[
         "",
         "Additional options for podman run or docker run, such as \"--device=/dev/fuse\".",
     ),
+];
+
+/// Keys of `schedule`.
+pub const SCHEDULE: &[Key] = &[
+    key("at", Kind::Paths, "", "A cron or systemd calendar expression, or a list of them."),
+    key("every", Kind::Duration, "", "A fixed interval, used instead of at."),
+    key(
+        "zone",
+        Kind::Text,
+        "",
+        "The time zone of at, such as \"America/Santiago\". Default: that of the host.",
+    ),
+    key("late", Kind::DurationOrInfinity, "1m", "How long after a due time its run may still start."),
+    key(
+        "overlap",
+        Kind::Choice(&["skip", "wait", "replace"]),
+        "skip",
+        "What happens when the job is due while its previous run is still going.",
+    ),
+    key("spread", Kind::Duration, "", "Delay every run by a fixed offset per host, which is less than this."),
 ];
 
 /// Keys of `backoff`.

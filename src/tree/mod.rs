@@ -37,6 +37,7 @@ mod released;
 pub mod resources;
 mod rules;
 pub mod sandbox;
+mod schedule;
 pub mod schema;
 mod shorthand;
 pub mod sockets;

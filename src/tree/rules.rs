@@ -243,6 +243,8 @@ pub fn check_siblings(
         .iter()
         .filter_map(|left| left.path.strip_prefix(parent)?.strip_prefix('/').map(str::to_owned))
         .collect();
+    let jobs: BTreeSet<Box<str>> =
+        made.iter().filter(|made| made.child.is_job()).map(|made| made.child.id.clone()).collect();
     for made in made.iter_mut() {
         if made.child.significant && spec.auto_shutdown == AutoShutdown::Never {
             let message = format!("{} is significant, but {parent} has auto_shutdown = \"never\"", made.path);
@@ -268,6 +270,11 @@ pub fn check_siblings(
         for (name, span) in made.after.clone() {
             if *name == *made.child.id {
                 reader.report().error(span, format!("{} lists itself in `after`", made.path));
+            } else if jobs.contains(&*name) {
+                reader
+                    .report()
+                    .error(span, format!("{} cannot wait for \"{name}\", which is a scheduled job", made.path))
+                    .hint("remove it from `after`; to run one step after another, use `before_start` or one script");
             } else if ids.contains(&name) {
                 if !made.child.after.iter().any(|id| **id == *name) {
                     made.child.after.push(name.into());

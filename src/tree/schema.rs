@@ -122,6 +122,7 @@ fn kind_schema(kind: Kind) -> Value {
             any(vec![table_schema(keys, &[]), json!({ "type": "array", "items": table_schema(keys, &[]) })])
         }
         Kind::ChoiceOrTable(words, keys) => any(vec![json!({ "enum": words }), table_schema(keys, &[])]),
+        Kind::TextOrTable(keys) => any(vec![text(), table_schema(keys, &[]), json!({ "const": false })]),
         Kind::Each => json!({ "type": "object", "minProperties": 1, "maxProperties": 1 }),
         Kind::Only | Kind::Unread => json!({ "type": "object" }),
         Kind::Children => json!({ "type": "array", "items": { "$ref": "#/definitions/child" } }),

@@ -20,6 +20,7 @@ use super::paths;
 use super::resources::{self, Resources};
 use super::rules;
 use super::sandbox::Sandbox;
+use super::schedule;
 use super::sockets;
 use super::supervisor;
 use super::value::Table;
@@ -98,6 +99,8 @@ pub fn worker(
             ..WorkerPlan::default()
         };
     }
+    plan.schedule = schedule::read(&mut reader.vars, own, &settings, &path, mode);
+    let job = plan.schedule.is_some();
     let own_says = EnvironmentKeys::from_table(own);
     let says = level.environments.iter().chain([&own_says]);
     plan.environment_files =
@@ -118,13 +121,14 @@ pub fn worker(
     let key = reader.add_worker(plan);
 
     let restart = match (oneshot, own.has("restart")) {
+        _ if job => Restart::Transient,
         (true, false) => Restart::Transient,
         _ => supervisor::restart(settings.keyword("restart"), Restart::Permanent),
     };
     let child = spec::Child {
         id: id.into(),
         restart,
-        significant: settings.boolean("significant"),
+        significant: settings.boolean("significant") && !job,
         shutdown: supervisor::shutdown(settings.get("shutdown"), Shutdown::Time(Duration::from_secs(5))),
         after: Vec::new(),
         backoff: match settings.get("backoff") {
@@ -135,15 +139,16 @@ pub fn worker(
         kind: spec::Kind::Worker(spec::Worker {
             key,
             oneshot,
+            job,
             ready: if oneshot { spec::Ready::default() } else { ready(&settings, probe) },
-            limit: settings.table("limit").map(|table| limit(table, level.otp)),
+            limit: settings.table("limit").filter(|_| !job).map(|table| limit(table, level.otp)),
             ends: spec::Ends {
                 success: statuses(&settings, "success_exit_status"),
                 prevent: statuses(&settings, "restart_prevent_exit_status"),
                 force: statuses(&settings, "restart_force_exit_status"),
                 stop_signal,
             },
-            essential: settings.boolean("essential"),
+            essential: settings.boolean("essential") && !job,
             runtime_max: settings.duration("runtime_max").filter(|_| oneshot),
             shutdown_if_sick: health::shutdown(&settings),
             manual: settings.get("autostart") == Some(&TypedValue::Boolean(false)),
@@ -230,6 +235,7 @@ fn build_plan(
         path,
         description: settings.text("description"),
         oneshot,
+        schedule: None,
         task: false,
         command: match &unit {
             Some(unit) => super::unit::command(unit),

@@ -50,6 +50,12 @@ pub fn format_detail(shown: &Shown, verdict: &Verdict, subtree: &str, looks: Ren
     if let Some(text) = &shown.description {
         key("description", text);
     }
+    if let Some(schedule) = row.schedule() {
+        key("schedule", schedule);
+        if let Some(due) = row.next.as_deref().and_then(format::from_rfc3339) {
+            key("next run", &format::stamp(due, (looks.zone)(due)));
+        }
+    }
     if let Some(pid) = row.pid {
         key("pid", &format!("{pid}, generation {}", row.generation));
     }
@@ -84,6 +90,7 @@ fn format_heading(status: Status<'_>, looks: RenderContext) -> String {
     let time = compact(looks.now.saturating_sub(since));
     let reason = page::reason(row, looks.now, (looks.zone)(looks.now));
     let text = match row.state {
+        State::Up | State::Done if row.schedule().is_some() => reason,
         State::Up => append_reason(format!("up for {time}"), &reason),
         State::Done => append_reason(format!("done, {time} ago"), &reason),
         State::Stopped => append_reason(format!("stopped for {time}"), &reason),

@@ -44,6 +44,7 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     drawing.write_heading(variables);
     drawing.write_row(["wave", "child", "ready when", "within", "a crash restarts"], 0);
     drawing.write_children(&plan.tree.root, &plan.tree.id, 0);
+    drawing.write_schedules();
     drawing.write_restart_limits();
     drawing.write_shared_failures();
     drawing.write_consoles();
@@ -130,7 +131,7 @@ impl PlanFormatter<'_> {
                     let (ready, within) =
                         (ready_when(worker, child, &self.plan.secrets), ready_timeout_label(child));
                     self.write_row([&wave, &child.id, &ready, &within, &drags], depth);
-                    if let Some(patience) = patience::of(supervisor, child) {
+                    if let Some(patience) = patience::of(supervisor, child).filter(|_| !child.is_job()) {
                         self.by_crash_tolerance.entry(patience).or_default().push(child_path);
                     }
                 }
@@ -178,6 +179,17 @@ impl PlanFormatter<'_> {
         match &child.kind {
             Kind::Worker(worker) => self.plan.workers.get(worker.key.0 as usize),
             Kind::Supervisor(_) => None,
+        }
+    }
+
+    /// Writes the next due times of each scheduled job.
+    fn write_schedules(&mut self) {
+        for worker in &self.plan.workers {
+            let Some(schedule) = &worker.schedule else { continue };
+            self.text += &wrap_indented(&format!("next runs of {} ({schedule}):", worker.path), 2);
+            let lines: String =
+                next_runs(schedule).map(|due| format!("  {}\n", schedule.show(due))).collect();
+            self.text += if lines.is_empty() { "  none\n" } else { &lines };
         }
     }
 
@@ -259,6 +271,11 @@ impl PlanFormatter<'_> {
     }
 }
 
+/// Returns the next five due times of a schedule.
+pub(crate) fn next_runs(schedule: &crate::schedule::Schedule) -> impl Iterator<Item = i64> + '_ {
+    schedule.upcoming((crate::os::clock::wall() / 1000).cast_signed()).take(5)
+}
+
 /// Returns the longest time that stopping the tree can take, or `None` if it has no limit.
 pub(crate) fn longest_stop(plan: &Plan) -> Option<Duration> {
     match (plan.tree.shutdown, outline::total(&outline::slowest_stop(&plan.tree.root))) {
@@ -287,7 +304,7 @@ fn describe_crash_effect(supervisor: &Supervisor, group: &[usize], at: usize, pa
     let children = outline::children(supervisor);
     let child = &children[at];
     // A temporary sibling is stopped with its restart group and is not started again.
-    let temporary = |at: &usize| children[*at].restart == Restart::Temporary;
+    let temporary = |at: &usize| children[*at].restart == Restart::Temporary || children[*at].is_job();
     let names = |group: &mut dyn Iterator<Item = &usize>| {
         group.map(|at| children[*at].id.to_string()).collect::<Vec<_>>().join(", ")
     };
@@ -315,6 +332,9 @@ fn describe_crash_effect(supervisor: &Supervisor, group: &[usize], at: usize, pa
 
 pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[String]) -> String {
     let Kind::Worker(spec) = &child.kind else { return String::new() };
+    if spec.job {
+        return "scheduled".to_owned();
+    }
     if spec.oneshot {
         return "completed".to_owned();
     }

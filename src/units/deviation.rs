@@ -65,6 +65,10 @@ pub enum Deviation {
     BackgroundLives,
     /// systemd has no terminal to which an operator could attach.
     NoConsole,
+    /// Timers have their own rules for daylight saving, missed runs and overlapping runs.
+    TimerRules,
+    /// A timer cannot stop the previous run.
+    TimerCannotReplace,
 }
 
 /// An occurrence of a deviation at one child of the tree.
@@ -109,6 +113,8 @@ impl Deviation {
         Deviation::LeftoversAsked,
         Deviation::BackgroundLives,
         Deviation::NoConsole,
+        Deviation::TimerRules,
+        Deviation::TimerCannotReplace,
     ];
 
     /// Returns the name used on the command line and in reports.
@@ -142,6 +148,8 @@ impl Deviation {
             Deviation::LeftoversAsked => "leftovers-asked",
             Deviation::BackgroundLives => "background-lives",
             Deviation::NoConsole => "no-console",
+            Deviation::TimerRules => "timer-rules",
+            Deviation::TimerCannotReplace => "timer-cannot-replace",
         }
     }
 
@@ -205,6 +213,12 @@ impl Deviation {
             Deviation::OwnVariables => {
                 "systemd sets a few environment variables of its own for each service."
             }
+            Deviation::TimerRules => {
+                "A scheduled job follows systemd's rules for daylight saving and for missed and overlapping runs."
+            }
+            Deviation::TimerCannotReplace => {
+                "A scheduled job that is due waits for its previous run instead of replacing it."
+            }
             Deviation::OneArgument => "A template instance can have only one argument.",
             Deviation::LeftoversAsked => {
                 "Processes left by a dead main process are signaled and waited for, not killed at once."
@@ -241,6 +255,7 @@ impl Deviation {
                 | Deviation::OneArgument
                 | Deviation::BackgroundLives
                 | Deviation::NoConsole
+                | Deviation::TimerCannotReplace
         )
     }
 

@@ -44,6 +44,7 @@ pub enum Section {
     Unit,
     Service,
     Socket,
+    Timer,
     Slice,
     Install,
     /// `[X-Woodward]`, which systemd ignores.
@@ -112,6 +113,7 @@ impl Display for Section {
             Section::Unit => "Unit",
             Section::Service => "Service",
             Section::Socket => "Socket",
+            Section::Timer => "Timer",
             Section::Slice => "Slice",
             Section::Install => "Install",
             Section::Woodward => "X-Woodward",

@@ -493,3 +493,37 @@ fn a_failover_tree_is_refused_without_etcd_or_with_at() {
     let etcd = "etcd = [\"http://127.0.0.1:1\"]\n";
     check(etcd, &["g.toml", "--at", "g"], "cannot run g: it has [failover], so it can only run as a whole");
 }
+
+#[test]
+fn each_due_time_of_a_job_runs_on_at_most_one_node() {
+    let job =
+        "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"true\"\nschedule = { every = \"1s\" }\n";
+    let nodes = Nodes::with_tree(2, &format!("{GROUP}{job}"));
+    let runs = |at: usize| -> Vec<String> {
+        events_of_kind(&nodes.nodes[at], "job_due")
+            .iter()
+            .map(|event| event["fields"]["due"].to_string())
+            .collect()
+    };
+    nodes.nodes[0].wait("a run on the first node", |_| !runs(0).is_empty());
+    assert_eq!(runs(1), [""; 0], "a standby runs nothing");
+    nodes.nodes[0].client_ok(&["cluster", "move", "g", "n1"]);
+    nodes.nodes[1].wait("a run on the second node", |_| !runs(1).is_empty());
+    assert!(runs(0).last() < runs(1).first(), "{:?} {:?}", runs(0), runs(1));
+
+    // A node whose clock is ten minutes ahead has claimed a due time, so this node's claims are refused.
+    let now = std::time::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs();
+    let key = "/woodward/woodward.jobs/g/job";
+    assert!(nodes.etcd.ctl(&["get", key]).contains("\"n1 "));
+    nodes.etcd.ctl(&["put", key, &format!("{{\"due\":{},\"by\":\"n2\"}}", now + 600)]);
+    let wait_for_next_due_time = || {
+        let next = |bed: &Bed| bed.row("g/job")["next"].as_str().map(str::to_owned);
+        let before = next(&nodes.nodes[1]);
+        nodes.nodes[1].wait("the next due time", |bed| next(bed).is_some() && next(bed) != before);
+    };
+    (0..2).for_each(|_| wait_for_next_due_time());
+    let before = runs(1);
+    wait_for_next_due_time();
+    assert_eq!(runs(1), before);
+    assert!(!nodes.nodes[0].output().contains("unknown key"), "{}", nodes.nodes[0].output());
+}

@@ -78,6 +78,12 @@ worker | enabled | children | | enabled = false
 worker | only | children | | only.host = "elsewhere"
 worker | each | children | id = "w${n}"; each.n = 1 | id = "w${n}"; each.n = 2
 worker | shutdown | now | | shutdown = "9s"
+worker | schedule.at | now | kind = "oneshot"; schedule.at = "2190-01-01" | kind = "oneshot"; schedule.at = "2191-01-01"
+worker | schedule.every | now | kind = "oneshot"; schedule.every = "900d" | kind = "oneshot"; schedule.every = "901d"
+worker | schedule.zone | now | kind = "oneshot"; schedule.at = "2190-01-01" | kind = "oneshot"; schedule.at = "2190-01-01"; schedule.zone = "UTC"
+worker | schedule.late | now | kind = "oneshot"; schedule.at = "2190-01-01" | kind = "oneshot"; schedule.at = "2190-01-01"; schedule.late = "9s"
+worker | schedule.overlap | now | kind = "oneshot"; schedule.at = "2190-01-01" | kind = "oneshot"; schedule.at = "2190-01-01"; schedule.overlap = "wait"
+worker | schedule.spread | now | kind = "oneshot"; schedule.at = "2190-01-01" | kind = "oneshot"; schedule.at = "2190-01-01"; schedule.spread = "9s"
 worker | runtime_max | next_start | kind = "oneshot" | kind = "oneshot"; runtime_max = "1h"
 worker | apply_first | now | kind = "oneshot" | kind = "oneshot"; apply_first = true
 worker | backoff.* | now | | backoff = { KEY }

@@ -7,6 +7,7 @@ mod import;
 mod limits;
 mod manual;
 mod moving_in;
+mod schedules;
 mod settings;
 mod simulate;
 mod trees;

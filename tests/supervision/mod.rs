@@ -16,6 +16,7 @@ pub mod notify;
 mod operator;
 mod probes;
 mod readiness;
+mod scheduled_jobs;
 mod services;
 mod sockets;
 mod stopping;

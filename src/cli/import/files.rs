@@ -1,4 +1,4 @@
-//! `woodward import supervisord`, `procfile` and `compose`: convert another supervisor's file to a tree file.
+//! `woodward import supervisord`, `procfile`, `compose` and `crontab`: convert another supervisor's file to a tree file.
 //! The conversion is in [`crate::import`].
 
 use std::collections::BTreeMap;
@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use super::super::check::summary;
 use crate::diagnostic::Severity;
-use crate::import::{self, Asked, Imported, procfile};
+use crate::import::{self, Asked, Imported, crontab, procfile};
 use crate::report::{self, Code, Failure};
 use crate::tree::{self, Files};
 
-/// The options shared by these three commands.
+/// The options shared by these commands.
 #[derive(clap::Args)]
 pub struct Common {
     /// Write the tree to this file [default: standard output]
@@ -79,6 +79,37 @@ pub struct Compose {
     engine: Option<String>,
     #[command(flatten)]
     common: Common,
+}
+
+/// Convert a crontab to a tree of scheduled jobs
+///
+/// /etc/crontab and the files in /etc/cron.d are read in the system format, in
+/// which each line names a user. The exit status is 0 only if everything was
+/// imported.
+#[derive(clap::Args)]
+pub struct Crontab {
+    /// The crontab, such as a file with the output of crontab -l
+    #[arg(value_name = "CRONTAB")]
+    file: PathBuf,
+    /// Read the system format, with a user before each command
+    #[arg(long, conflicts_with = "run_as")]
+    system: bool,
+    /// User that runs the jobs of a user's crontab
+    #[arg(long, value_name = "USER")]
+    run_as: Option<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Runs `import crontab`.
+pub fn crontab(args: &Crontab) -> Result<Code, Failure> {
+    let owner = match &args.run_as {
+        Some(user) => crontab::Owner::User(user.clone()),
+        None if args.system => crontab::Owner::System,
+        None => crontab::Owner::Unknown,
+    };
+    let asked = import_request(&args.file, &args.common);
+    write_and_report(&args.file, &args.common, crontab::import(&asked, owner))
 }
 
 /// Runs `import supervisord`.

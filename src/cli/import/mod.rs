@@ -11,7 +11,7 @@ use crate::report::{self, Code, Failure};
 
 pub(super) use files::write_atomically;
 
-/// Convert supervisord, Procfile, Compose or ACS configuration
+/// Convert supervisord, Procfile, Compose, cron or ACS files
 ///
 /// To convert systemd units, use `woodward units import`.
 #[derive(clap::Args)]
@@ -26,6 +26,7 @@ enum From {
     Supervisord(files::Supervisord),
     Procfile(files::Procfile),
     Compose(files::Compose),
+    Crontab(files::Crontab),
     /// Use `woodward units import` to convert systemd units
     #[command(hide = true, aliases = ["unit", "units"])]
     Systemd {
@@ -42,6 +43,7 @@ pub fn run(args: Args) -> ExitCode {
         From::Supervisord(args) => files::supervisord(args),
         From::Procfile(args) => files::procfile(args),
         From::Compose(args) => files::compose(args),
+        From::Crontab(args) => files::crontab(args),
         From::Systemd { .. } => {
             Err(Failure::new(Code::Usage, "cannot import systemd units with this command")
                 .hint("use `woodward units import`"))

@@ -7,9 +7,10 @@ use woodward_engine::spec::{Kind, Restart, Strategy, Supervisor};
 
 use crate::plan::external::External;
 use crate::plan::{Plan, outline};
+use crate::record::format::rfc3339;
 use crate::secrets::hide_value;
 use crate::tree::Reading;
-use crate::ui::plan::{longest_stop, ready_when};
+use crate::ui::plan::{longest_stop, next_runs, ready_when};
 
 /// Returns the tree with one entry for each child. A supervisor precedes its children.
 pub fn tree(plan: &Plan) -> Value {
@@ -42,7 +43,7 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
     let children = outline::children(supervisor);
     let (waves, groups) = (outline::waves(supervisor), outline::groups(supervisor));
     let path_of = |at: usize| format!("{path}/{}", children[at].id);
-    let is_temporary = |at: usize| children[at].restart == Restart::Temporary;
+    let is_temporary = |at: usize| children[at].restart == Restart::Temporary || children[at].is_job();
     for (at, child) in children.iter().enumerate() {
         // The crash of a temporary child affects no sibling. A temporary sibling is stopped and not started again.
         let group = groups[at].iter().copied().filter(|_| !is_temporary(at));
@@ -63,6 +64,12 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
                 }
                 entry["ready_when"] = json!(ready_when(planned, child, &plan.secrets));
                 entry["console"] = json!(planned.is_some_and(|planned| planned.console.is_some()));
+                if let Some(schedule) = planned.and_then(|planned| planned.schedule.as_ref()) {
+                    let runs =
+                        next_runs(schedule).map(|due| rfc3339(due.unsigned_abs().saturating_mul(1000)));
+                    entry["schedule"] = json!(schedule.to_string());
+                    entry["next_runs"] = json!(runs.collect::<Vec<_>>());
+                }
                 out.push(entry);
             }
             Kind::Supervisor(inner) => {

@@ -253,6 +253,7 @@ fn worker_keys(worker: &Worker) -> String {
     let mut keys = String::new();
     for (flag, name) in [
         (worker.oneshot, " oneshot"),
+        (worker.job, " job"),
         (worker.essential, " essential"),
         (worker.ready.probe, " probe"),
         (worker.manual, " manual"),

@@ -306,6 +306,7 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
     Ok(Worker {
         key: Key(keys.parsed("key")?.unwrap_or(0)),
         oneshot: keys.flag("oneshot"),
+        job: keys.flag("job"),
         ready: Ready {
             probe: keys.flag("probe"),
             within: keys.time("within")?,

@@ -74,6 +74,7 @@ impl<'a> Forest<'a> {
         let is_plainly_healthy = row.kind != Kind::Supervisor
             && matches!(row.state, State::Up | State::Done)
             && row.restarts < MIN_RESTARTS
+            && row.schedule().is_none()
             && failing_checks(&row).is_none()
             && lost_provider(&row).is_none()
             && checks_wait_for(&row).is_none();
@@ -95,6 +96,12 @@ impl<'a> Forest<'a> {
     fn own_verdict(&self, at: usize) -> Verdict {
         let row = &*self.nodes[at].row;
         match row.state {
+            State::Done | State::Up if row.schedule().is_some() => match row.job_failure() {
+                Some(cause) => Verdict::new(Failed, sentence("Its last run failed", cause)),
+                None if row.state == State::Up => RUNNING.clone(),
+                None if row.next.is_some() => Verdict::new(Healthy, "It is waiting for its next run."),
+                None => Verdict::new(Healthy, "Its schedule has no more runs."),
+            },
             State::Done => COMPLETED.clone(),
             State::Up => failing_checks(row)
                 .or_else(|| lost_provider(row))

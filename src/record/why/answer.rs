@@ -15,6 +15,16 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
         return format!("{path} gave up because of {cause}");
     }
     if let Some(row) = known.row(path) {
+        if row.schedule().is_some() {
+            return match (
+                row.state,
+                row.reason.as_deref().and_then(|result| result.strip_prefix("last run ")),
+            ) {
+                (State::Up, _) => format!("{path} is a scheduled job and is running"),
+                (_, Some(result)) => format!("{path} is a scheduled job, and its last run {result}"),
+                (_, None) => format!("{path} is a scheduled job that has not run yet"),
+            };
+        }
         if let Some(not) = describe_blocker(known, row) {
             return format!("{path} {not}");
         }

@@ -14,6 +14,11 @@ use crate::record::view::{Exhausted, Kind, Limit, Row, State};
 pub(super) fn now(known: &Known<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     let since = from_rfc3339(&row.since).map(|at| known.now.saturating_sub(at));
+    if let Some(schedule) = row.schedule() {
+        let state = if row.state == State::Up { "running" } else { "idle" };
+        let result = row.reason.as_ref().map(|result| format!("; {result}")).unwrap_or_default();
+        return Some(format!("{state}, on the schedule {schedule}{result}"));
+    }
     let lasts = since.map(|ms| format!(" for {}", about(Duration::from_millis(ms)))).unwrap_or_default();
     let mut text = format!("{}{lasts}", state_name(row.state));
     if let Some(health) = &row.health {
@@ -42,6 +47,14 @@ pub(super) fn now(known: &Known<'_>) -> Option<String> {
 /// Returns the `next` line: how many more crashes exceed the restart limit, and what happens then.
 pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
     let row = known.row(known.path)?;
+    if row.schedule().is_some() {
+        let due = from_rfc3339(row.next.as_deref()?)?;
+        let when = crate::record::format::stamp(due, known.zone);
+        return Some(match due > known.now {
+            true => format!("runs at {when}, in {}", time_left(known, row)?),
+            false => format!("the run due at {when} starts as soon as it can"),
+        });
+    }
     if matches!(row.state, State::Parked | State::Stopped | State::Done) {
         return None;
     }

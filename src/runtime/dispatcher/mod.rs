@@ -29,6 +29,7 @@ mod persist;
 mod providing;
 mod reporting;
 mod requests;
+mod scheduling;
 mod service_action;
 mod starts;
 mod take_over;
@@ -53,6 +54,7 @@ use super::compact_view::CompactView;
 use super::groups::Groups;
 use super::health::HealthMonitor;
 use super::inbox::{Inbox, Input, Turn};
+use super::jobs::Jobs;
 use super::publish::Publisher;
 use super::running_plan::RunningPlan;
 use super::state_log::StateLog;
@@ -180,6 +182,7 @@ struct Dispatcher {
     publisher: Publisher,
     last_published: Time,
     monitor: HealthMonitor,
+    jobs: Jobs,
     timer: Timer,
     trees: Trees,
     groups: Groups,
@@ -244,6 +247,8 @@ impl Dispatcher {
             left.post(Input::WorkerEvent { generation: Gen(generation), event: WorkerEvent::Leftovers(who) });
         });
         let (state_log, remembered) = StateLog::open(run.as_deref(), os.keeper(), os.has_earlier_run());
+        let mut jobs = Jobs::new(run.clone(), record.history_directory(), os.has_earlier_run());
+        jobs.follow(&handle.plans.load(), clock::wall);
         let persistence = Persistence::new(state_log, run);
         let mut dispatcher = Dispatcher {
             engine,
@@ -276,6 +281,7 @@ impl Dispatcher {
             ),
             last_published: Time::default(),
             monitor: HealthMonitor::default(),
+            jobs,
             timer: Timer::start(inbox.clone()),
             trees: Trees { end: Some(end), ..Trees::default() },
             active: ActiveGroups::adopted(groups.tokens()),
@@ -340,6 +346,7 @@ impl Dispatcher {
             // While effects remain, the next turn continues the same user's request.
             self.requests.requester = None;
         }
+        self.run_due_jobs();
         self.run_health_checks();
         // Record the events of a health verdict before the view shows its consequences.
         self.run_effects(&mut left);
@@ -379,6 +386,7 @@ impl Dispatcher {
             self.monitor.next_due(),
             self.starts.deadline(now),
             self.directory.deadline(),
+            self.jobs_deadline(now),
             next,
         ];
         self.timer.set(dues.into_iter().flatten().min());

@@ -178,12 +178,17 @@ impl Dispatcher {
             self.trees.not_ready.retain(|tree| *tree != fact.path);
         }
         self.report_group_fact(fact, &line.path);
+        let job_failure = match self.jobs.is_empty() {
+            true => None,
+            false => self.jobs.observe(fact.what, &line, self.annotations.reason(&line.path)),
+        };
         self.record.fact(line);
-        leftovers.into_iter().for_each(|fact| self.record.fact(fact));
+        leftovers.into_iter().chain(job_failure).for_each(|fact| self.record.fact(fact));
     }
 
     pub(super) fn publish(&mut self) {
-        let Dispatcher { engine, publisher, annotations, table, live, children, configuration, .. } = self;
+        let Dispatcher { engine, publisher, annotations, table, live, children, configuration, jobs, .. } =
+            self;
         let plans = configuration.plans.load();
         let mut vanished = Vec::new();
         publisher.publish(
@@ -200,8 +205,8 @@ impl Dispatcher {
                         .and_then(|c| c.stream.as_ref())
                         .map_or(0, |s| s.dropped()),
                 };
-                annotations
-                    .build_row(engine, row, table, running, |path, text| hide(secrets(&plans, path), text))
+                let hide = |path: &str, text: &str| hide(secrets(&plans, path), text);
+                jobs.annotate(annotations.build_row(engine, row, table, running, hide))
             },
             |path| vanished.push(path.to_owned()),
         );

@@ -25,6 +25,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use woodward_engine::effect::TreeEnd;
 
 use super::inbox::Input;
+use super::jobs::claims::Claims;
 use super::{Handle, Who};
 use crate::sync::Locked;
 
@@ -90,6 +91,7 @@ struct Shared {
     /// The directory of the run state, where [`pending_hooks`] are recorded.
     run: OnceLock<PathBuf>,
     review: OnceLock<Box<dyn changes::Review>>,
+    claims: OnceLock<Arc<dyn Claims>>,
 }
 
 /// The variable in which `woodward ocf` hands the fencing token over to `woodward run`.
@@ -123,6 +125,16 @@ impl Groups {
     #[cfg(feature = "full")]
     pub(crate) fn keep_hooks_in(&self, run: &std::path::Path) {
         self.0.run.get_or_init(|| run.to_owned());
+    }
+
+    /// Makes the scheduled jobs of the groups claim their due times in this store.
+    #[cfg(feature = "full")]
+    pub(crate) fn claim_jobs_in(&self, claims: Arc<dyn Claims>) {
+        self.0.claims.get_or_init(|| claims);
+    }
+
+    pub(super) fn claims(&self) -> Option<Arc<dyn Claims>> {
+        self.0.claims.get().cloned()
     }
 
     /// Returns where a service records its pending hooks; `None` if it does not depend on a lease.

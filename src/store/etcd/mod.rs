@@ -24,6 +24,7 @@
 mod beats;
 mod credentials;
 mod gateway;
+mod jobs;
 pub(crate) mod keys;
 mod member;
 mod notes;

@@ -126,6 +126,15 @@ pub fn reason(row: &Row, now: u64, zone: i32) -> String {
     let told = row.reason.as_deref().unwrap_or_default();
     let mut parts: Vec<String> = Vec::new();
     match row.state {
+        State::Up | State::Done if row.schedule().is_some() => {
+            parts.extend((row.state == State::Up).then(|| "running".to_owned()));
+            parts.extend(row.reason.clone());
+            parts.push(match left() {
+                Some(0) => "next run is due".to_owned(),
+                Some(left) => format!("next run in {}", remaining(left)),
+                None => "no more runs".to_owned(),
+            });
+        }
         State::Parked => match left() {
             Some(left) => parts.push(join_with_colon(&format!("parked, retry in {}", remaining(left)), told)),
             None => parts.push(join_with_colon("parked", told)),

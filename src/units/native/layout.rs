@@ -257,9 +257,20 @@ impl Node<'_> {
         }
     }
 
-    /// Returns whether the node has this restart type. The root has none.
+    /// Returns whether the node is a scheduled job.
+    pub fn is_job(&self) -> bool {
+        self.child.is_some_and(Child::is_job)
+    }
+
+    /// Returns the unit that the node's supervisor starts, which for a job is its timer.
+    pub fn wanted_unit(&self) -> String {
+        if self.is_job() { format!("{}.timer", self.stem) } else { self.unit.clone() }
+    }
+
+    /// Returns whether the node has this restart type. The root has none, and a job is never restarted.
     pub fn has_restart_type(&self, restart: Restart) -> bool {
-        self.child.is_some_and(|child| child.restart == restart)
+        self.child
+            .is_some_and(|child| restart == if child.is_job() { Restart::Temporary } else { child.restart })
     }
 
     /// Returns whether the node's exit counts for this supervisor's `auto_shutdown`.

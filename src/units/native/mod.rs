@@ -10,6 +10,7 @@
 //! first_start ExecStopPost=      initial_start
 //! supervisor  the anchor         one run of a supervisor
 //! worker      Restart=           restart types and exit statuses
+//! timer       ….timer            schedule
 //! ```
 //!
 //! Each worker and each supervisor has one file, and the tree has a target. systemd cannot count the restarts
@@ -29,6 +30,7 @@ mod strategy;
 mod supervisor;
 #[cfg(test)]
 mod tests;
+mod timer;
 mod worker;
 
 pub use first_start::UP;
@@ -74,6 +76,9 @@ fn render_node(
             else {
                 return;
             };
+            if let Some(schedule) = &described.schedule {
+                return timer::render(layout, at, (worker, described, schedule), options, rendering);
+            }
             let pool = matches!(place.kind, NodeKind::Template(_));
             let template = pool.then(|| template::argument(described, &mut rendering.deviations));
             let described = template.as_ref().unwrap_or(described);

@@ -153,6 +153,8 @@ fn subtree_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
             let below = place.children.iter().flat_map(|&child| subtree_units(layout, child));
             std::iter::once(place.unit.clone()).chain(below).collect()
         }
+        // A unit that is ordered after a job would wait for its whole run.
+        NodeKind::Worker(_) if place.is_job() => Vec::new(),
         NodeKind::Worker(_) => vec![place.unit.clone()],
         NodeKind::Template(_) => Vec::new(),
     }
@@ -192,7 +194,7 @@ pub fn relied_on(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
             found.extend(layout.nodes[elder].subtree.clone());
         }
     }
-    found.retain(|&at| matches!(layout.nodes[at].kind, NodeKind::Worker(_)));
+    found.retain(|&at| matches!(layout.nodes[at].kind, NodeKind::Worker(_)) && !layout.nodes[at].is_job());
     found
 }
 

@@ -27,7 +27,9 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
         .filter(|&child| !layout.nodes[child].is_manual())
         .collect();
     if !wanted.is_empty() {
-        let children = layout.unit_names(wanted);
+        let children: Vec<String> =
+            wanted.into_iter().map(|child| layout.nodes[child].wanted_unit()).collect();
+        let children = children.join(" ");
         unit.set(Section::Unit, "Wants", children, "", "a supervisor starts all its children");
     }
     let targets = super::order::target_names(layout, at);

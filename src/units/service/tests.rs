@@ -17,6 +17,12 @@ const SAMPLES: &[(&str, &str)] = &[
     ("command", "command = \"another thing\""),
     ("command_on_restart", "command_on_restart = \"another\""),
     ("unit", "unit = \"x.service\""),
+    ("schedule.at", "kind = \"oneshot\"\nschedule = { at = \"07:00\" }"),
+    ("schedule.every", "kind = \"oneshot\"\nschedule = { every = \"7m\" }"),
+    ("schedule.zone", "kind = \"oneshot\"\nschedule = { at = \"03:00\", zone = \"UTC\" }"),
+    ("schedule.late", "kind = \"oneshot\"\nschedule = { at = \"03:00\", late = \"7h\" }"),
+    ("schedule.overlap", "kind = \"oneshot\"\nschedule = { at = \"03:00\", overlap = \"replace\" }"),
+    ("schedule.spread", "kind = \"oneshot\"\nschedule = { at = \"03:00\", spread = \"7m\" }"),
     ("environment", "environment = { A = \"b\" }"),
     ("environment_file", "environment_file = \"-/some/file\""),
     ("restart", "restart = \"transient\""),
@@ -186,6 +192,7 @@ fn sample_without(key: &str, own: &str) -> String {
         "listen.mode" | "listen.user" | "listen.group" => "listen = [{ unix = \"/x\" }]",
         "listen.name" | "listen.backlog" | "listen.lazy" => "listen = [{ stream = \"127.0.0.1:7\" }]",
         _ if key.starts_with("limit.") => "limit = {}",
+        _ if key.starts_with("schedule.") => "kind = \"oneshot\"\nschedule = \"03:00\"",
         "container.image" | "container.rootfs" => "",
         _ if key.starts_with("container.") => written("container.image").unwrap_or_default(),
         _ => "",
@@ -198,7 +205,10 @@ fn collect_key_names(table: &[keys::Key], prefix: &str, all: &mut BTreeSet<Strin
     for key in table.iter().filter(|key| key.support == keys::Support::Yes) {
         let name = format!("{prefix}{}", key.name);
         match key.kind {
-            keys::Kind::Table(inner) | keys::Kind::Tables(inner) | keys::Kind::TableOrTables(inner) => {
+            keys::Kind::Table(inner)
+            | keys::Kind::Tables(inner)
+            | keys::Kind::TableOrTables(inner)
+            | keys::Kind::TextOrTable(inner) => {
                 inner.iter().for_each(|table| collect_key_names(table, &format!("{name}."), all));
             }
             keys::Kind::ChoiceOrTable(_, inner) => {

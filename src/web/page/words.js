@@ -69,10 +69,13 @@ export function isQuiet(row) {
 export function clause(row, ahead) {
   const until = row.next ? lasted(Date.parse(row.next) - ahead - Date.now()) : "";
   const parts = [];
+  const isJob = Boolean(row.waits_for?.startsWith("schedule: "));
   if (row.held) parts.push(`held by ${row.held.by}${row.held.text ? `: ${row.held.text}` : ""}`);
   if (row.condition !== "healthy") parts.push(`${row.condition}: ${row.condition_reason.replace(/^It/, "it").replace(/\.$/, "")}`);
+  else if (isJob) parts.push(row.state === "up" ? "running" : (row.reason ?? ""));
   else if (row.state === "done") parts.push("done");
   else if (row.status_text) parts.push(row.status_text);
+  if (until && isJob) parts.push(`next run in ${until}`);
   if (until && ["backoff", "parked"].includes(row.state)) parts.push(`next start in ${until}`);
   return parts.join("; ");
 }

@@ -343,3 +343,36 @@ fn deviation_no_failover() {
     let rendering = super::render_with(&plan, &super::options());
     assert!(rendering.deviations.iter().any(|d| d.deviation == Deviation::NoFailover && d.path == "t"));
 }
+
+#[test]
+fn deviation_timer_cannot_replace() {
+    let keys = "kind = \"oneshot\"\nschedule = { every = \"1s\", overlap = \"replace\" }";
+    let job = script(
+        "echo start >>/run/runs; until [ -e /run/go ]; do sleep 0.1; done; echo end >>/run/runs",
+        keys,
+    );
+    let clock = "[[child]]\nid = \"clock\"\nkind = \"oneshot\"\nschedule = \"*:*:*\"\n\
+                 command = [\"sh\", \"-c\", \"test -e /run/runs && echo >>/run/ticks\"]\n";
+    let mut bed = start_with_deviation(Deviation::TimerCannotReplace, "t/a", &format!("{job}{clock}"));
+    bed.wait("test $(cat /run/ticks | wc -l) -ge 2");
+    bed.sh("test $(wc -l </run/runs) = 1 && touch /run/go");
+    bed.wait("test \"$(head -3 /run/runs | xargs)\" = 'start end start'");
+    bed.sh("systemctl stop t.service");
+    bed.wait("! systemctl -q is-active t-a.timer");
+    bed.sh("rm /run/go /run/runs /run/ticks");
+}
+
+#[test]
+fn deviation_timer_rules() {
+    let job = sleeper("a", "kind = \"oneshot\"\nschedule = { at = \"00:30\", zone = \"America/Santiago\" }");
+    let units =
+        render_with_deviation(Deviation::TimerRules, "t/a", &format!("id = \"t\"\n{job}"), super::options());
+    let (_, timer) = units.iter().find(|(name, _)| name == "t-a.timer").expect("it has a timer");
+    let times = timer.lines().find_map(|line| line.strip_prefix("OnCalendar=")).expect(timer);
+    let mut analyze = std::process::Command::new("systemd-analyze");
+    analyze.env("TZ", "UTC").args(["calendar", "--base-time=2024-09-07 12:00:00 UTC", times]);
+    let output =
+        String::from_utf8(analyze.output().expect("systemd is installed").stdout).expect("it is text");
+    // Chile skipped the first hour of September 8, and systemd skips that day's run with it.
+    assert!(output.contains("Next elapse: Mon 2024-09-09 03:30:00 UTC"), "{output}");
+}

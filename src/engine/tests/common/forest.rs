@@ -111,6 +111,7 @@ pub fn random_child(
             Kind::Worker(Worker {
                 key: Key(0),
                 oneshot,
+                job: false,
                 ready: Ready {
                     probe: beyond && random.chance(30),
                     within: (beyond && random.chance(30)).then(|| ms(random, 2000)),

@@ -79,8 +79,17 @@ impl Tree<'_> {
             node.set("description", string(&description));
         }
         let after = group::after(graph, &members);
-        let listed = is_listed(&members, &after);
-        let strategy = self.strategy(&members);
+        // A job takes no part in the order or the strategy.
+        let services: Vec<usize> =
+            members.iter().copied().filter(|at| !super::timer::is_job(graph, *at)).collect();
+        let has_needs = |at: &usize| {
+            !services.contains(at)
+                && graph
+                    .edges_from(*at, &["Requisite"])
+                    .any(|edge| edge.to.is_some_and(|to| services.contains(&to)))
+        };
+        let listed = is_listed(&services, &after) && !members.iter().any(has_needs);
+        let strategy = self.strategy(&services);
         node.set("strategy", string(strategy));
         node.set("order", if listed { "\"listed\"" } else { "\"dependencies\"" });
         if let Some((intensity, period)) = self.intensity_and_period(at) {

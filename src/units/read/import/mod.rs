@@ -12,6 +12,7 @@ pub mod group;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod timer;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,13 +126,15 @@ pub fn import(graph: &UnitGraph, id: Option<&str>) -> Option<Imported> {
     }
     let mut imported = Imported { pitfalls: lint::lint(graph), ..Imported::default() };
     imported.left = templates.iter().map(|at| without_instance(graph, *at)).collect();
+    imported.left.extend(timer::without_service(graph, &members));
+    let of_whole_tree = imported.left.len();
     let own = members.iter().all(|at| generated::path(graph, *at).is_some());
     let root = own.then(|| generated::import(graph, &members, &mut imported)).flatten();
     let mut root = root.unwrap_or_else(|| import_foreign_units(graph, &members, &mut imported));
     if let Some(id) = id {
         root.id = write::id(id);
     }
-    root.comments.extend(imported.left.iter().take(templates.len()).map(Left::comment));
+    root.comments.extend(imported.left.iter().take(of_whole_tree).map(Left::comment));
     imported.text = root.to_toml();
     Some(imported)
 }
@@ -164,6 +167,7 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
         if !seen.insert(at) || unit.loaded.masked {
             continue;
         }
+        left.extend(timer::started_by(graph, at));
         // A template that has instances is not imported itself.
         let is_instance = |other: &usize| {
             graph.units[*other].loaded.name.template().as_deref() == Some(&*unit.loaded.name.full)
@@ -273,6 +277,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
         }
         root.children.push(child);
     }
+    drop_waits_for_jobs(&mut root, imported);
     break_cycles(&mut root, imported);
     root
 }
@@ -332,7 +337,10 @@ fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> 
 fn unsupported_dependencies(graph: &UnitGraph, at: usize, members: &[usize]) -> Vec<Left> {
     let inside = |to: usize| {
         let kind = &*graph.units[to].loaded.name.kind;
-        members.contains(&to) || (kind == "target" && graph.units[to].asked) || kind == "socket"
+        members.contains(&to)
+            || (kind == "target" && graph.units[to].asked)
+            || kind == "socket"
+            || (kind == "timer" && timer::started_by(graph, to) == Some(at))
     };
     let mut found: Vec<Left> = Vec::new();
     for edge in graph.edges_from(at, DEPENDENCY_KEYS) {
@@ -349,6 +357,27 @@ fn unsupported_dependencies(graph: &UnitGraph, at: usize, members: &[usize]) -> 
         found.push(left);
     }
     found
+}
+
+/// Drops the `after` entries that name a scheduled job, at and below a supervisor.
+fn drop_waits_for_jobs(supervisor: &mut Node, imported: &mut Imported) {
+    let is_job = |child: &&Node| child.lines.iter().any(|(key, _)| key == "schedule");
+    let jobs: BTreeSet<String> =
+        supervisor.children.iter().filter(is_job).map(|job| job.id.clone()).collect();
+    for child in &mut supervisor.children {
+        for id in child.after.extract_if(.., |id| jobs.contains(id)) {
+            let why = "a service cannot wait for a scheduled job".to_owned();
+            child.comments.push(format!("left: after {id}: {why}"));
+            imported.left.push(Left {
+                unit: child.id.clone(),
+                key: "After".into(),
+                value: id,
+                place: None,
+                why,
+            });
+        }
+        drop_waits_for_jobs(child, imported);
+    }
 }
 
 /// Drops `after` entries to break cycles between groups, which can arise even if their members have none.

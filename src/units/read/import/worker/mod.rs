@@ -79,6 +79,10 @@ impl<'s> ServiceImporter<'s> {
             reader.import_generated_lines();
         }
         reader.report_unhandled();
+        let mut timers = super::timer::Timers::of(graph, at);
+        timers.apply_to(&mut reader.lines, graph, at);
+        reader.left.append(&mut timers.left);
+        reader.remarks.append(&mut timers.remarks);
         reader
     }
 

@@ -1,0 +1,258 @@
+//! Converts a crontab into a tree of scheduled jobs, following crontab(5):
+//!
+//! * A variable applies to the lines below it, and its value is not expanded.
+//! * A command is run by `SHELL` in the user's home directory.
+//! * An unescaped `%` begins the command's standard input, in which further ones are newlines.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::size::Totals;
+use super::{Asked, Imported, Remark, UniqueIds};
+use crate::schedule::{Calendar, Zone};
+use crate::tree::write::{Node, id, list, string, table};
+
+/// The script that feeds `$2` to the command `$1`, which the shell `$0` runs.
+const WITH_INPUT: &str = "printf %s \"$2\" | \"$0\" -c \"$1\"";
+
+/// Whose crontab is imported.
+pub(crate) enum Owner {
+    /// The owner is derived from the location and the contents of the file.
+    Unknown,
+    /// Each line names its user, as in `/etc/crontab`.
+    System,
+    User(String),
+}
+
+/// One job of a crontab.
+struct Entry<'t> {
+    place: String,
+    /// The five fields, or a name such as `@daily`.
+    times: String,
+    /// The rest of the line: the command, after the user in the system format.
+    rest: &'t str,
+}
+
+enum Line<'t> {
+    Variable { place: String, name: &'t str, value: &'t str },
+    Job(Entry<'t>),
+}
+
+/// Converts a crontab into a tree, or returns all errors.
+pub(crate) fn import(asked: &Asked, owner: Owner) -> Result<Imported, Vec<String>> {
+    let shown = asked.file.display().to_string();
+    let text = super::text::read(&asked.file).map_err(|why| vec![why])?;
+    let too_much = |exceeded| vec![format!("{shown}: {exceeded}")];
+    let numbered = text.lines().map(str::trim_start).enumerate();
+    let numbered = numbered.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let mut totals = Totals::default();
+    totals.add_children(numbered.clone().count()).map_err(too_much)?;
+    let lines: Vec<Line> = numbered.map(|(n, line)| split_line(format!("{shown}:{}", n + 1), line)).collect();
+
+    let (mut out, mut wrong) = (Imported::default(), Vec::new());
+    let owner = if let Owner::Unknown = owner { guess_owner(asked, &lines, &mut out) } else { owner };
+    let name = asked.id.clone().or_else(|| Some(asked.file.file_stem()?.to_string_lossy().into_owned()));
+    let mut root = Node { id: id(&name.unwrap_or_else(|| "cron".to_owned())), ..Node::default() };
+    root.comments.push("Generated from a crontab by `woodward import crontab`.".to_owned());
+    root.set("order", string("dependencies"));
+    let own_variables =
+        if let Owner::Unknown = owner { list(["HOME", "LOGNAME", "USER"]) } else { "false".into() };
+    root.set("defaults.pass_environment", own_variables);
+    root.set("defaults.stop", "{ kill = \"group\" }");
+    let mut variables = BTreeMap::from([("PATH", "/usr/bin:/bin"), ("SHELL", "/bin/sh")]);
+    let mut ids = UniqueIds::default();
+    for line in &lines {
+        match line {
+            Line::Variable { place, name, value } => {
+                if matches!(*name, "MAILTO" | "MAILFROM") && !value.is_empty() {
+                    let why = "output goes to the log; to be alerted of failed runs, set `mail_to` in woodward.toml";
+                    let what = super::abbreviate(&format!("{name}={value}"));
+                    root.comments.push(super::skipped_comment(place, &what, why));
+                    out.left.push(Remark { place: place.clone(), what, why: why.to_owned() });
+                }
+                variables.insert(*name, *value);
+            }
+            Line::Job(entry) => match convert(asked, entry, &owner, &variables, &mut ids, &mut out) {
+                Ok(node) => {
+                    totals.add_service(&node).map_err(too_much)?;
+                    root.children.push(node);
+                }
+                Err(why) => wrong.push(format!("{}: {why}", entry.place)),
+            },
+        }
+    }
+    if root.children.is_empty() && wrong.is_empty() {
+        wrong.push(format!("{shown}: the file has no jobs"));
+    }
+    if !wrong.is_empty() {
+        return Err(wrong);
+    }
+    for why in [
+        "cron starts a job even while its previous run is going; the tree skips that run (see `overlap`)",
+        "cron mails the output of a job; the tree logs it, and a failed run causes an alert",
+    ] {
+        out.notes.push(Remark { place: shown.clone(), what: String::new(), why: why.to_owned() });
+    }
+    out.text = super::render_tree(&root);
+    Ok(out)
+}
+
+fn split_line(place: String, line: &str) -> Line<'_> {
+    if let Some((name, value)) = line.split_once('=')
+        && let name = unquote(name.trim_end())
+        && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && !name.contains(char::is_whitespace)
+    {
+        return Line::Variable { place, name, value: unquote(value.trim()) };
+    }
+    let (mut fields, mut rest) = (Vec::new(), line);
+    for _ in 0..if line.starts_with('@') { 1 } else { 5 } {
+        let (field, after) = first_word(rest);
+        fields.push(field);
+        rest = after;
+    }
+    Line::Job(Entry { place, times: fields.join(" "), rest })
+}
+
+fn first_word(text: &str) -> (&str, &str) {
+    text.split_once([' ', '\t']).map_or((text, ""), |(word, rest)| (word, rest.trim_start()))
+}
+
+fn unquote(text: &str) -> &str {
+    ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote)).unwrap_or(text)
+}
+
+/// Derives the owner from where cron keeps such a file, or from a line whose command would be `root`.
+fn guess_owner(asked: &Asked, lines: &[Line<'_>], out: &mut Imported) -> Owner {
+    let directory = asked.directory();
+    let name = asked.file.file_name().unwrap_or_default().to_string_lossy();
+    let mut first_words = lines.iter().filter_map(|line| match line {
+        Line::Job(entry) => Some((entry, first_word(entry.rest))),
+        Line::Variable { .. } => None,
+    });
+    let mut note = |place: &str, why: String| {
+        out.notes.push(Remark { place: place.to_owned(), what: String::new(), why });
+    };
+    if directory.ends_with("cron.d") || (directory.ends_with("etc") && name == "crontab") {
+        Owner::System
+    } else if directory.starts_with("/var/spool/cron") {
+        Owner::User(name.into_owned())
+    } else if let Some((entry, _)) = first_words.clone().find(|(_, (word, _))| *word == "root") {
+        note(&entry.place, "this line names a user, so the file was read in the system format".to_owned());
+        Owner::System
+    } else {
+        if let Some((entry, (word, _))) =
+            first_words.find(|(_, (word, rest))| !rest.is_empty() && home_of(word).is_some())
+        {
+            note(
+                &entry.place,
+                format!("\"{word}\" was read as the command; if it is the user, import with --system"),
+            );
+        }
+        Owner::Unknown
+    }
+}
+
+fn home_of(user: &str) -> Option<String> {
+    Some(nix::unistd::User::from_name(user).ok()??.dir.to_string_lossy().into_owned())
+}
+
+fn convert(
+    asked: &Asked,
+    entry: &Entry<'_>,
+    owner: &Owner,
+    variables: &BTreeMap<&str, &str>,
+    ids: &mut UniqueIds,
+    out: &mut Imported,
+) -> Result<Node, String> {
+    let (user, rest) = match owner {
+        Owner::System => {
+            let (user, rest) = first_word(entry.rest);
+            (Some(user), rest)
+        }
+        Owner::User(user) => (Some(&**user), entry.rest),
+        Owner::Unknown => (None, entry.rest),
+    };
+    let (command, input) = split_input(rest);
+    if command.trim().is_empty() {
+        let user = if let Owner::System = owner { ", a user" } else { "" };
+        return Err(format!("expected NAME=VALUE, or five time fields{user} and a command"));
+    }
+    let mut note = |why: &str| {
+        let what = super::abbreviate(&command);
+        out.notes.push(Remark { place: entry.place.clone(), what, why: why.to_owned() });
+    };
+    let mut node = Node { id: ids.allocate(program_name(&command)), ..Node::default() };
+    node.set("kind", string("oneshot"));
+    if entry.times == "@reboot" {
+        node.set("restart", string("temporary"));
+        note("@reboot became a one-shot that runs whenever the tree starts");
+    } else {
+        node.set("schedule", schedule(&entry.times, variables)?);
+    }
+    let shell = variables.get("SHELL").copied().unwrap_or("/bin/sh");
+    node.set(
+        "command",
+        match &input {
+            Some(input) => list(["/bin/sh", "-c", WITH_INPUT, shell, &command, input]),
+            None => list([shell, "-c", &command]),
+        },
+    );
+    user.iter().for_each(|user| node.set("user", string(user)));
+    let home = variables.get("HOME").map(|home| (*home).to_owned()).or_else(|| match user {
+        Some(user) => home_of(user).filter(|home| Path::new(home).is_dir()),
+        None => asked.environment.get("HOME").cloned(),
+    });
+    if home.is_none() {
+        note("its user has no home directory on this host, so it runs in /");
+    }
+    node.set("working_directory", string(home.as_deref().unwrap_or("/")));
+    node.set("environment", table(variables.iter().map(|(name, value)| (name, string(value)))));
+    Ok(node)
+}
+
+/// Returns the value of `schedule`. `CRON_TZ` and `RANDOM_DELAY` are variables of cronie.
+fn schedule(times: &str, variables: &BTreeMap<&str, &str>) -> Result<String, String> {
+    let set = |name| variables.get(name).copied().filter(|value| !value.is_empty());
+    let zone = set("CRON_TZ").map(Zone::named).transpose()?;
+    if Calendar::parse(times, zone.as_ref())?.next(0).is_none() {
+        return Err(format!("the schedule \"{times}\" matches no date; comment the line out"));
+    }
+    let mut pairs = vec![("at", string(times))];
+    pairs.extend(set("CRON_TZ").map(|zone| ("zone", string(zone))));
+    if let Some(delay) = set("RANDOM_DELAY") {
+        let minutes: u16 = delay.parse().map_err(|_| "RANDOM_DELAY is not a number of minutes".to_owned())?;
+        pairs.push(("spread", string(&format!("{minutes}m"))));
+    }
+    Ok(if pairs.len() == 1 { string(times) } else { table(pairs) })
+}
+
+/// Splits the rest of a line into the command and its standard input.
+fn split_input(text: &str) -> (String, Option<String>) {
+    let mut parts = vec![String::new()];
+    let mut chars = text.chars();
+    while let (Some(c), Some(part)) = (chars.next(), parts.last_mut()) {
+        match c {
+            '%' => parts.push(String::new()),
+            '\\' => match chars.next() {
+                Some('%') => part.push('%'),
+                other => part.extend(['\\'].into_iter().chain(other)),
+            },
+            c => part.push(c),
+        }
+    }
+    let command = parts.remove(0).trim_end().to_owned();
+    let input = Some(parts.join("\n")).filter(|input| !input.is_empty());
+    (command, input.map(|input| if input.ends_with('\n') { input } else { input + "\n" }))
+}
+
+/// Names a job after its program. Leading steps such as `cd /` and `test -x ...` are passed over.
+fn program_name(command: &str) -> &str {
+    let programs = command.split(['&', '|', ';', '(', '{']).filter_map(|step| {
+        let word = step.split_whitespace().find(|word| !word.contains('='))?;
+        word.rsplit('/').next()
+    });
+    let mut names =
+        programs.filter(|name| name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.len() <= 64);
+    names.find(|name| !["cd", "test", "command"].contains(name)).unwrap_or("job")
+}

@@ -1,0 +1,39 @@
+//! Runs the scheduled jobs that are due. See [`crate::runtime::jobs`].
+
+use woodward_engine::Time;
+
+use super::Dispatcher;
+use crate::os::clock;
+use crate::runtime::jobs::{JobAction, JobContext};
+
+impl Dispatcher {
+    /// Hands the jobs that are due to the engine. Without jobs, it only compares two pointers.
+    pub(super) fn run_due_jobs(&mut self) {
+        self.jobs.follow(&self.configuration.plans.load(), clock::wall);
+        if self.jobs.is_empty() {
+            return;
+        }
+        let context = JobContext {
+            engine: &self.engine,
+            groups: &self.groups,
+            inbox: &self.inbox,
+            record: &self.record,
+            is_active: &|group| self.active.contains(group),
+        };
+        for (id, action) in self.jobs.poll(clock::wall(), &context) {
+            match action {
+                JobAction::Run => self.engine.run_job(clock::now(), id, &mut self.queues.new_effects),
+                JobAction::Cancel => {
+                    self.engine.cancel_job_run(clock::now(), id, &mut self.queues.new_effects)
+                }
+                JobAction::Show => self.publisher.touch(Some(id)),
+            }
+            self.collect_effects();
+        }
+    }
+
+    /// Returns when the jobs need the next turn.
+    pub(super) fn jobs_deadline(&self, now: Time) -> Option<Time> {
+        (!self.jobs.is_empty()).then(|| now + self.jobs.sleep(clock::wall()))
+    }
+}

@@ -1,0 +1,159 @@
+//! Makes the nodes of a failover group run each due time at most once.
+//!
+//! The cluster's store has the last settled due time of each job. A node reads it when the group becomes active, and
+//! must advance it before each run. A node that fails between the two steps loses that run and does not repeat it.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use crate::runtime::inbox::Inbox;
+use crate::schedule::Schedule;
+use crate::schedule::ledger::{Availability, Ledger};
+
+/// The future result of a request to the store. The error is a clause for an event.
+pub(crate) type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
+
+/// The settled due times of jobs, in a store that all nodes share.
+pub(crate) trait Claims: Send + Sync {
+    /// Returns the last due time that any node has claimed for a job.
+    fn last(&self, path: &str) -> Pending<Option<i64>>;
+
+    /// Claims a due time. Returns `false` if another node has claimed it or a later one.
+    fn claim(&self, path: &str, due: i64) -> Pending<bool>;
+}
+
+/// The means to send a request about one job.
+pub(super) struct Link<'a> {
+    pub(super) claims: Option<&'a Arc<dyn Claims>>,
+    pub(super) path: &'a str,
+    pub(super) inbox: &'a Inbox,
+}
+
+enum Answer {
+    Last(Option<i64>),
+    Claim { due: i64, is_won: bool },
+}
+
+/// What this node knows about the shared progress of a job, during one activation of its group.
+#[derive(Default)]
+pub(super) struct SharedProgress {
+    is_active: bool,
+    /// The progress that the store is known to have, once it has been read.
+    stored: Option<i64>,
+    /// The due time that this node has claimed and may run.
+    won: Option<i64>,
+    request: Option<oneshot::Receiver<Result<Answer, String>>>,
+    /// The last failure and its time. The next request waits for the next second.
+    failure: Option<(String, i64)>,
+}
+
+impl SharedProgress {
+    pub(super) fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.stored.is_some()
+    }
+
+    /// Returns what the ledger may assume about the job, which is `Ready` only for a due time that this node has
+    /// claimed. Returns `None` while the store's progress is being read.
+    pub(super) fn admit(
+        &mut self,
+        link: &Link<'_>,
+        schedule: &Schedule,
+        ledger: &mut Ledger,
+        is_new: &mut bool,
+        now: i64,
+        local: Availability,
+    ) -> Option<Availability> {
+        self.is_active = true;
+        let Some(claims) = link.claims else {
+            return Some(Availability::Blocked("this cluster has no store for scheduled jobs".to_owned()));
+        };
+        self.receive(ledger, is_new, now);
+        let may_send = self.request.is_none() && self.failure.as_ref().is_none_or(|(_, at)| *at != now);
+        let blocked = self.failure.as_ref().map(|(why, _)| Availability::Blocked(why.clone()));
+        if !self.is_loaded() {
+            if may_send {
+                let last = claims.last(link.path);
+                self.send(link.inbox, async move { last.await.map(Answer::Last) });
+            }
+            return blocked;
+        }
+        match ledger.open(schedule, now) {
+            Some(due) if local == Availability::Ready && self.won != Some(due) => {
+                if may_send {
+                    let claim = claims.claim(link.path, due);
+                    self.send(
+                        link.inbox,
+                        async move { claim.await.map(|is_won| Answer::Claim { due, is_won }) },
+                    );
+                }
+                blocked.or_else(|| Some(Availability::Blocked("etcd did not answer in time".to_owned())))
+            }
+            _ => Some(local),
+        }
+    }
+
+    fn send(
+        &mut self,
+        inbox: &Inbox,
+        request: impl Future<Output = Result<Answer, String>> + Send + 'static,
+    ) {
+        let (answer, answered) = oneshot::channel();
+        let inbox = inbox.clone();
+        self.request = Some(answered);
+        tokio::spawn(async move {
+            // The receiver is gone if the group has stopped in the meantime.
+            if answer.send(request.await).is_ok() {
+                inbox.request_turn();
+            }
+        });
+    }
+
+    fn receive(&mut self, ledger: &mut Ledger, is_new: &mut bool, now: i64) {
+        let answer = match self.request.as_mut().map(oneshot::Receiver::try_recv) {
+            None | Some(Err(TryRecvError::Empty)) => return,
+            Some(Err(TryRecvError::Closed)) => Err("the request to etcd was lost".to_owned()),
+            Some(Ok(answer)) => answer,
+        };
+        (self.request, self.failure) = (None, None);
+        match answer {
+            Ok(Answer::Last(last)) => {
+                let settled = match (last, std::mem::take(is_new)) {
+                    (None, _) => ledger.settled.max(now),
+                    (Some(last), true) => last,
+                    (Some(last), false) => ledger.settled.max(last),
+                };
+                if settled != ledger.settled {
+                    ledger.settle(settled);
+                }
+                self.stored = Some(last.unwrap_or(i64::MIN));
+            }
+            Ok(Answer::Claim { due, is_won }) => {
+                self.stored = Some(due);
+                match is_won {
+                    true => self.won = Some(due),
+                    false => ledger.settle(ledger.settled.max(due)),
+                }
+            }
+            Err(why) => {
+                ledger.unqueue();
+                self.failure = Some((why, now));
+            }
+        }
+    }
+
+    /// Stores progress that was made without a run, so that the next node does not report or repeat it. A failure is
+    /// harmless, because a run needs a claim of its own.
+    pub(super) fn publish(&mut self, claims: &Arc<dyn Claims>, path: &str, settled: i64) {
+        if self.stored.is_some_and(|stored| stored < settled) {
+            self.stored = Some(settled);
+            tokio::spawn(claims.claim(path, settled));
+        }
+    }
+}

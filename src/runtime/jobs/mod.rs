@@ -1,0 +1,339 @@
+//! Keeps the state of scheduled jobs, and tells the dispatcher when to run them.
+//!
+//! The due times come from [`crate::schedule`], and the engine says whether a job can start. This module adds the
+//! clock, the saved progress ([`saved`]) and the claims of a failover group ([`claims`]).
+
+pub(crate) mod claims;
+mod saved;
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use woodward_engine::job::JobStatus;
+use woodward_engine::{Engine, PathId, Reason, What};
+
+use super::compact_view::CompactRow;
+use super::groups::{Groups, root};
+use super::inbox::Inbox;
+use super::running_plan::RunningPlan;
+use super::view::{JOB_FAILED, JOB_SCHEDULE, State};
+use crate::record::Record;
+use crate::record::fact::FactLine;
+use crate::record::format::rfc3339;
+use crate::schedule::Schedule;
+use crate::schedule::ledger::{Availability, Decision, Ledger};
+use claims::SharedProgress;
+use saved::{JobFiles, SavedJob};
+
+/// The longest sleep, in milliseconds. Timers follow the monotonic clock, so this is how soon a change of the wall
+/// clock or the end of a suspend is noticed.
+const MAX_SLEEP: u64 = 10_000;
+
+/// The reasons why a due time can pass unnoticed.
+const DAEMON_WAS_DOWN: &str = "woodward was not running";
+const GROUP_WAS_DOWN: &str = "no node was running its failover group";
+const TIME_JUMPED: &str = "the clock was set forward, or the host was suspended or overloaded";
+
+/// What the dispatcher has to do for a job.
+pub(super) enum JobAction {
+    Run,
+    Cancel,
+    /// Publish its row again.
+    Show,
+}
+
+/// What [`Jobs::poll`] needs from the dispatcher.
+pub(super) struct JobContext<'a> {
+    pub(super) engine: &'a Engine,
+    pub(super) groups: &'a Groups,
+    pub(super) inbox: &'a Inbox,
+    pub(super) record: &'a Record,
+    /// Returns whether a failover group is active on this node.
+    pub(super) is_active: &'a dyn Fn(&str) -> bool,
+}
+
+/// The scheduled jobs of all trees.
+pub(super) struct Jobs {
+    by_path: BTreeMap<Arc<str>, Job>,
+    files: JobFiles,
+    /// The plans that `by_path` was built from.
+    plans: Weak<Vec<Arc<RunningPlan>>>,
+    /// Whether this daemon has taken over running services.
+    is_successor: bool,
+    /// The wall-clock times between which no job needs attention, in milliseconds.
+    quiet: std::ops::Range<u64>,
+    /// Whether a job waits for something other than the clock, so that every turn has to look at it.
+    is_waiting: bool,
+}
+
+struct Job {
+    schedule: Arc<Schedule>,
+    saved: SavedJob,
+    is_unsaved: bool,
+    /// The first due time that is not settled.
+    next: Option<i64>,
+    /// The explanation for due times that turn out to have passed unnoticed.
+    absence: &'static str,
+    /// The progress that the nodes share, if the job is in a failover group.
+    shared: Option<SharedProgress>,
+}
+
+impl Jobs {
+    pub(super) fn new(run: Option<PathBuf>, history: Option<PathBuf>, is_successor: bool) -> Jobs {
+        let (by_path, files) = (BTreeMap::new(), JobFiles::new(run, history));
+        Jobs { by_path, files, plans: Weak::new(), is_successor, quiet: 0..0, is_waiting: false }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_path.is_empty()
+    }
+
+    /// Adds, changes and removes jobs if the plans have been replaced. `now` is in milliseconds.
+    pub(super) fn follow(&mut self, plans: &Arc<Vec<Arc<RunningPlan>>>, now: impl FnOnce() -> u64) {
+        if self.plans.as_ptr() == Arc::as_ptr(plans) {
+            return;
+        }
+        (self.plans, self.quiet) = (Arc::downgrade(plans), 0..0);
+        let now = seconds(now());
+        let mut planned = HashSet::new();
+        for plan in plans.iter() {
+            for worker in &plan.workers {
+                let Some(schedule) = &worker.schedule else { continue };
+                planned.insert(worker.path.clone());
+                let job = self.by_path.entry(worker.path.clone()).or_insert_with(|| {
+                    let mut job = Job::new(schedule, self.files.read(&worker.path), now);
+                    if plan.pacemaker.is_some() && !self.is_successor {
+                        // Another node may have run the earlier due times, and there is no store to ask.
+                        job.skip_to(now);
+                    }
+                    job
+                });
+                job.set_schedule(schedule, now);
+                match plan.failover {
+                    Some(_) => drop(job.shared.get_or_insert_default()),
+                    None => job.shared = None,
+                }
+            }
+        }
+        for path in self.by_path.keys().filter(|path| !planned.contains(*path)) {
+            self.files.remove(path);
+        }
+        self.by_path.retain(|path, _| planned.contains(path));
+    }
+
+    /// Settles the due times up to `now` (in milliseconds), records what is missed, and returns what to do. The
+    /// progress is saved first, so that the next daemon does not repeat a run.
+    pub(super) fn poll(&mut self, now: u64, context: &JobContext<'_>) -> Vec<(PathId, JobAction)> {
+        let mut actions = Vec::new();
+        let looks_at_all = !self.quiet.contains(&now);
+        if !looks_at_all && !self.is_waiting {
+            return actions;
+        }
+        let mut wake_at = if looks_at_all { now + MAX_SLEEP } else { self.quiet.end };
+        self.is_waiting = false;
+        for (path, job) in &mut self.by_path {
+            if !looks_at_all && !job.is_waiting(seconds(now)) {
+                continue;
+            }
+            let (id, before) = (context.engine.find(path), job.saved.ledger.clone());
+            let decisions = job.advance(path, id, seconds(now), context);
+            job.is_unsaved |= job.saved.ledger != before;
+            let next = job.saved.ledger.next(&job.schedule);
+            if std::mem::replace(&mut job.next, next) != next || job.is_unsaved {
+                actions.extend(id.map(|id| (id, JobAction::Show)));
+            }
+            if job.is_unsaved && job.shared.as_ref().is_none_or(SharedProgress::is_loaded) {
+                job.is_unsaved = false;
+                self.files.write(path, &job.saved, context.record);
+            }
+            for decision in decisions {
+                context.record.fact(job.describe(path, &decision, now));
+                match decision {
+                    Decision::Run(_) => actions.extend(id.map(|id| (id, JobAction::Run))),
+                    Decision::Replace(_) => actions.extend(id.map(|id| (id, JobAction::Cancel))),
+                    Decision::Skipped { .. } | Decision::Missed { .. } => {}
+                }
+            }
+            if job.is_waiting(seconds(now)) {
+                // `late` and the next due time both run out on a whole second.
+                wake_at = wake_at.min(now - now % 1000 + 1000);
+                self.is_waiting = true;
+            } else if let Some(next) = job.next.filter(|next| *next > seconds(now)) {
+                wake_at = wake_at.min(next.unsigned_abs().saturating_mul(1000));
+            }
+        }
+        self.quiet = now..wake_at;
+        actions
+    }
+
+    /// Returns how long after `now` the next call of [`Jobs::poll`] is needed.
+    pub(super) fn sleep(&self, now: u64) -> Duration {
+        Duration::from_millis(self.quiet.end.saturating_sub(now).min(MAX_SLEEP))
+    }
+
+    /// Notes the result of a run, given an event of the engine and the `cause` that its row would show. Returns an
+    /// additional event if the run has failed.
+    pub(super) fn observe(&mut self, what: What, line: &FactLine, cause: Option<&str>) -> Option<FactLine> {
+        if !line.path.contains('/') {
+            // A failover group may have started or stopped.
+            self.quiet = 0..0;
+        }
+        let job = self.by_path.get_mut(&*line.path)?;
+        let result = match what {
+            What::Done => "last run succeeded".to_owned(),
+            What::Ended { reason: Reason::NotReady, .. } => format!("{JOB_FAILED}it exceeded `runtime_max`"),
+            What::Ended { asked: true, .. } => "last run was stopped before it finished".to_owned(),
+            What::Ended { reason, .. } if reason.is_normal() => return None,
+            What::Ended { .. } | What::StartFailed { .. } => {
+                format!("{JOB_FAILED}{}", cause.unwrap_or_else(|| line.outcome()))
+            }
+            _ => return None,
+        };
+        let failure = result.strip_prefix(JOB_FAILED).map(|cause| {
+            let text = format!("the run failed: {cause}");
+            FactLine::note(line.at, line.incident, &line.path, line.generation, "job_failed", text)
+        });
+        (job.saved.result, job.is_unsaved, self.quiet) = (Some(result), true, 0..0);
+        failure
+    }
+
+    /// Adds the schedule, the last result and the next due time to the row of a job that is idle or running.
+    pub(super) fn annotate(&self, compact: CompactRow) -> CompactRow {
+        let Some(job) = self.by_path.get(compact.path()) else { return compact };
+        let mut row = Arc::unwrap_or_clone(compact.to_row());
+        row.reason = match row.state {
+            State::Done => Some(job.saved.result.clone().unwrap_or_else(|| "has not run yet".to_owned())),
+            // A job that keeps failing stays failed until a run has succeeded.
+            State::Up => job.saved.result.clone(),
+            _ => return compact,
+        };
+        row.waits_for = Some(format!("{JOB_SCHEDULE}{}", job.schedule));
+        row.next = job.next.map(|next| rfc3339(next.unsigned_abs().saturating_mul(1000)));
+        // An idle job is not restarted with its restart group, although the engine counts it.
+        row.restarts = 0;
+        CompactRow::Full(Arc::new(row))
+    }
+}
+
+impl Job {
+    fn new(schedule: &Arc<Schedule>, saved: Option<SavedJob>, now: i64) -> Job {
+        let is_unsaved = saved.is_none();
+        let saved = saved.unwrap_or_else(|| SavedJob {
+            schedule: schedule.to_string(),
+            ledger: Ledger::starting_at(now),
+            result: None,
+            is_new: true,
+        });
+        Job {
+            schedule: schedule.clone(),
+            saved,
+            is_unsaved,
+            next: None,
+            absence: DAEMON_WAS_DOWN,
+            shared: None,
+        }
+    }
+
+    /// Makes a changed schedule count from `now`, because its earlier due times were never promised.
+    fn set_schedule(&mut self, schedule: &Arc<Schedule>, now: i64) {
+        self.schedule = schedule.clone();
+        let text = schedule.to_string();
+        if self.saved.schedule != text {
+            (self.saved.schedule, self.saved.is_new) = (text, false);
+            self.skip_to(now);
+        }
+    }
+
+    fn skip_to(&mut self, now: i64) {
+        self.saved.ledger.settle(self.saved.ledger.settled.max(now));
+        self.is_unsaved = true;
+    }
+
+    /// Returns whether the job waits for the engine or for the cluster's store.
+    fn is_waiting(&self, now: i64) -> bool {
+        let is_overdue = self.next.is_some_and(|next| next <= now);
+        self.shared
+            .as_ref()
+            .map_or(is_overdue, |shared| shared.is_active() && (is_overdue || !shared.is_loaded()))
+    }
+
+    fn advance(
+        &mut self,
+        path: &Arc<str>,
+        id: Option<PathId>,
+        now: i64,
+        context: &JobContext<'_>,
+    ) -> Vec<Decision> {
+        let is_due = self.saved.ledger.next(&self.schedule).is_some_and(|next| next <= now);
+        // Asking the engine can take as long as the list of siblings, so it is done only when it matters.
+        let ask = |id| context.engine.job_status(id);
+        let status = if is_due || self.shared.is_some() { id.map(ask) } else { Some(JobStatus::Idle) };
+        let mut availability = match status.unwrap_or(JobStatus::Unsupervised) {
+            JobStatus::Idle => Availability::Ready,
+            JobStatus::Running => Availability::Running,
+            JobStatus::Stopped => Availability::Suspended,
+            JobStatus::Held => Availability::Blocked("it was held".to_owned()),
+            JobStatus::Unsupervised => Availability::Blocked("its supervisor was not ready".to_owned()),
+            JobStatus::WaitsFor(other) => {
+                Availability::Blocked(format!("{} was not ready", context.engine.path(other)))
+            }
+        };
+        let ledger = &mut self.saved.ledger;
+        if matches!(availability, Availability::Blocked(_)) {
+            ledger.unqueue();
+        }
+        if let Some(shared) = &mut self.shared {
+            if !(context.is_active)(root(path)) {
+                *shared = SharedProgress::default();
+                self.absence = GROUP_WAS_DOWN;
+                return Vec::new();
+            }
+            let claims = context.groups.claims();
+            let link = claims::Link { claims: claims.as_ref(), path, inbox: context.inbox };
+            match shared.admit(&link, &self.schedule, ledger, &mut self.saved.is_new, now, availability) {
+                Some(admitted) => availability = admitted,
+                None => return Vec::new(),
+            }
+        }
+        let absence = std::mem::replace(&mut self.absence, TIME_JUMPED);
+        let decisions = ledger.advance(&self.schedule, now, &availability, absence);
+        if let Some((shared, claims)) = self.shared.as_mut().zip(context.groups.claims()) {
+            shared.publish(&claims, path, ledger.settled);
+        }
+        decisions
+    }
+
+    fn describe(&self, path: &str, decision: &Decision, now: u64) -> FactLine {
+        let show = |due: i64| self.schedule.show(due);
+        let runs = |first: i64, last: i64| match first == last {
+            true => format!("the run due {}", show(last)),
+            false => format!("the runs due from {} to {}", show(first), show(last)),
+        };
+        let (kind, due, text) = match decision {
+            Decision::Run(due) if seconds(now) > due + 1 => {
+                let late = crate::values::durations::show(Duration::from_secs(seconds(now).abs_diff(*due)));
+                ("job_due", due, format!("starting {}, {late} late", runs(*due, *due)))
+            }
+            Decision::Run(due) => ("job_due", due, format!("starting {}", runs(*due, *due))),
+            Decision::Replace(due) => {
+                ("job_replaced", due, format!("stopping the previous run for {}", runs(*due, *due)))
+            }
+            Decision::Skipped { first, last } => (
+                "job_skipped",
+                last,
+                format!("skipped {}: the previous run was still going", runs(*first, *last)),
+            ),
+            Decision::Missed { first, last, why } => {
+                ("job_missed", last, format!("missed {}: {why}", runs(*first, *last)))
+            }
+        };
+        FactLine::note(now, 0, path, 0, kind, text)
+            .with("due", rfc3339(due.unsigned_abs().saturating_mul(1000)))
+    }
+}
+
+fn seconds(milliseconds: u64) -> i64 {
+    (milliseconds / 1000).cast_signed()
+}

@@ -1,0 +1,201 @@
+//! Converts the timers of a service to its `schedule` key, and reports the other units that would start it.
+
+use super::super::graph::UnitGraph;
+use super::super::text::Assignment;
+use super::super::values::{self, INFINITY};
+use super::Left;
+use crate::schedule::Calendar;
+use crate::tree::write::{list, string, table};
+use crate::values::durations::show;
+
+/// The tree keys that a scheduled job cannot have.
+const NOT_FOR_JOBS: &[&str] = &[
+    "kind",
+    "restart",
+    "backoff",
+    "limit",
+    "ready",
+    "health",
+    "restart_prevent_exit_status",
+    "restart_force_exit_status",
+];
+
+/// The result of converting the timers of one service.
+#[derive(Default)]
+pub struct Timers {
+    /// The value of `schedule`, if the timers have any due times that a tree can express.
+    schedule: Option<String>,
+    /// Whether a due time or another trigger is lost.
+    has_lost_trigger: bool,
+    pub left: Vec<Left>,
+    pub remarks: Vec<String>,
+}
+
+/// Returns the service that a timer or path unit starts.
+pub fn started_by(graph: &UnitGraph, trigger: usize) -> Option<usize> {
+    let loaded = &graph.units[trigger].loaded;
+    let section = match &*loaded.name.kind {
+        "timer" => "Timer",
+        "path" => "Path",
+        _ => return None,
+    };
+    let stem = loaded.name.full.trim_end_matches(&loaded.name.kind);
+    graph.find(&loaded.text(section, "Unit", &format!("{stem}service"))).filter(|_| !loaded.masked)
+}
+
+/// Returns whether the service at `at` becomes a scheduled job.
+pub fn is_job(graph: &UnitGraph, at: usize) -> bool {
+    Timers::of(graph, at).schedule.is_some()
+}
+
+/// Reports the requested timer and path units whose service is not imported.
+pub fn without_service(graph: &UnitGraph, members: &[usize]) -> Vec<Left> {
+    let is_lost = |at: &usize| {
+        let unit = &graph.units[*at];
+        unit.asked
+            && matches!(&*unit.loaded.name.kind, "timer" | "path")
+            && !started_by(graph, *at).is_some_and(|service| members.contains(&service))
+    };
+    let left = |at: usize| Left {
+        unit: graph.name(at).to_owned(),
+        key: "Unit".to_owned(),
+        value: String::new(),
+        place: None,
+        why: "the service that it starts was not found; name that service too".to_owned(),
+    };
+    (0..graph.units.len()).filter(is_lost).map(left).collect()
+}
+
+impl Timers {
+    /// Converts all timers that start the service at `at`.
+    pub fn of(graph: &UnitGraph, at: usize) -> Timers {
+        let mut timers = Timers::default();
+        let (mut calendars, mut intervals, mut delays) = (Vec::new(), Vec::new(), Vec::new());
+        let mut pairs: Vec<(&str, String)> = Vec::new();
+        let mut overlap = Some("wait");
+        for trigger in (0..graph.units.len()).filter(|trigger| started_by(graph, *trigger) == Some(at)) {
+            let (name, loaded) = (graph.name(trigger), &graph.units[trigger].loaded);
+            let is_generated = super::generated::path(graph, trigger).is_some();
+            // An empty value of any of the keys for due times clears them all.
+            let is_trigger = |a: &Assignment| a.section == "Timer" && a.key.starts_with("On");
+            let cleared = loaded.assignments.iter().rposition(|a| is_trigger(a) && a.value.is_empty());
+            for (nth, a) in loaded.assignments.iter().enumerate() {
+                let is_in_effect = match is_trigger(a) {
+                    true => cleared.is_none_or(|cleared| nth > cleared),
+                    false if a.section == "Timer" => {
+                        loaded.last("Timer", &a.key).is_some_and(|last| std::ptr::eq(last, a))
+                    }
+                    false => !a.value.is_empty() && !a.section.starts_with("X-"),
+                };
+                let span = values::span(&a.value).filter(|span| *span != INFINITY);
+                let is_on = values::boolean(&a.value) == Some(true);
+                let mut leave = |why: &str| timers.left.push(Left::new(name, a, why));
+                match (&*a.section, &*a.key) {
+                    _ if !is_in_effect => {}
+                    ("Timer", "OnCalendar") => match Calendar::parse(&a.value, None) {
+                        Ok(calendar) if calendar.next(0).is_some() => calendars.push(a.value.clone()),
+                        unusable => {
+                            leave(&unusable.err().unwrap_or_else(|| "it matches no date".to_owned()));
+                            timers.has_lost_trigger = true;
+                        }
+                    },
+                    ("Timer", "OnUnitActiveSec" | "OnUnitInactiveSec") => intervals.push((name, a, span)),
+                    ("Timer", "OnActiveSec" | "OnBootSec" | "OnStartupSec") => delays.push((name, a)),
+                    ("Timer", "Persistent") => pairs.extend(is_on.then(|| ("late", string("infinity")))),
+                    ("Timer", "RandomizedDelaySec" | "RandomizedOffsetSec") if span.is_some() => {
+                        pairs.extend(
+                            span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))),
+                        );
+                        if !is_generated {
+                            timers.remarks.push(format!("{}= became a fixed offset for each host", a.key));
+                        }
+                    }
+                    ("Timer", "DeferReactivation") if is_on => overlap = None,
+                    ("Timer", "Unit" | "AccuracySec" | "FixedRandomDelay" | "RemainAfterElapse") => {}
+                    ("Timer", _) if values::boolean(&a.value) == Some(false) => {}
+                    ("Unit", "Description" | "Documentation" | "SourcePath") | ("Path", "Unit") => {}
+                    ("Unit", "PartOf") if is_generated => {}
+                    ("Install", "WantedBy") if a.value == "timers.target" => {}
+                    ("Path", _) => {
+                        leave("trees cannot start a service when a file changes");
+                        timers.has_lost_trigger = true;
+                    }
+                    _ => leave("a schedule has no equivalent"),
+                }
+            }
+        }
+        let mut times = (!calendars.is_empty()).then(|| match &calendars[..] {
+            [one] => ("at", string(one)),
+            several => ("at", list(several)),
+        });
+        for (name, a, span) in intervals {
+            match span.filter(|span| times.is_none() && span.as_secs() > 0 && span.subsec_nanos() == 0) {
+                Some(span) => {
+                    times = Some(("every", string(&show(span))));
+                    timers.remarks.push(format!("{}= became runs at the multiples of the interval", a.key));
+                }
+                None => {
+                    timers.left.push(Left::new(
+                        name,
+                        a,
+                        "a schedule is a calendar or one interval of whole seconds",
+                    ));
+                    timers.has_lost_trigger = true;
+                }
+            }
+        }
+        for (name, a) in delays {
+            match times {
+                Some(("every", _)) => {
+                    timers.remarks.push(format!("{}= is not needed to begin the runs", a.key))
+                }
+                _ => {
+                    timers.left.push(Left::new(name, a, "a schedule cannot count from the boot or the start"))
+                }
+            }
+        }
+        pairs.sort();
+        pairs.dedup_by_key(|(key, _)| *key);
+        pairs.extend(overlap.map(|overlap| ("overlap", string(overlap))));
+        timers.schedule = times.map(|times| table([times].into_iter().chain(pairs)));
+        timers
+    }
+
+    /// Turns the tree keys of a service into those of a job. A service that has lost its only triggers is left to an
+    /// operator, because it must not run at a time that nobody chose.
+    pub fn apply_to(&mut self, lines: &mut Vec<(String, String)>, graph: &UnitGraph, at: usize) {
+        let Some(schedule) = self.schedule.take() else {
+            if self.has_lost_trigger {
+                lines.push(("autostart".to_owned(), "false".to_owned()));
+                self.remarks
+                    .push("it starts only with `woodward start`, because its trigger is lost".to_owned());
+            }
+            return;
+        };
+        let loaded = &graph.units[at].loaded;
+        let restart = loaded.last("Service", "Restart").filter(|a| a.value != "no");
+        let lasting =
+            loaded.last("Service", "RemainAfterExit").filter(|a| values::boolean(&a.value) == Some(true));
+        for a in restart.into_iter().chain(lasting).chain(loaded.last("Service", "WatchdogSec")) {
+            self.left.push(Left::new(
+                graph.name(at),
+                a,
+                "a scheduled job runs once for each due time, until it exits",
+            ));
+        }
+        if lines.iter().any(|(key, _)| key == "listen") {
+            self.left.push(Left {
+                unit: graph.name(at).to_owned(),
+                key: "Sockets".to_owned(),
+                value: String::new(),
+                place: None,
+                why: "a scheduled job cannot have sockets".to_owned(),
+            });
+        }
+        lines.retain(|(key, _)| {
+            let first = key.split('.').next().unwrap_or(key);
+            !NOT_FOR_JOBS.contains(&first) && first != "listen"
+        });
+        lines.extend([("kind".to_owned(), string("oneshot")), ("schedule".to_owned(), schedule)]);
+    }
+}
