@@ -15,9 +15,10 @@ use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
 use nix::unistd::{Pid, geteuid};
 use tokio::net::UnixListener;
+use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use super::link::{Link, Transport};
+use super::link::{Link, Transport, longer_delay};
 use super::protocol::{Query, Request, Survey};
 use super::rename;
 use crate::control::json_lines_response;
@@ -27,7 +28,7 @@ use crate::report::{Code, Failure};
 use crate::sync::Locked;
 
 const DIRECTORY_PREFIX: &str = "woodward-hosts-";
-/// The time between two searches for a host's daemons, and between two attempts to connect.
+/// The time between two searches for a host's daemons.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
 /// Once a host has answered, the client starts without the others after this time.
 const STARTUP_GRACE: Duration = Duration::from_secs(2);
@@ -45,10 +46,11 @@ pub(crate) enum Mode {
 pub(crate) struct Gateway(PathBuf);
 
 impl Gateway {
-    /// Connects to the hosts. Fails if none of them has a daemon that answers.
+    /// Connects to the hosts that have no link on `runtime` yet. Fails if none of them has a daemon that answers.
     pub(crate) fn open(
+        runtime: Runtime,
         transport: &Transport,
-        hosts: &[String],
+        hosts: &[(String, Option<Link>)],
         query: &Query,
         mode: Mode,
     ) -> Result<Gateway, Failure> {
@@ -56,14 +58,13 @@ impl Gateway {
             Failure::new(Code::Failed, format!("cannot forward the daemons' sockets: {error}"))
         };
         let gateway = Gateway(create_directory().map_err(cannot)?);
-        let runtime = super::runtime()?;
         let (first_results, results) = mpsc::channel();
-        for (number, name) in hosts.iter().enumerate() {
+        for (number, (name, link)) in hosts.iter().enumerate() {
             let connecting =
                 Problem::with_code(Code::TryAgain, format!("cannot reach {name}: no answer yet"));
             let host = Arc::new(Forwarded { name: name.clone(), mode, answer: Mutex::new(Err(connecting)) });
             let stem = gateway.0.join(format!("{number:05}"));
-            runtime.spawn(host.maintain(transport.clone(), query.clone(), stem, first_results.clone()));
+            runtime.spawn(host.maintain(link.clone(), transport.clone(), query.clone(), stem, first_results.clone()));
         }
         std::thread::Builder::new()
             .spawn(move || runtime.block_on(std::future::pending::<()>()))
@@ -130,6 +131,7 @@ impl Forwarded {
     /// Keeps one local socket for each daemon of the host, and one more while there is a problem to report.
     async fn maintain(
         self: Arc<Self>,
+        mut link: Option<Link>,
         transport: Transport,
         query: Query,
         stem: PathBuf,
@@ -138,9 +140,11 @@ impl Forwarded {
         let mut first_result = Some(first_result);
         let mut servers = Vec::new();
         let mut failure = self.resize(&mut servers, 1, &stem).err();
+        let mut delay = SURVEY_INTERVAL;
         loop {
-            let link = self.answer.locked().as_ref().ok().map(|(link, _)| link.clone());
-            let answer = transport.survey(&self.name, link, &query).await;
+            let answer = transport.survey(&self.name, link.take(), &query).await;
+            link = answer.as_ref().ok().map(|(link, _)| link.clone());
+            delay = if link.is_some() { SURVEY_INTERVAL } else { longer_delay(delay) };
             let wanted = match &answer {
                 Ok((_, survey)) => survey.sockets.len() + usize::from(survey.problem.is_some()),
                 Err(_) => servers.len(),
@@ -150,7 +154,7 @@ impl Forwarded {
             if let Some(sender) = first_result.take() {
                 let _ = sender.send(failure.take().or_else(|| self.daemon(0).err()));
             }
-            tokio::time::sleep(SURVEY_INTERVAL).await;
+            tokio::time::sleep(delay).await;
         }
     }
 

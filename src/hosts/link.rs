@@ -29,6 +29,11 @@ const MAX_ERRORS: usize = 4096;
 /// The time that ssh gets to exit after it has closed the connection.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Returns the time to wait after another failed connection. Many failed logins in a row would get the operator banned.
+pub(crate) fn longer_delay(delay: Duration) -> Duration {
+    (delay * 2).min(Duration::from_secs(30))
+}
+
 /// How hosts are reached.
 #[derive(Clone)]
 pub(crate) struct Transport {

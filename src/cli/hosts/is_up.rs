@@ -13,7 +13,7 @@ use crate::report::{self, Code, Failure};
 use crate::ui::page::clause;
 use crate::values::quantities;
 
-/// The time between two attempts while a host is unreachable or a failover group runs nowhere.
+/// The least time between two attempts while a host is unreachable or a failover group runs nowhere.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The result for one host.
@@ -43,7 +43,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         if is_settled || began.elapsed() >= wait {
             break results?;
         }
-        tokio::time::sleep(RETRY_DELAY.min(wait.saturating_sub(began.elapsed()))).await;
+        tokio::time::sleep((began.elapsed() / 4).clamp(RETRY_DELAY, 10 * RETRY_DELAY).min(wait.saturating_sub(began.elapsed()))).await;
     };
     if site.json {
         let object = |one: &Checked| json!({"host": one.host, "up": one.problem.is_none(), "missing": one.missing, "problem": one.problem});

@@ -109,18 +109,19 @@ pub(super) fn intercept(matches: &ArgMatches) -> Next {
 fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {
     let site = Site::new(invocation, matches)?;
     let name = site.invocation.command.as_str();
+    let runtime = crate::hosts::runtime()?;
     if CONSOLES.contains(&name) || SESSIONS.contains(&name) {
         let mode = if CONSOLES.contains(&name) { Mode::Renamed } else { Mode::Raw };
         let hosts = match mode {
-            Mode::Renamed => site.hosts.clone(),
-            Mode::Raw => vec![site.only_host()?],
+            Mode::Renamed => site.hosts.iter().map(|host| (host.clone(), None)).collect(),
+            Mode::Raw => vec![runtime.block_on(site.only_host())?],
         };
-        let gateway = Gateway::open(&site.transport, &hosts, &site.query(&[]), mode)?;
+        let gateway = Gateway::open(runtime, &site.transport, &hosts, &site.query(&[]), mode)?;
         target::redirect(gateway.places());
         client::act_for(site.operator.clone());
         return Ok(Next::RunHere(Some(gateway)));
     }
-    let outcome = crate::hosts::runtime()?.block_on(async {
+    let outcome = runtime.block_on(async {
         match name {
             "status" => status::run(&site).await,
             "is-up" => is_up::run(&site).await,

@@ -84,19 +84,20 @@ impl Site {
         Command { args, by: self.operator.clone(), unicode: Style::for_stdout().unicode }
     }
 
-    /// Returns the one host for a command that connects to a single service.
-    pub(super) fn only_host(&self) -> Result<String, Failure> {
-        if let [host] = &self.hosts[..] {
-            return Ok(host.clone());
+    /// Returns the one host that has the service, for a command that connects to a single service.
+    pub(super) async fn only_host(&self) -> Result<(String, Option<Link>), Failure> {
+        let Invocation { command, arguments, .. } = &self.invocation;
+        let hosts = self.survey(&self.query(&arguments[..arguments.len().min(1)])).await?;
+        // A host that does not answer may have the service too.
+        if let Some((host, problem)) = hosts.iter().find_map(|host| Some((host, host.problem()?))) {
+            return Err(failure_of(&host.name, problem));
         }
-        let path = &self.invocation.arguments[..self.invocation.arguments.len().min(1)];
-        let hosts = crate::hosts::runtime()?.block_on(self.survey(&self.query(path)))?;
-        let found: Vec<&str> =
-            hosts.iter().filter(|host| !host.paths().is_empty()).map(|host| &*host.name).collect();
+        let found: Vec<&Surveyed> = hosts.iter().filter(|host| !host.paths().is_empty()).collect();
         match found[..] {
-            [host] if hosts.iter().all(|host| host.answer.is_ok()) => Ok(host.to_owned()),
-            _ => Err(Failure::usage(format!("cannot {} on several hosts at once", self.invocation.command))
-                .hint(format!("name one host, as in -H {}", found.first().unwrap_or(&&*self.hosts[0])))),
+            [host] => Ok((host.name.clone(), host.answer.as_ref().ok().map(|(link, _)| link.clone()))),
+            [] => Err(Failure::usage(format!("cannot {command}: none of the hosts runs this service"))),
+            [first, ..] => Err(Failure::usage(format!("cannot {command} on several hosts at once"))
+                .hint(format!("name one host, as in -H {}", first.name))),
         }
     }
 
@@ -278,11 +279,10 @@ pub(super) fn hint_for(host: &str, problem: &Problem) -> Option<String> {
     let hint = printable(problem.hint.as_ref()?).into_owned();
     let command = hint.strip_prefix("woodward ").and_then(|rest| rest.split(' ').next());
     Some(match command {
-        _ if hint.contains(host) && names_host(host, problem) => hint,
+        _ if names_host(host, problem) || hint.contains(" -H ") => hint,
         Some(command) if super::supports(command) && hint.split(' ').count() <= 3 => {
             format!("{hint} -H {host}")
         }
-        _ if names_host(host, problem) => hint,
         _ => format!("on {host}: {hint}"),
     })
 }
@@ -294,20 +294,22 @@ fn names_host(host: &str, problem: &Problem) -> bool {
         .any(|start| problem.error.starts_with(&format!("{start} {host}:")))
 }
 
+/// Returns a host's problem as a failure that names the host.
+fn failure_of(host: &str, problem: &Problem) -> Failure {
+    let message = match names_host(host, problem) {
+        true => problem.error.clone(),
+        false => prefixed(host, &problem.error).trim_end().to_owned(),
+    };
+    Failure { message, hint: hint_for(host, problem), ..Failure::from(problem.clone()) }
+}
+
 /// Prints a host's problem on standard error, and returns its exit code.
 pub(super) fn report(site: &Site, host: &str, problem: &Problem) -> Code {
-    let failure = Failure { hint: hint_for(host, problem), ..Failure::from(problem.clone()) };
-    if site.json {
-        print_stderr(
-            json!({"host": host, "error": failure.message, "hint": failure.hint, "code": problem.code}),
-        );
-        return failure.code;
+    let failure = failure_of(host, problem);
+    match site.json {
+        true => print_stderr(json!({"host": host, "error": problem.error, "hint": failure.hint, "code": problem.code})),
+        false => print_stderr(&failure),
     }
-    let message = match names_host(host, problem) {
-        true => failure.message.clone(),
-        false => prefixed(host, &failure.message).trim_end().to_owned(),
-    };
-    print_stderr(Failure { message, ..failure.clone() });
     failure.code
 }
 

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::output;
 use super::site::{Site, Surveyed, exit_code, hint_for};
+use crate::hosts::link::longer_delay;
 use crate::hosts::protocol::Query;
 use crate::record::condition::{Condition, Verdict};
 use crate::record::format::{is_within, printable};
@@ -38,10 +39,12 @@ async fn watch(site: &Site, hosts: Vec<Surveyed>, query: Query) -> Result<Code, 
         let (hosts, transport, query) = (hosts.clone(), site.transport.clone(), query.clone());
         tokio::spawn(async move {
             let name = hosts.locked()[number].name.clone();
+            let mut delay = WATCH_INTERVAL;
             loop {
-                tokio::time::sleep(WATCH_INTERVAL).await;
+                tokio::time::sleep(delay).await;
                 let link = hosts.locked()[number].answer.as_ref().ok().map(|(link, _)| link.clone());
                 let answer = transport.survey(&name, link, &query).await;
+                delay = if answer.is_ok() { WATCH_INTERVAL } else { longer_delay(delay) };
                 hosts.locked()[number].answer = answer;
             }
         });
