@@ -122,6 +122,11 @@ impl Survey {
         group.owner.is_some() && group.owner == self.node
     }
 
+    /// Returns the failover group of a match if no node runs that group.
+    pub(crate) fn stopped_group(&self, found: &Match) -> Option<&Group> {
+        self.groups.iter().find(|group| group.owner.is_none() && found.elsewhere.contains(&group.name))
+    }
+
     /// Returns the full paths of all matches.
     pub(crate) fn paths(&self) -> Vec<String> {
         let mut seen = std::collections::HashSet::new();

@@ -62,10 +62,13 @@ fn paths_follow_their_group_and_a_site_stops_and_starts_in_dependency_order() {
         "1 dv01 stop antenna, 2 gas01 cluster stop acs"
     );
     assert!(!is_up(&gas01, "acs/manager") && !is_up(&gas02, "acs/manager"));
-    operator.run(1, &["is-up", "-H", "all"]);
+    operator.run(1, &["is-up", "-H", "gas02"]);
+    operator.run(1, &["restart", "acs/manager", "-H", "gas02"]).shows("runs on no node");
+    operator.run(0, &["events", "acs/manager", "-H", "gas01"]).shows("gas01:acs/manager");
     let plan = operator.run(0, &["start", "--all", "-H", "all", "--json"]).plan();
     assert_eq!(plan, "1 gas01 cluster start acs, 2 dv01 start antenna");
     assert!(is_up(&gas01, "acs/manager") && is_up(&dv01, "antenna/container"));
+    operator.run(0, &["start", "-H", "central"]).shows("gas01 done");
 
     assert_eq!(
         operator.run(0, &["shutdown", "-H", "all", "--json"]).plan(),

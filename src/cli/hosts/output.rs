@@ -56,9 +56,6 @@ async fn collect(site: &Site, hosts: &[Surveyed]) -> Vec<(String, (String, Optio
 /// Prints the output of each host under its name.
 pub(super) async fn pages(site: &Site, hosts: &[Surveyed]) -> Code {
     let all = collect(site, hosts).await;
-    if all.is_empty() {
-        return report_absent_group(site, hosts);
-    }
     for (number, (host, (text, problem))) in all.iter().enumerate() {
         if !text.is_empty()
             && !(site.is_single && all.len() == 1 && site.hosts[0] == *host || site.invocation.has("svg"))
@@ -71,14 +68,6 @@ pub(super) async fn pages(site: &Site, hosts: &[Surveyed]) -> Code {
         }
     }
     exit_code(all.iter().filter_map(|(_, (_, problem))| problem.as_ref()))
-}
-
-/// Reports that no host has any output, because the paths name a failover group that runs on none of them.
-fn report_absent_group(site: &Site, hosts: &[Surveyed]) -> Code {
-    let name = site.invocation.arguments.join(", ");
-    let problem =
-        Problem::with_code(Code::Failed, format!("cannot show {name}: the failover group runs on no node"));
-    site::report(site, &hosts[0].name, &problem.hint("woodward cluster status"))
 }
 
 /// Runs `why`.
@@ -121,9 +110,6 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
                 problems.push(problem);
             }
         }
-    }
-    if sources.is_empty() && problems.is_empty() {
-        return Ok(report_absent_group(site, &hosts));
     }
     let mut printer = match (site.json, is_logs) {
         (true, _) => Printer::Json,

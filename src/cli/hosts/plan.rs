@@ -147,9 +147,10 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
             }
             continue;
         }
-        change.add(stage(&unit), number, step(site, &on_group, name));
-        if is_start && survey.owns(group) {
-            // The group is placed already, but services in it may have been stopped.
+        if !is_start || group.owner.is_none() {
+            change.add(stage(&unit), number, step(site, &on_group, name));
+        } else if survey.owns(group) {
+            // The group has a node already, but services in it may have been stopped.
             change.add(stage(&unit), number, step(site, &on_paths, name));
         }
     }

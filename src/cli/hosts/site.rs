@@ -15,7 +15,7 @@ use crate::control::message::Problem;
 use crate::daemon::trees::cannot_read_settings;
 use crate::hosts::link::{Link, Transport};
 use crate::hosts::names::{self, is_node};
-use crate::hosts::protocol::{self, Command, Output, Query, Request, Survey};
+use crate::hosts::protocol::{self, Command, Group, Output, Query, Request, Survey};
 use crate::record::format::printable;
 use crate::report::{Code, Failure, print_stderr};
 use crate::settings::hosts::{Groups, check_host_name};
@@ -139,14 +139,23 @@ impl Site {
             let matches = || surveys(&hosts).filter_map(|survey| survey.matches.get(number));
             let is_group =
                 matches().any(|one| one.elsewhere.iter().any(|group| group == asked.trim_matches('/')));
-            if !is_group && matches().all(|one| one.paths.is_empty()) {
-                let missing =
-                    matches().filter_map(|one| Some((one.elsewhere.is_empty(), one.missing.clone()?)));
-                let unknown =
-                    || Failure::usage(format!("cannot find {asked}: none of the hosts has this path"));
-                return Err(missing
-                    .min_by_key(|(is_vague, _)| *is_vague)
-                    .map_or_else(unknown, |(_, problem)| problem.into()));
+            let command = self.invocation.command.as_str();
+            if matches().any(|one| !one.paths.is_empty()) || is_group && matches!(command, "start" | "stop") {
+                continue;
+            }
+            match surveys(&hosts).find_map(|survey| survey.stopped_group(survey.matches.get(number)?)) {
+                // The group's nodes still have its history.
+                Some(_) if super::QUERIES.contains(&command) => {}
+                Some(Group { name, .. }) => {
+                    let message = format!("cannot {command} {asked}: the failover group {name} runs on no node");
+                    return Err(Failure::new(Code::Failed, message).hint(format!("woodward start {name} -H {}", self.hosts.join(","))));
+                }
+                None => {
+                    // The error of a standby node only names the owner, which has been asked already.
+                    let missing = matches().filter(|one| one.elsewhere.is_empty()).find_map(|one| one.missing.clone());
+                    let unknown = || Failure::usage(format!("cannot find {asked}: none of the hosts has this path"));
+                    return Err(missing.map_or_else(unknown, Failure::from));
+                }
             }
         }
         Ok(hosts)
@@ -214,7 +223,9 @@ impl Surveyed {
                 Some(Ok((link.clone(), asked.to_vec())))
             }
             Ok((link, survey)) => {
-                Some(survey.paths()).filter(|paths| !paths.is_empty()).map(|paths| Ok((link.clone(), paths)))
+                let stopped = asked.iter().zip(&survey.matches).filter(|(_, one)| survey.stopped_group(one).is_some());
+                let paths: Vec<String> = survey.paths().into_iter().chain(stopped.map(|(path, _)| path.clone())).collect();
+                (!paths.is_empty()).then(|| Ok((link.clone(), paths)))
             }
         }
     }
