@@ -165,6 +165,10 @@ pub(super) fn send_and_follow(
                             inactive.push((path, text[last..].to_owned()));
                             text[..last].to_owned()
                         }
+                        // A standby node has no row for the tree.
+                        Step::Outcome { path, row: None, problem: None, .. } if !uri.contains("&remove=") => {
+                            text.replace(&format!("{path} is gone"), &format!("{path} does not run on this host now"))
+                        }
                         _ => text,
                     }
                 }
