@@ -167,7 +167,10 @@ pub(super) fn send_and_follow(
                         }
                         // A standby node has no row for the tree.
                         Step::Outcome { path, row: None, problem: None, .. } if !uri.contains("&remove=") => {
-                            text.replace(&format!("{path} is gone"), &format!("{path} does not run on this host now"))
+                            text.replace(
+                                &format!("{path} is gone"),
+                                &format!("{path} does not run on this host now"),
+                            )
                         }
                         _ => text,
                     }

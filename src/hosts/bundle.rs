@@ -87,7 +87,7 @@ impl Recorder {
 }
 
 impl Overlay for Recorder {
-    fn read(&self, path: &Path) -> Option<io::Result<Vec<u8>>> {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let recorded = to_real(path).and_then(|real| {
             // Environment files often hold a host's secrets, so they are never copied.
             if is_toml(&real) {
@@ -95,7 +95,7 @@ impl Overlay for Recorder {
             }
             self.0.locked().get(&real)?.clone().ok()
         });
-        Some(recorded.map(|(bytes, _)| bytes).ok_or_else(|| ErrorKind::NotFound.into()))
+        recorded.map(|(bytes, _)| bytes).ok_or_else(|| ErrorKind::NotFound.into())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {

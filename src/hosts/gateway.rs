@@ -64,7 +64,13 @@ impl Gateway {
                 Problem::with_code(Code::TryAgain, format!("cannot reach {name}: no answer yet"));
             let host = Arc::new(Forwarded { name: name.clone(), mode, answer: Mutex::new(Err(connecting)) });
             let stem = gateway.0.join(format!("{number:05}"));
-            runtime.spawn(host.maintain(link.clone(), transport.clone(), query.clone(), stem, first_results.clone()));
+            runtime.spawn(host.maintain(
+                link.clone(),
+                transport.clone(),
+                query.clone(),
+                stem,
+                first_results.clone(),
+            ));
         }
         std::thread::Builder::new()
             .spawn(move || runtime.block_on(std::future::pending::<()>()))

@@ -318,19 +318,21 @@ fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 }
 
 impl Overlay for FileSet {
-    fn read(&self, path: &Path) -> Option<io::Result<Vec<u8>>> {
-        let content = self.0.get(&real_path(path))?;
-        Some(content.as_ref().map(|(bytes, _)| bytes.clone()).ok_or_else(|| ErrorKind::NotFound.into()))
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let real = real_path(path);
+        // The path may lead through a directory that exists only in this set, as in `new/../host.env`.
+        let Some(content) = self.0.get(&real) else { return input::read(&real) };
+        content.as_ref().map(|(bytes, _)| bytes.clone()).ok_or_else(|| ErrorKind::NotFound.into())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut entries = match input::list(dir) {
+        let real = real_path(dir);
+        let mut entries = match input::list(&real) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             entries => entries?,
         };
-        let real = real_path(dir);
         for (path, content) in self.0.iter().filter(|(path, _)| path.parent() == Some(&real)) {
-            let entry = dir.join(path.file_name().unwrap_or_default());
+            let entry = real.join(path.file_name().unwrap_or_default());
             entries.retain(|other| other.file_name() != entry.file_name());
             entries.extend(content.is_some().then_some(entry));
         }

@@ -28,8 +28,8 @@ pub struct Files {
 
 /// Stands in front of the disk, so that a tree can be read as it would be in another place. Paths are absolute.
 pub(crate) trait Overlay: std::fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
-    /// Returns the contents of a file, or `None` to read it from the disk.
-    fn read(&self, path: &Path) -> Option<io::Result<Vec<u8>>>;
+    /// Returns the contents of a file.
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
     /// Returns the entries of a directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
     /// Returns the path of an included file without symbolic links.
@@ -100,8 +100,7 @@ impl Files {
                 None => Err(io::ErrorKind::NotFound.into()),
             };
         }
-        let overlaid = self.overlay.as_ref().and_then(|overlay| overlay.read(&key));
-        let bytes = overlaid.unwrap_or_else(|| input::read(path))?;
+        let bytes = self.overlay.as_ref().map_or_else(|| input::read(path), |overlay| overlay.read(&key))?;
         let content = match String::from_utf8(bytes.clone()) {
             Ok(text) => Content::Text(text),
             Err(_) => Content::Bytes(bytes.clone()),

@@ -39,7 +39,7 @@ fn arguments_reach_the_host_unchanged_and_its_history_names_the_operator() {
     assert_eq!((&held["by"], &held["text"]), (&by.as_str().into(), &reason.into()));
     assert!(a.client_ok(&["events"]).contains(&by));
 
-    operator.run(0, &["release", "--all", "-H", "a"]);
+    operator.run(0, &["release", "web", "-H", "a"]);
     let before = a.generation("t/web");
     operator.run(0, &["signal", "web", "KILL", "-H", "a"]);
     a.wait("the restart", |a| a.generation("t/web") > before);

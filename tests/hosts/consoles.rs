@@ -5,7 +5,7 @@ use std::process::Command;
 use super::TREE;
 use super::ssh::Operator;
 use crate::support::bed::{free_port, program};
-use crate::support::wait;
+use crate::support::{console, wait};
 use crate::web::{Console, fetch};
 
 #[test]
@@ -64,4 +64,18 @@ fn top_shows_every_host_and_restarts_a_service_on_one() {
     b.wait("the restart", |b| b.row("t/web")["state"] == "up" && b.row("t/web")["pid"] != before[1]);
     assert_eq!(a.pid("t/web"), before[0]);
     assert!(b.client_ok(&["events"]).contains(" through root"));
+}
+
+#[test]
+fn attach_and_exec_reach_a_service_on_another_host() {
+    let operator = Operator::new("");
+    let a = operator.host("a", &console::tree(""));
+    operator.run(0, &["attach", "ioc", "-H", "a", "--send", "dbl"]);
+    console::wait_for(&a, &["logs", "ioc"], "got [dbl]");
+    console::wait_for(&a, &["events", "ioc"], "through root typed: dbl");
+    // This is more output than the connection buffers.
+    let ran =
+        operator.run(7, &["exec", "plain", "-H", "a", "--", "sh", "-c", "yes | head -c 3000000; exit 7"]);
+    assert!(ran.stdout == "y\n".repeat(1_500_000), "{} bytes", ran.stdout.len());
+    assert_eq!(operator.logins(), 2);
 }

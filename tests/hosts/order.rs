@@ -25,7 +25,6 @@ ready = { service = "acs/manager" }
 [[child]]
 id      = "container"
 command = "sleep 1000"
-after   = ["manager"]
 "#;
 
 fn node(operator: &Operator, etcd: &Etcd, name: &str, tree: &str) -> Bed {

@@ -110,11 +110,17 @@ fn logs_and_events_are_merged_by_time_and_followed() {
     operator.run(0, &["events", "web", "-H", "all"]).shows("a:t/web").shows("b:t/web");
 
     let output = File::create(operator.bed.path().join("followed")).expect("a file can be made");
-    let mut follower =
-        operator.command(&["logs", "-f", "-H", "all"]).stdout(output).spawn().expect("it starts");
+    let errors = output.try_clone().expect("a descriptor can be duplicated");
+    let mut follower = operator
+        .command(&["logs", "-f", "-H", "all"])
+        .stdout(output)
+        .stderr(errors)
+        .spawn()
+        .expect("it starts");
     let shows = |text: &str| wait::until(text, || operator.bed.read("followed").contains(text));
     shows(&format!("a:t/web: {}", expected[2].1));
     a.stop();
+    shows("\na: ");
     shows(&format!("b:t/web: {}", restart(&b)));
     follower.kill().expect("it is still following the other host");
     follower.wait().expect("it exits");

@@ -43,7 +43,12 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         if is_settled || began.elapsed() >= wait {
             break results?;
         }
-        tokio::time::sleep((began.elapsed() / 4).clamp(RETRY_DELAY, 10 * RETRY_DELAY).min(wait.saturating_sub(began.elapsed()))).await;
+        tokio::time::sleep(
+            (began.elapsed() / 4)
+                .clamp(RETRY_DELAY, 10 * RETRY_DELAY)
+                .min(wait.saturating_sub(began.elapsed())),
+        )
+        .await;
     };
     if site.json {
         let object = |one: &Checked| json!({"host": one.host, "up": one.problem.is_none(), "missing": one.missing, "problem": one.problem});

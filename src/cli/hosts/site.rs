@@ -147,13 +147,17 @@ impl Site {
                 // The group's nodes still have its history.
                 Some(_) if super::QUERIES.contains(&command) => {}
                 Some(Group { name, .. }) => {
-                    let message = format!("cannot {command} {asked}: the failover group {name} runs on no node");
-                    return Err(Failure::new(Code::Failed, message).hint(format!("woodward start {name} -H {}", self.hosts.join(","))));
+                    let message =
+                        format!("cannot {command} {asked}: the failover group {name} runs on no node");
+                    return Err(Failure::new(Code::Failed, message)
+                        .hint(format!("woodward start {name} -H {}", self.hosts.join(","))));
                 }
                 None => {
                     // The error of a standby node only names the owner, which has been asked already.
-                    let missing = matches().filter(|one| one.elsewhere.is_empty()).find_map(|one| one.missing.clone());
-                    let unknown = || Failure::usage(format!("cannot find {asked}: none of the hosts has this path"));
+                    let missing =
+                        matches().filter(|one| one.elsewhere.is_empty()).find_map(|one| one.missing.clone());
+                    let unknown =
+                        || Failure::usage(format!("cannot find {asked}: none of the hosts has this path"));
                     return Err(missing.map_or_else(unknown, Failure::from));
                 }
             }
@@ -223,8 +227,10 @@ impl Surveyed {
                 Some(Ok((link.clone(), asked.to_vec())))
             }
             Ok((link, survey)) => {
-                let stopped = asked.iter().zip(&survey.matches).filter(|(_, one)| survey.stopped_group(one).is_some());
-                let paths: Vec<String> = survey.paths().into_iter().chain(stopped.map(|(path, _)| path.clone())).collect();
+                let stopped =
+                    asked.iter().zip(&survey.matches).filter(|(_, one)| survey.stopped_group(one).is_some());
+                let paths: Vec<String> =
+                    survey.paths().into_iter().chain(stopped.map(|(path, _)| path.clone())).collect();
                 (!paths.is_empty()).then(|| Ok((link.clone(), paths)))
             }
         }
@@ -318,7 +324,9 @@ fn failure_of(host: &str, problem: &Problem) -> Failure {
 pub(super) fn report(site: &Site, host: &str, problem: &Problem) -> Code {
     let failure = failure_of(host, problem);
     match site.json {
-        true => print_stderr(json!({"host": host, "error": problem.error, "hint": failure.hint, "code": problem.code})),
+        true => print_stderr(
+            json!({"host": host, "error": problem.error, "hint": failure.hint, "code": problem.code}),
+        ),
         false => print_stderr(&failure),
     }
     failure.code

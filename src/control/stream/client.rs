@@ -15,6 +15,7 @@ use woodward_engine::Time;
 use super::frame::{self, Frame};
 use super::local_terminal::{RawMode, is_interactive};
 use super::{AttachRequest, ExecRequest, INPUT_WINDOW, PROTOCOL};
+use crate::control::client::with_requester;
 use crate::control::message::Problem;
 use crate::os::clock;
 use crate::os::terminal::WindowSize;
@@ -190,8 +191,10 @@ impl Connection {
     ) -> io::Result<Result<(), Problem>> {
         self.stream.set_read_timeout(Some(within))?;
         let path: String = path.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let uri = format!("/v1/{verb}?path={path}");
+        let uri = with_requester(&uri).unwrap_or(uri);
         let head = format!(
-            "POST /v1/{verb}?path={path} HTTP/1.1\r\nhost: woodward\r\nconnection: upgrade\r\nupgrade: {PROTOCOL}\r\n\r\n"
+            "POST {uri} HTTP/1.1\r\nhost: woodward\r\nconnection: upgrade\r\nupgrade: {PROTOCOL}\r\n\r\n"
         );
         self.stream.write_all(head.as_bytes())?;
         let end = loop {
