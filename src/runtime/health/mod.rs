@@ -176,7 +176,7 @@ impl HealthMonitor {
         watched: &mut Watched,
         late: bool,
     ) -> Vec<Outcome> {
-        if worker.pid().is_none() && !worker.is_task() {
+        if worker.pid().is_none() && !worker.is_task() && worker.child.plan.external().is_none() {
             self.skip(worker.generation, watched);
             return Vec::new();
         }
