@@ -13,7 +13,7 @@ while printf 'ioc> '; read -r line; do
     case $line in
         exit) echo goodbye; exit 0;;
         crash) exit 3;;
-        login) stty -echo; echo password:; read -r secret; stty echo; echo "it has ${#secret} letters";;
+        login) stty -echo; echo password:; read -r secret; stty echo; echo "it has $${#secret} letters";;
         flood) head -c 6000000 /dev/zero | tr '\0' x | fold -w 200; touch over;;
         size) echo "size $(stty size </dev/tty) $TERM" >/dev/stdout;;
         *) echo "got [$line]";;
