@@ -162,6 +162,13 @@ impl<'a> ChildPlan<'a> {
             if let Some(health) = self.worker.and_then(|worker| worker.health.as_ref()) {
                 say("checks", describe_health_check(health));
             }
+            if let Some(worker) = self.worker.filter(|worker| !worker.credentials.is_empty()) {
+                let sources = worker
+                    .credentials
+                    .iter()
+                    .map(|(name, source)| format!("{name} from {}", source.display()));
+                say("credentials", sources.collect::<Vec<_>>().join(", "));
+            }
             if let Some(resources) = self.worker.map(|worker| &worker.resources) {
                 for limit in LIMITS.iter() {
                     let by_hand = set.iter().find(|(key, _)| key == limit.key);

@@ -41,13 +41,13 @@ fn warning_for_limit<'w>(workers: impl Iterator<Item = &'w WorkerPlan>, allowed:
 
 /// Returns how many descriptors a running service needs in the keeper or in the daemon, whichever needs more.
 fn descriptors(worker: &WorkerPlan) -> u64 {
-    let for_each_pipe = match worker.output {
+    let for_pipe = |output: &Output| match output {
         Output::Null if !matches!(worker.ready, Some(Probe::Log(_))) => 0,
         Output::File { .. } => 4,
         _ => 3,
     };
-    let pipes = 1 + u64::from(worker.separate_errors);
-    (for_each_pipe * pipes).max(1) + worker.listen.len() as u64
+    let errors = worker.outputs().last().filter(|_| worker.separate_errors);
+    (for_pipe(&worker.output) + errors.map_or(0, for_pipe)).max(1) + worker.listen.len() as u64
 }
 
 #[cfg(test)]

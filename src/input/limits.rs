@@ -32,6 +32,10 @@ pub(crate) const VALUE_SIZE: Limit = Limit::bytes("value size", MIB);
 pub(crate) const EXPANDED_SIZE: Limit = Limit::bytes("expanded size", 256 * MIB);
 /// Entries in the `listen` key of one service.
 pub(crate) const SOCKETS: Limit = Limit::count("sockets per service", 10);
+/// All credentials of one service together. systemd has the same limit.
+pub(crate) const CREDENTIALS_SIZE: Limit = Limit::bytes("credentials size", MIB);
+/// A line of raw output that is written whole. A longer one is split.
+pub(crate) const RAW_LINE: Limit = Limit::bytes("raw line length", MIB);
 /// Errors that are collected before a reader gives up.
 pub(crate) const ERRORS: Limit = Limit::count("errors", 1000);
 /// The request line and headers in the small build.
@@ -133,6 +137,8 @@ mod tests {
             VALUE_SIZE,
             EXPANDED_SIZE,
             SOCKETS,
+            CREDENTIALS_SIZE,
+            RAW_LINE,
             ERRORS,
             SMALL_REQUEST,
             RECORDING_SIZE,

@@ -30,6 +30,8 @@ pub struct FileCursor {
     label: String,
     has_time: bool,
     has_stream: bool,
+    /// The stream that the lines are shown with, if the file has only one.
+    pub stream: Option<&'static str>,
     parts: Vec<LogFile>,
     regions: VecDeque<Region>,
     /// The region that is being read.
@@ -56,6 +58,7 @@ impl FileCursor {
             label,
             has_time: matches!(&*file.stamp, "time" | "both"),
             has_stream: matches!(&*file.stamp, "stream" | "both"),
+            stream: None,
             parts,
             regions,
             reading: None,
@@ -170,7 +173,7 @@ impl Cursor for FileCursor {
             if stamp.is_some() {
                 text = &text[TIMESTAMP_LENGTH..];
             }
-            let mut stream = None;
+            let mut stream = self.stream;
             if self.has_stream
                 && let Some((word @ (b"stdout " | b"stderr "), rest)) = text.split_at_checked(7)
             {

@@ -217,6 +217,9 @@ impl<'a> Search<'a> {
         let Some(mut cursor) = FileCursor::open(file, label, block_size, &mut self.warnings) else {
             return false;
         };
+        let is_only =
+            |name: &&str| streams.iter().all(|stream| stream.store.stream.as_deref() == Some(*name));
+        cursor.stream = ["stdout", "stderr"].into_iter().find(is_only).filter(|_| file.writers <= 1);
         let memory_from = streams.iter().map(Stream::memory_from).max().unwrap_or(u64::MAX);
         let (oldest, is_exact) = cursor.oldest();
         let is_full = file.keep.is_some_and(|keep| keep > 0 && cursor.rotated_count() >= keep as usize);

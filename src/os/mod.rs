@@ -15,6 +15,7 @@ mod cgroup_cache;
 mod client;
 pub mod clock;
 mod compat;
+pub(crate) mod credentials;
 #[cfg(feature = "full")]
 pub mod dead_man_timer;
 #[cfg(feature = "full")]
@@ -424,8 +425,9 @@ pub fn make_room(state: &Path) {
 }
 
 /// Kills all processes in the cgroups of this state directory, waits until they are gone, and removes the
-/// cgroups.
+/// cgroups and the services' credentials.
 pub fn sweep(state: &Path) {
+    credentials::CredentialStore::new(Some(state)).retain(Vec::new);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     if let (Some(cgroups), Ok(runtime)) = (cgroup::Cgroups::find(state), runtime) {
         runtime.block_on(async {

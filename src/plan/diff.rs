@@ -70,6 +70,9 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         output,
         separate_errors,
         log_file,
+        raw_output,
+        error_output,
+        credentials,
         log_rate_limit,
         ready,
         listen,
@@ -135,8 +138,13 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     record(*before_start != new.before_start, "before_start", NextStart);
     record(*after_ready != new.after_ready, "after_ready", NextStart);
     record(*after_stop != new.after_stop, "after_stop", Now);
-    record(*output != new.output || *log_file != new.log_file, "output", Restart);
-    record(*separate_errors != new.separate_errors, "stderr", Restart);
+    record(
+        *output != new.output || *log_file != new.log_file || *raw_output != new.raw_output,
+        "output",
+        Restart,
+    );
+    record(*separate_errors != new.separate_errors || *error_output != new.error_output, "stderr", Restart);
+    record(*credentials != new.credentials, "credentials", Restart);
     record(*log_rate_limit != new.log_rate_limit, "log_rate_limit", Restart);
     record(*ready != new.ready, "ready", NextStart);
     record(*bound != new.bound, "failover.isolate", Restart);

@@ -86,6 +86,13 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
     if let Output::File { file, .. } = &mut plan.output {
         path(file, fill);
     }
+    if let Some(errors) = &mut plan.error_output {
+        errors.log_file.user.iter_mut().chain(&mut errors.log_file.group).for_each(&mut *fill);
+        if let Output::File { file, .. } = &mut errors.output {
+            path(file, fill);
+        }
+    }
+    plan.credentials.iter_mut().for_each(|(_, source)| path(source, fill));
     let sandbox = &mut plan.sandbox;
     sandbox
         .read_only_paths

@@ -5,6 +5,7 @@ pub mod accounts;
 pub mod background;
 pub(crate) mod command_line;
 pub mod container;
+pub(crate) mod credentials;
 pub mod cut;
 pub mod diff;
 pub(crate) mod external;
@@ -156,6 +157,12 @@ pub struct WorkerPlan {
     pub separate_errors: bool,
     /// The ownership and format of the log file, if `output` is a file.
     pub log_file: LogFile,
+    /// Whether [`Output::Inherit`] passes lines through unchanged, without a prefix.
+    pub raw_output: bool,
+    /// The destination of standard error, if it differs from that of standard output.
+    pub error_output: Option<Box<ErrorOutput>>,
+    /// The files that the service receives in `$CREDENTIALS_DIRECTORY`, each as its name there and its source.
+    pub credentials: Vec<(String, PathBuf)>,
     /// The rate limit for output. Excess lines are dropped and counted.
     pub log_rate_limit: Option<RateLimit>,
     /// The readiness probe. Its timeouts are in the engine's specification.
@@ -194,8 +201,21 @@ impl WorkerPlan {
 
     /// Returns whether both plans handle their output in the same way.
     pub fn writes_like(&self, other: &WorkerPlan) -> bool {
-        let way = |plan: &WorkerPlan| (plan.separate_errors, plan.log_rate_limit);
-        (&self.output, &self.log_file) == (&other.output, &other.log_file) && way(self) == way(other)
+        let way = |plan: &WorkerPlan| (plan.separate_errors, plan.raw_output, plan.log_rate_limit);
+        (&self.output, &self.log_file, &self.error_output)
+            == (&other.output, &other.log_file, &other.error_output)
+            && way(self) == way(other)
+    }
+
+    /// Returns the destination of standard output and, if it has its own, that of standard error.
+    pub(crate) fn outputs(&self) -> impl Iterator<Item = &Output> {
+        std::iter::once(&self.output).chain(self.error_output.as_ref().map(|errors| &errors.output))
+    }
+
+    /// If standard error has its own destination, returns a copy of the plan whose output keys describe that destination.
+    pub(crate) fn with_error_output(&self) -> Option<WorkerPlan> {
+        let ErrorOutput { output, log_file, raw } = self.error_output.as_deref()?.clone();
+        Some(WorkerPlan { output, log_file, raw_output: raw, ..self.clone() })
     }
 }
 
@@ -323,6 +343,17 @@ pub enum Output {
         /// The number of rotated files to keep.
         keep: u32,
     },
+}
+
+/// The destination of a service's standard error. [`Output::Inherit`] means the standard error of woodward here.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ErrorOutput {
+    /// Where the lines go.
+    pub output: Output,
+    /// The ownership and format of the log file, if `output` is a file.
+    pub log_file: LogFile,
+    /// Whether [`Output::Inherit`] passes lines through unchanged.
+    pub raw: bool,
 }
 
 /// The ownership, permissions and line prefix of a service's log file.

@@ -1,5 +1,5 @@
 //! Writes service output and events to woodward's own standard output and error, either as text prefixed with
-//! the path or as JSON.
+//! the path, as JSON, or unchanged.
 
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
@@ -12,6 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use super::Line;
 use super::fact::FactLine;
 use super::format::rfc3339;
+use super::raw_lines::RawLines;
 use super::sink_thread::JobHandler;
 use super::stream::Batch;
 use crate::settings::Format;
@@ -21,6 +22,8 @@ use crate::settings::Format;
 pub(super) enum Job {
     /// Writes output lines of a child.
     Lines(StdStream, Arc<Batch>),
+    /// Writes output lines of a child unchanged.
+    Raw(StdStream, Arc<Batch>),
     /// Writes events.
     Facts(Arc<Vec<FactLine>>),
     /// Writes one of woodward's own diagnostics, which includes its newline.
@@ -42,6 +45,7 @@ pub(super) struct Console {
     /// The log file of a detached woodward, if standard error points to it. No other program rotates that
     /// file.
     log: Option<PathBuf>,
+    raw: RawLines,
 }
 
 /// The name of the file, next to the history, to which a detached woodward writes its standard error.
@@ -63,7 +67,7 @@ impl Console {
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         let log = std::fs::read_link("/proc/self/fd/2").ok();
         let log = log.filter(|path| path.file_name().is_some_and(|name| name == LOG));
-        Console { format, terminal, colour, log }
+        Console { format, terminal, colour, log, raw: RawLines::default() }
     }
 
     /// Rotates the log by copying and truncating it, because both the keeper and the daemon have it open. If
@@ -133,14 +137,16 @@ impl JobHandler for Console {
     }
 
     fn handle(&mut self, job: Job) {
-        let (out, text) = match job {
-            Job::Lines(out, batch) => (out, self.format_lines(&batch)),
+        // The job is dropped only after the write, because dropping a batch marks its lines as delivered.
+        let (out, text) = match &job {
+            Job::Lines(out, batch) => (*out, self.format_lines(batch)),
+            Job::Raw(out, batch) => (*out, self.raw.push(batch.source.token, batch.offset, &batch.bytes)),
             Job::Facts(lines) => {
                 let shown = lines.iter().filter(|line| is_shown(line));
                 (StdStream::Error, shown.flat_map(|line| self.format_event(line)).collect())
             }
             Job::Diagnostic(text) => {
-                (StdStream::Error, (self.timestamp(crate::os::clock::wall()) + &text).into_bytes())
+                (StdStream::Error, (self.timestamp(crate::os::clock::wall()) + text).into_bytes())
             }
         };
         match out {

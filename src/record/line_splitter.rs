@@ -234,7 +234,7 @@ impl LineSplitter {
                 "woodward: {} bytes dropped: the log buffer was full while the daemon was down\n",
                 missed.keeper_bytes
             );
-            self.emit(text.into_bytes(), 1, 0);
+            self.emit_notice(text);
         }
         for (lines, why) in [
             (missed.rate_limited, " by log_rate_limit"),
@@ -243,7 +243,7 @@ impl LineSplitter {
         ] {
             if lines > 0 {
                 let some = if lines == 1 { "line" } else { "lines" };
-                self.emit(format!("woodward: {lines} {some} dropped{why}\n").into_bytes(), 1, 0);
+                self.emit_notice(format!("woodward: {lines} {some} dropped{why}\n"));
             }
         }
     }
@@ -364,20 +364,32 @@ impl LineSplitter {
         self.emit_batch(bytes, offset, lines as u64, dropped, position);
     }
 
-    /// Passes whole lines to the ring, the followers and the sinks.
-    fn emit(&mut self, bytes: Vec<u8>, lines: u64, position: u64) {
-        self.emit_batch(bytes, 0, lines, 0, position);
+    /// Passes on one line of woodward's own.
+    fn emit_notice(&mut self, line: String) {
+        let mut batch = self.next_batch(line.into_bytes(), 0, 1, 0, 0);
+        batch.is_notice = true;
+        self.send(batch);
     }
 
-    /// Like [`LineSplitter::emit`], but `dropped` lines follow the batch, which leaves a gap in the line
-    /// numbers.
+    /// Passes on output of the child. `dropped` lines follow the batch, which leaves a gap in the line numbers.
     fn emit_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) {
+        let batch = self.next_batch(bytes, offset, lines, dropped, position);
+        self.send(batch);
+    }
+
+    /// Numbers the lines of a new batch.
+    fn next_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) -> Batch {
         let (at, seq, origin) = (clock::wall(), self.seq, self.origin);
         let next_seq = seq + lines + dropped;
         self.seq = next_seq;
         let source = self.source.clone();
         let _ = source.first_line.compare_exchange(0, at, Ordering::Relaxed, Ordering::Relaxed);
-        let batch = Batch { source, bytes, offset, lines, seq, next_seq, at, origin, position };
+        Batch { source, bytes, offset, lines, seq, next_seq, at, origin, position, is_notice: false }
+    }
+
+    /// Passes a batch to the ring, the followers and the sinks.
+    fn send(&mut self, batch: Batch) {
+        let Batch { lines, seq, at, origin, .. } = batch;
         {
             let mut ring = self.source.ring.locked();
             ring.set_read_time(clock::lasting());

@@ -39,6 +39,7 @@ mod loss_tracking;
 mod mounts;
 mod packed;
 mod rate;
+mod raw_lines;
 pub mod recent;
 mod ring;
 mod rotate;
@@ -370,7 +371,10 @@ impl Record {
         let source =
             inner.get_or_open_source(worker, path, worker.separate_errors.then_some(StreamName::Stdout))?;
         let errors = match worker.separate_errors {
-            true => inner.get_or_open_source(worker, path, Some(StreamName::Stderr))?,
+            true => {
+                let own = worker.with_error_output();
+                inner.get_or_open_source(own.as_ref().unwrap_or(worker), path, Some(StreamName::Stderr))?
+            }
             false => None,
         };
         Ok(Stream { source, errors, logger: inner.logger.clone() })
@@ -547,7 +551,7 @@ impl Inner {
             dropped: AtomicU64::new(0),
             opened: clock::wall(),
             first_line: AtomicU64::new(0),
-            sinks: self.sinks.for_worker(worker),
+            sinks: self.sinks.for_worker(worker, name),
         });
         source.set_ready_probe(worker.ready.as_ref());
         streams.by_path.insert(Arc::from(pipe), source.clone());

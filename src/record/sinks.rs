@@ -17,7 +17,7 @@ use super::log_file::LogFile;
 use super::logger::Logger;
 use super::recent::InheritedEvent;
 use super::sink_thread::SinkThread;
-use super::stream::{Batch, Sink};
+use super::stream::{Batch, Sink, StreamName};
 use super::{EventCallback, Places, history, mounts};
 use crate::plan::{Output, WorkerPlan};
 use crate::settings;
@@ -98,10 +98,13 @@ impl Sinks {
     }
 
     /// Returns the sinks for a worker's `output` key, given the destinations that are available.
-    pub(super) fn for_worker(&self, worker: &WorkerPlan) -> Vec<Sink> {
+    pub(super) fn for_worker(&self, worker: &WorkerPlan, stream: Option<StreamName>) -> Vec<Sink> {
+        let is_error_output = stream == Some(StreamName::Stderr) && worker.error_output.is_some();
+        let inherited = if is_error_output { StdStream::Error } else { StdStream::Output };
         match &worker.output {
             Output::Null => Vec::new(),
-            Output::Inherit => vec![Sink::Console(StdStream::Output)],
+            Output::Inherit if worker.raw_output => vec![Sink::Raw(inherited)],
+            Output::Inherit => vec![Sink::Console(inherited)],
             Output::Auto | Output::Journal if self.journal.is_none() && !self.owns_console => Vec::new(),
             Output::Auto | Output::Journal if self.journal.is_none() => vec![Sink::Console(StdStream::Error)],
             Output::Auto if self.terminal => vec![Sink::Journal, Sink::Console(StdStream::Error)],
@@ -168,7 +171,7 @@ impl Sinks {
     pub(super) fn have_space(&self, sinks: &[Sink]) -> bool {
         sinks.iter().all(|sink| match sink {
             Sink::Journal => self.journal.as_ref().is_none_or(|journal| journal.has_space()),
-            Sink::Console(_) => self.console.has_space(),
+            Sink::Console(_) | Sink::Raw(_) => self.console.has_space(),
             Sink::File(_, device) => device.has_space(),
         })
     }
@@ -187,6 +190,11 @@ impl Sinks {
                     None => false,
                 },
                 Sink::Console(out) => self.console.send(console::Job::Lines(*out, batch.clone()), bytes),
+                // Raw output contains only what the service wrote.
+                Sink::Raw(_) if batch.is_notice => {
+                    self.console.send(console::Job::Lines(StdStream::Error, batch.clone()), bytes)
+                }
+                Sink::Raw(out) => self.console.send(console::Job::Raw(*out, batch.clone()), bytes),
                 Sink::File(share, device) => {
                     device.send(file_writer::Job::Lines(share.clone(), batch.clone()), bytes)
                 }

@@ -1,13 +1,13 @@
 //! Describes where the output of each service is stored, so that a client can read further back than the in-memory log.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
 use super::spans::Span;
-use super::stream::Sink;
+use super::stream::{Sink, StreamName};
 use super::{Record, TIMEOUT};
 use crate::os::clock;
 use crate::plan::{Output, WorkerPlan};
@@ -52,14 +52,21 @@ impl Record {
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.files_flushed()).await;
         let uid = nix::unistd::geteuid().as_raw();
         let streams = self.0.streams.locked();
-        let mut writers: HashMap<&Path, usize> = HashMap::new();
+        let mut writers: HashMap<&Path, HashSet<&str>> = HashMap::new();
         let mut stores = Vec::new();
-        let idle = planned.into_iter().filter(|worker| !streams.by_path.contains_key(worker.path.as_str()));
-        for worker in idle {
-            let mut store = Store { path: worker.path.clone(), opened: clock::wall(), ..Store::default() };
+        let is_idle = |pipe: &str| !streams.by_path.contains_key(pipe);
+        let errors: Vec<WorkerPlan> =
+            planned.iter().filter_map(|worker| worker.with_error_output()).collect();
+        let errors = errors.iter().filter(|worker| is_idle(&StreamName::Stderr.pipe_name(&worker.path)));
+        let idle = planned.iter().filter(|worker| is_idle(&worker.path)).map(|worker| (*worker, None));
+        for (worker, stream) in
+            idle.chain(errors.map(|worker| (worker, Some(StreamName::Stderr.as_str().to_owned()))))
+        {
+            let mut store =
+                Store { path: worker.path.clone(), stream, opened: clock::wall(), ..Store::default() };
             match &worker.output {
                 Output::File { file, max_size, keep } => {
-                    *writers.entry(file).or_default() += 1;
+                    writers.entry(file).or_default().insert(&worker.path);
                     let (stamp, keep) = (worker.log_file.stamp.name().to_owned(), max_size.map(|_| *keep));
                     store.file =
                         Some(StoredFile { name: file.clone(), stamp, keep, ..StoredFile::default() });
@@ -72,10 +79,9 @@ impl Record {
                 stores.push(store);
             }
         }
-        // The pipe of standard error has a name of its own, so each service is counted once.
-        for (_, source) in streams.by_path.iter().filter(|(pipe, source)| **pipe == source.path) {
+        for source in streams.by_path.values() {
             if let Some(Sink::File(share, _)) = source.sinks.first() {
-                *writers.entry(&share.log.path).or_default() += 1;
+                writers.entry(&share.log.path).or_default().insert(&source.path);
             }
         }
         for source in streams.within(paths) {
@@ -85,12 +91,12 @@ impl Record {
             match source.sinks.first() {
                 Some(Sink::File(share, _)) => store.file = Some(share.describe()),
                 Some(Sink::Journal) => store.journal_uid = Some(uid),
-                Some(Sink::Console(_)) | None => {}
+                Some(Sink::Console(_) | Sink::Raw(_)) | None => {}
             }
             stores.push(store);
         }
         for file in stores.iter_mut().filter_map(|store| store.file.as_mut()) {
-            file.writers = writers.get(file.name.as_path()).copied().unwrap_or(1);
+            file.writers = writers.get(file.name.as_path()).map_or(1, HashSet::len);
         }
         stores
     }

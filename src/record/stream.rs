@@ -114,7 +114,7 @@ impl Stream {
     pub(crate) fn file(&self) -> Option<(&Path, Stamp)> {
         match self.source.as_ref()?.sinks.first()? {
             Sink::File(share, _) => Some((&share.log.path, share.stamp)),
-            Sink::Journal | Sink::Console(_) => None,
+            Sink::Journal | Sink::Console(_) | Sink::Raw(_) => None,
         }
     }
 
@@ -149,6 +149,8 @@ pub(super) struct Source {
 pub(super) enum Sink {
     Journal,
     Console(StdStream),
+    /// The console, without any change to the lines.
+    Raw(StdStream),
     File(Arc<LogFileHandle>, Arc<SinkThread<file_writer::Job>>),
 }
 
@@ -374,7 +376,7 @@ impl Source {
     pub(super) fn may_write(&self) -> bool {
         self.sinks.iter().all(|sink| match sink {
             Sink::File(share, _) => share.log.is_free_for(self.token),
-            Sink::Journal | Sink::Console(_) => true,
+            Sink::Journal | Sink::Console(_) | Sink::Raw(_) => true,
         })
     }
 
@@ -416,6 +418,8 @@ pub(super) struct Batch {
     /// The segment position after the batch. It is 0 if the batch is not from the pipe, or is only a piece. A
     /// long line is consumed when it ends, so the next daemon reads all of it again if this one dies earlier.
     pub(super) position: u64,
+    /// Whether the batch is woodward's own report of lost lines.
+    pub(super) is_notice: bool,
 }
 
 impl Batch {

@@ -569,6 +569,14 @@ impl Decoder<'_, '_> {
         report_misplaced_keys(self.vars, table, at.keys);
         let mut pairs = Vec::new();
         for entry in &table.entries {
+            if self.key.name == "credentials" && !crate::plan::credentials::is_valid_name(&entry.key) {
+                let message = format!("{} cannot be the name of a credential", quoted(&entry.key));
+                self.vars
+                    .report
+                    .error(entry.key_span, message)
+                    .hint("use letters, digits and the characters _ . @ -");
+                continue;
+            }
             if entry.key.is_empty() || entry.key.contains(['=', '\0']) {
                 self.vars.report.error(
                     entry.key_span,
@@ -657,7 +665,7 @@ impl Decoder<'_, '_> {
             _ => {}
         }
         let needed = match self.key.name {
-            "output" => Some("file"),
+            "output" | "stderr" => Some("file"),
             "log_rate_limit" => Some("lines"),
             _ => None,
         };

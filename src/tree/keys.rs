@@ -120,10 +120,6 @@ const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'sta
     Key { name, kind, default, support: Support::Yes, about }
 }
 
-const fn reserved(name: &'static str, support: Support, about: &'static str) -> Key {
-    Key { name, kind: Kind::Unread, default: "", support, about }
-}
-
 /// The values of `restart`.
 pub const RESTART: &[&str] = &["permanent", "transient", "temporary"];
 /// The values of `strategy`.
@@ -303,7 +299,12 @@ pub const WORKER: &[Key] = &[
         "",
         "Run this one-shot on a schedule: a cron or systemd calendar expression, or a table.",
     ),
-    reserved("credentials", Support::Reserved, "Secrets passed as files."),
+    key(
+        "credentials",
+        Kind::Environment,
+        "",
+        "Secrets that the service receives as files in $CREDENTIALS_DIRECTORY: names and absolute paths.",
+    ),
 ];
 
 /// The keys that control how a service runs. `[defaults]` allows exactly these.
@@ -399,15 +400,15 @@ pub const INHERITED: &[Key] = &[
     ),
     key(
         "output",
-        Kind::ChoiceOrTable(&["auto", "journal", "inherit", "null"], &[OUTPUT]),
+        Kind::ChoiceOrTable(&["auto", "journal", "inherit", "raw", "null"], &[OUTPUT]),
         "auto",
         "Where the service's output goes.",
     ),
     key(
         "stderr",
-        Kind::Choice(&["joined", "separate"]),
+        Kind::ChoiceOrTable(&["joined", "separate", "auto", "journal", "inherit", "raw", "null"], &[OUTPUT]),
         "joined",
-        "Merge standard error with standard output in the order written, or keep it as a separate stream.",
+        "Merge standard error with standard output in the order written, keep it as a separate stream, or give it its own destination.",
     ),
     key("log_rate_limit", Kind::Table(&[RATE]), "", "Output lines beyond this rate are dropped and counted."),
     key(

@@ -18,6 +18,7 @@ mod addresses;
 mod advice;
 mod console;
 mod contained;
+mod credentials;
 mod decode;
 mod decoded;
 mod each;

@@ -18,6 +18,7 @@ const PATHS: &[&str] = &[
     "working_directory",
     "directories",
     "output.file",
+    "stderr.file",
     "ready.unix",
     "ready.file",
     "health.unix",

@@ -21,7 +21,7 @@ pub fn suggest_table(key: &str, value: &Value) -> Option<String> {
             let written = text.map(str::to_owned).or_else(|| number.map(|number| number.to_string()))?;
             suggest_probe(key, &written)
         }
-        "output" => text.and_then(log_file_path).and_then(|file| table("file", quoted(file))),
+        "output" | "stderr" => text.and_then(log_file_path).and_then(|file| table("file", quoted(file))),
         "stop" | "reload" => {
             let written = text.map(str::to_owned).or_else(|| number.map(|number| number.to_string()))?;
             match signal(&written) {

@@ -42,6 +42,7 @@ const UNIT_FILE_KEYS: &[&str] = &[
     "pass_environment",
     "output",
     "stderr",
+    "credentials",
     "log_rate_limit",
     "listen",
     "memory_max",

@@ -8,6 +8,7 @@ use woodward_engine::spec::{self, Restart, Shutdown, Status};
 use super::advice;
 use super::console;
 use super::contained;
+use super::credentials;
 use super::decode::{self, Section};
 use super::decoded::{DecodedTable, TypedValue};
 use super::environment::{self, EnvSource, Environment, EnvironmentKeys};
@@ -30,8 +31,8 @@ use crate::diagnostic::source::Span;
 use crate::input::hang;
 use crate::plan::programs::{self, DEFAULT_PATH, Executor};
 use crate::plan::{
-    Bound, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit, Resource, Stamp, Stdin, Stop,
-    WorkerPlan,
+    Bound, ErrorOutput, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit, Resource, Stamp,
+    Stdin, Stop, WorkerPlan,
 };
 use crate::values::encoding;
 
@@ -64,6 +65,7 @@ pub fn worker(
     let expanded = reader.vars.expanded;
     let mut environment = build_environment(reader, own, &settings, level, &context);
     console::set_term(&settings, &mut environment);
+    credentials::check(&mut reader.vars, &settings, &mut environment, &path);
     reader.vars.expanded = expanded;
     written_keys::record_keys(reader, &path, &settings, at.keys, level.otp);
     written_keys::record_environment(reader, &path, &environment);
@@ -230,6 +232,7 @@ fn build_plan(
     let ready = ready.or_else(|| stands.then_some(Probe::Notify));
     let directories: Vec<PathBuf> =
         settings.strings("directories").unwrap_or_default().iter().map(|path| at(path)).collect();
+    let error_output = error_output(settings, at);
     let after_stop = after_stop(settings, unit.as_deref());
     WorkerPlan {
         path,
@@ -257,9 +260,13 @@ fn build_plan(
         after_stop,
         unit,
         container: None,
-        output: output(settings, at),
+        output: output(settings, "output", at),
+        raw_output: settings.keyword("output") == Some("raw"),
+        credentials: credentials::read(settings),
         separate_errors: settings.keyword("stderr") == Some("separate")
+            || error_output.is_some()
             || settings.table("output").is_some_and(|table| log_file(table).stamp.has_stream()),
+        error_output,
         log_file: settings.table("output").map(log_file).unwrap_or_default(),
         log_rate_limit: settings.table("log_rate_limit").map(|table| RateLimit {
             lines: table.integer("lines").unwrap_or(u32::MAX),
@@ -332,8 +339,24 @@ const RESOURCES: &[(&str, Resource)] = &[
     ("stack", Resource::Stack),
 ];
 
-fn output(settings: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> Output {
-    if let Some(table) = settings.table("output") {
+/// Returns the destination that `stderr` names, if it names one.
+fn error_output(settings: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> Option<Box<ErrorOutput>> {
+    let (table, keyword) = (settings.table("stderr"), settings.keyword("stderr"));
+    let is_destination =
+        table.is_some() || keyword.is_some_and(|keyword| !matches!(keyword, "joined" | "separate"));
+    is_destination.then(|| {
+        let log_file = table.map(log_file).unwrap_or_default();
+        Box::new(ErrorOutput {
+            output: output(settings, "stderr", at),
+            log_file,
+            raw: keyword == Some("raw"),
+        })
+    })
+}
+
+/// Returns the destination in `key`, which is `output` or `stderr`.
+fn output(settings: &DecodedTable, key: &str, at: impl Fn(&str) -> PathBuf) -> Output {
+    if let Some(table) = settings.table(key) {
         return Output::File {
             file: at(&table.text("file").unwrap_or_default()),
             max_size: match table.get("max_size") {
@@ -343,9 +366,9 @@ fn output(settings: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> Output {
             keep: table.integer("keep").unwrap_or(5),
         };
     }
-    match settings.keyword("output") {
+    match settings.keyword(key) {
         Some("journal") => Output::Journal,
-        Some("inherit") => Output::Inherit,
+        Some("inherit" | "raw") => Output::Inherit,
         Some("null") => Output::Null,
         _ => Output::Auto,
     }

@@ -81,7 +81,8 @@ fn push_written(
     for setting in &settings.entries {
         let key = format!("{prefix}{}", setting.key);
         match &setting.typed {
-            TypedValue::Pairs(_) => {}
+            // `record_environment` lists the variables.
+            TypedValue::Pairs(_) if setting.key == "environment" => {}
             TypedValue::Table(table) => push_written(list, sources, path, table, &format!("{key}.")),
             typed => {
                 let (value, place) = (typed.to_string(), Some(sources.place(setting.span)));

@@ -125,10 +125,10 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
 /// woodward creates for it.
 fn written_paths(worker: &WorkerPlan) -> impl Iterator<Item = &Path> {
     let directories = worker.sandbox.strict.iter().flatten().map(|directory| &**directory);
-    let log = match &worker.output {
+    let log = worker.outputs().filter_map(|output| match output {
         Output::File { file, .. } => Some(&**file),
         _ => None,
-    };
+    });
     let sockets = worker.listen.iter().filter_map(|listen| match &listen.address {
         Address::Unix(file) => Some(&**file),
         Address::Stream(_) | Address::Datagram(_) => None,

@@ -108,6 +108,9 @@ worker | after_stop | now | | after_stop = "true"
 worker | output.file | restart | | output.file = "log"
 worker | output.* | restart | output.file = "log" | output = { file = "log", KEY }
 worker | stderr | restart | | stderr = "separate"
+worker | stderr.file | restart | | stderr.file = "log"
+worker | stderr.* | restart | stderr.file = "log" | stderr = { file = "log", KEY }
+worker | credentials | restart | | credentials.key = "/etc/passwd"
 worker | log_rate_limit.lines | restart | | log_rate_limit.lines = 9
 worker | log_rate_limit.per | restart | log_rate_limit.lines = 9 | log_rate_limit = { lines = 9, per = "9s" }
 worker | ready.* | next_start | | ready = { KEY }

@@ -50,8 +50,10 @@ enum LogTarget {
     Auto,
     Nowhere,
     Syslog,
-    /// The standard output or standard error of supervisord itself.
-    Inherit,
+    /// The standard output of supervisord itself, or its terminal.
+    Stdout,
+    /// The standard error of supervisord itself.
+    Stderr,
     File(String),
 }
 
@@ -227,47 +229,62 @@ impl Importer<'_> {
         let file = self.expand(entry, names);
         match &*file.to_lowercase() {
             "auto" => LogTarget::Auto,
-            "none" | "off" => LogTarget::Nowhere,
+            "none" | "off" | "/dev/null" => LogTarget::Nowhere,
             "syslog" => LogTarget::Syslog,
-            "/dev/stdout" | "/dev/stderr" | "/dev/fd/1" | "/dev/fd/2" | "/proc/1/fd/1" | "/proc/1/fd/2"
-            | "/proc/self/fd/1" | "/proc/self/fd/2" | "/dev/tty" => LogTarget::Inherit,
+            "/dev/stdout" | "/dev/fd/1" | "/proc/1/fd/1" | "/proc/self/fd/1" | "/dev/tty" => {
+                LogTarget::Stdout
+            }
+            "/dev/stderr" | "/dev/fd/2" | "/proc/1/fd/2" | "/proc/self/fd/2" => LogTarget::Stderr,
             _ => LogTarget::File(self.resolve_path(entry, &file)),
         }
     }
 
-    /// Sets `output`. A service has one destination for both streams. It is that of standard output, unless
-    /// only standard error has a log file.
+    /// Sets `output`, and `stderr` if standard error goes elsewhere.
     fn convert_output(&mut self, section: &Section, names: &ProcessContext, node: &mut Node) {
-        let out = self.log_target(section, "stdout", names);
+        let output = self.log_target(section, "stdout", names);
         let redirected = self.flag(section, "redirect_stderr", false);
-        let err = if redirected { LogTarget::Nowhere } else { self.log_target(section, "stderr", names) };
-        let (stream, kept) = match (&out, &err) {
-            (LogTarget::Nowhere | LogTarget::Auto, LogTarget::File(_)) => ("stderr", err.clone()),
-            _ => ("stdout", out.clone()),
-        };
-        if let (LogTarget::File(_), LogTarget::File(file)) = (&out, &err)
-            && out != err
-        {
-            let place = section.keys["stderr_logfile"].location.clone();
-            let why = "woodward writes standard error to the same file as standard output";
-            self.skip(node, &place, &format!("stderr_logfile={file}"), why);
+        let errors = if redirected { output.clone() } else { self.log_target(section, "stderr", names) };
+        if output != LogTarget::Auto {
+            self.set_destination(section, ("stdout", "output"), &output, node);
         }
-        match kept {
-            LogTarget::Auto => {}
-            LogTarget::Nowhere if matches!(err, LogTarget::Nowhere) => node.set("output", string("null")),
-            LogTarget::Nowhere => {}
-            LogTarget::Syslog => node.set("output", string("journal")),
-            LogTarget::Inherit => node.set("output", string("inherit")),
+        if errors != output {
+            self.set_destination(section, ("stderr", "stderr"), &errors, node);
+        }
+    }
+
+    /// Sets the tree key `key` to the destination of supervisord's `stream`.
+    fn set_destination(
+        &mut self,
+        section: &Section,
+        (stream, key): (&str, &str),
+        target: &LogTarget,
+        node: &mut Node,
+    ) {
+        match target {
+            LogTarget::Auto => node.set(key, string("auto")),
+            LogTarget::Nowhere => node.set(key, string("null")),
+            LogTarget::Syslog => node.set(key, string("journal")),
+            LogTarget::Stdout | LogTarget::Stderr => {
+                node.set(key, string("inherit"));
+                if (*target == LogTarget::Stderr) != (stream == "stderr") {
+                    let name = format!("{stream}_logfile");
+                    let (entry, why) = (
+                        &section.keys[&name],
+                        format!("this stream goes to woodward's own {stream} instead"),
+                    );
+                    self.skip(node, &entry.location, &format!("{name}={}", entry.value), &why);
+                }
+            }
             LogTarget::File(file) => {
                 let size =
                     self.parse_value(section, &format!("{stream}_logfile_maxbytes"), 50 << 20, parse_size);
                 let keep = self.number(section, &format!("{stream}_logfile_backups"), 10);
-                let mut output = vec![("file", string(&file))];
+                let mut output = vec![("file", string(file))];
                 if size > 0 {
                     output.push(("max_size", string(&quantities::show_size(size))));
                     output.push(("keep", keep.clamp(0, 1000).to_string()));
                 }
-                node.set("output", table(output));
+                node.set(key, table(output));
             }
         }
     }

@@ -249,6 +249,9 @@ impl Dispatcher {
         let (state_log, remembered) = StateLog::open(run.as_deref(), os.keeper(), os.has_earlier_run());
         let mut jobs = Jobs::new(run.clone(), record.history_directory(), os.has_earlier_run());
         jobs.follow(&handle.plans.load(), clock::wall);
+        let credentials = crate::os::credentials::CredentialStore::new(run.as_deref());
+        // Services that disappeared together with an earlier daemon have left their credentials behind.
+        credentials.retain(|| os.found().into_iter().map(|found| found.path).collect());
         let persistence = Persistence::new(state_log, run);
         let mut dispatcher = Dispatcher {
             engine,
@@ -256,6 +259,7 @@ impl Dispatcher {
             context: Arc::new(WorkerContext {
                 os,
                 notify,
+                credentials,
                 inbox: inbox.clone(),
                 actor: me,
                 faults,

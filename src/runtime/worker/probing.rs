@@ -91,7 +91,7 @@ pub(in crate::runtime) async fn probe_once(worker: &Arc<WorkerState>, probe: &Pr
 
 /// Runs a probe command once. If it fails, the last line of its output becomes part of the reason.
 async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), NotReady> {
-    let (mut output, writer) = ProbeOutput::new(worker.log_pipe())
+    let (mut output, writer) = ProbeOutput::new(worker.diagnostics_pipe())
         .map_err(|error| NotReady { why: format!("cannot create a pipe: {error}"), is_inconclusive: true })?;
     let Err(mut failure) = output.read_until(run(worker, command, Vec::new(), Some(writer))).await else {
         output.discard();

@@ -77,7 +77,9 @@ impl Host {
         };
         found.ok_or_else(|| match specifier {
             'b' => "%b changes at each boot".to_owned(),
-            'd' => "%d: trees do not support credentials".to_owned(),
+            'd' => {
+                "%d is known only when the service starts; use $CREDENTIALS_DIRECTORY in a shell".to_owned()
+            }
             c => format!("the value of %{c} is known only on the target host"),
         })
     }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use woodward_engine::spec::{Kind, Shutdown};
 
 use super::Writer;
-use super::streams::log_in_own_directory;
+use super::streams::redirection;
 use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Reload, Stdin, background};
 use crate::units::{Deviation, Scope, escape, names, readiness};
@@ -235,9 +235,9 @@ impl Writer<'_> {
             steps.push(format!("exec <>{}; unset RUNTIME_DIRECTORY", self.pipe_file()));
             key = "stdin";
         }
-        if let Some(file) = log_in_own_directory(plan) {
-            steps.push(format!("exec >>{} 2>&1", escape::shell(&file.display().to_string())));
-            key = "output.file";
+        if let Some((statement, reason)) = redirection(plan) {
+            steps.push(statement);
+            key = reason;
         }
         if let Some(again) = &plan.command_on_restart {
             steps.push(format!(

@@ -6,7 +6,7 @@
 //! | `command.rs` | `command`, `command_on_restart`, `directories`, hooks, `stop`, `shutdown`, `reload` |
 //! | `identity.rs` | `user` ... `limits`, `working_directory` |
 //! | `environment.rs` | `environment`, `environment_file`, `pass_environment` |
-//! | `streams.rs` | `stdin`, `output`, `log_rate_limit`; journal fields |
+//! | `streams.rs` | `stdin`, `output`, `stderr`, `log_rate_limit`; journal fields |
 //! | `limits.rs` | `memory_max` ... `harden` |
 //!
 //! [`super::native`] writes the supervision lines (`Restart=`, `After=`, ...), and `readiness` writes
@@ -59,6 +59,7 @@ pub fn lines(
     writer.add_stop();
     writer.add_identity();
     writer.add_environment();
+    writer.add_credentials();
     writer.add_streams();
     writer.add_resources();
     writer.add_sandbox();
@@ -97,6 +98,18 @@ impl Writer<'_> {
     fn stem(&self) -> &str {
         let name = self.unit.name.as_str();
         name.strip_suffix(".service").unwrap_or(name).trim_end_matches('@')
+    }
+
+    fn add_credentials(&mut self) {
+        for (name, source) in &self.plan.credentials {
+            let value = format!("{name}:{}", escape::specifiers(&source.display().to_string()));
+            self.set(
+                "LoadCredential",
+                value,
+                "credentials",
+                "The file is copied to $CREDENTIALS_DIRECTORY at each start.",
+            );
+        }
     }
 
     fn add_description(&mut self) {

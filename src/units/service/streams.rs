@@ -10,10 +10,10 @@ use crate::units::{Deviation, escape};
 /// journald's own limit.
 pub(in crate::units) const NO_RATE_LIMIT: &str = "1us";
 
-/// Returns the log file if it is in one of the service's `directories`. systemd would try to open it before
+/// Returns the log file of `output` if it is in one of the service's `directories`. systemd would try to open it before
 /// that directory exists.
-pub(super) fn log_in_own_directory(plan: &WorkerPlan) -> Option<&PathBuf> {
-    match &plan.output {
+fn log_in_own_directory<'p>(plan: &WorkerPlan, output: &'p Output) -> Option<&'p PathBuf> {
+    match output {
         Output::File { file, .. } if plan.directories.iter().any(|directory| file.starts_with(directory)) => {
             Some(file)
         }
@@ -21,7 +21,80 @@ pub(super) fn log_in_own_directory(plan: &WorkerPlan) -> Option<&PathBuf> {
     }
 }
 
+/// Returns the shell statement that opens the log files that systemd cannot open, and the tree key that makes it necessary.
+pub(super) fn redirection(plan: &WorkerPlan) -> Option<(String, &'static str)> {
+    let quoted = |output| Some(escape::shell(&log_in_own_directory(plan, output)?.display().to_string()));
+    Some(match (quoted(&plan.output), plan.error_output.as_ref().map(|errors| quoted(&errors.output))) {
+        (Some(file), None) => (format!("exec >>{file} 2>&1"), "output.file"),
+        (Some(file), Some(None)) => (format!("exec >>{file}"), "output.file"),
+        (Some(file), Some(Some(errors))) => (format!("exec >>{file} 2>>{errors}"), "output.file"),
+        (None, errors) => (format!("exec 2>>{}", errors??), "stderr.file"),
+    })
+}
+
+/// The directive, the tree keys and the explanations for one output stream.
+struct StreamKeys {
+    directive: &'static str,
+    key: &'static str,
+    file_key: &'static str,
+    /// The explanations for the journal, for `inherit`, for `null` and for a file.
+    rules: [&'static str; 4],
+}
+
+const OUTPUT: StreamKeys = StreamKeys {
+    directive: "StandardOutput",
+    key: "output",
+    file_key: "output.file",
+    rules: [
+        "Output goes to the journal.",
+        "A unit has no standard output to inherit.",
+        "Output is discarded.",
+        "Output is appended to this file.",
+    ],
+};
+
+const ERRORS: StreamKeys = StreamKeys {
+    directive: "StandardError",
+    key: "stderr",
+    file_key: "stderr.file",
+    rules: [
+        "Standard error goes to the journal.",
+        "A unit has no standard error to inherit.",
+        "Standard error is discarded.",
+        "Standard error is appended to this file.",
+    ],
+};
+
 impl Writer<'_> {
+    fn add_destination(&mut self, keys: &StreamKeys, output: &Output, log_file: &LogFile, raw: bool) {
+        let StreamKeys { directive, key, file_key, rules: [to_journal, no_inherit, discarded, appended] } =
+            *keys;
+        match output {
+            Output::Auto | Output::Journal => self.set(directive, "journal", key, to_journal),
+            Output::Inherit => {
+                self.set(directive, "journal", key, no_inherit);
+                let value = if raw { "raw" } else { "inherit" };
+                let text = format!("`{key} = \"{value}\"` has no effect; output goes to the journal");
+                self.add_deviation(Deviation::Inherit, text);
+            }
+            Output::Null => self.set(directive, "null", key, discarded),
+            Output::File { file, max_size, .. } => {
+                if log_in_own_directory(self.plan, output).is_none() {
+                    let file = escape::specifiers(&file.display().to_string());
+                    self.set(directive, format!("append:{file}"), file_key, appended);
+                }
+                if *log_file != LogFile::default() {
+                    let text = format!("{}: the file is created with systemd's defaults", file.display());
+                    self.add_deviation(Deviation::LogFile, text);
+                }
+                if max_size.is_some() {
+                    let text = format!("{} is not rotated; use logrotate with copytruncate", file.display());
+                    self.add_deviation(Deviation::LogRotation, text);
+                }
+            }
+        }
+    }
+
     pub(super) fn add_streams(&mut self) {
         let plan = self.plan;
         if plan.console.is_some() {
@@ -48,44 +121,12 @@ impl Writer<'_> {
                 );
             }
         }
-        match &plan.output {
-            Output::Auto | Output::Journal => {
-                self.set("StandardOutput", "journal", "output", "Output goes to the journal.");
-            }
-            Output::Inherit => {
-                self.set("StandardOutput", "journal", "output", "A unit has no standard output to inherit.");
-                self.add_deviation(
-                    Deviation::Inherit,
-                    "`output = \"inherit\"` has no effect; output goes to the journal",
-                );
-            }
-            Output::Null => {
-                self.set("StandardOutput", "null", "output", "Output is discarded.");
-            }
-            Output::File { file, max_size, .. } => {
-                if log_in_own_directory(plan).is_none() {
-                    let file = escape::specifiers(&file.display().to_string());
-                    self.set(
-                        "StandardOutput",
-                        format!("append:{file}"),
-                        "output.file",
-                        "Output is appended to this file.",
-                    );
-                }
-                if plan.log_file != LogFile::default() {
-                    let text = format!(
-                        "systemd writes {} with its own owner and mode, and adds no prefix to the lines",
-                        file.display()
-                    );
-                    self.add_deviation(Deviation::LogFile, text);
-                }
-                if max_size.is_some() {
-                    let text = format!("{} is not rotated; use logrotate with copytruncate", file.display());
-                    self.add_deviation(Deviation::LogRotation, text);
-                }
-            }
+        self.add_destination(&OUTPUT, &plan.output, &plan.log_file, plan.raw_output);
+        if let Some(errors) = &plan.error_output {
+            self.add_destination(&ERRORS, &errors.output, &errors.log_file, errors.raw);
         }
         match (plan.separate_errors, &plan.output) {
+            _ if plan.error_output.is_some() => {}
             (true, Output::Auto | Output::Journal | Output::Inherit) => {
                 self.set(
                     "StandardError",
@@ -94,7 +135,7 @@ impl Writer<'_> {
                     "Standard error is a separate stream, distinguished by _STREAM_ID.",
                 );
             }
-            (true, Output::File { file, .. }) if log_in_own_directory(plan).is_none() => {
+            (true, Output::File { file, .. }) if log_in_own_directory(plan, &plan.output).is_none() => {
                 let file = escape::specifiers(&file.display().to_string());
                 self.set(
                     "StandardError",

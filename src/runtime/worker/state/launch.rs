@@ -11,7 +11,7 @@ use woodward_engine::Exit;
 use super::{Helper, MainProcess, Step, WorkerState};
 use crate::os::notify::Notice;
 use crate::os::{Launch, ProcessEvent, Program, Role, Scope, SpawnError};
-use crate::plan::{Check, Health, Probe};
+use crate::plan::{Check, Health, Output, Probe};
 use crate::record::Stream;
 use crate::runtime::command;
 use crate::runtime::health::WatchdogMessage;
@@ -73,8 +73,7 @@ impl WorkerState {
         }
         let output = match plan.console.as_ref().map(|_| self.open_terminal()) {
             None => {
-                descriptors
-                    .extend(self.child.stream.as_ref().and_then(Stream::errors).map(|errors| (2, errors)));
+                descriptors.extend(self.error_descriptor());
                 self.log_pipe()
             }
             Some(Ok(terminal)) => {
@@ -206,9 +205,26 @@ impl WorkerState {
         program
     }
 
+    /// Returns the pipe for the output of a failed probe, which is a diagnostic like the service's own standard error.
+    pub(in crate::runtime::worker) fn diagnostics_pipe(&self) -> Option<Arc<OwnedFd>> {
+        match self.child.plan.error_output {
+            Some(_) => self.child.stream.as_ref().and_then(Stream::errors),
+            None => self.log_pipe(),
+        }
+    }
+
     /// Returns the pipe that leads to the service's log, if its output is captured.
     pub(in crate::runtime::worker) fn log_pipe(&self) -> Option<Arc<OwnedFd>> {
         self.child.stream.as_ref().and_then(Stream::writer)
+    }
+
+    /// Returns the standard error of the service's processes, unless it is the same as their standard output.
+    fn error_descriptor(&self) -> Option<(i32, Arc<OwnedFd>)> {
+        let null = || {
+            self.child.plan.error_output.as_ref().filter(|errors| errors.output == Output::Null)?;
+            Some(Arc::new(OpenOptions::new().write(true).open("/dev/null").ok()?.into()))
+        };
+        Some((libc::STDERR_FILENO, self.child.stream.as_ref().and_then(Stream::errors).or_else(null)?))
     }
 
     /// Runs `command` as helper `number` of this generation.
@@ -232,6 +248,10 @@ impl WorkerState {
         output: Option<Arc<OwnedFd>>,
         sink: impl FnMut(ProcessEvent) + Send + 'static,
     ) -> Launch {
+        // A helper that writes to the service's log follows `stderr`. A probe has a pipe of its own.
+        let follows_stderr = self.child.plan.error_output.is_some()
+            && output.as_ref().map(Arc::as_ptr) == self.log_pipe().as_ref().map(Arc::as_ptr);
+        let descriptors = follows_stderr.then(|| self.error_descriptor()).flatten().into_iter().collect();
         let mut additions = additions;
         additions.extend(self.identity_variables());
         additions.extend(self.context.groups.variables(&self.child.path));
@@ -241,7 +261,7 @@ impl WorkerState {
             role: Role::Helper(number),
             additions,
             output,
-            descriptors: Vec::new(),
+            descriptors,
             kill: self.child.plan.stop.kill,
             sink: Box::new(sink),
         }
@@ -326,10 +346,12 @@ impl WorkerState {
     }
 
     fn identity_variables(&self) -> ExtraVariables {
-        vec![
+        let mut variables = vec![
             ("WOODWARD_PATH", self.child.path.to_string()),
             ("WOODWARD_GENERATION", self.generation.0.to_string()),
-        ]
+        ];
+        variables.extend(self.credentials_variable());
+        variables
     }
 
     /// Returns the `MAINPID` variable for a helper command, or nothing if there is no main process.

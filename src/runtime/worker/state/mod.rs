@@ -6,10 +6,12 @@
 //!
 //! * `steps` has the action and the successor of each step.
 //! * `launch` starts the processes of a generation and handles their events.
+//! * `credentials` installs and removes its credentials.
 //! * `task` does the same for a generation that is a future instead of a process.
 //! * `external` has the generation of an external child, which runs nothing.
 //! * `terminal` manages the pseudo-terminal of a service that has a console.
 
+mod credentials;
 mod external;
 mod launch;
 mod steps;
@@ -26,6 +28,7 @@ use woodward_engine::{Exit, Fate, Gen, Incident, Time};
 
 use super::listening::{Lazy, SlowSockets};
 use super::{StartError, Wake, Worker, WorkerEvent, commands};
+use crate::os::credentials::CredentialStore;
 use crate::os::notify::NotifyServer;
 use crate::os::pressure::Pressure;
 use crate::os::{self, ExitStatus, Os, Program, SpawnError, clock};
@@ -45,6 +48,7 @@ use crate::sync::Locked;
 pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) os: Os,
     pub(in crate::runtime) notify: Option<NotifyServer>,
+    pub(in crate::runtime) credentials: CredentialStore,
     pub(in crate::runtime) inbox: Inbox,
     /// The dispatcher's actor, to which the workers' actors are linked.
     pub(in crate::runtime) actor: ActorRef<Turn>,
@@ -159,6 +163,7 @@ pub(super) struct Progress {
 struct Rare {
     /// The pseudo-terminal of a service that has a console.
     terminal: Option<OpenTerminal>,
+    credentials: credentials::Credentials,
     /// The stamp of the readiness file from before the start.
     file_stamp: Option<FileStamp>,
     /// The read end of the pipe of an `fd` probe.
@@ -493,6 +498,7 @@ impl WorkerState {
     /// left.
     pub(in crate::runtime) fn give_up(self: &Arc<WorkerState>, done: impl FnOnce() + Send + 'static) {
         self.kill();
+        self.remove_credentials();
         self.context.os.clear(&self.child.path, self.generation.0, Box::new(done));
     }
 

@@ -37,8 +37,10 @@ impl WorkerState {
                 Step::AwaitingCleanup => self.step_awaiting_cleanup(),
                 Step::AfterStopHook(n) => self.step_after_stop(n),
                 Step::KillingLeftovers => self.kill_leftovers().then_some(Step::Closing),
-                Step::Closing if self.try_listen_again() => Some(Step::Listening),
-                Step::Closing => Some(self.step_closing()),
+                Step::Closing => {
+                    self.remove_credentials();
+                    Some(if self.try_listen_again() { Step::Listening } else { self.step_closing() })
+                }
                 Step::Finished => None,
             };
             match next {
@@ -62,6 +64,9 @@ impl WorkerState {
             return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
         }
         if n == 0 && matches!(helper, Helper::Idle) {
+            if let Err(error) = self.install_credentials()? {
+                return Some(self.end_with(Outcome::Failed(Box::new((&error).into()))));
+            }
             self.record_hooks(0);
         }
         let hook = self.child.plan.before_start.get(n);

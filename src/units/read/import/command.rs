@@ -45,6 +45,7 @@ const SET_AT_START: &[&str] = &[
     "SHELL",
     "LANG",
     "PATH",
+    "CREDENTIALS_DIRECTORY",
     "MAINPID",
     "NOTIFY_SOCKET",
     "WATCHDOG_USEC",

@@ -72,6 +72,7 @@ impl<'s> ServiceImporter<'s> {
         reader.import_readiness(service);
         reader.import_stop();
         reader.import_identity();
+        reader.import_credentials();
         reader.import_streams();
         reader.import_resources();
         reader.import_sockets();

@@ -1,8 +1,11 @@
 //! Imports a service's process settings: user, limits, standard streams, resources, capabilities and sockets.
 
+use std::collections::BTreeMap;
+
 use super::super::socket;
-use super::ServiceImporter;
 use super::run::DIRECTORIES;
+use super::{Assignment, ServiceImporter};
+use crate::plan::credentials;
 use crate::plan::sandbox::CAPABILITIES;
 use crate::tree::write::{list, string, table};
 use crate::units::read::text::BLANKS;
@@ -76,35 +79,63 @@ impl ServiceImporter<'_> {
     }
 
     pub(super) fn import_streams(&mut self) {
-        let output = self.take("StandardOutput");
-        match output.map(|a| (a, &*a.value)) {
-            None | Some((_, "journal" | "inherit")) => {}
-            Some((_, "null")) => self.set("output", "\"null\""),
-            Some((a, value)) => match value.split_once(':') {
-                Some(("file" | "append" | "truncate", path)) => match self.expand_specifiers(path) {
-                    Ok(path) => self.set("output", table([("file", string(&path))])),
-                    Err(why) => self.skip_line(a, why),
-                },
-                _ => {
-                    self.skip_line(a, "a tree can send output only to the journal, to a file or to /dev/null")
-                }
-            },
+        let output = self.take("StandardOutput").filter(|a| a.value != "inherit");
+        if let Some(output) = output.filter(|a| a.value != "journal") {
+            self.import_destination("output", output);
         }
-        let same = self.unit().loaded.last("Service", "StandardOutput").map(|a| a.value.clone());
-        if let Some(error) =
-            self.take("StandardError").filter(|a| a.value != "inherit" && same.as_ref() != Some(&a.value))
-            && !(error.value == "journal" && same.is_none())
-        {
-            self.skip_line(
-                error,
-                "in a tree, standard error always goes to the same place as standard output",
-            );
+        let same = output.map_or("journal", |a| &a.value);
+        if let Some(errors) = self.take("StandardError").filter(|a| a.value != "inherit" && a.value != same) {
+            self.import_destination("stderr", errors);
         }
         if let Some(input) = self.take("StandardInput").filter(|a| a.value != "null") {
             self.skip_line(
                 input,
                 "in a tree, standard input can only be /dev/null or a pipe that stays open",
             );
+        }
+    }
+
+    /// Converts `StandardOutput=` or `StandardError=` to the tree key `key`.
+    fn import_destination(&mut self, key: &str, assignment: &Assignment) {
+        match assignment.value.split_once(':').unwrap_or((&assignment.value, "")) {
+            (name @ ("journal" | "null"), "") => self.set(key, string(name)),
+            ("file" | "append" | "truncate", path) if !path.is_empty() => {
+                match self.expand_specifiers(path) {
+                    Ok(path) => self.set(key, table([("file", string(&path))])),
+                    Err(why) => self.skip_line(assignment, why),
+                }
+            }
+            _ => self.skip_line(
+                assignment,
+                "a tree can send output only to the journal, to a file or to /dev/null",
+            ),
+        }
+    }
+
+    pub(super) fn import_credentials(&mut self) {
+        self.mark_handled("Service", "LoadCredential");
+        // A later line replaces an earlier one with the same name.
+        let mut sources = BTreeMap::new();
+        for assignment in self.unit().loaded.many("Service", "LoadCredential") {
+            match self.expand_specifiers(&assignment.value).as_ref().map(|text| text.split_once(':')) {
+                Ok(Some((name, _))) if !credentials::is_valid_name(name) => {
+                    self.skip_line(
+                        assignment,
+                        "the name of a credential may contain only letters, digits and _ . @ -",
+                    );
+                }
+                Ok(Some((name, source))) if source.starts_with('/') => {
+                    drop(sources.insert(name.to_owned(), string(source)))
+                }
+                Ok(_) => self.skip_line(
+                    assignment,
+                    "a tree has no credential store; give the absolute path of the file",
+                ),
+                Err(why) => self.skip_line(assignment, why),
+            }
+        }
+        if !sources.is_empty() {
+            self.set("credentials", table(sources));
         }
     }
 
