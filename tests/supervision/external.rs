@@ -139,7 +139,7 @@ fn plan_simulate_and_units_know_external_children() {
         "{plan}"
     );
     let simulated = bed.client_ok(&["simulate", "t.toml", "--fault", "db*20"]);
-    assert!(simulated.contains("an external child does not count toward the limit"), "{simulated}");
+    assert!(simulated.matches("the external service went down").count() == 20, "{simulated}");
 
     let native = bed.client(&["units", "generate", "t.toml", "--mode", "native"]);
     assert!(
