@@ -31,7 +31,7 @@
 //! | `GET /v1/cluster/record` | This node's record of its own cluster activity |
 //! | `GET /v1/cluster/foresee?dead=A,B` | Where the failover groups would go if these nodes failed |
 //! | `GET /v1/cluster/fence` | The result of testing a node's fence agents, without switching its power |
-//! | `POST /v1/cluster/move`, `drain`, `undrain`, `maintenance`, `forgive`, `start`, `confirm` `?group=&node=…` | Responds once the command is stored in the cluster state |
+//! | `POST /v1/cluster/move`, `drain`, `undrain`, `maintenance`, `forgive`, `stop`, `start`, `confirm` `?group=&node=…` | Responds once the command is stored in the cluster state |
 //! | `POST /v1/apply?file=&undo=&remove=&rollback=&dry_run=` | JSON lines: the forecast, events as they happen, then the outcomes |
 //! | `POST /v1/set?path=&set.KEY=&save=` | Like `apply`, for the resource limits of a running service |
 //! | `POST /v1/upgrade` | Switches the daemon and the keeper to a new binary |

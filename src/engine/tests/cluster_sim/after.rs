@@ -32,7 +32,8 @@ pub fn check_recovery(world: &mut World) {
     for group in world.plan.groups.clone() {
         let owner = world.store.register.owner(&group.name);
         if owner.is_some_and(|(_, owner)| matches!(owner.why, Why::Stopped(_))) {
-            world.send_request(0, Request::Start { group: group.name });
+            let n = world.plan.nodes.iter().position(|node| *node == group.nodes[0]).expect("known");
+            world.send_request(n, Request::Start { group: group.name });
         }
     }
     at = world.plan.end;
@@ -141,8 +142,14 @@ fn check_preview(world: &mut World, running: &[Name], foreseen: &[Foreseen], aft
 /// Kills a node and checks that its groups are taken over as previewed, then boots it and checks the failback.
 fn check_node_failure(world: &mut World, at: &mut u64) {
     let n = (world.plan.seed % world.hosts.len() as u64) as usize;
-    let observer = world.hosts[(n + 1) % world.hosts.len()].daemon.as_ref().expect("it has been booted");
-    let foreseen = observer.view().foresee(&[world.plan.nodes[n].clone()]);
+    let mut foreseen = Vec::new();
+    for view in world.hosts.iter().filter_map(|host| Some(host.daemon.as_ref()?.view())) {
+        // A node without a group's tree gives only an estimate.
+        let is_exact = |one: &Foreseen| view.groups.iter().any(|group| group.name == one.group);
+        if view.me != world.plan.nodes[n] {
+            foreseen.extend(view.foresee(&[world.plan.nodes[n].clone()]).into_iter().filter(is_exact));
+        }
+    }
     let running: Vec<Name> = world.hosts[n].keeper.runs.keys().cloned().collect();
     let revision = world.store.register.revision;
     world.power_off(n);
