@@ -1,0 +1,179 @@
+//! Raw output, and standard error with a destination of its own.
+
+use std::fs::{self, File};
+use std::process::Child;
+
+use crate::support::bed::{Bed, kill};
+use crate::support::wait;
+
+/// A woodward whose standard output and standard error are in the files `out` and `err`.
+struct Run {
+    bed: Bed,
+    keeper: Child,
+}
+
+impl Run {
+    fn start(bed: Bed) -> Run {
+        let file = |name: &str| File::create(bed.path().join(name)).expect("a file can be made");
+        let mut command = bed.command();
+        command.args(["run", "tree.toml", "--socket", "sock", "--state", "state", "--set", "journal=off"]);
+        let keeper =
+            command.stdout(file("out")).stderr(file("err")).spawn().expect("the program can be started");
+        let run = Run { bed, keeper };
+        run.bed.client_ok(&["is-up", "--wait", "60s"]);
+        run
+    }
+
+    /// Stops woodward, which writes all remaining output.
+    fn stop(&mut self) {
+        if self.keeper.try_wait().is_ok_and(|status| status.is_none()) {
+            kill(self.keeper.id() as i32, libc::SIGTERM);
+            self.keeper.wait().expect("a child can be waited for");
+        }
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+#[test]
+fn raw_lines_are_unchanged_and_never_interleaved() {
+    let bed = Bed::new();
+    // Service `a` leaves a long line open until `b` has written, and until the daemon has been replaced.
+    bed.write(
+        "tree.toml",
+        r#"id = "t"
+        defaults = { output = "raw", stderr = "raw" }
+        [[child]]
+        id = "a"
+        command = ["sh", "-c", "head -c 300000 /dev/zero | tr '\\0' a; echo begun >&2; until [ -e go ]; do sleep 0.02; done; echo end; exec sleep 1000"]
+        ready.log = "begun"
+        [[child]]
+        id = "b"
+        command = ["sh", "-c", "printf '{\"b\": \"\\033[1m\\377\"}\\r\\n'; exec sleep 1000"]
+        "#,
+    );
+    let mut run = Run::start(bed);
+    let out = |bed: &Bed| fs::read(bed.path().join("out")).expect("the file exists");
+    let short = b"{\"b\": \"\x1b[1m\xff\"}\r\n";
+    wait::until("the short line", || out(&run.bed) == short);
+    run.bed.client_ok(&["upgrade"]);
+    run.bed.write("go", "");
+    wait::until("the long line", || out(&run.bed).ends_with(b"end\n"));
+    run.stop();
+    // The line of `b` is repeated if the upgrade came before its delivery was recorded.
+    let all = out(&run.bed);
+    let mut lines: Vec<&[u8]> = all.split_inclusive(|byte| *byte == b'\n').collect();
+    lines.dedup();
+    let long = "a".repeat(300_000) + "end\n";
+    assert!(
+        lines == [&short[..], long.as_bytes()],
+        "{:?}",
+        lines.iter().map(|line| line.len()).collect::<Vec<_>>()
+    );
+    assert!(run.bed.read("err").lines().any(|line| line == "begun"), "{}", run.bed.read("err"));
+}
+
+#[test]
+fn reports_of_lost_lines_stay_out_of_raw_output() {
+    let bed = Bed::new();
+    bed.write(
+        "tree.toml",
+        "id = \"t\"\n[[child]]\nid = \"a\"\noutput = \"raw\"\nlog_rate_limit = { lines = 1, per = \"1h\" }\n\
+         ready.log = \"two\"\ncommand = [\"sh\", \"-c\", \"echo one; echo two; exec sleep 1000\"]\n",
+    );
+    let mut run = Run::start(bed);
+    run.stop();
+    assert_eq!(run.bed.read("out"), "one\n");
+    assert!(run.bed.read("err").contains("t/a: woodward: 1 line dropped"), "{}", run.bed.read("err"));
+}
+
+#[test]
+fn standard_error_goes_to_its_own_destination() {
+    let service = |id: &str, keys: &str| {
+        format!(
+            "[[child]]\nid = \"{id}\"\nkind = \"oneshot\"\n{keys}\ncommand = [\"sh\", \"-c\", \"echo {id}-out; echo {id}-err >&2\"]\n"
+        )
+    };
+    let tree = [
+        "id = \"t\"\n[[child]]\nid = \"stays\"\ncommand = \"sleep 1000\"\n".to_owned(),
+        service(
+            "a",
+            "output.file = \"a.out\"\nstderr.file = \"a.err\"\nbefore_start = [\"sh\", \"-c\", \"echo hook >&2\"]",
+        ),
+        service("b", "output = \"null\"\nstderr = \"inherit\""),
+        service("c", "output = \"inherit\"\nstderr = \"null\""),
+    ];
+    let bed = Bed::new();
+    bed.write("tree.toml", &tree.concat());
+    let mut run = Run::start(bed);
+    let found = run.bed.client_ok(&["logs", "--grep", "a-", "a"]);
+    assert!(
+        found.contains("stderr: a-err") && found.contains("a-out") && found.lines().count() == 2,
+        "{found}"
+    );
+    run.stop();
+    let read = |name: &str| run.bed.read(name);
+    assert_eq!([read("a.out"), read("a.err"), read("out")], ["a-out\n", "hook\na-err\n", "t/c: c-out\n"]);
+    let errors = read("err");
+    assert!(
+        errors.contains("t/b: b-err\n") && !errors.contains("b-out") && !errors.contains("c-err"),
+        "{errors}"
+    );
+}
+
+#[test]
+fn an_imported_supervisord_program_keeps_its_two_logs() {
+    let bed = Bed::new();
+    let program = |name: &str, output: &str, errors: &str| {
+        format!(
+            "[program:{name}]\ncommand=sh -c \"echo {name}-out; echo {name}-err >&2; touch {name}; exec sleep 1000\"\n\
+             startsecs=0\nstdout_logfile={output}\nstderr_logfile={errors}\n"
+        )
+    };
+    let programs =
+        [program("a", "%(here)s/a.out", "%(here)s/a.err"), program("b", "/dev/stdout", "/dev/stderr")];
+    bed.write("s.conf", &programs.concat());
+    bed.client_ok(&["import", "supervisord", "s.conf", "-o", "tree.toml"]);
+    let mut run = Run::start(bed);
+    wait::until("both programs", || ["a", "b"].iter().all(|name| run.bed.path().join(name).exists()));
+    run.stop();
+    let read = |name: &str| run.bed.read(name);
+    assert_eq!([read("a.out"), read("a.err")], ["a-out\n", "a-err\n"]);
+    assert!(
+        read("out").ends_with(": b-out\n") && read("err").contains(": b-err\n"),
+        "{}{}",
+        read("out"),
+        read("err")
+    );
+}
+
+#[test]
+fn credentials_and_error_logs_survive_the_round_trip_through_a_unit() {
+    let bed = Bed::new();
+    bed.write(
+        "tree.toml",
+        "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"/bin/sleep 1000\"\noutput = \"null\"\nstderr.file = \"/var/log/a.err\"\n\
+         credentials = { \"tls.key\" = \"/etc/100% secret\", token = \"/etc/token\" }\n",
+    );
+    bed.client_ok(&["units", "generate", "tree.toml", "--mode", "native", "-o", "units"]);
+    let unit = bed.read("units/t-a.service");
+    let lines = [
+        "LoadCredential=tls.key:/etc/100%% secret",
+        "LoadCredential=token:/etc/token",
+        "StandardOutput=null",
+        "StandardError=append:/var/log/a.err",
+    ];
+    assert!(lines.iter().all(|expected| unit.lines().any(|line| line == *expected)), "{unit}");
+    let imported = bed.client_ok(&["units", "import", "units/t-a.service"]);
+    let parts = [
+        "\"tls.key\" = \"/etc/100% secret\"",
+        "token = \"/etc/token\"",
+        "{ file = \"/var/log/a.err\" }",
+        "\"null\"",
+    ];
+    assert!(parts.iter().all(|part| imported.contains(part)), "{imported}");
+}
