@@ -4,7 +4,7 @@ use super::cluster::refuse_on_standby;
 use crate::control::target::Target;
 use crate::operations::is_up::{gave_up_failure, poll};
 use crate::os::clock;
-use crate::report::{self, Code};
+use crate::report::{self, Code, Failure};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -35,6 +35,11 @@ pub fn run(args: Args) -> ExitCode {
     let retries_until = clock::wall().saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
     let state = args.state.as_deref();
     let found = poll(&paths, time, retries_until, &args.target, state, || false).map_err(|failure| {
+        if failure.code == Code::Usage
+            && let Some(elsewhere) = runs_elsewhere(&paths, &args.target)
+        {
+            return Failure { code: Code::Usage, ..elsewhere };
+        }
         // If other daemons answer, the path of a tree whose daemon has exited is reported as a usage error.
         let is_absent = matches!(failure.code, Code::NoDaemon | Code::Usage);
         is_absent.then(|| gave_up_failure(&paths, &args.target, state)).flatten().unwrap_or(failure)
@@ -49,12 +54,15 @@ pub fn run(args: Args) -> ExitCode {
             report::print(&(text + "\n"));
         } else if let Some(failure) = found.failure() {
             let missing: Vec<&str> = found.up.missing.iter().map(String::as_str).collect();
-            let lead = |path: &str| format!("{path} is not up on this node");
-            let elsewhere =
-                args.target.client().ok().and_then(|client| refuse_on_standby(&client, &missing, lead).err());
+            let elsewhere = runs_elsewhere(&missing, &args.target);
             // A fault on this host matters more than a group that runs elsewhere.
             elsewhere.filter(|_| found.is_only_absent()).unwrap_or(failure).report();
         }
         if found.up.up { Code::Done } else { Code::Failed }
     }))
+}
+
+/// Returns the failure to report if one of `paths` is in a failover group that does not run on this node.
+fn runs_elsewhere(paths: &[&str], target: &Target) -> Option<Failure> {
+    refuse_on_standby(&target.client().ok()?, paths, |path| format!("{path} is not up on this node")).err()
 }

@@ -54,6 +54,7 @@ fn a_standby_names_the_active_node_and_can_stop_and_start_the_group() {
             &["g: on n0", "woodward restart web -H n0"],
         );
         assert_contains(&output(&standby, &["is-up"], 1), &["g: on n0", "woodward is-up -H n0"]);
+        assert_contains(&output(&standby, &["is-up", "g"], 64), &["g: on n0", "woodward is-up g -H n0"]);
         assert_contains(&output(&standby, &["apply"], 0), &["standby node only; g: on n0"]);
 
         output(&standby, &["cluster", "stop", "g", "-m", "new disks"], 0);
