@@ -263,7 +263,8 @@ class Site:
         script = "cat /etc/woodward/trees/*.toml /etc/woodward/trees/*.d/*"
         return {host: self.bed("exec", MACHINES[host][0], "--", "sh", "-c", script) for host in [*CENTRAL, *ANTENNAS]}
 
-    def print_logs(self) -> None:
+    def print_diagnosis(self) -> None:
         for log in sorted(self.work.glob("logs/*")):
             if "-" not in log.name:
                 print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n", file=sys.stderr)
+        print(f"--- starts\n{self.start_counts()}\n--- processes\n{self.services()}\n--- logins\n{self.logins()}", file=sys.stderr)
