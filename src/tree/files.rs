@@ -121,7 +121,12 @@ impl Files {
         };
         if self.snapshot_only {
             let seen = self.lock().layers.get(&from_path(&key)).cloned().unwrap_or_default();
-            return whole(seen.iter().map(|layer| to_path(layer)).collect());
+            // A relative path was recorded in the daemon's working directory, which another reader may not have.
+            let beside = |layer: PathBuf| match layer.file_name() {
+                Some(name) if layer.is_relative() && is_toml(&layer) => path.with_extension("d").join(name),
+                _ => layer,
+            };
+            return whole(seen.iter().map(|layer| beside(to_path(layer))).collect());
         }
         let dir = path.with_extension("d");
         let entries =
@@ -202,6 +207,13 @@ mod tests {
         assert_eq!(again.read(&file).ok(), Some(b"first".into()));
         assert_eq!((again.layers(&file), again.read(&layers[0]).ok()), (layers, Some(vec![0xff])));
         assert!(again.read(&dir.join("new.toml")).is_err());
+    }
+
+    #[test]
+    fn a_snapshot_finds_its_layers_from_any_working_directory() {
+        let json = r#"{"files": {}, "links": {}, "layers": {"/etc/t.toml": ["etc/t.d/x.toml"]}}"#;
+        let files = Files::as_seen(serde_json::from_str(json).expect("a snapshot"));
+        assert_eq!(files.layers(Path::new("/etc/t.toml")), [PathBuf::from("/etc/t.d/x.toml")]);
     }
 
     #[test]
