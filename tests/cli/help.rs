@@ -51,7 +51,6 @@ fn unknown_commands_get_hints() {
     check(&bed, &["frobnicate"], 64, &["unknown command \"frobnicate\"\nhint: woodward --help"]);
     check(&bed, &["version"], 64, &["hint: woodward --version"]);
     check(&bed, &["list"], 64, &["hint: woodward status"]);
-    check(&bed, &["attach"], 64, &["woodward logs -f"]);
     assert!(!check(&bed, &["daemno"], 64, &[]).contains("hint: woodward daemon"));
 }
 
@@ -105,7 +104,7 @@ fn bash_completes_services_and_public_commands() {
     assert_eq!(complete(&["shutdown", ""]), "t");
     assert_eq!(complete(&["restart", "--on"]), "--only");
     assert_eq!(complete(&["comp"]), "completions");
-    assert_eq!(complete(&["a"]), "apply availability");
+    assert_eq!(complete(&["a"]), "apply attach availability");
     bed.stop();
 }
 

@@ -102,6 +102,8 @@ worker | limits.* | restart | | limits = { NAME = 9 }
 worker | working_directory | restart | | working_directory = "/"
 worker | directories | next_start | | directories = ["made"]
 worker | stdin | restart | | stdin = "open"
+worker | console | restart | | console = true
+worker | stop.input | now | console = true | console = true; stop.input = "exit"
 worker | before_start | next_start | | before_start = "true"
 worker | after_ready | next_start | | after_ready = "true"
 worker | after_stop | now | | after_stop = "true"
