@@ -20,7 +20,7 @@ pub struct Row {
     pub path: PathId,
     /// The supervisor above it; `None` for a root.
     pub parent: Option<PathId>,
-    /// For a worker, the key of the program that it runs.
+    /// For a worker, the number by which the engine's caller identifies the program to run.
     pub key: Option<Key>,
     /// The current or latest generation, or 0 if the child was never started.
     pub generation: Gen,

@@ -36,7 +36,7 @@ const REREAD_DELAY: Duration = Duration::from_millis(50);
 /// How many times a guard tries to write the file while other guards compete for it.
 const ATTEMPTS: usize = 20;
 
-/// Run a command until a newer fencing token takes its lock file
+/// Run a command under a lock file, and kill it when a newer token arrives
 ///
 /// The file may be on a file server. A guard with a newer token takes over the
 /// lock, even if the previous holder is dead. As soon as the older guard notices,

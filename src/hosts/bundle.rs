@@ -73,7 +73,7 @@ impl Bundle {
 /// The contents and the permissions of a file, or why it cannot be read.
 type Recorded = Result<(Vec<u8>, u32), String>;
 
-/// Serves the files below [`VIRTUAL_ROOT`] from the disk, and records them by their real paths.
+/// Maps each path below [`VIRTUAL_ROOT`] to a real file, reads that file, and records it under its real path.
 #[derive(Debug, Default)]
 struct Recorder(Mutex<BTreeMap<PathBuf, Recorded>>);
 

@@ -19,7 +19,7 @@ pub(crate) struct Link {
     pub incident: u64,
     /// The cause on that node, as a clause such as `because it was killed`.
     pub cause: Option<String>,
-    /// For an `ended` event: what has happened, and the node on which the provider ran until then.
+    /// For an `ended` event: why the provider no longer counts as up, and the node on which it last ran.
     pub change: Option<(Change, String)>,
 }
 

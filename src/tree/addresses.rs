@@ -42,7 +42,7 @@ pub fn http(text: &str) -> Result<String, Misread> {
     };
     let has_port = |host: &str| host.rsplit(']').next().is_some_and(|tail| tail.contains(':'));
     if parts(text.split_once("://").map_or(text, |(_, rest)| rest)).0.contains('@') {
-        // The URL is not quoted, because it probably contains a password.
+        // The message leaves the URL out, because it probably contains a password.
         return Err(Misread::new(
             "an http probe cannot send a user name or password; use an `exec` probe such as curl".to_owned(),
         ));

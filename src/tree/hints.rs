@@ -168,7 +168,7 @@ const NEEDLESS: &[(&str, &str)] = &[
     ("nodaemon", "woodward stays in the foreground"),
     ("init", "woodward reaps orphaned processes"),
     ("pidfile", "woodward runs services in the foreground and tracks their processes"),
-    ("startlimitaction", "the supervisor's `exhausted` decides what happens when it gives up"),
+    ("startlimitaction", "set the supervisor's `exhausted` key to choose what happens at the restart limit"),
 ];
 
 /// The values of other tools, each with woodward's equivalent for `restart`, `kind`, `output`, `stop.kill` or

@@ -239,7 +239,7 @@ pub const CHILD: &[Key] = &[
     key("autostart", Kind::Boolean, "true", "If false, the child stays down until an operator starts it."),
 ];
 
-/// The keys that define a service. They are not inherited.
+/// The keys that define a worker, which is any child that is not a supervisor. They are not inherited.
 pub const WORKER: &[Key] = &[
     key("id", Kind::Id, "", "The name used in paths. May contain letters, digits and _ . : @ -"),
     key("description", Kind::Text, "", "A description in free text."),

@@ -193,7 +193,7 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
         Mounting::InUserNamespace
             if !sandbox.needs_mounts() && !landlock_restricts_truncation() && !geteuid().is_root() =>
         {
-            let message = "without root this is enforced by mounts in a user namespace: no_new_privileges also applies, and files of other users appear to belong to nobody";
+            let message = "woodward is not root, so it enforces this in a user namespace: no_new_privileges also applies, and files of other users appear to belong to the user `nobody`";
             say("read_only_paths", message);
         }
         _ if !sandbox.needs_mounts() => {

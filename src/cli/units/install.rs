@@ -103,7 +103,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     let started =
         if args.now { manager.systemctl(&["start"], entries.iter().copied()).map(drop) } else { Ok(()) };
-    // Write to standard output last, so that no work is left undone if the pipe is closed.
+    // The report is printed after the units have started, because a closed pipe ends the program.
     if args.json {
         report.print(&rendered, true)?;
     }

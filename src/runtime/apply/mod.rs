@@ -26,7 +26,7 @@ use crate::atomic_file;
 use crate::input::{READ_TIMEOUT, hang};
 use crate::tree::{self, Options};
 use proposal::source_of;
-pub(super) use proposal::{Novelty, Proposal, Purpose};
+pub(super) use proposal::{Proposal, Purpose, TreeChange};
 pub(super) use result::ApplyResponse;
 pub use result::{Changed, Forecast, PathForecast, Refused, Reload, What};
 
@@ -176,12 +176,12 @@ impl Handle {
             // The first tree of an undo restores the saved files of all trees, so the undo state must be
             // saved at that point.
             let is_news = is_undo || proposal.changes_anything(&earlier, &running);
-            let novelty = match (is_news, changed) {
-                (false, _) => Novelty::None,
-                (true, false) => Novelty::First,
-                (true, true) => Novelty::Further,
+            let tree_change = match (is_news, changed) {
+                (false, _) => TreeChange::Unchanged,
+                (true, false) => TreeChange::FirstInBatch,
+                (true, true) => TreeChange::LaterInBatch,
             };
-            let proposal = Proposal { novelty, ..proposal };
+            let proposal = Proposal { tree_change, ..proposal };
             changed |= is_news;
             let (old_keys, new_keys) = (proposal.written_before.clone(), proposal.written.clone());
             let (answer, answered) = oneshot::channel();

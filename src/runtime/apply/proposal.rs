@@ -23,7 +23,7 @@ pub(in crate::runtime) struct Proposal {
     /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
     pub(in crate::runtime) overrides: Option<Option<String>>,
     pub(in crate::runtime) purpose: Purpose,
-    pub(in crate::runtime) novelty: Novelty,
+    pub(in crate::runtime) tree_change: TreeChange,
     /// One-shots with `apply_first` that the engine is not to run.
     pub(in crate::runtime) already_run: Vec<String>,
 }
@@ -38,10 +38,10 @@ pub(in crate::runtime) enum Purpose {
 
 /// Whether a proposal changes its tree. An undo restores the state before the first change among those applied together.
 #[derive(Clone, Copy)]
-pub(in crate::runtime) enum Novelty {
-    None,
-    First,
-    Further,
+pub(in crate::runtime) enum TreeChange {
+    Unchanged,
+    FirstInBatch,
+    LaterInBatch,
 }
 
 impl Proposal {
@@ -61,7 +61,7 @@ impl Proposal {
             written_before: None,
             overrides: None,
             purpose,
-            novelty: Novelty::None,
+            tree_change: TreeChange::Unchanged,
             already_run: Vec::new(),
         }
     }

@@ -11,7 +11,7 @@ use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, 
 
 use super::super::Who;
 use super::super::apply::{
-    ApplyResponse, Changed, Forecast, Novelty, PathForecast, Proposal, Purpose, Refused, What,
+    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, TreeChange, What,
 };
 use super::super::groups::Happening;
 use super::super::running_plan::{RunningPlan, WorkerRef};
@@ -47,7 +47,7 @@ impl Dispatcher {
     }
 
     fn try_to_apply(&mut self, proposal: Proposal, dry: bool, who: Who) -> ApplyResponse {
-        let Proposal { plan, source, options, overrides, purpose, novelty, already_run, .. } = proposal;
+        let Proposal { plan, source, options, overrides, purpose, tree_change, already_run, .. } = proposal;
         let id = plan.tree.id.to_string();
         let is_new = !self.configuration.plans.load().iter().any(|plan| *plan.tree.id == *id);
         if is_new && self.trees.shutdown != ShutdownState::NotRequested {
@@ -91,10 +91,10 @@ impl Dispatcher {
         let follows_failure = purpose == Purpose::Files
             && applied.can_undo(&id)
             && forecast.paths.iter().any(|path| self.has_failed_trial(&path.path));
-        match novelty {
-            Novelty::First if !follows_failure => applied.save_for_undo(&id),
-            Novelty::First | Novelty::Further => applied.also_changes(&id),
-            Novelty::None => {}
+        match tree_change {
+            TreeChange::FirstInBatch if !follows_failure => applied.save_for_undo(&id),
+            TreeChange::FirstInBatch | TreeChange::LaterInBatch => applied.also_changes(&id),
+            TreeChange::Unchanged => {}
         }
         if purpose == Purpose::Undo {
             applied.mark_undone();

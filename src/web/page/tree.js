@@ -12,7 +12,7 @@ const LATELY = 3_600_000;
  * A supervisor with more children than this shows only those that need attention. A button reveals the
  * others.
  */
-const CROWD = 40;
+const MAX_LISTED = 40;
 /** With more rows than this, supervisors are collapsed while everything below them is healthy. */
 const MANY = 60;
 
@@ -85,7 +85,7 @@ export function tree(known) {
       const open = children.length > 0 && isOpen(node);
       into.push(drawn(node, open, false));
       if (!open) continue;
-      const crowd = children.length > CROWD && !whole.has(row.path);
+      const crowd = children.length > MAX_LISTED && !whole.has(row.path);
       const some = crowd ? children.filter((one) => !isQuiet(one.row) || one.row.path === selected) : children;
       lay(some, sought, into);
       const rest = children.length - some.length;

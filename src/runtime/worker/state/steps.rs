@@ -432,7 +432,7 @@ impl WorkerState {
         (aim, self.take_helper())
     }
 
-    /// Returns the state of the helper. A result is returned only once, after which the helper is idle.
+    /// Returns the state of the helper process, such as a hook. Taking its result makes the helper idle again.
     fn take_helper(&self) -> Helper {
         let mut progress = self.lock();
         match progress.helper {
