@@ -103,7 +103,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     let started =
         if args.now { manager.systemctl(&["start"], entries.iter().copied()).map(drop) } else { Ok(()) };
-    // The report is printed after the units have started, because a closed pipe ends the program.
+    // The JSON report follows the start, because it goes to standard output, and a closed pipe ends the program.
     if args.json {
         report.print(&rendered, true)?;
     }
