@@ -53,6 +53,12 @@ pub struct Args {
     /// Set a variable of the tree
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
     vars: Vec<(String, String)>,
+    /// Keep the variables after a reboot or a failover
+    #[arg(long, requires = "vars")]
+    save: bool,
+    /// Remove a variable that was set with --var, and its saved value
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["vars", "undo", "remove", "rollback"])]
+    unset: Vec<String>,
     /// The reason, shown in the event log
     #[arg(short, long = "message", value_name = "TEXT")]
     message: Option<String>,
@@ -331,6 +337,10 @@ fn uri(args: &Args, dry_run: bool) -> String {
     if let Some(text) = &args.message {
         uri.push_str(&format!("&text={}", encode(text)));
     }
+    if args.save {
+        uri.push_str("&save=true");
+    }
+    uri.extend(args.unset.iter().map(|name| format!("&unset.{}=", encode(name))));
     if args.undo {
         uri.push_str("&undo=true");
     }

@@ -55,7 +55,7 @@ run -- COMMAND: --signals tree|group|process, --rewrite FROM:TO,
 start, stop, restart, reload:
                 -m TEXT (the reason), --no-wait, --timeout TIME,
                 --arg NAME=VALUE (start), --only (restart),
-                --dry-run (stop, restart)
+                --dry-run (stop, restart), --save (stop)
 attach, exec:   --timeout TIME
 All commands that talk to the daemon take --socket PATH. All but attach and
 exec take --json.
@@ -95,7 +95,7 @@ fn dispatch(name: &str, args: Arguments) -> Result<ExitCode, Failure> {
         "logs" => logs::run(parse_logs(args)?),
         "events" => events::run(parse_events(args)?),
         "start" => control("start", args, &["arg"], &[])?,
-        "stop" => control("stop", args, &[], &["dry-run"])?,
+        "stop" => control("stop", args, &[], &["dry-run", "save"])?,
         "restart" => control("restart", args, &[], &["dry-run", "only"])?,
         "reload" => control("reload", args, &[], &[])?,
         "attach" => attach::run(parse_attach(args)?),
@@ -307,8 +307,8 @@ fn control(
     }
     let mut query = line.all("arg", act::parse_template_argument)?;
     act::check_template_selection(&selection, &query)?;
-    if line.has("only") {
-        query.push(("only".to_owned(), "true".to_owned()));
+    for flag in ["only", "save"].into_iter().filter(|flag| line.has(flag)) {
+        query.push((flag.to_owned(), "true".to_owned()));
     }
     let args = RequestArgs {
         message: line.text("message"),

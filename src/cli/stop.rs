@@ -10,6 +10,9 @@ use super::selection::Selection;
 pub struct Args {
     #[command(flatten)]
     who: Selection,
+    /// Keep it stopped after a reboot or a failover, until `start`
+    #[arg(long)]
+    save: bool,
     /// Show what would be stopped, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -19,6 +22,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    let request = ChildRequest { command: "stop", selection: &args.who, query: Vec::new() };
+    let query = Vec::from_iter(args.save.then(|| ("save".to_owned(), "true".to_owned())));
+    let request = ChildRequest { command: "stop", selection: &args.who, query };
     if args.dry_run { preview(&args.request, &request) } else { send_request(&args.request, &request) }
 }

@@ -171,6 +171,9 @@ impl GroupRunner {
     /// Does everything that must precede the first process: writes the token, creates the cgroup, sets up the
     /// gate and binds the group to the lease. Returns `None` if the start was canceled.
     async fn prepare(&mut self, epoch: Epoch, term: Term) -> Result<Option<Token>, String> {
+        if !self.load_saved().await? {
+            return Ok(None);
+        }
         let file = token::place(&self.context.run, &self.group);
         token::write(&file, epoch.0)
             .map_err(|error| format!("cannot write the fencing token to {}: {error}", file.display()))?;
@@ -211,6 +214,29 @@ impl GroupRunner {
             None => error.to_string(),
         })?;
         Ok(Some(Token { epoch: epoch.0, file }))
+    }
+
+    /// Reads the group's saved stops and variables. Returns `false` if the start was canceled.
+    async fn load_saved(&mut self) -> Result<bool, String> {
+        let (dispatcher, group) = (self.context.dispatcher.clone(), self.group.clone());
+        let mut loading = Box::pin(dispatcher.load_saved(&group));
+        loop {
+            tokio::select! {
+                loaded = &mut loading => return loaded.map(|()| true),
+                message = self.messages.recv() => match message {
+                    Some(RunnerMessage::Stop { epoch }) => {
+                        self.report_down(epoch, Down::Asked);
+                        return Ok(false);
+                    }
+                    Some(RunnerMessage::Start { epoch, term }) => {
+                        self.pending_start = Some((epoch, term));
+                        return Ok(false);
+                    }
+                    Some(RunnerMessage::LeaseEnded) | None => return Ok(false),
+                    Some(RunnerMessage::Keep { .. } | RunnerMessage::Tree(_)) => {}
+                },
+            }
+        }
     }
 
     /// Clears the group's failure on this node as soon as its network interfaces are up.

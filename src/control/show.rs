@@ -67,6 +67,13 @@ pub(super) async fn show<H: DaemonApi>(
         goes_along: siblings::restarted_together(plan.as_deref(), &path),
         stays_up: siblings::unaffected_dependents(plan.as_deref(), &path),
     };
+    let worker = planned.as_ref().and_then(|planned| planned.worker);
+    if let Some(hook) = worker.and_then(|worker| worker.before_kill.as_ref()) {
+        let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
+        let command = crate::secrets::hide_arguments(secrets, &hook.command).join(" ");
+        let within = crate::record::format::span(hook.within);
+        shown.settings.push(("before_kill".to_owned(), format!("{command}, within {within}")));
+    }
     let has_console =
         planned.and_then(|planned| planned.worker).is_some_and(|worker| worker.console.is_some());
     if let Some(runtime) = server.daemon.runtime().filter(|_| has_console) {

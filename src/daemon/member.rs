@@ -19,14 +19,13 @@ use crate::report::{Code, Failure};
 use crate::runtime::Handle;
 use crate::runtime::groups::Groups;
 use crate::settings::{self, Settings};
-use crate::store::Store;
 use crate::store::etcd::{self, Etcd};
 use crate::values::fnv1a;
 
 /// A cluster node that is ready to join.
 pub(super) struct Member {
     prepared: Prepared,
-    store: Arc<dyn Store>,
+    store: Arc<Etcd>,
     mail: Mail,
 }
 
@@ -199,6 +198,7 @@ impl Member {
 
     /// Starts the cluster task.
     pub(super) fn join(self, dispatcher: Handle, record: Record) -> Joined {
+        dispatcher.save_groups_in(Box::new(super::decision_store::DecisionStore(self.store.clone())));
         let (handle, task) = self.prepared.start(dispatcher, record, self.store, self.mail);
         Joined { handle, task }
     }

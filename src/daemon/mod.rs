@@ -12,6 +12,8 @@
 pub(crate) mod alerts;
 pub(crate) mod capacity;
 #[cfg(feature = "full")]
+mod decision_store;
+#[cfg(feature = "full")]
 mod directory;
 pub(crate) mod existing;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
@@ -157,7 +159,7 @@ async fn supervise(
     let running = trees_running.get();
     let cannot = |what: &str, e: std::io::Error| Failure::new(Code::TryAgain, format!("cannot {what}: {e}"));
     let signals = os.signals();
-    let InitialTrees { plans, warnings, applied, is_successor } = load_initial_trees(&args, running)?;
+    let InitialTrees { plans, warnings, applied, is_successor, saved } = load_initial_trees(&args, running)?;
     if !running {
         warnings.iter().for_each(print_stderr);
         capacity::warning(&plans).inspect(|warning| print_stderr(warning));
@@ -221,7 +223,7 @@ async fn supervise(
     let (upgrades, upgrade_requests) = unbounded_channel();
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has its records and its socket");
     trees_running.set(true);
-    let (handle, ended) = runtime::start(kernel_config, plans).await;
+    let (handle, ended) = runtime::start_with_saved(kernel_config, plans, saved).await;
     #[cfg(feature = "full")]
     watch.iter().for_each(|watch| watch.observe(&handle));
     let mut joined = member.map(|member| member.join(handle.clone(), handle.record().clone()));

@@ -14,6 +14,7 @@ use crate::plan::{Plan, accounts};
 use crate::report::{Code, Failure, print_stderr};
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
+use crate::runtime::saved::Saved;
 use crate::settings::{self, Loaded, Setting, Settings};
 use crate::tree::Options;
 
@@ -25,6 +26,7 @@ pub(super) struct InitialTrees {
     /// Whether this daemon continues an earlier daemon's run. That can be so with no service running, as on a
     /// standby node or during a backoff.
     pub(super) is_successor: bool,
+    pub(super) saved: Saved,
 }
 
 /// Checks that the trees and settings can be loaded the way the next daemon of this run would load them.
@@ -57,23 +59,34 @@ pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTr
             warnings: Vec::new(),
             applied: applied.clone(),
             is_successor: true,
+            saved: Saved::resume(args.history.as_deref(), &args.run),
         });
     }
     let options = match earlier.as_ref().filter(|_| running) {
         Some(earlier) => Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() },
         None => trees::options(&args.trees),
     };
-    let files = args.trees.files.iter().map(|file| (file.as_path(), args.trees.vars.as_slice()));
+    let saved = Saved::open(args.history.as_deref(), &args.run);
+    let vars: Vec<_> = args.trees.files.iter().map(|file| variables_of(file, args, &saved)).collect();
+    let files = args.trees.files.iter().zip(&vars).map(|(file, vars)| (file.as_path(), vars.as_slice()));
     let (plans, warnings) = match trees::read(files, &options) {
         Ok(read) => read,
-        Err(failure) => return fall_back_to_applied(earlier.filter(|_| running), failure),
+        Err(mut failure) => {
+            if vars.iter().any(|vars| *vars != args.trees.vars) {
+                failure = failure.hint("saved variables are in effect; fix the tree, or remove them from TREE.saved.json in the state directory");
+            }
+            return fall_back_to_applied(earlier.filter(|_| running), failure, saved);
+        }
     };
-    let of = |(file, plan): (&PathBuf, &Plan)| Source {
+    if !running {
+        plans.iter().try_for_each(|plan| saved.check_readable(&plan.tree.id))?;
+    }
+    let of = |((file, plan), vars): ((&PathBuf, &Plan), Vec<(String, String)>)| Source {
         id: plan.tree.id.to_string(),
         file: trees::absolute(file),
-        vars: args.trees.vars.clone(),
+        vars,
     };
-    let sources = args.trees.files.iter().zip(&plans).map(of).collect();
+    let sources = args.trees.files.iter().zip(&plans).zip(vars).map(of).collect();
     let applied = Applied::new(Some(args.run.clone()), &options, sources);
     let applied = match &earlier {
         Some(earlier) => applied.after(earlier, &plans),
@@ -88,12 +101,24 @@ pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTr
         // files again.
         print_stderr(message);
     }
-    Ok(InitialTrees { plans, warnings, applied, is_successor: running })
+    Ok(InitialTrees { plans, warnings, applied, is_successor: running, saved })
+}
+
+/// Returns the variables for a tree file: those of the command line, overridden by the saved ones.
+fn variables_of(file: &Path, args: &Args, saved: &Saved) -> Vec<(String, String)> {
+    let given = &args.trees.vars;
+    if !saved.is_used() {
+        return given.clone();
+    }
+    // These options are separate, so that this reading does not become part of the applied files.
+    let options = Options { vars: given.clone(), ..trees::options(&args.trees) };
+    let id = crate::tree::load(file, &options).ok().map(|(plan, _)| plan.tree.id.to_string());
+    id.map_or_else(|| given.clone(), |id| saved.with_variables(&id, given))
 }
 
 /// Falls back to the last applied configuration if the tree files have become invalid, because running
 /// services still need supervision.
-fn fall_back_to_applied(earlier: Option<Applied>, failure: Failure) -> Result<InitialTrees, Failure> {
+fn fall_back_to_applied(earlier: Option<Applied>, failure: Failure, saved: Saved) -> Result<InitialTrees, Failure> {
     let Some((applied, (plans, _))) = earlier.and_then(|earlier| {
         let plans = load_applied_trees(&earlier).ok()?;
         Some((earlier.taken_over(), plans))
@@ -103,7 +128,7 @@ fn fall_back_to_applied(earlier: Option<Applied>, failure: Failure) -> Result<In
     print_stderr("the last applied configuration stays in effect; fix the file, then run woodward apply");
     // If saving fails, the next daemon takes this fallback too.
     let _ = applied.keep();
-    Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true })
+    Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true, saved })
 }
 
 /// Loads the settings. If they have become invalid, a daemon that follows another uses the previous daemon's

@@ -411,7 +411,7 @@ impl Engine {
         let kept_down =
             self.paths.find(nearest).is_some_and(|p| self.paths.is_held(p) || self.paths.is_kept_down(p));
         let is_known = self.paths.find(&path).is_some();
-        let kept_down = kept_down || !is_known && item.is_manual();
+        let kept_down = kept_down || !is_known && (item.is_manual() || self.saved_stops.contains(&path));
         let what = if kept_down { Outlook::Stays } else { Outlook::Starts };
         prospects.push(Prospect {
             path: path.clone(),

@@ -51,6 +51,8 @@ pub struct Engine {
     pub(crate) shared_replies: HashMap<ReqId, SharedReply>,
     /// Trial states to set once the next plan has created their paths.
     pub(crate) expected_trials: Vec<(String, Trial)>,
+    /// The full paths whose stop the embedder has saved.
+    pub(crate) saved_stops: std::collections::BTreeSet<String>,
     last_generation: u64,
     last_incident: u64,
     stale_event_count: u64,
@@ -71,6 +73,7 @@ impl Default for Engine {
             effects: Vec::new(),
             shared_replies: HashMap::new(),
             expected_trials: Vec::new(),
+            saved_stops: Default::default(),
             last_generation: 0,
             last_incident: 0,
             stale_event_count: 0,

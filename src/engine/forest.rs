@@ -50,6 +50,11 @@ pub(crate) fn forest_node() -> Node {
 impl Engine {
     pub(crate) fn add_tree(&mut self, id: ReqId, tree: spec::Tree) {
         match self.insert_tree(tree) {
+            Some(c) if self.has_saved_stop(self.child[c].path) => {
+                self.child[c].want = DesiredState::Down;
+                self.set_tree_end(c, TreeEnd::Stopped);
+                self.reply(id, Reply::Ok);
+            }
             Some(c) => {
                 self.set_expected_trials();
                 self.add_waiter(c, id, WaitKind::OperatorStart);
@@ -73,6 +78,7 @@ impl Engine {
             self.drop_child(old);
         }
         self.intern_subtree(place, &item);
+        self.mark_saved_stops(&item.id);
         self.reset_backoff_below(place);
         let c = self.add_child(FOREST_NODE, Arc::new(item), place, ChildStatus::Down);
         self.trees.push(Tree { root: c, seed, end: None, applying: None });

@@ -37,6 +37,7 @@ mod request;
 mod restart;
 mod restore;
 mod rolling_restart;
+mod saved_stops;
 pub mod spec;
 mod stop;
 pub mod time;

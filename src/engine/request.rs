@@ -463,7 +463,7 @@ impl Engine {
         if is_new {
             self.paths[place].remember(PathHistory { since: self.now, ..PathHistory::default() });
         }
-        if is_new && item.is_manual() {
+        if is_new && (item.is_manual() || self.has_saved_stop(place)) {
             self.paths.stick(place, |s| s.stopped = true);
         }
         place

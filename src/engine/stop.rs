@@ -118,6 +118,19 @@ impl Engine {
         }
     }
 
+    /// Moves the stop timeout of a generation or, if it has been `killed`, the time at which it counts as stuck.
+    /// The embedder calls this when it delays the signal to collect evidence.
+    #[doc(hidden)]
+    pub fn move_stop_deadline(&mut self, generation: crate::Gen, to: crate::Time, killed: bool) {
+        let Some(&c) = self.generations.get(&generation) else { return };
+        let alarm = if self.has_timer(c) { self.timers.alarm(self.child[c].timer) } else { None };
+        if let (Some(alarm @ Alarm::StopTimeout(_)), false) | (Some(alarm @ Alarm::RepeatKill(_)), true) =
+            (alarm, killed)
+        {
+            self.set_timer(c, to, alarm);
+        }
+    }
+
     /// Returns how long `c` may take to stop, given its share of the supervisor's deadline. `None` means no
     /// limit.
     fn stop_timeout(&self, c: ChildIx) -> Option<Duration> {

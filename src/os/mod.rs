@@ -14,6 +14,7 @@ mod cgroup;
 mod cgroup_cache;
 mod client;
 pub mod clock;
+pub(crate) mod core_dump;
 mod compat;
 pub(crate) mod credentials;
 #[cfg(feature = "full")]

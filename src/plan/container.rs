@@ -159,7 +159,8 @@ impl Container {
             Some(Reload::Command(command)) => Some(command),
             _ => None,
         };
-        health.into_iter().chain(reload).chain(&mut plan.stop.command).for_each(inside);
+        let before_kill = plan.before_kill.as_mut().map(|hook| &mut hook.command);
+        health.into_iter().chain(reload).chain(before_kill).chain(&mut plan.stop.command).for_each(inside);
         plan.after_stop.insert(0, self.wrapper_command(&["--end"], []));
         // The wrapper keeps woodward's own user. The runtime sets the user inside the container.
         plan.identity = Identity {

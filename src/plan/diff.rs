@@ -6,7 +6,7 @@
 //!   `pass_environment`, and the sandbox keys.
 //! * **At the next start:** `command_on_restart`, `directories`, `before_start`, `after_ready`, `runtime_max`
 //!   and `ready`. A service that is not ready yet is started again.
-//! * **Immediately:** `health` (but a watchdog needs a restart), `stop.command`, `stop.input`, `stop.signal`, `after_stop`,
+//! * **Immediately:** `health` (but a watchdog needs a restart), `stop.command`, `stop.input`, `stop.signal`, `before_kill`, `after_stop`,
 //!   `reload`, `description`, and the cgroup limits where the host allows it. The same applies to everything
 //!   that the supervisor uses: `restart`, `significant`, `shutdown`, `backoff`, `limit`, `after`, the exit
 //!   statuses, every key of a supervisor, and the order of children.
@@ -67,6 +67,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         before_start,
         after_ready,
         after_stop,
+        before_kill,
         output,
         separate_errors,
         log_file,
@@ -138,6 +139,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     record(*before_start != new.before_start, "before_start", NextStart);
     record(*after_ready != new.after_ready, "after_ready", NextStart);
     record(*after_stop != new.after_stop, "after_stop", Now);
+    record(*before_kill != new.before_kill, "before_kill", Now);
     record(
         *output != new.output || *log_file != new.log_file || *raw_output != new.raw_output,
         "output",

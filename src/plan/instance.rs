@@ -75,6 +75,7 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
     plan.command.iter_mut().chain(plan.command_on_restart.iter_mut().flatten()).for_each(&mut *fill);
     let hooks = plan.before_start.iter_mut().chain(&mut plan.after_ready).chain(&mut plan.after_stop);
     hooks.flatten().chain(plan.stop.command.iter_mut().flatten()).for_each(&mut *fill);
+    plan.before_kill.iter_mut().flat_map(|hook| &mut hook.command).for_each(&mut *fill);
     plan.console.iter_mut().flat_map(|console| &mut console.stop_input).for_each(&mut *fill);
     if plan.environment.iter().any(|(_, value)| value.contains("${")) {
         Arc::make_mut(&mut plan.environment).iter_mut().for_each(|(_, value)| fill(value));

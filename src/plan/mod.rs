@@ -151,6 +151,8 @@ pub struct WorkerPlan {
     pub after_ready: Vec<Vec<String>>,
     /// The commands that run after the service has exited. Their failures are only reported.
     pub after_stop: Vec<Vec<String>>,
+    /// The command that collects evidence from the service when it is hung.
+    pub before_kill: Option<Box<BeforeKill>>,
     /// The destination of the service's output.
     pub output: Output,
     /// Whether standard error has its own pipe, so that each line can be attributed to its stream.
@@ -300,6 +302,16 @@ pub enum Resource {
     Rttime,
     Sigpending,
     Stack,
+}
+
+/// A command that collects evidence from a hung service before it is stopped or killed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BeforeKill {
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// How long the command may run.
+    pub within: std::time::Duration,
 }
 
 /// The console of a service.

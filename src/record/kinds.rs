@@ -182,6 +182,15 @@ kinds! {
     HistoryLost "history_lost" Error
         "The event history cannot be written to disk"
         "Services are not affected. New events are buffered in memory. Free up disk space or fix the error in the message, and woodward will write them to the history.";
+    CoreDump "core_dump" Warning
+        "A service was killed by a signal that dumps core"
+        "The message names the core file if woodward has found it, and otherwise the program that `kernel.core_pattern` passes cores to.";
+    Evidence "evidence" Notice
+        "Evidence is collected from a hung service"
+        "The `before_kill` hook runs before the service is stopped or killed. `woodward why` shows its output.";
+    Saved "saved" Notice
+        "A saved stop or variable has changed"
+        "Saved stops and variables survive a reboot and a failover. `woodward start` removes a saved stop, and `woodward apply --unset` removes a saved variable.";
     HookFailed "hook_failed" Warning
         "A hook has failed"
         "A hook such as `before_start` or `after_stop` failed. The message names the command.";

@@ -60,6 +60,8 @@ pub(super) enum Input {
     Deactivate { group: Arc<str>, epoch: u64, kill: bool },
     /// The lease has expired, and the processes of all failover groups have been killed.
     LeaseExpired,
+    /// A saved stop or variable has changed.
+    SavedChanged,
     /// News from the service directory.
     Directory(Box<super::directory::Update>),
     /// A request to stop all trees in order.

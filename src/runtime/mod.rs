@@ -18,6 +18,7 @@
 //! | [`apply`], [`set`], [`values`] | Change the plan of a running tree. |
 //! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
 //! | `console`, `operator` | Connect an operator to a service's terminal, or to a command in its environment. |
+//! | `saved` | Keeps the stops and variables that survive a reboot and a failover. |
 //! | `command` | Runs helper commands for woodward itself. |
 //! | `own_unit` | Keeps systemd from restarting woodward after a shutdown. |
 
@@ -45,6 +46,7 @@ mod publish;
 pub(crate) mod readiness;
 mod rows;
 mod running_plan;
+pub(crate) mod saved;
 pub mod set;
 mod sockets;
 mod state_log;
@@ -97,6 +99,7 @@ pub struct Handle {
     applied: Arc<ArcSwap<Applied>>,
     /// Serializes applies.
     apply_lock: Arc<tokio::sync::Mutex<()>>,
+    saved: Arc<saved::Saved>,
     /// Notified at the start of each apply.
     apply_started: Arc<tokio::sync::Notify>,
     faults: Faults,
@@ -197,7 +200,16 @@ pub type Ends = Vec<(String, TreeEnd)>;
 /// The receiver resolves when all trees have terminated and none of their processes is left. It fails if the
 /// dispatcher fails.
 pub async fn start(config: KernelConfig, plans: Vec<Plan>) -> (Handle, oneshot::Receiver<Ends>) {
-    dispatcher::start(config, plans).await
+    start_with_saved(config, plans, saved::Saved::default()).await
+}
+
+/// Like [`start`], with the decisions that operators have saved.
+pub(crate) async fn start_with_saved(
+    config: KernelConfig,
+    plans: Vec<Plan>,
+    saved: saved::Saved,
+) -> (Handle, oneshot::Receiver<Ends>) {
+    dispatcher::start(config, plans, Arc::new(saved)).await
 }
 
 impl Handle {

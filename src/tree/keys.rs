@@ -393,6 +393,12 @@ pub const INHERITED: &[Key] = &[
     key("before_start", Kind::Commands, "", "Commands to run before the service starts. Each must succeed."),
     key("after_ready", Kind::Commands, "", "Commands to run after the service is ready. Each must succeed."),
     key(
+        "before_kill",
+        Kind::Table(&[BEFORE_KILL]),
+        "",
+        "A command that collects evidence from a hung service before it is stopped or killed.",
+    ),
+    key(
         "after_stop",
         Kind::Commands,
         "",
@@ -740,6 +746,12 @@ pub const STOP: &[Key] = &[
         "mixed",
         "Which processes receive the signal, and which are waited for.",
     ),
+];
+
+/// Keys of `before_kill`.
+pub(crate) const BEFORE_KILL: &[Key] = &[
+    key("command", Kind::Command, "", "The command to run, with MAINPID set. Its output is kept as an event."),
+    key("within", Kind::Duration, "30s", "How long the command may run."),
 ];
 
 /// Keys of `reload`.

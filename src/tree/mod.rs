@@ -17,6 +17,7 @@
 mod addresses;
 mod advice;
 mod console;
+mod before_kill;
 mod contained;
 mod credentials;
 mod decode;

@@ -179,6 +179,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
     unit::check(vars, own, settings, path);
     contained::check(vars, own, settings, path);
     super::console::check(vars, own, settings, path);
+    super::before_kill::check(vars, own, settings, path);
 }
 
 /// The keys that a task may have. All other keys concern processes.

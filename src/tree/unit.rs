@@ -57,6 +57,7 @@ const UNIT_FILE_KEYS: &[&str] = &[
     "read_only_paths",
     "harden",
     "stop",
+    "before_kill",
 ];
 
 /// Checks the keys of a service that is a unit. `own` is the service's table without inherited keys.

@@ -254,6 +254,7 @@ fn build_plan(
             _ => Stdin::Null,
         },
         console: console::read(settings),
+        before_kill: super::before_kill::read(settings),
         environment: reader.environments.shared(&mut reader.vars, span, environment),
         before_start: settings.commands("before_start"),
         after_ready: if lazy { Vec::new() } else { settings.commands("after_ready") },

@@ -48,6 +48,7 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     drawing.write_restart_limits();
     drawing.write_shared_failures();
     drawing.write_consoles();
+    drawing.write_before_kill();
     drawing.write_stop_time();
     drawing.text
 }
@@ -245,6 +246,18 @@ impl PlanFormatter<'_> {
                 None => {}
             }
             self.text += &wrap_indented(&text, 2);
+        }
+    }
+
+    /// Lists the services that have a `before_kill` hook, each with the time that it can add to a stop.
+    fn write_before_kill(&mut self) {
+        let workers = self.plan.workers.iter();
+        let hooks = workers.filter_map(|worker| Some((&worker.path, worker.before_kill.as_ref()?.within)));
+        let hooks: Vec<String> = hooks
+            .map(|(path, within)| format!("{path} (up to {})", crate::record::format::span(within)))
+            .collect();
+        if !hooks.is_empty() {
+            self.text += &wrap_indented(&format!("before_kill: {}", hooks.join(", ")), 2);
         }
     }
 

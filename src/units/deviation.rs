@@ -65,6 +65,8 @@ pub enum Deviation {
     BackgroundLives,
     /// systemd has no terminal to which an operator could attach.
     NoConsole,
+    /// systemd runs no command before it kills a hung service.
+    NoBeforeKill,
     /// Timers have their own rules for daylight saving, missed runs and overlapping runs.
     TimerRules,
     /// A timer cannot stop the previous run.
@@ -113,6 +115,7 @@ impl Deviation {
         Deviation::LeftoversAsked,
         Deviation::BackgroundLives,
         Deviation::NoConsole,
+        Deviation::NoBeforeKill,
         Deviation::TimerRules,
         Deviation::TimerCannotReplace,
     ];
@@ -148,6 +151,7 @@ impl Deviation {
             Deviation::LeftoversAsked => "leftovers-asked",
             Deviation::BackgroundLives => "background-lives",
             Deviation::NoConsole => "no-console",
+            Deviation::NoBeforeKill => "no-before-kill",
             Deviation::TimerRules => "timer-rules",
             Deviation::TimerCannotReplace => "timer-cannot-replace",
         }
@@ -225,6 +229,7 @@ impl Deviation {
             }
             Deviation::BackgroundLives => "Processes that a one-shot leaves in the background keep running.",
             Deviation::NoConsole => "The service has no terminal, and stop.input is not typed.",
+            Deviation::NoBeforeKill => "No command collects evidence before a hung service is killed.",
         }
     }
 
@@ -255,6 +260,7 @@ impl Deviation {
                 | Deviation::OneArgument
                 | Deviation::BackgroundLives
                 | Deviation::NoConsole
+                | Deviation::NoBeforeKill
                 | Deviation::TimerCannotReplace
         )
     }

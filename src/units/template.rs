@@ -29,6 +29,7 @@ const USER_TEXT_KEYS: &[&str] = &[
     "after_ready",
     "after_stop",
     "stop.command",
+    "before_kill.command",
     "reload.command",
     "environment",
     "ready.exec",

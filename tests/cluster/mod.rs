@@ -20,6 +20,7 @@ mod nodes;
 mod operators;
 mod pacemaker;
 mod proof;
+mod saved;
 mod scale;
 mod site;
 mod storage;

@@ -107,6 +107,8 @@ worker | stop.input | now | console = true | console = true; stop.input = "exit"
 worker | before_start | next_start | | before_start = "true"
 worker | after_ready | next_start | | after_ready = "true"
 worker | after_stop | now | | after_stop = "true"
+worker | before_kill.command | now | | before_kill.command = "true"
+worker | before_kill.within | now | before_kill.command = "true" | before_kill = { command = "true", within = "7s" }
 worker | output.file | restart | | output.file = "log"
 worker | output.* | restart | output.file = "log" | output = { file = "log", KEY }
 worker | stderr | restart | | stderr = "separate"

@@ -43,9 +43,13 @@ const LAST_LINES: usize = 10;
 enum Request {
     Change(Wanted),
     Remove(String),
+    /// A tree file, and variables that are saved if the apply succeeds.
+    Save(Option<PathBuf>, Vec<(String, String)>),
+    /// A tree file, and the variables that return to their values in it.
+    Unset(Option<PathBuf>, Vec<String>),
 }
 
-/// `POST /v1/apply?file=&var.NAME=&undo=&remove=&rollback=&timeout=&dry_run=&no_wait=`.
+/// `POST /v1/apply?file=&var.NAME=&save=&unset.NAME=&undo=&remove=&rollback=&timeout=&dry_run=&no_wait=`.
 pub(super) async fn apply<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -56,7 +60,22 @@ pub(super) async fn apply<H: DaemonApi>(
     })?;
     let vars = params.take_prefixed("var");
     let rollback = params.flag("rollback")?;
+    let save = params.flag("save")?;
+    let unset: Vec<String> = params.take_prefixed("unset").into_iter().map(|(name, _)| name).collect();
     let request = match (params.flag("undo")?, params.take("remove")) {
+        (false, None) if save && !vars.is_empty() && unset.is_empty() => {
+            if let Some(runtime) = server.daemon.runtime() {
+                runtime.check_saving_variables(file.as_deref()).await.map_err(problem_for_saving)?;
+            }
+            Request::Save(file, vars)
+        }
+        (false, None) if !unset.is_empty() && vars.is_empty() && !save && !rollback => {
+            Request::Unset(file, unset)
+        }
+        _ if save || !unset.is_empty() => {
+            let error = "cannot apply: `save` needs a variable, and `unset` cannot be combined with other changes";
+            return Err(Problem::with_code(Code::Usage, error));
+        }
         (false, None) => Request::Change(Wanted::File(file, vars)),
         (true, None) if !rollback => Request::Change(Wanted::Before),
         (false, Some(tree)) if !rollback && file.is_none() => {
@@ -170,6 +189,10 @@ impl From<Problem> for Failure {
 impl<H: DaemonApi> ApplyTask<H> {
     async fn serve(mut self, request: Request, rollback: bool) {
         let is_undo = matches!(request, Request::Change(Wanted::Before));
+        let to_save = match &request {
+            Request::Save(_, vars) => Some(vars.clone()),
+            _ => None,
+        };
         let last_generation = self.last_generation();
         let Some(reloads) = self.submit(request).await else { return };
         let mut outcomes = self.wait_for_all(reloads, last_generation).await;
@@ -206,8 +229,29 @@ impl<H: DaemonApi> ApplyTask<H> {
                 }
             }
         }
+        if let Some(vars) = to_save {
+            self.save(&vars, &mut outcomes).await;
+        }
         for (tree, failure) in outcomes {
             self.send_outcome(tree, failure).await;
+        }
+    }
+
+    /// Saves the variables if the apply has succeeded for every tree, so that a bad value does not outlast a reboot.
+    async fn save(&mut self, vars: &[(String, String)], outcomes: &mut [(String, Option<Failure>)]) {
+        let has_failed = outcomes.iter().any(|(_, failure)| failure.is_some());
+        for (tree, failure) in outcomes {
+            if let Some(failure) = failure {
+                failure.problem.error.push_str("; the variables were not saved");
+            } else if !has_failed {
+                let saved = match self.daemon.runtime() {
+                    Some(runtime) => runtime.save_variables(tree, vars, &self.who).await.map_err(problem_for_saving),
+                    None => Err(problem_for_refusal(&Refused::Closed)),
+                };
+                *failure = saved.err().map(|problem| {
+                    Failure::from(Problem { error: format!("applied, but {}", problem.error), ..problem })
+                });
+            }
         }
     }
 
@@ -228,7 +272,11 @@ impl<H: DaemonApi> ApplyTask<H> {
         let mut submitted = Box::pin(async move {
             match request {
                 // `DaemonApi` is released, and its implementers expect files in `apply`, not in `change`.
-                Request::Change(Wanted::File(file, vars)) => daemon.apply(file, vars, dry, who).await,
+                Request::Change(Wanted::File(file, vars)) | Request::Save(file, vars) => daemon.apply(file, vars, dry, who).await,
+                Request::Unset(file, names) => match daemon.runtime() {
+                    Some(runtime) => runtime.unset_variables(file.as_deref(), &names, dry, who).await,
+                    None => Err(Refused::Closed),
+                },
                 Request::Change(wanted) => daemon.change(wanted, dry, who).await,
                 Request::Remove(tree) => daemon.remove_tree(tree, dry, who).await,
             }
@@ -419,6 +467,10 @@ impl<H: DaemonApi> ApplyTask<H> {
         self.begin_response();
         let _ = self.sender.send(follow::json_line(step)).await;
     }
+}
+
+fn problem_for_saving(failure: crate::report::Failure) -> Problem {
+    Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) }
 }
 
 fn problem_for_refusal(refused: &Refused) -> Problem {

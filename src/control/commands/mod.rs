@@ -27,7 +27,7 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::parent;
 use crate::record::kinds::FactKind;
-use crate::report::Code;
+use crate::report::{Code, Failure};
 use crate::runtime::view::State;
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::values::quantities::{duration, signal};
@@ -46,6 +46,8 @@ const LAST_LINES: usize = 5;
 #[derive(Debug)]
 enum ChildCommand {
     Engine(&'static str, Verb),
+    /// A stop that survives a reboot and a failover.
+    SavedStop,
     Instance(Vec<(String, String)>),
     ServiceAction(&'static str, ServiceAction),
 }
@@ -58,6 +60,7 @@ impl ChildCommand {
                 args if args.is_empty() => ChildCommand::Engine("start", Verb::Start),
                 args => ChildCommand::Instance(args),
             },
+            "stop" if params.flag("save")? => ChildCommand::SavedStop,
             "stop" => ChildCommand::Engine("stop", Verb::Stop { with_dependents: false }),
             "restart" => ChildCommand::Engine("restart", Verb::Restart { only: params.flag("only")? }),
             "hold" => {
@@ -87,6 +90,7 @@ impl ChildCommand {
         match self {
             ChildCommand::Engine(verb, _) | ChildCommand::ServiceAction(verb, _) => verb,
             ChildCommand::Instance(_) => "start",
+            ChildCommand::SavedStop => "stop",
         }
     }
 }
@@ -117,6 +121,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
 enum CommandError {
     Instance(InstanceError),
     ServiceAction(ServiceActionError),
+    Saving(Failure),
 }
 
 impl From<Closed> for CommandError {
@@ -143,7 +148,7 @@ impl<H: DaemonApi> CommandTask<H> {
             _ => Vec::new(),
         };
         let stays_up = match &wish {
-            ChildCommand::Engine(_, Verb::Stop { .. }) => {
+            ChildCommand::Engine(_, Verb::Stop { .. }) | ChildCommand::SavedStop => {
                 siblings::unaffected_dependents(plan.as_deref(), &self.path)
             }
             _ => Vec::new(),
@@ -156,10 +161,22 @@ impl<H: DaemonApi> CommandTask<H> {
 
         // Subscribe before sending the request, so that its first event is not missed.
         let mut facts = self.daemon.follow_facts();
+        // Even without waiting for the services, success must mean that the stored decision has changed.
+        let runtime = self.daemon.runtime();
+        let stores = matches!(wish, ChildCommand::SavedStop)
+            || (verb == "start" && runtime.as_ref().is_some_and(|runtime| runtime.has_saved_stop(&self.path)));
         let daemon = self.daemon.clone();
         let path = self.path.clone();
         let request = tokio::spawn(async move {
             match wish {
+                ChildCommand::SavedStop => match runtime {
+                    Some(runtime) => runtime.stop_and_save(&path, who).await.map_err(CommandError::Saving),
+                    None => Err(Closed.into()),
+                },
+                ChildCommand::Engine(_, Verb::Start) if stores => match runtime {
+                    Some(runtime) => runtime.start_and_unsave(&path, who).await.map_err(CommandError::Saving),
+                    None => Err(Closed.into()),
+                },
                 ChildCommand::Engine(_, verb) => {
                     daemon.request(&path, verb, who).await.map_err(CommandError::from)
                 }
@@ -188,13 +205,13 @@ impl<H: DaemonApi> CommandTask<H> {
                 biased;
                 fact = facts.recv() => match fact {
                     // A refused request produces no event, so any event means that it was accepted.
-                    Ok(fact) if !wait && is_about(&fact, &concerned) => break None,
+                    Ok(fact) if !wait && is_about(&fact, &concerned) && (!stores || fact.is(FactKind::Saved)) => break None,
                     Ok(fact) => self.forward_event(&fact, &concerned, &mut told).await,
                     Err(broadcast::error::RecvError::Lagged(_)) => {}
                     Err(broadcast::error::RecvError::Closed) => break Some(request.await),
                 },
                 reply = &mut request => break Some(reply),
-                () = &mut under_way, if !wait => break None,
+                () = &mut under_way, if !wait && !stores => break None,
                 _ = checks.tick(), if starts && wait => {
                     if self.sender.is_closed() {
                         return;
@@ -288,6 +305,9 @@ impl<H: DaemonApi> CommandTask<H> {
                 Problem::with_code(Code::Usage, error.to_string())
                     .hint(format!("woodward start {} --arg NAME=VALUE", self.path)),
             ),
+            Ok(Err(CommandError::Saving(failure))) => {
+                Some(Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) })
+            }
             Err(_) => Some(Problem::with_code(
                 Code::Failed,
                 format!("cannot {verb} {about}: the daemon lost the request"),

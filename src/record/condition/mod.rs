@@ -27,6 +27,8 @@ pub(crate) use report::{ExternalStatus, Externals, Report, Status, json_array};
 pub(crate) const GAVE_UP: &str = "gave up: ";
 /// Starts the `reason` of a row that was stopped on request. The requester follows it.
 pub(crate) const STOPPED_BY: &str = "stopped by ";
+/// The end of a reason that describes a saved decision.
+pub(crate) const SAVED: &str = " (saved)";
 /// Ends the `reason` of a stopped service whose non-zero exit status is declared to be a success.
 pub(crate) const NORMAL_EXIT: &str = " (a normal exit)";
 

@@ -2,6 +2,7 @@
 
 use super::super::kinds::FactKind;
 use super::{Chain, Known, list_names};
+use crate::record::condition::SAVED;
 use crate::record::fact::FactLine;
 use crate::record::format::{clock, from_rfc3339, is_within, parent};
 use crate::record::view::{Held, Row, State};
@@ -58,13 +59,18 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
         true => "; its background processes were killed",
         false => "",
     };
-    format!("{path} {happened}{because}{background}")
+    let core = chain.events.iter().rfind(|fact| fact.is(FactKind::CoreDump) && fact.path == cause.path);
+    let core = core.and_then(|fact| fact.word("file")).map(|file| format!("; core dumped to {file}"));
+    format!("{path} {happened}{because}{background}{}", core.unwrap_or_default())
 }
 
 /// Returns what keeps the child from starting or restarting, if anything does.
 fn describe_blocker(known: &Known<'_>, row: &Row) -> Option<String> {
     let state = |path: &str| known.row(path).map_or("not up", |other| state_name(other.state));
     match row.state {
+        State::Stopped if row.reason.as_ref().is_some_and(|reason| reason.ends_with(SAVED)) => {
+            Some(format!("was {} and stays stopped until it is started", row.reason.as_ref()?))
+        }
         State::Waiting => {
             if let Some(other) = &row.waits_for {
                 return Some(format!(

@@ -156,7 +156,7 @@ impl<'a> Chain<'a> {
         // Incident numbers start over in a daemon that has no predecessor in the same boot.
         let starts_numbering = |fact: &FactLine| fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
         let runs = || known.facts.split(starts_numbering).rev();
-        let touched = |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0;
+        let touched = |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0 && !is_evidence(fact);
         // Skip incidents in which a new daemon merely took over, unless nothing else has happened.
         let happened = |run: &'a [FactLine]| {
             let taken_over = takeover_incidents(run);
@@ -189,7 +189,7 @@ impl<'a> Chain<'a> {
 
     /// Returns the events about the path itself, oldest first.
     fn own_events(&self) -> impl DoubleEndedIterator<Item = &'a FactLine> {
-        self.events.iter().filter(|fact| fact.path == self.path && !fact.is_report()).copied()
+        self.events.iter().filter(|fact| fact.path == self.path && !fact.is_report() && !is_evidence(fact)).copied()
     }
 
     fn steps(&self) -> Vec<Step> {
@@ -296,6 +296,11 @@ impl<'a> Chain<'a> {
         let is_intact = last.len() >= stored.len() && last.iter().all(|line| line.at > 0);
         if is_intact || stored.is_empty() { last } else { stored }
     }
+}
+
+/// Returns whether an event adds evidence to an incident. It may be recorded after later incidents have begun.
+fn is_evidence(fact: &FactLine) -> bool {
+    fact.is(FactKind::CoreDump) || fact.is(FactKind::Evidence)
 }
 
 /// If the tree `path` gave up and has not been started since, returns the failure below it that made it give up.

@@ -2,6 +2,7 @@
 
 use super::{Step, Why};
 use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable};
+use crate::record::kinds::FactKind;
 
 const WIDTH: usize = 80;
 /// The width of a timestamp such as `03:12:40.118`.
@@ -22,6 +23,7 @@ impl Why {
         if let Some(next) = &self.next {
             wrap(&mut out, "next", 6, next);
         }
+        self.facts.iter().for_each(|step| write_evidence(&mut out, step));
         if let Some(last) = self.lines.first() {
             let of = &last.path;
             let title = format!("last lines of {} before it exited (woodward logs {of}):", leaf(of));
@@ -62,6 +64,15 @@ impl Why {
             let head = format!("{time:>TIME_WIDTH$}  {:<width$}", leaf(&step.who));
             wrap(out, &head, TIME_WIDTH + 2 + width, &step.text);
         }
+    }
+}
+
+/// Appends the output of a `before_kill` hook.
+fn write_evidence(out: &mut String, step: &Step) {
+    let Some(output) = step.fact.word("output").filter(|_| step.fact.is(FactKind::Evidence)) else { return };
+    if !output.is_empty() {
+        wrap(out, "", 0, &format!("output of before_kill of {}:", leaf(&step.who)));
+        output.lines().for_each(|line| out.push_str(&format!("      {}\n", printable(line))));
     }
 }
 

@@ -45,6 +45,15 @@ pub enum Wanted {
     Set(Set),
 }
 
+/// A requested change, or one of the runtime's own.
+#[derive(Clone)]
+enum Change {
+    Wanted(Wanted),
+    /// The applied files of these trees, with exactly these variables. With `Purpose::Set`, no hooks run.
+    #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build cannot unset variables"))]
+    Variables(Vec<super::applied::Source>, Purpose),
+}
+
 impl Handle {
     /// Applies `file`, or rereads every tree if it is `None`. With `dry`, it only reports what would happen.
     pub async fn apply(
@@ -65,7 +74,20 @@ impl Handle {
         }
         // Applies must not overlap, because each one is compared with the running plans.
         let _turn = self.apply_lock.lock().await;
-        self.change_locked(wanted, dry, who).await
+        self.change_locked(Change::Wanted(wanted), dry, who).await
+    }
+
+    /// Replaces the variables of trees, without picking up edits of their files.
+    #[cfg(feature = "full")]
+    pub(super) async fn rebind(
+        &self,
+        sources: Vec<super::applied::Source>,
+        purpose: Purpose,
+        dry: bool,
+        who: Who,
+    ) -> Result<Vec<Reload>, Refused> {
+        let _turn = self.apply_lock.lock().await;
+        self.change_locked(Change::Variables(sources, purpose), dry, who).await
     }
 
     /// Undoes the last apply, provided that it changed one of these trees.
@@ -78,7 +100,7 @@ impl Handle {
                 trees.join(", ")
             )));
         }
-        self.change_locked(Wanted::Before, false, who).await
+        self.change_locked(Change::Wanted(Wanted::Before), false, who).await
     }
 
     /// Returns the paths of a tree that an apply has started and that have not come up.
@@ -129,17 +151,22 @@ impl Handle {
     }
 
     /// Reads, validates and applies a change. The caller holds the apply lock.
-    async fn change_locked(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
+    async fn change_locked(&self, change: Change, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
         self.apply_started.notify_one();
-        let is_undo = wanted == Wanted::Before;
+        let is_undo = matches!(change, Change::Wanted(Wanted::Before));
+        let skips_hooks = matches!(change, Change::Variables(_, Purpose::Set));
         let applied = self.applied.load_full();
         let earlier = applied.clone();
         let plans = self.plans();
-        let save = match &wanted {
-            Wanted::Set(set) if set.save && !dry => Some(set.path.clone()),
+        let save = match &change {
+            Change::Wanted(Wanted::Set(set)) if set.save && !dry => Some(set.path.clone()),
             _ => None,
         };
-        let read = move || proposal::read(&wanted, &applied, &plans);
+        let saved = self.saved.clone();
+        let read = move || match change {
+            Change::Wanted(wanted) => proposal::read_with_saved(&wanted, &applied, &plans, &saved),
+            Change::Variables(sources, purpose) => proposal::rebind(sources, purpose, &applied, &plans),
+        };
         let mut proposals = tokio::task::spawn_blocking(read).await.map_err(|_| Refused::Closed)??;
         for id in proposals.iter().map(|proposal| &proposal.source.id) {
             if source_of(&earlier, id).is_none()
@@ -156,7 +183,7 @@ impl Handle {
             }
         }
         self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
-        if !dry && save.is_none() {
+        if !dry && save.is_none() && !skips_hooks {
             self.run_before_apply_hooks(&proposals, &who).await?;
             for proposal in &mut proposals {
                 proposal.already_run = self.apply_first(proposal, &who).await?;

@@ -7,6 +7,7 @@ use super::{Refused, Wanted};
 use crate::diagnostic::Severity;
 use crate::plan::{Plan, diff, sockets};
 use crate::runtime::applied::{Applied, Source};
+use crate::runtime::saved::{Saved, overlay};
 use crate::runtime::set::{self, Set};
 use crate::tree::{self, Options, WrittenKey};
 
@@ -109,6 +110,51 @@ pub(super) fn read(
         Wanted::Set(set) => vec![override_proposal(applied, set, running)?],
     };
     Ok(proposals.into_iter().map(|proposal| proposal.with_old_keys(applied, running)).collect())
+}
+
+/// Like [`read`], but a tree that is new to this daemon also gets its saved variables.
+pub(super) fn read_with_saved(
+    wanted: &Wanted,
+    applied: &Applied,
+    running: &[Arc<Plan>],
+    saved: &Saved,
+) -> Result<Vec<Proposal>, Refused> {
+    let proposals = read(wanted, applied, running)?;
+    if let (Wanted::File(file, given), [new]) = (wanted, proposals.as_slice())
+        && source_of(applied, &new.source.id).is_none()
+    {
+        saved.check_readable(&new.source.id).map_err(|failure| Refused::Broken(failure.message))?;
+        let vars = saved.with_variables(&new.source.id, &[]);
+        if !vars.is_empty() {
+            return read(&Wanted::File(file.clone(), overlay(&vars, given.clone())), applied, running);
+        }
+    }
+    Ok(proposals)
+}
+
+/// Reads the applied files of trees with the variables in `sources`.
+pub(super) fn rebind(
+    sources: Vec<Source>,
+    purpose: Purpose,
+    applied: &Applied,
+    running: &[Arc<Plan>],
+) -> Result<Vec<Proposal>, Refused> {
+    let read = |source: Source| {
+        let mut options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
+        let mut reading = tree::read(&source.file, &options);
+        if reading.plan.is_none() {
+            // The new values may select a file that has not been read before.
+            options = Options { vars: source.vars.clone(), ..applied.options() };
+            reading = tree::read(&source.file, &options);
+        }
+        let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
+        let plan = reading.plan.filter(|plan| *plan.tree.id == *source.id).ok_or_else(|| {
+            Refused::Broken(format!("{errors}cannot apply {} with these variables; nothing was changed", source.id))
+        })?;
+        let proposal = Proposal::new(plan, source, options, without_locations(reading.said), purpose);
+        Ok(proposal.with_old_keys(applied, running))
+    };
+    sources.into_iter().map(read).collect()
 }
 
 /// Returns the source of the tree that contains `path`.

@@ -4,6 +4,7 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
 use woodward_engine::{Effect, Event};
 
+use super::evidence::Ending;
 use super::{Dispatcher, ReplyChannel, ShutdownState};
 use crate::os::clock;
 
@@ -52,7 +53,7 @@ impl Dispatcher {
             Effect::Close { .. } => {}
             Effect::Ask { generation, within } => {
                 let kills = self.stop_means_kill(generation);
-                if !kills && self.defer_stop(generation, within) {
+                if !kills && (self.collect_evidence_before(generation, Ending::Stop(within)) || self.defer_stop(generation, within)) {
                     return;
                 }
                 if let Some(live) = self.live.get(&generation) {
@@ -64,6 +65,9 @@ impl Dispatcher {
                 }
             }
             Effect::Kill { generation } => {
+                if !self.stop_means_kill(generation) && self.collect_evidence_before(generation, Ending::Kill) {
+                    return;
+                }
                 if let Some(live) = self.live.get(&generation) {
                     live.worker.kill();
                     self.advance_worker(generation);

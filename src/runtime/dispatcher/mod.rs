@@ -22,6 +22,7 @@
 mod apply;
 mod apply_steps;
 mod effects;
+mod evidence;
 mod external;
 mod group;
 mod monitoring;
@@ -57,6 +58,7 @@ use super::inbox::{Inbox, Input, Turn};
 use super::jobs::Jobs;
 use super::publish::Publisher;
 use super::running_plan::RunningPlan;
+use super::saved::Saved;
 use super::state_log::StateLog;
 use super::table::WorkerTable;
 use super::task::Tasks;
@@ -84,7 +86,7 @@ const RETAINED_CAPACITY: usize = 64;
 const MAX_VIEW_AGE: Duration = Duration::from_millis(5);
 
 /// Starts a dispatcher. See [`super::start`].
-pub(super) async fn start(config: KernelConfig, plans: Vec<Plan>) -> (Handle, oneshot::Receiver<Ends>) {
+pub(super) async fn start(config: KernelConfig, plans: Vec<Plan>, saved: Arc<Saved>) -> (Handle, oneshot::Receiver<Ends>) {
     let plans: Vec<_> = plans.into_iter().map(|plan| Arc::new(RunningPlan::new(plan))).collect();
     let handle = Handle {
         os: config.os.clone(),
@@ -95,6 +97,7 @@ pub(super) async fn start(config: KernelConfig, plans: Vec<Plan>) -> (Handle, on
         plans: Arc::new(ArcSwap::from_pointee(plans.clone())),
         applied: Arc::new(ArcSwap::from_pointee(config.applied.clone())),
         apply_lock: Arc::default(),
+        saved,
         apply_started: Arc::default(),
         faults: config.faults.clone(),
         groups: config.groups.clone(),
@@ -177,6 +180,7 @@ struct Dispatcher {
     starts: StartQueue,
     requests: Requests,
     annotations: Annotations,
+    saved: Arc<Saved>,
     persistence: Persistence,
     recovery: PanicRecovery,
     publisher: Publisher,
@@ -275,6 +279,7 @@ impl Dispatcher {
             starts: StartQueue::default(),
             requests: Requests::default(),
             annotations: Annotations::default(),
+            saved: handle.saved,
             persistence,
             recovery: PanicRecovery::default(),
             publisher: Publisher::new(
@@ -341,7 +346,7 @@ impl Dispatcher {
                 None => break,
             }
         }
-        let any = !self.trees.running.is_empty() || self.has_groups();
+        let any = !self.trees.running.is_empty() || self.has_groups() || self.saved.is_used();
         let settled = self.queues.effects.is_empty() && any;
         // Readiness is derived from the state, because a new keeper must be notified even if no tree has just
         // become ready.
@@ -426,6 +431,7 @@ impl Dispatcher {
             Input::Activate { group, epoch } => self.activate_group(&group, epoch),
             Input::Deactivate { group, epoch, kill } => self.deactivate(&group, epoch, kill),
             Input::Directory(update) => self.update_directory(*update),
+            Input::SavedChanged => self.saved_changed(),
             Input::LeaseExpired => self.handle_lease_expiry(),
             Input::ShutDown { who } => self.shut_down(who),
             Input::KillAll => {

@@ -184,10 +184,11 @@ impl Dispatcher {
         };
         self.record.fact(line);
         leftovers.into_iter().chain(job_failure).for_each(|fact| self.record.fact(fact));
+        self.note_for_evidence(fact);
     }
 
     pub(super) fn publish(&mut self) {
-        let Dispatcher { engine, publisher, annotations, table, live, children, configuration, jobs, .. } =
+        let Dispatcher { engine, publisher, annotations, table, live, children, configuration, jobs, saved, .. } =
             self;
         let plans = configuration.plans.load();
         let mut vanished = Vec::new();
@@ -206,7 +207,7 @@ impl Dispatcher {
                         .map_or(0, |s| s.dropped()),
                 };
                 let hide = |path: &str, text: &str| hide(secrets(&plans, path), text);
-                jobs.annotate(annotations.build_row(engine, row, table, running, hide))
+                saved.annotate(jobs.annotate(annotations.build_row(engine, row, table, running, hide)), hide)
             },
             |path| vanished.push(path.to_owned()),
         );

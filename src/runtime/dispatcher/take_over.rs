@@ -100,6 +100,7 @@ impl Dispatcher {
     /// Hands all trees except inactive groups to the engine, and stops the found processes that belong to
     /// none of them.
     fn add_all_trees(&mut self, saved: &adopt::Saved, mut found: Vec<adopt::Found>) {
+        self.engine.set_saved_stops(self.saved.stops());
         for tree in self.table.trees() {
             if self.is_inactive_group(&tree.id) {
                 continue;
@@ -109,6 +110,10 @@ impl Dispatcher {
             self.add_or_adopt_tree(tree, saved, of_it);
         }
         self.engine.expect_trials(Vec::new());
+        // The previous daemon may have died between saving a stop and carrying it out.
+        for path in self.engine.unenforced_saved_stops() {
+            self.request(&path, Verb::Stop { with_dependents: false });
+        }
         for found in found {
             self.live.remove(&found.generation);
             self.evict(&found.path, found.generation);
@@ -409,6 +414,7 @@ impl CurrentInput {
                 CurrentInput::Other("a signal to a child")
             }
             Input::Apply { .. } | Input::ApplyStep(_) => CurrentInput::Other("an apply"),
+            Input::SavedChanged => CurrentInput::Other("a saved decision"),
             Input::Directory(_) => CurrentInput::Other("a change in etcd"),
             Input::ShutDown { .. } | Input::KillAll => CurrentInput::Other("a shutdown request"),
             Input::Activate { .. } | Input::Deactivate { .. } | Input::LeaseExpired => {

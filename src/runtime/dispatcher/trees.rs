@@ -44,6 +44,15 @@ impl Dispatcher {
         }
     }
 
+    /// Passes the saved stops to the engine, and shows the saved variables in the rows of the roots.
+    pub(super) fn saved_changed(&mut self) {
+        self.engine.set_saved_stops(self.saved.stops());
+        self.collect_effects();
+        for &tree in &self.trees.running {
+            self.publisher.touch(Some(tree));
+        }
+    }
+
     /// Gives a tree that gave up because of its essential child that child's exit status. If the child could
     /// not be executed, the status is the one that a shell would return.
     pub(super) fn resolve_exit_status(&mut self, id: PathId, path: &str, how: TreeEnd) -> TreeEnd {

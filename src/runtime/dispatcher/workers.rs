@@ -46,6 +46,7 @@ pub(super) struct Details {
     pub(super) forwarded_signal: Option<(i32, Time)>,
     /// A description of the processes that were killed after its main process exited.
     pub(super) leftovers: Option<String>,
+    pub(super) evidence: super::evidence::Evidence,
 }
 
 impl LiveGeneration {
@@ -153,6 +154,8 @@ impl Dispatcher {
                 self.finish_generation(generation, path);
                 self.feed_engine(Event::Ended { generation, exit });
             }
+            WorkerEvent::EvidenceCollected => self.evidence_collected(generation),
+            WorkerEvent::Crashed { pid, signal } => live.details_mut().evidence.crash = Some((pid, signal)),
             WorkerEvent::KeeperBusy => self.queue_start(generation),
             WorkerEvent::ExitCause(text) => live.details_mut().error = Some(text.into()),
             WorkerEvent::Note(kind, text) => {

@@ -31,6 +31,7 @@
 //! panic, a new actor therefore continues with the same state, and the service is not affected.
 
 mod commands;
+mod before_kill;
 mod execution;
 mod listening;
 mod probe_output;
@@ -66,6 +67,10 @@ pub(super) enum WorkerEvent {
     Ended(Exit),
     /// The worker has a process to start, but the keeper has no capacity for it.
     KeeperBusy,
+    /// The `before_kill` hook is over.
+    EvidenceCollected,
+    /// The main process was killed by a signal that may have dumped core.
+    Crashed { pid: i32, signal: i32 },
     /// A short explanation of the exit that is about to be reported.
     ExitCause(String),
     /// An event to record, with its kind and text.

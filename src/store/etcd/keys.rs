@@ -138,8 +138,19 @@ impl Etcd {
         Fault::unreachable(false, why).into_store_error(&member)
     }
 
+    /// Like [`Etcd::request_in_turn`], but accepts an etcd cluster that has been replaced.
+    async fn request_from_any<T: DeserializeOwned + HasHeader>(&self, path: &str, body: &Value) -> Result<T, StoreError> {
+        self.0.ensure_identified().await?;
+        let response = self.request_in_turn(path, body).await;
+        if matches!(response, Err(StoreError::Refused { .. })) {
+            // etcd may have been replaced. Their owners write these keys again, so no operator has to confirm it.
+            self.0.common.cluster.store(0, Ordering::Release);
+        }
+        response
+    }
+
     /// Sends a request that is safe to repeat to one member after another.
-    async fn request_from_any<T: DeserializeOwned + HasHeader>(
+    pub(super) async fn request_in_turn<T: DeserializeOwned + HasHeader>(
         &self,
         path: &str,
         body: &Value,
@@ -157,10 +168,6 @@ impl Etcd {
                 }
                 Err(fault) => last = fault.into_store_error(&member),
             }
-        }
-        if matches!(last, StoreError::Refused { .. }) {
-            // etcd may have been replaced. Their owners write these keys again, so no operator has to confirm it.
-            shared.common.cluster.store(0, Ordering::Release);
         }
         Err(last)
     }

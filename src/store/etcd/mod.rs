@@ -26,6 +26,7 @@ mod credentials;
 mod gateway;
 mod jobs;
 pub(crate) mod keys;
+mod decisions;
 mod member;
 mod notes;
 #[cfg(test)]
@@ -506,6 +507,7 @@ impl Shared {
                     self.notes.update(&key, &entry.value);
                     entries.push((key, base.to_cluster(entry.mod_revision), value));
                 }
+                Err(_) if self.prefix.is_decision(&entry.key) => {}
                 Err(nonsense) => tracing::warn!("{nonsense}"),
             }
         }

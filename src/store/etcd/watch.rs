@@ -255,6 +255,7 @@ fn decode_change(shared: &Shared, change: &gateway::Change) -> Option<Changed> {
             shared.notes.update(&key, &change.kv.value);
             Some((key, Some(value)))
         }
+        Err(_) if shared.prefix.is_decision(&change.kv.key) => None,
         Err(nonsense) => {
             tracing::warn!("{nonsense}");
             Some((key?, None))

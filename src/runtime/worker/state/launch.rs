@@ -141,6 +141,12 @@ impl WorkerState {
                     worker.report(WorkerEvent::Note("limits_missing", text));
                 }
             }
+            if let ProcessEvent::Exited(crate::os::ExitStatus::Signal(signal)) = event
+                && crate::os::core_dump::dumps_core(signal)
+                && let Some(pid) = worker.pid()
+            {
+                worker.report(WorkerEvent::Crashed { pid, signal });
+            }
             worker.update(|progress| {
                 let before = std::mem::replace(&mut progress.main, MainProcess::NotLaunched);
                 progress.main = match (event, before) {

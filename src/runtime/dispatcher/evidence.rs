@@ -1,0 +1,116 @@
+//! Collects evidence for an incident: the output of `before_kill`, and the location of a core dump.
+//!
+//! The engine decides that a hung service is stopped or killed. Only the signal waits for the hook.
+
+use std::time::Duration;
+
+use woodward_engine::{Fact, Gen, Incident, What};
+
+use super::Dispatcher;
+use super::reporting::secrets;
+use crate::os::{clock, core_dump};
+use crate::record::fact::FactLine;
+use crate::record::format::span;
+use crate::secrets::hide;
+
+/// How long a process may take to exit after SIGKILL before the engine reports it as stuck.
+const KILL_TIME: Duration = Duration::from_secs(1);
+
+/// What the engine wants done to a service.
+#[derive(Clone, Copy)]
+pub(super) enum Ending {
+    /// An orderly stop with this timeout.
+    Stop(Option<Duration>),
+    Kill,
+}
+
+/// The progress of a generation's `before_kill` hook, which runs at most once.
+#[derive(Default)]
+pub(super) struct Evidence {
+    /// The incident in which the generation is stopped.
+    incident: Incident,
+    has_run: bool,
+    /// What is done when the running hook is over.
+    then: Option<Ending>,
+    /// The PID and signal of a main process that may have dumped core.
+    pub(super) crash: Option<(i32, i32)>,
+}
+
+impl Dispatcher {
+    /// Starts the `before_kill` hook if the service is hung. Returns whether `ending` has to wait for it.
+    pub(super) fn collect_evidence_before(&mut self, generation: Gen, ending: Ending) -> bool {
+        let Some(live) = self.live.get_mut(&generation) else { return false };
+        let worker = live.worker.clone();
+        let Some(hook) = worker.plan().before_kill.as_deref().cloned() else { return false };
+        let details = live.details_mut();
+        let reason = match ending {
+            _ if details.evidence.has_run || worker.pid().is_none() => return false,
+            _ if details.health_failure.is_some() => "health",
+            Ending::Kill if worker.is_asked_to_stop() => "stop_timeout",
+            _ => return false,
+        };
+        (details.evidence.has_run, details.evidence.then) = (true, Some(ending));
+        let (incident, path) = (details.evidence.incident.0, worker.child.path.clone());
+        let secrets = secrets(&self.configuration.plans.load(), &path).to_vec();
+        let note = move |text: String| {
+            FactLine::note(clock::wall(), incident, &path, generation.0, "evidence", text)
+        };
+        self.record.fact(note(format!("the signal waits up to {} for before_kill", span(hook.within))));
+        self.restart_stop_timer(generation, ending, hook.within + KILL_TIME);
+        let record = self.record.clone();
+        worker.start_before_kill(hook, reason, move |result, output| {
+            let fact = note(hide(&secrets, &format!("before_kill: {result}")));
+            record.fact(fact.with("output", hide(&secrets, &output)));
+        });
+        true
+    }
+
+    /// Stops or kills a service whose `before_kill` hook is over.
+    pub(super) fn evidence_collected(&mut self, generation: Gen) {
+        let Some(live) = self.live.get_mut(&generation) else { return };
+        let Some(ending) = live.details_mut().evidence.then.take() else { return };
+        match ending {
+            Ending::Stop(_) => live.worker.request_stop(),
+            Ending::Kill => live.worker.kill(),
+        }
+        self.restart_stop_timer(generation, ending, Duration::ZERO);
+        self.advance_worker(generation);
+    }
+
+    /// Makes the time that `ending` may take begin after `delay`.
+    fn restart_stop_timer(&mut self, generation: Gen, ending: Ending, delay: Duration) {
+        let time = match ending {
+            Ending::Stop(None) => return,
+            Ending::Stop(Some(within)) => within,
+            Ending::Kill => KILL_TIME,
+        };
+        self.engine.move_stop_deadline(generation, clock::now() + delay + time, matches!(ending, Ending::Kill));
+    }
+
+    /// Notes the incident of a stop, and searches for the core dump of a crash in the background.
+    pub(super) fn note_for_evidence(&mut self, fact: &Fact) {
+        let Some(live) = self.live.get_mut(&fact.generation) else { return };
+        match fact.what {
+            What::Asked { .. } | What::Killed if live.worker.plan().before_kill.is_some() => {
+                live.details_mut().evidence.incident = fact.incident;
+            }
+            What::Ended { .. } | What::StartFailed { .. } => {
+                let crash = live.details.as_mut().and_then(|details| details.evidence.crash.take());
+                let Some((pid, signal)) = crash else { return };
+                let (child, record) = (live.worker.child.clone(), self.record.clone());
+                let (incident, generation) = (fact.incident.0, fact.generation.0);
+                let directory = child.plan.working_directory.clone();
+                tokio::spawn(async move {
+                    let Some(found) = core_dump::locate(pid, signal, directory).await else { return };
+                    let fact =
+                        FactLine::note(clock::wall(), incident, &child.path, generation, "core_dump", found.text);
+                    record.fact(match found.file {
+                        Some(file) => fact.with("file", file.to_string_lossy()),
+                        None => fact,
+                    });
+                });
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! Operators' decisions that survive a reboot and a failover: `stop --save` and `apply --var --save`.
+//!
+//! The decisions of a failover group are in the cluster's store, and are read each time before the group starts.
+//! Those of any other tree are in a file in the state directory ([`files`]). The run state has a copy of both, so
+//! a new daemon takes over without waiting for a disk or for etcd.
+
+mod files;
+#[cfg(feature = "full")]
+mod variables;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use woodward_engine::{Reply, Verb};
+
+use super::compact_view::CompactRow;
+use super::groups::root;
+use super::inbox::Input;
+use super::view::State;
+use super::{Closed, Handle, Who};
+use crate::atomic_file;
+use crate::os::clock;
+use crate::record::condition::{SAVED, STOPPED_BY};
+use crate::record::fact::FactLine;
+use crate::record::format::rfc3339;
+use crate::report::{Code, Failure};
+use crate::secrets::hide_value;
+
+/// The name of the copy in the run state.
+const COPY: &str = "saved.json";
+
+/// One saved stop or variable.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Decision {
+    /// The value of a variable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    #[serde(flatten)]
+    who: Who,
+    at: String,
+}
+
+impl Decision {
+    fn new(value: Option<String>, who: &Who) -> Decision {
+        Decision { value, who: who.clone(), at: rfc3339(clock::wall()) }
+    }
+}
+
+/// The decisions of one tree. A key is `stop/PATH` or `var/NAME`.
+type Decisions = BTreeMap<String, Decision>;
+/// New decisions by key. `None` removes a decision.
+type Changes = Vec<(String, Option<Decision>)>;
+
+/// The future result of a request to the cluster's store.
+pub(crate) type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
+
+/// A store that all nodes of a cluster share.
+pub(crate) trait SharedStore: Send + Sync {
+    /// Returns the keys and values of a group.
+    #[cfg(feature = "full")]
+    fn list(&self, group: &str) -> Pending<Vec<(String, Vec<u8>)>>;
+
+    /// Writes or deletes keys of a group in one transaction.
+    fn write(&self, group: &str, changes: Vec<(String, Option<String>)>) -> Pending<()>;
+}
+
+/// The decisions that this daemon knows, by tree.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Known {
+    local: BTreeMap<String, Decisions>,
+    shared: BTreeMap<String, Decisions>,
+}
+
+impl Known {
+    fn of<'k>(&'k self, tree: &str) -> impl Iterator<Item = (&'k String, &'k Decision)> + use<'k> {
+        [self.local.get(tree), self.shared.get(tree)].into_iter().flatten().flatten()
+    }
+
+    fn stop(&self, path: &str) -> Option<&Decision> {
+        let find = |(key, _): &(&String, &Decision)| key.strip_prefix("stop/") == Some(path);
+        self.of(root(path)).find(find).map(|(_, decision)| decision)
+    }
+}
+
+/// The saved decisions, and the places in which they are stored.
+#[derive(Default)]
+pub(crate) struct Saved {
+    directory: Option<PathBuf>,
+    copy: Option<PathBuf>,
+    known: ArcSwap<Known>,
+    /// For each tree whose file cannot be read, the reason.
+    unreadable: BTreeMap<String, String>,
+    store: OnceLock<Box<dyn SharedStore>>,
+    /// Keeps the stored decisions in the same order as the requests to the engine.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Saved {
+    /// Reads the decisions at the beginning of a run.
+    pub(crate) fn open(history: Option<&Path>, run: &Path) -> Saved {
+        let directory = history.and_then(|history| files::directory(history, run));
+        let (local, unreadable) = directory.as_deref().map(files::read_all).unwrap_or_default();
+        let saved = Saved { directory, copy: Some(run.join(COPY)), unreadable, ..Saved::default() };
+        saved.update(|known| known.local = local);
+        saved
+    }
+
+    /// Continues with the decisions that the previous daemon of this run knew.
+    pub(crate) fn resume(history: Option<&Path>, run: &Path) -> Saved {
+        let copy = std::fs::read(run.join(COPY)).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        Saved {
+            directory: history.and_then(|history| files::directory(history, run)),
+            copy: Some(run.join(COPY)),
+            known: ArcSwap::from_pointee(copy.unwrap_or_default()),
+            ..Saved::default()
+        }
+    }
+
+    /// Fails if a tree's decisions cannot be read, because it might start a service that must stay stopped.
+    pub(crate) fn check_readable(&self, tree: &str) -> Result<(), Failure> {
+        let Some(why) = self.unreadable.get(tree) else { return Ok(()) };
+        Err(Failure::new(Code::Config, format!("cannot read the saved stops and variables of {tree}: {why}"))
+            .hint("repair the file, or delete it to discard them, and start woodward again"))
+    }
+
+    /// Returns `given` with the saved variables of a tree in place of those with the same name.
+    pub(crate) fn with_variables(&self, tree: &str, given: &[(String, String)]) -> Vec<(String, String)> {
+        overlay(given, variables(self.known.load().of(tree)))
+    }
+
+    /// Returns whether any tree has a saved decision.
+    pub(crate) fn is_used(&self) -> bool {
+        let known = self.known.load();
+        !known.local.is_empty() || !known.shared.is_empty()
+    }
+
+    /// Returns the paths whose stop is saved.
+    pub(super) fn stops(&self) -> BTreeSet<String> {
+        let known = self.known.load();
+        let keys = known.local.values().chain(known.shared.values()).flat_map(BTreeMap::keys);
+        keys.filter_map(|key| key.strip_prefix("stop/")).map(str::to_owned).collect()
+    }
+
+    /// Adds a saved stop, or a tree's saved variables, to the reason of a row. `hide` masks secrets.
+    pub(super) fn annotate(&self, mut row: CompactRow, hide: impl Fn(&str, &str) -> String) -> CompactRow {
+        let CompactRow::Full(full) = &mut row else { return row };
+        let known = self.known.load();
+        if let Some(stop) = known.stop(&full.path).filter(|_| full.state == State::Stopped) {
+            Arc::make_mut(full).reason = Some(format!("{STOPPED_BY}{}{SAVED}", stop.who));
+        } else if full.state == State::Up {
+            let describe = |(key, decision): (&String, &Decision)| {
+                let name = key.strip_prefix("var/")?;
+                let value = hide(&full.path, &hide_value(name, decision.value.as_deref()?));
+                Some(format!("{name}={value} set by {}{SAVED}", decision.who))
+            };
+            let variables: Vec<String> = known.of(&full.path).filter_map(describe).collect();
+            if !variables.is_empty() {
+                let parts: Vec<String> = full.reason.iter().cloned().chain(variables).collect();
+                Arc::make_mut(full).reason = Some(parts.join("; "));
+            }
+        }
+        row
+    }
+
+    /// Changes what this daemon knows, and the copy for the next daemon.
+    fn update(&self, change: impl FnOnce(&mut Known)) {
+        let mut known = Known::clone(&self.known.load());
+        change(&mut known);
+        known.local.retain(|_, decisions| !decisions.is_empty());
+        known.shared.retain(|_, decisions| !decisions.is_empty());
+        let json = serde_json::to_vec(&known).unwrap_or_default();
+        self.known.store(Arc::new(known));
+        let Some(copy) = &self.copy else { return };
+        if !self.is_used() {
+            // The copy does not exist unless something was saved before.
+            let _ = std::fs::remove_file(copy);
+        } else if let Err(error) = atomic_file::replace(copy, json, atomic_file::PRIVATE) {
+            tracing::warn!(%error, "cannot copy the saved stops and variables to the run state");
+        }
+    }
+}
+
+fn variables<'d>(decisions: impl Iterator<Item = (&'d String, &'d Decision)>) -> Vec<(String, String)> {
+    decisions
+        .filter_map(|(key, decision)| Some((key.strip_prefix("var/")?.to_owned(), decision.value.clone()?)))
+        .collect()
+}
+
+/// Returns the variables of both lists. Those of `upper` take precedence.
+pub(super) fn overlay(lower: &[(String, String)], upper: Vec<(String, String)>) -> Vec<(String, String)> {
+    let mut all = lower.to_vec();
+    for (name, value) in upper {
+        match all.iter_mut().rfind(|(known, _)| *known == name) {
+            Some((_, old)) => *old = value,
+            None => all.push((name, value)),
+        }
+    }
+    all
+}
+
+fn apply_changes(decisions: &mut Decisions, changes: Changes) {
+    for (key, decision) in changes {
+        match decision {
+            Some(decision) => decisions.insert(key, decision),
+            None => decisions.remove(&key),
+        };
+    }
+}
+
+/// Where the decisions of a tree are stored.
+enum Storage<'s> {
+    Directory(&'s Path),
+    Cluster(&'s dyn SharedStore),
+}
+
+impl Handle {
+    /// Saves the stop of a path, and then stops it. Nothing is stopped if the stop cannot be saved.
+    pub(crate) async fn stop_and_save(&self, path: &str, who: Who) -> Result<Reply, Failure> {
+        let cannot = |failure: Failure| Failure {
+            message: format!("cannot save the stop of {path}: {}; nothing was stopped", failure.message),
+            ..failure
+        };
+        let turn = self.saved.turn.lock().await;
+        self.check_stop(path).map_err(cannot)?;
+        let (tree, epoch) = (root(path), self.groups.epoch(path));
+        let stop = vec![(format!("stop/{path}"), Some(Decision::new(None, &who)))];
+        self.store_decisions(tree, stop).await.map_err(cannot)?;
+        // The next node may have read the store before the write arrived.
+        let has_moved = self.groups.epoch(path) != epoch || self.groups.is_expired(path);
+        if has_moved {
+            let message = format!("cannot stop {path}: its group left this node while the stop was saved");
+            return Err(Failure::new(Code::TryAgain, message).hint("repeat the command on the active node"));
+        }
+        self.record_saved(path, format!("stop saved by {who}"), &who);
+        let answered = self.post_request(path, Verb::Stop { with_dependents: false }, who);
+        drop(turn);
+        answered.await.map_err(|_| Failure::new(Code::TryAgain, Closed.to_string()))
+    }
+
+    /// Returns whether the stop of exactly this path is saved.
+    pub(crate) fn has_saved_stop(&self, path: &str) -> bool {
+        self.saved.known.load().stop(path).is_some()
+    }
+
+    /// Removes the saved stop of a path, and then starts it.
+    pub(crate) async fn start_and_unsave(&self, path: &str, who: Who) -> Result<Reply, Failure> {
+        let turn = self.saved.turn.lock().await;
+            let removed = self.store_decisions(root(path), vec![(format!("stop/{path}"), None)]).await;
+            removed.map_err(|failure| Failure {
+                message: format!("cannot start {path}: its saved stop cannot be removed: {}", failure.message),
+                ..failure
+            })?;
+            self.record_saved(path, format!("saved stop removed by {who}"), &who);
+        let answered = self.post_request(path, Verb::Start, who);
+        drop(turn);
+        let stopping = |_| Failure::new(Code::TryAgain, format!("cannot start {path}: the daemon is stopping"));
+        answered.await.map_err(stopping)
+    }
+
+    fn post_request(&self, path: &str, verb: Verb, who: Who) -> oneshot::Receiver<Reply> {
+        let (answer, answered) = oneshot::channel();
+        self.inbox.post(Input::Request { path: path.into(), verb, who, answer });
+        answered
+    }
+
+    fn record_saved(&self, path: &str, text: String, who: &Who) {
+        self.record.fact(FactLine::note(clock::wall(), 0, path, 0, "saved", text).wanted_by(who));
+    }
+
+    /// Refuses the paths whose stop could not be enforced at the next start.
+    fn check_stop(&self, path: &str) -> Result<(), Failure> {
+        if path.contains('#') {
+            let failure = Failure::usage("it is an instance, which does not survive a reboot");
+            return Err(failure.hint("stop it without --save"));
+        }
+        if self.view().row(path).is_some_and(|row| row.schedule().is_some()) {
+            let failure = Failure::usage("it is a scheduled job");
+            return Err(failure.hint("put the job under a supervisor of its own, and save the stop of that"));
+        }
+        if let Storage::Cluster(_) = self.storage(root(path))? {
+            if root(path) == path {
+                let failure = Failure::usage("it is a whole failover group, whose stop the cluster keeps");
+                return Err(failure.hint(format!("woodward cluster stop {path}")));
+            }
+            if self.groups.epoch(path) == 0 || self.groups.is_expired(path) {
+                let failure = Failure::new(Code::Failed, "its group is not active on this node");
+                return Err(failure.hint("run the command on the node that woodward cluster status names"));
+            }
+        }
+        Ok(())
+    }
+
+    fn storage(&self, tree: &str) -> Result<Storage<'_>, Failure> {
+        let plan = self.plan_headers().into_iter().find(|plan| *plan.tree.id == *tree);
+        if plan.as_ref().is_some_and(|plan| plan.pacemaker.is_some()) {
+            let failure = Failure::usage("Pacemaker moves this tree, and the other nodes would not know of it");
+            return Err(failure.hint("change the tree file on every node, for example with autostart = false"));
+        }
+        if plan.is_some_and(|plan| plan.failover.is_some()) {
+            let store = self.saved.store.get().map(|store| Storage::Cluster(&**store));
+            return store.ok_or_else(|| Failure::new(Code::TryAgain, "this node has not joined its cluster"));
+        }
+        self.saved.directory.as_deref().map(Storage::Directory).ok_or_else(|| {
+            Failure::new(Code::Failed, "woodward has no writable state directory").hint(files::HINT)
+        })
+    }
+
+    /// Stores changes durably, and then passes them to the dispatcher. The caller holds the turn.
+    async fn store_decisions(&self, tree: &str, changes: Changes) -> Result<(), Failure> {
+        let storage = self.storage(tree);
+        let mut local = self.saved.known.load().local.get(tree).cloned().unwrap_or_default();
+        // A tree that has gained `[failover]` may still have decisions in its file.
+        let removals: Changes =
+            changes.iter().filter(|(key, new)| new.is_none() && local.contains_key(key)).cloned().collect();
+        let (directory, local_changes) = match storage {
+            Ok(Storage::Directory(directory)) => (Some(directory), changes),
+            Ok(Storage::Cluster(store)) => {
+                let json = |decision: &Decision| serde_json::json!(decision).to_string();
+                let writes = changes.iter().map(|(key, new)| (key.clone(), new.as_ref().map(json))).collect();
+                store.write(tree, writes).await.map_err(|why| {
+                    Failure::new(Code::TryAgain, format!("etcd did not confirm the change: {why}"))
+                        .hint("repeat the command when woodward cluster status shows that etcd responds")
+                })?;
+                self.saved.update(|known| apply_changes(known.shared.entry(tree.into()).or_default(), changes));
+                (self.saved.directory.as_deref(), removals)
+            }
+            Err(failure) if removals.is_empty() => return Err(failure),
+            Err(_) => (self.saved.directory.as_deref(), removals),
+        };
+        if let Some(directory) = directory.filter(|_| !local_changes.is_empty()) {
+            apply_changes(&mut local, local_changes);
+            files::write(directory, tree, &local).await?;
+            self.saved.update(|known| drop(known.local.insert(tree.to_owned(), local)));
+        }
+        self.inbox.post(Input::SavedChanged);
+        Ok(())
+    }
+}

@@ -1,0 +1,155 @@
+//! Saves and removes variables, and brings a failover group up to date before it starts.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, variables};
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::report::Failure;
+use crate::runtime::applied::Source;
+use crate::runtime::apply::{Purpose, Refused, Reload};
+use crate::runtime::inbox::Input;
+use crate::runtime::{Handle, Who};
+
+/// The pause between two attempts to read a group's decisions.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+fn cannot_save(failure: Failure) -> Failure {
+    Failure { message: format!("cannot save the variables: {}", failure.message), ..failure }
+}
+
+fn parse(entries: Vec<(String, Vec<u8>)>) -> Result<Decisions, String> {
+    let parse = |(key, json): (String, Vec<u8>)| match serde_json::from_slice::<Decision>(&json) {
+        Ok(decision) => Ok((key, decision)),
+        Err(error) => Err(format!("the saved decision {key} in etcd is invalid: {error}")),
+    };
+    entries.into_iter().map(parse).collect()
+}
+
+impl Handle {
+    /// Sets the store for the decisions of failover groups.
+    pub(crate) fn save_groups_in(&self, store: Box<dyn SharedStore>) {
+        self.saved.store.get_or_init(|| store);
+    }
+
+    /// Reads the decisions of a group that is about to start here, and applies its variables. It retries until the
+    /// store responds, because the group must not start without them.
+    pub(crate) async fn load_saved(&self, group: &str) -> Result<(), String> {
+        let Some(store) = self.saved.store.get() else { return Ok(()) };
+        let mut is_reported = false;
+        let (_turn, entries) = loop {
+            let turn = self.saved.turn.lock().await;
+            match store.list(group).await {
+                Ok(entries) => break (turn, entries),
+                Err(why) if !std::mem::replace(&mut is_reported, true) => {
+                    let text = format!("its start waits until the saved stops and variables can be read: {why}");
+                    self.record.fact(FactLine::note(clock::wall(), 0, group, 0, "saved", text));
+                }
+                Err(_) => {}
+            }
+            drop(turn);
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        };
+        let decisions = parse(entries)?;
+        let earlier = self.saved.known.load().shared.get(group).cloned().unwrap_or_default();
+        if decisions.is_empty() && earlier.is_empty() {
+            return Ok(());
+        }
+        if let Some(source) = self.sources_of(None).into_iter().find(|source| source.id == group) {
+            let mut kept = source.vars.clone();
+            kept.retain(|(name, _)| {
+                let key = format!("var/{name}");
+                decisions.contains_key(&key) || !earlier.contains_key(&key)
+            });
+            let vars = overlay(&kept, variables(decisions.iter()));
+            if vars != source.vars {
+                let who = Who { by: "the cluster".to_owned(), text: Some("saved variables".to_owned()) };
+                let applied = self.rebind(vec![Source { vars, ..source }], Purpose::Set, false, who).await;
+                applied.map_err(|refused| format!("cannot use its saved variables: {refused}"))?;
+            }
+        }
+        self.saved.update(|known| drop(known.shared.insert(group.to_owned(), decisions)));
+        self.inbox.post(Input::SavedChanged);
+        Ok(())
+    }
+
+    /// Fails if the variables of `file`, or of any tree, have no place to be saved in.
+    pub(crate) async fn check_saving_variables(&self, file: Option<&Path>) -> Result<(), Failure> {
+        for source in self.sources_of(file) {
+            if let Storage::Directory(directory) = self.storage(&source.id).map_err(cannot_save)? {
+                files::check(directory).await.map_err(cannot_save)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Saves variables that have been applied to a tree.
+    pub(crate) async fn save_variables(
+        &self,
+        tree: &str,
+        vars: &[(String, String)],
+        who: &Who,
+    ) -> Result<(), Failure> {
+        let _turn = self.saved.turn.lock().await;
+        let vars = overlay(&[], vars.to_vec());
+        let names: Vec<&str> = vars.iter().map(|(name, _)| name.as_str()).collect();
+        let changes: Changes = vars
+            .iter()
+            .map(|(name, value)| (format!("var/{name}"), Some(Decision::new(Some(value.clone()), who))))
+            .collect();
+        self.store_decisions(tree, changes).await.map_err(cannot_save)?;
+        self.record_saved(tree, format!("variable {} saved by {who}", names.join(", ")), who);
+        Ok(())
+    }
+
+    /// Gives variables their values from the tree files again, and removes their saved values.
+    pub(crate) async fn unset_variables(
+        &self,
+        file: Option<&Path>,
+        names: &[String],
+        dry: bool,
+        who: Who,
+    ) -> Result<Vec<Reload>, Refused> {
+        let cannot = |why: String| Refused::Broken(format!("cannot unset {}: {why}", names.join(", ")));
+        let _turn = self.saved.turn.lock().await;
+        let (mut sources, mut removals) = (Vec::new(), Vec::new());
+        let mut unknown: Vec<&String> = names.iter().collect();
+        for mut source in self.sources_of(file) {
+            let mut keys: Vec<String> =
+                self.saved.known.load_full().of(&source.id).map(|(key, _)| key.clone()).collect();
+            if let Ok(Storage::Cluster(store)) = self.storage(&source.id) {
+                // A standby node does not know what was saved since the group last ran on it.
+                keys.extend(store.list(&source.id).await.map_err(cannot)?.into_iter().map(|(key, _)| key));
+            }
+            let saved: Vec<String> =
+                names.iter().map(|name| format!("var/{name}")).filter(|key| keys.contains(key)).collect();
+            unknown.retain(|name| {
+                !saved.contains(&format!("var/{name}")) && source.vars.iter().all(|(set, _)| set != *name)
+            });
+            let count = source.vars.len();
+            source.vars.retain(|(name, _)| !names.contains(name));
+            if source.vars.len() < count || !saved.is_empty() {
+                removals.push((source.id.clone(), saved));
+                sources.push(source);
+            }
+        }
+        if let Some(name) = unknown.first() {
+            return Err(cannot(format!("{name} was not set with --var; nothing was changed")));
+        }
+        let reloads = self.rebind(sources, Purpose::Files, dry, who.clone()).await?;
+        for (tree, keys) in removals.into_iter().filter(|(_, keys)| !dry && !keys.is_empty()).collect::<Vec<_>>() {
+            let changes: Changes = keys.into_iter().map(|key| (key, None)).collect();
+            let removed = self.store_decisions(&tree, changes).await;
+            removed.map_err(|failure| cannot(format!("applied, but still saved: {}", failure.message)))?;
+            self.record_saved(&tree, format!("saved variable {} removed by {who}", names.join(", ")), &who);
+        }
+        Ok(reloads)
+    }
+
+    /// Returns the source of the tree that was read from `file`, or the sources of all trees.
+    fn sources_of(&self, file: Option<&Path>) -> Vec<Source> {
+        let applied = self.applied.load();
+        applied.sources().iter().filter(|source| file.is_none_or(|file| source.file == file)).cloned().collect()
+    }
+}
