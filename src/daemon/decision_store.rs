@@ -15,6 +15,8 @@ impl SharedStore for DecisionStore {
 
     fn write(&self, group: &str, changes: Vec<(String, Option<String>)>) -> Pending<()> {
         let (etcd, group) = (self.0.clone(), group.to_owned());
-        Box::pin(async move { etcd.write_decisions(&group, &changes).await.map_err(|error| error.to_string()) })
+        Box::pin(
+            async move { etcd.write_decisions(&group, &changes).await.map_err(|error| error.to_string()) },
+        )
     }
 }

@@ -118,7 +118,11 @@ fn variables_of(file: &Path, args: &Args, saved: &Saved) -> Vec<(String, String)
 
 /// Falls back to the last applied configuration if the tree files have become invalid, because running
 /// services still need supervision.
-fn fall_back_to_applied(earlier: Option<Applied>, failure: Failure, saved: Saved) -> Result<InitialTrees, Failure> {
+fn fall_back_to_applied(
+    earlier: Option<Applied>,
+    failure: Failure,
+    saved: Saved,
+) -> Result<InitialTrees, Failure> {
     let Some((applied, (plans, _))) = earlier.and_then(|earlier| {
         let plans = load_applied_trees(&earlier).ok()?;
         Some((earlier.taken_over(), plans))

@@ -341,7 +341,11 @@ impl Engine {
     pub(crate) fn gains_autostart(&self, c: ChildIx, planned: &ChildSpec) -> bool {
         let child = &self.child[c];
         let never_ran = child.past.generation == Gen(0) && child.st == ChildStatus::Down;
-        child.item.is_manual() && !planned.is_manual() && never_ran && self.paths[child.path].is_stopped() && !self.has_saved_stop(child.path)
+        child.item.is_manual()
+            && !planned.is_manual()
+            && never_ran
+            && self.paths[child.path].is_stopped()
+            && !self.has_saved_stop(child.path)
     }
 
     /// Queues a child for starting, unless it is live, parked or held.

@@ -104,7 +104,9 @@ impl Engine {
     /// Collects the children below `path` that are stopped, parked or failed, in the order of the plan.
     fn collect_kept_down(&self, path: PathId, into: &mut Vec<PathId>) {
         for below in self.paths.all_below(path) {
-            if self.paths[below].is_stopped() && (self.spec_at(below).is_some_and(|item| item.is_manual()) || self.has_saved_stop(below)) {
+            if self.paths[below].is_stopped()
+                && (self.spec_at(below).is_some_and(|item| item.is_manual()) || self.has_saved_stop(below))
+            {
                 continue;
             }
             if self.paths[below].is_stopped()

@@ -277,7 +277,9 @@ impl Engine {
         let mut at = path;
         while at != FOREST {
             if self.paths[at].is_stopped() {
-                return self.is_acknowledged(at) || self.has_saved_stop(at) || self.spec_at(at).is_some_and(|item| item.is_manual());
+                return self.is_acknowledged(at)
+                    || self.has_saved_stop(at)
+                    || self.spec_at(at).is_some_and(|item| item.is_manual());
             }
             at = self.paths[at].parent;
         }

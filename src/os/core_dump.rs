@@ -50,7 +50,9 @@ pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) ->
                 return dumped(file, &format!(" (coredumpctl info {pid})"));
             }
         }
-        format!("cores go to systemd-coredump, but none was found in {SYSTEMD_DIRECTORY} (coredumpctl info {pid})")
+        format!(
+            "cores go to systemd-coredump, but none was found in {SYSTEMD_DIRECTORY} (coredumpctl info {pid})"
+        )
     } else {
         format!("cores go to {handler}; woodward cannot check whether it stored one for pid {pid}")
     };
@@ -105,7 +107,8 @@ fn find(pattern: &Path, pid: i32) -> Option<PathBuf> {
         paths = matching.map(|entry| entry.path()).collect();
     }
     paths.into_iter().find(|file| {
-        let modified = fs::metadata(file).ok().filter(fs::Metadata::is_file).and_then(|it| it.modified().ok());
+        let modified =
+            fs::metadata(file).ok().filter(fs::Metadata::is_file).and_then(|it| it.modified().ok());
         let is_recent = modified.is_some_and(|at| at.elapsed().unwrap_or_default() < MAX_AGE);
         // A compressed or unreadable file is identified by its name.
         let is_named = || {

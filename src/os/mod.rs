@@ -14,8 +14,8 @@ mod cgroup;
 mod cgroup_cache;
 mod client;
 pub mod clock;
-pub(crate) mod core_dump;
 mod compat;
+pub(crate) mod core_dump;
 pub(crate) mod credentials;
 #[cfg(feature = "full")]
 pub mod dead_man_timer;

@@ -750,7 +750,12 @@ pub const STOP: &[Key] = &[
 
 /// Keys of `before_kill`.
 pub(crate) const BEFORE_KILL: &[Key] = &[
-    key("command", Kind::Command, "", "The command to run, with MAINPID set. Its output is kept as an event."),
+    key(
+        "command",
+        Kind::Command,
+        "",
+        "The command to run, with MAINPID set. Its output is kept as an event.",
+    ),
     key("within", Kind::Duration, "30s", "How long the command may run."),
 ];
 

@@ -16,8 +16,8 @@
 
 mod addresses;
 mod advice;
-mod console;
 mod before_kill;
+mod console;
 mod contained;
 mod credentials;
 mod decode;

@@ -73,7 +73,8 @@ pub(super) async fn apply<H: DaemonApi>(
             Request::Unset(file, unset)
         }
         _ if save || !unset.is_empty() => {
-            let error = "cannot apply: `save` needs a variable, and `unset` cannot be combined with other changes";
+            let error =
+                "cannot apply: `save` needs a variable, and `unset` cannot be combined with other changes";
             return Err(Problem::with_code(Code::Usage, error));
         }
         (false, None) => Request::Change(Wanted::File(file, vars)),
@@ -245,7 +246,9 @@ impl<H: DaemonApi> ApplyTask<H> {
                 failure.problem.error.push_str("; the variables were not saved");
             } else if !has_failed {
                 let saved = match self.daemon.runtime() {
-                    Some(runtime) => runtime.save_variables(tree, vars, &self.who).await.map_err(problem_for_saving),
+                    Some(runtime) => {
+                        runtime.save_variables(tree, vars, &self.who).await.map_err(problem_for_saving)
+                    }
                     None => Err(problem_for_refusal(&Refused::Closed)),
                 };
                 *failure = saved.err().map(|problem| {
@@ -272,7 +275,9 @@ impl<H: DaemonApi> ApplyTask<H> {
         let mut submitted = Box::pin(async move {
             match request {
                 // `DaemonApi` is released, and its implementers expect files in `apply`, not in `change`.
-                Request::Change(Wanted::File(file, vars)) | Request::Save(file, vars) => daemon.apply(file, vars, dry, who).await,
+                Request::Change(Wanted::File(file, vars)) | Request::Save(file, vars) => {
+                    daemon.apply(file, vars, dry, who).await
+                }
                 Request::Unset(file, names) => match daemon.runtime() {
                     Some(runtime) => runtime.unset_variables(file.as_deref(), &names, dry, who).await,
                     None => Err(Refused::Closed),

@@ -164,7 +164,8 @@ impl<H: DaemonApi> CommandTask<H> {
         // Even without waiting for the services, success must mean that the stored decision has changed.
         let runtime = self.daemon.runtime();
         let stores = matches!(wish, ChildCommand::SavedStop)
-            || (verb == "start" && runtime.as_ref().is_some_and(|runtime| runtime.has_saved_stop(&self.path)));
+            || (verb == "start"
+                && runtime.as_ref().is_some_and(|runtime| runtime.has_saved_stop(&self.path)));
         let daemon = self.daemon.clone();
         let path = self.path.clone();
         let request = tokio::spawn(async move {

@@ -156,7 +156,8 @@ impl<'a> Chain<'a> {
         // Incident numbers start over in a daemon that has no predecessor in the same boot.
         let starts_numbering = |fact: &FactLine| fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
         let runs = || known.facts.split(starts_numbering).rev();
-        let touched = |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0 && !is_evidence(fact);
+        let touched =
+            |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0 && !is_evidence(fact);
         // Skip incidents in which a new daemon merely took over, unless nothing else has happened.
         let happened = |run: &'a [FactLine]| {
             let taken_over = takeover_incidents(run);
@@ -189,7 +190,10 @@ impl<'a> Chain<'a> {
 
     /// Returns the events about the path itself, oldest first.
     fn own_events(&self) -> impl DoubleEndedIterator<Item = &'a FactLine> {
-        self.events.iter().filter(|fact| fact.path == self.path && !fact.is_report() && !is_evidence(fact)).copied()
+        self.events
+            .iter()
+            .filter(|fact| fact.path == self.path && !fact.is_report() && !is_evidence(fact))
+            .copied()
     }
 
     fn steps(&self) -> Vec<Step> {

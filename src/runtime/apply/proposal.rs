@@ -149,7 +149,10 @@ pub(super) fn rebind(
         }
         let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
         let plan = reading.plan.filter(|plan| *plan.tree.id == *source.id).ok_or_else(|| {
-            Refused::Broken(format!("{errors}cannot apply {} with these variables; nothing was changed", source.id))
+            Refused::Broken(format!(
+                "{errors}cannot apply {} with these variables; nothing was changed",
+                source.id
+            ))
         })?;
         let proposal = Proposal::new(plan, source, options, without_locations(reading.said), purpose);
         Ok(proposal.with_old_keys(applied, running))

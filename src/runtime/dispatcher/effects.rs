@@ -53,7 +53,10 @@ impl Dispatcher {
             Effect::Close { .. } => {}
             Effect::Ask { generation, within } => {
                 let kills = self.stop_means_kill(generation);
-                if !kills && (self.collect_evidence_before(generation, Ending::Stop(within)) || self.defer_stop(generation, within)) {
+                if !kills
+                    && (self.collect_evidence_before(generation, Ending::Stop(within))
+                        || self.defer_stop(generation, within))
+                {
                     return;
                 }
                 if let Some(live) = self.live.get(&generation) {
@@ -65,7 +68,8 @@ impl Dispatcher {
                 }
             }
             Effect::Kill { generation } => {
-                if !self.stop_means_kill(generation) && self.collect_evidence_before(generation, Ending::Kill) {
+                if !self.stop_means_kill(generation) && self.collect_evidence_before(generation, Ending::Kill)
+                {
                     return;
                 }
                 if let Some(live) = self.live.get(&generation) {

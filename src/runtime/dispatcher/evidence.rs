@@ -84,7 +84,11 @@ impl Dispatcher {
             Ending::Stop(Some(within)) => within,
             Ending::Kill => KILL_TIME,
         };
-        self.engine.move_stop_deadline(generation, clock::now() + delay + time, matches!(ending, Ending::Kill));
+        self.engine.move_stop_deadline(
+            generation,
+            clock::now() + delay + time,
+            matches!(ending, Ending::Kill),
+        );
     }
 
     /// Notes the incident of a stop, and searches for the core dump of a crash in the background.
@@ -102,8 +106,14 @@ impl Dispatcher {
                 let directory = child.plan.working_directory.clone();
                 tokio::spawn(async move {
                     let Some(found) = core_dump::locate(pid, signal, directory).await else { return };
-                    let fact =
-                        FactLine::note(clock::wall(), incident, &child.path, generation, "core_dump", found.text);
+                    let fact = FactLine::note(
+                        clock::wall(),
+                        incident,
+                        &child.path,
+                        generation,
+                        "core_dump",
+                        found.text,
+                    );
                     record.fact(match found.file {
                         Some(file) => fact.with("file", file.to_string_lossy()),
                         None => fact,

@@ -86,7 +86,11 @@ const RETAINED_CAPACITY: usize = 64;
 const MAX_VIEW_AGE: Duration = Duration::from_millis(5);
 
 /// Starts a dispatcher. See [`super::start`].
-pub(super) async fn start(config: KernelConfig, plans: Vec<Plan>, saved: Arc<Saved>) -> (Handle, oneshot::Receiver<Ends>) {
+pub(super) async fn start(
+    config: KernelConfig,
+    plans: Vec<Plan>,
+    saved: Arc<Saved>,
+) -> (Handle, oneshot::Receiver<Ends>) {
     let plans: Vec<_> = plans.into_iter().map(|plan| Arc::new(RunningPlan::new(plan))).collect();
     let handle = Handle {
         os: config.os.clone(),

@@ -188,8 +188,18 @@ impl Dispatcher {
     }
 
     pub(super) fn publish(&mut self) {
-        let Dispatcher { engine, publisher, annotations, table, live, children, configuration, jobs, saved, .. } =
-            self;
+        let Dispatcher {
+            engine,
+            publisher,
+            annotations,
+            table,
+            live,
+            children,
+            configuration,
+            jobs,
+            saved,
+            ..
+        } = self;
         let plans = configuration.plans.load();
         let mut vanished = Vec::new();
         publisher.publish(

@@ -75,10 +75,16 @@ fn require_disk(directory: &Path) -> io::Result<()> {
 
 fn replace(file: &Path, text: &str) -> io::Result<()> {
     let temporary = file.with_extension("new");
-    let mut new =
-        File::options().write(true).create(true).truncate(true).mode(atomic_file::PRIVATE).open(&temporary)?;
-    let replaced =
-        new.write_all(text.as_bytes()).and_then(|()| new.sync_all()).and_then(|()| fs::rename(&temporary, file));
+    let mut new = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(atomic_file::PRIVATE)
+        .open(&temporary)?;
+    let replaced = new
+        .write_all(text.as_bytes())
+        .and_then(|()| new.sync_all())
+        .and_then(|()| fs::rename(&temporary, file));
     replaced.inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 

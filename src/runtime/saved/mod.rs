@@ -251,15 +251,16 @@ impl Handle {
     /// Removes the saved stop of a path, and then starts it.
     pub(crate) async fn start_and_unsave(&self, path: &str, who: Who) -> Result<Reply, Failure> {
         let turn = self.saved.turn.lock().await;
-            let removed = self.store_decisions(root(path), vec![(format!("stop/{path}"), None)]).await;
-            removed.map_err(|failure| Failure {
-                message: format!("cannot start {path}: its saved stop cannot be removed: {}", failure.message),
-                ..failure
-            })?;
-            self.record_saved(path, format!("saved stop removed by {who}"), &who);
+        let removed = self.store_decisions(root(path), vec![(format!("stop/{path}"), None)]).await;
+        removed.map_err(|failure| Failure {
+            message: format!("cannot start {path}: its saved stop cannot be removed: {}", failure.message),
+            ..failure
+        })?;
+        self.record_saved(path, format!("saved stop removed by {who}"), &who);
         let answered = self.post_request(path, Verb::Start, who);
         drop(turn);
-        let stopping = |_| Failure::new(Code::TryAgain, format!("cannot start {path}: the daemon is stopping"));
+        let stopping =
+            |_| Failure::new(Code::TryAgain, format!("cannot start {path}: the daemon is stopping"));
         answered.await.map_err(stopping)
     }
 
@@ -299,8 +300,11 @@ impl Handle {
     fn storage(&self, tree: &str) -> Result<Storage<'_>, Failure> {
         let plan = self.plan_headers().into_iter().find(|plan| *plan.tree.id == *tree);
         if plan.as_ref().is_some_and(|plan| plan.pacemaker.is_some()) {
-            let failure = Failure::usage("Pacemaker moves this tree, and the other nodes would not know of it");
-            return Err(failure.hint("change the tree file on every node, for example with autostart = false"));
+            let failure =
+                Failure::usage("Pacemaker moves this tree, and the other nodes would not know of it");
+            return Err(
+                failure.hint("change the tree file on every node, for example with autostart = false")
+            );
         }
         if plan.is_some_and(|plan| plan.failover.is_some()) {
             let store = self.saved.store.get().map(|store| Storage::Cluster(&**store));
@@ -327,7 +331,8 @@ impl Handle {
                     Failure::new(Code::TryAgain, format!("etcd did not confirm the change: {why}"))
                         .hint("repeat the command when woodward cluster status shows that etcd responds")
                 })?;
-                self.saved.update(|known| apply_changes(known.shared.entry(tree.into()).or_default(), changes));
+                self.saved
+                    .update(|known| apply_changes(known.shared.entry(tree.into()).or_default(), changes));
                 (self.saved.directory.as_deref(), removals)
             }
             Err(failure) if removals.is_empty() => return Err(failure),

@@ -43,7 +43,8 @@ impl Handle {
             match store.list(group).await {
                 Ok(entries) => break (turn, entries),
                 Err(why) if !std::mem::replace(&mut is_reported, true) => {
-                    let text = format!("its start waits until the saved stops and variables can be read: {why}");
+                    let text =
+                        format!("its start waits until the saved stops and variables can be read: {why}");
                     self.record.fact(FactLine::note(clock::wall(), 0, group, 0, "saved", text));
                 }
                 Err(_) => {}
@@ -138,7 +139,9 @@ impl Handle {
             return Err(cannot(format!("{name} was not set with --var; nothing was changed")));
         }
         let reloads = self.rebind(sources, Purpose::Files, dry, who.clone()).await?;
-        for (tree, keys) in removals.into_iter().filter(|(_, keys)| !dry && !keys.is_empty()).collect::<Vec<_>>() {
+        for (tree, keys) in
+            removals.into_iter().filter(|(_, keys)| !dry && !keys.is_empty()).collect::<Vec<_>>()
+        {
             let changes: Changes = keys.into_iter().map(|key| (key, None)).collect();
             let removed = self.store_decisions(&tree, changes).await;
             removed.map_err(|failure| cannot(format!("applied, but still saved: {}", failure.message)))?;
@@ -150,6 +153,11 @@ impl Handle {
     /// Returns the source of the tree that was read from `file`, or the sources of all trees.
     fn sources_of(&self, file: Option<&Path>) -> Vec<Source> {
         let applied = self.applied.load();
-        applied.sources().iter().filter(|source| file.is_none_or(|file| source.file == file)).cloned().collect()
+        applied
+            .sources()
+            .iter()
+            .filter(|source| file.is_none_or(|file| source.file == file))
+            .cloned()
+            .collect()
     }
 }

@@ -47,7 +47,12 @@ impl WorkerState {
         });
     }
 
-    async fn run_before_kill(&self, hook: &BeforeKill, reason: &str, kept: &mut Vec<u8>) -> io::Result<String> {
+    async fn run_before_kill(
+        &self,
+        hook: &BeforeKill,
+        reason: &str,
+        kept: &mut Vec<u8>,
+    ) -> io::Result<String> {
         let (reader, writer) = io::pipe()?;
         // A command that opens `/dev/stdout` opens the pipe again, possibly as another user.
         fchmod(&reader, Mode::from_bits_truncate(0o666))?;
@@ -57,7 +62,9 @@ impl WorkerState {
         variables.push(("WOODWARD_KILL_REASON", reason.to_owned()));
         let (number, writer) = (self.next_helper(), Arc::new(OwnedFd::from(writer)));
         // The receiver is gone after the timeout.
-        self.launch_helper(number, &hook.command, variables, Some(writer), move |event| drop(sender.send(event)));
+        self.launch_helper(number, &hook.command, variables, Some(writer), move |event| {
+            drop(sender.send(event))
+        });
         let timeout = tokio::time::sleep(hook.within);
         tokio::pin!(timeout);
         let (mut piece, mut is_open) = (vec![0; 4096], true);

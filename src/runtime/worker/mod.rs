@@ -30,8 +30,8 @@
 //! outcome. Its state lives in [`WorkerState`], outside the actor, and the only message is [`Wake`]. After a
 //! panic, a new actor therefore continues with the same state, and the service is not affected.
 
-mod commands;
 mod before_kill;
+mod commands;
 mod execution;
 mod listening;
 mod probe_output;

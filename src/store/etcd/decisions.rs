@@ -28,7 +28,8 @@ impl Etcd {
         let (first, end) = (format!("{prefix}/"), format!("{prefix}0"));
         let range = json!({ "key": base64(first.as_bytes()), "range_end": base64(end.as_bytes()) });
         let listed: RangeResponse = self.request_in_turn(gateway::RANGE, &range).await?;
-        let name = |key: &[u8]| String::from_utf8_lossy(key.get(first.len()..).unwrap_or_default()).into_owned();
+        let name =
+            |key: &[u8]| String::from_utf8_lossy(key.get(first.len()..).unwrap_or_default()).into_owned();
         Ok(listed.kvs.into_iter().map(|entry| (name(&entry.key), entry.value)).collect())
     }
 

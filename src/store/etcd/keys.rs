@@ -139,7 +139,11 @@ impl Etcd {
     }
 
     /// Like [`Etcd::request_in_turn`], but accepts an etcd cluster that has been replaced.
-    async fn request_from_any<T: DeserializeOwned + HasHeader>(&self, path: &str, body: &Value) -> Result<T, StoreError> {
+    async fn request_from_any<T: DeserializeOwned + HasHeader>(
+        &self,
+        path: &str,
+        body: &Value,
+    ) -> Result<T, StoreError> {
         self.0.ensure_identified().await?;
         let response = self.request_in_turn(path, body).await;
         if matches!(response, Err(StoreError::Refused { .. })) {

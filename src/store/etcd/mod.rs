@@ -23,10 +23,10 @@
 
 mod beats;
 mod credentials;
+mod decisions;
 mod gateway;
 mod jobs;
 pub(crate) mod keys;
-mod decisions;
 mod member;
 mod notes;
 #[cfg(test)]

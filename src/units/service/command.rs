@@ -101,7 +101,9 @@ impl Writer<'_> {
     pub(super) fn add_stop(&mut self) {
         if let Some(hook) = &self.plan.before_kill {
             let within = hook.within.as_secs_f64();
-            let text = format!("`before_kill` does not run; a hung service is killed without waiting up to {within}s for it");
+            let text = format!(
+                "`before_kill` does not run; a hung service is killed without waiting up to {within}s for it"
+            );
             self.add_deviation(Deviation::NoBeforeKill, text);
         }
         let (stop, shutdown) = (&self.plan.stop, self.child.shutdown);
