@@ -12,7 +12,7 @@ use super::addresses;
 use super::decoded::{DecodedEntry, DecodedTable, TypedValue};
 use super::health;
 use super::hints;
-use super::keys::{self, Key, Keys, Kind, Support};
+use super::keys::{self, Key, Keys, Kind};
 use super::shorthand;
 use super::sockets;
 use super::value::{Data, Table, Value};
@@ -41,11 +41,6 @@ pub fn table(vars: &mut Variables, table: &Table, at: Section<'_>, context: &Con
             report_unknown_key(vars, table, &entry.key, entry.key_span, at);
             continue;
         };
-        if key.support == Support::Reserved {
-            let message = format!("`{}` is not supported", key.name);
-            vars.report.error(entry.key_span, message);
-            continue;
-        }
         if let Some(typed) = value(vars, key, &entry.value, at, context) {
             settings.entries.push(DecodedEntry { key: key.name, typed, span: entry.value.span });
         }
@@ -93,13 +88,7 @@ pub fn value(
 ) -> Option<TypedValue> {
     let mut decoder = Decoder { vars, key, value, context };
     match key.kind {
-        Kind::Children
-        | Kind::Defaults
-        | Kind::Template
-        | Kind::Each
-        | Kind::Only
-        | Kind::Vars
-        | Kind::Unread => None,
+        Kind::Children | Kind::Defaults | Kind::Template | Kind::Each | Kind::Only | Kind::Vars => None,
         Kind::Table(_) if matches!(value.data, Data::Boolean(false)) => Some(TypedValue::Off),
         Kind::Table(keys) => decoder.table(value, keys, at).map(TypedValue::Table),
         Kind::Tables(_) if matches!(value.data, Data::Boolean(false)) => Some(TypedValue::Off),

@@ -10,19 +10,8 @@ pub struct Key {
     pub kind: Kind,
     /// The default as it would be written, or an empty string if there is none.
     pub default: &'static str,
-    /// Whether the key is implemented.
-    pub support: Support,
     /// The description that editors show.
     pub about: &'static str,
-}
-
-/// Whether a key is implemented.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Support {
-    /// The key is implemented.
-    Yes,
-    /// The name is reserved, and using it is an error.
-    Reserved,
 }
 
 /// The type of a key's value.
@@ -112,12 +101,10 @@ pub enum Kind {
     Defaults,
     /// The `[child.template]` table.
     Template,
-    /// The value of a reserved key, which is never read.
-    Unread,
 }
 
 const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'static str) -> Key {
-    Key { name, kind, default, support: Support::Yes, about }
+    Key { name, kind, default, about }
 }
 
 /// The values of `restart`.

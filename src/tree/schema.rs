@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::keys::{self, Key, Keys, Kind, Support};
+use super::keys::{self, Key, Keys, Kind};
 use super::rules::PROGRAM_KEYS;
 
 /// Returns the schema in the form in which it is committed, with a final newline.
@@ -44,9 +44,7 @@ pub fn schema() -> String {
 fn table_schema(keys: Keys, required: &[&str]) -> Value {
     let mut properties = Map::new();
     for key in keys.iter().flat_map(|group| group.iter()) {
-        if key.support == Support::Yes {
-            properties.entry(key.name).or_insert_with(|| key_schema(key));
-        }
+        properties.entry(key.name).or_insert_with(|| key_schema(key));
     }
     json!({ "type": "object", "additionalProperties": false, "required": required, "properties": properties })
 }
@@ -124,7 +122,7 @@ fn kind_schema(kind: Kind) -> Value {
         Kind::ChoiceOrTable(words, keys) => any(vec![json!({ "enum": words }), table_schema(keys, &[])]),
         Kind::TextOrTable(keys) => any(vec![text(), table_schema(keys, &[]), json!({ "const": false })]),
         Kind::Each => json!({ "type": "object", "minProperties": 1, "maxProperties": 1 }),
-        Kind::Only | Kind::Unread => json!({ "type": "object" }),
+        Kind::Only => json!({ "type": "object" }),
         Kind::Children => json!({ "type": "array", "items": { "$ref": "#/definitions/child" } }),
         Kind::Defaults => json!({ "$ref": "#/definitions/defaults" }),
         Kind::Template => json!({ "$ref": "#/definitions/template" }),

@@ -3,7 +3,7 @@
 use super::decoded::{DecodedTable, TypedValue};
 use super::environment::{EnvSource, Environment};
 use super::expand::Reader;
-use super::keys::{self, Key, Keys, Kind, Support};
+use super::keys::{self, Key, Keys, Kind};
 use super::variables::quoted;
 use crate::diagnostic::source::{Place, Sources};
 
@@ -31,7 +31,7 @@ pub fn record_keys(reader: &mut Reader, path: &str, settings: &DecodedTable, at:
     let oneshot = settings.keyword("kind") == Some("oneshot");
     let group = settings.table("failover").is_some();
     let mut unwritten = Vec::new();
-    for key in at.iter().flat_map(|group| group.iter()).filter(|key| key.support == Support::Yes) {
+    for key in at.iter().flat_map(|group| group.iter()) {
         let none = (oneshot && matches!(key.name, "ready" | "restart")) || (otp && key.name == "backoff");
         match key.kind {
             Kind::Table(inner) => match settings.get(key.name) {

@@ -214,7 +214,7 @@ fn sample_without(key: &str, own: &str) -> String {
 }
 
 fn collect_key_names(table: &[keys::Key], prefix: &str, all: &mut BTreeSet<String>) {
-    for key in table.iter().filter(|key| key.support == keys::Support::Yes) {
+    for key in table.iter() {
         let name = format!("{prefix}{}", key.name);
         match key.kind {
             keys::Kind::Table(inner)
