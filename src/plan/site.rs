@@ -25,9 +25,11 @@ pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
     let mut found = BTreeSet::new();
     for (step, (path, provider)) in &graph.externals {
         let tree = provider.split('/').next().unwrap_or_default();
+        // A provider in a tree with the dependent's own ID is in another host's tree of that name.
+        let is_checked = graph.providers.contains_key(tree) && path.split('/').next() != Some(tree);
         match graph.providers.get(provider) {
             Some(offered) => graph.needs[*step].push(*offered),
-            None if graph.providers.contains_key(tree) || is_whole_site => {
+            None if is_whole_site || is_checked => {
                 let hint = match nearest(provider, graph.providers.keys().map(String::as_str)) {
                     Some(near) => format!("did you mean \"{near}\"?"),
                     None if graph.providers.contains_key(tree) => {
