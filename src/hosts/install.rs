@@ -115,6 +115,10 @@ impl Installation {
     pub(crate) fn restore_if_unused(&self) -> Result<bool, Problem> {
         let Some(applied) = Applied::kept(&self.run) else { return Ok(false) };
         let now = running_plan(&applied, &self.file);
+        if now.is_none() && applied.sources().iter().any(|source| source.file == self.file) {
+            // It is not known which files are in effect.
+            return Ok(false);
+        }
         if self.old.0.is_empty()
             || now.as_ref().map(|plan| &plan.version) != self.running.as_ref().map(|plan| &plan.version)
         {
