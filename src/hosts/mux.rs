@@ -97,9 +97,7 @@ impl Mux {
             }
             match (kind, self.channels.locked().get_mut(&id)) {
                 (DATA, Some(Channel { incoming: Some(incoming), .. })) => {
-                    if incoming.try_send(data).is_err() {
-                        return ErrorKind::InvalidData.into();
-                    }
+                    let Ok(()) = incoming.try_send(data) else { return ErrorKind::InvalidData.into() };
                 }
                 (END, Some(channel)) => channel.incoming = None,
                 (ACKNOWLEDGE, Some(channel)) => channel.window.add_permits(1),

@@ -82,7 +82,7 @@ impl ManifestEntry {
         })
     }
 
-    fn to_line(&self) -> String {
+    fn to_line(self) -> String {
         let ManifestEntry { from, to, size, modified, inode, born } = self;
         format!("{from} {to} {size} {modified} {inode} {born}\n")
     }

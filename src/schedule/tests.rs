@@ -230,6 +230,7 @@ impl Random {
 
 /// Returns the next times of an expression according to systemd.
 #[cfg(feature = "full")]
+#[allow(clippy::disallowed_methods, reason = "the test waits for this command, which is not a service")]
 fn ask_systemd(expressions: &[String], base: i64, count: usize) -> Vec<Vec<i64>> {
     let mut command = std::process::Command::new("systemd-analyze");
     command.env("TZ", "UTC").args([

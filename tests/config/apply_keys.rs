@@ -102,6 +102,8 @@ worker | limits.* | restart | | limits = { NAME = 9 }
 worker | working_directory | restart | | working_directory = "/"
 worker | directories | next_start | | directories = ["made"]
 worker | stdin | restart | | stdin = "open"
+worker | lost_timeout | now | kind = "external"; autostart = false; ready.service = "other/a" | kind = "external"; autostart = false; ready.service = "other/a"; lost_timeout = "9s"
+worker | ready.service | restart | kind = "external"; autostart = false; ready.service = "other/a" | kind = "external"; autostart = false; ready.service = "other/b"
 worker | console | restart | | console = true
 worker | stop.input | now | console = true | console = true; stop.input = "exit"
 worker | before_start | next_start | | before_start = "true"
@@ -195,6 +197,7 @@ fn tree(place: &str, text: &str) -> String {
         "supervisor" => {
             unless(&["child", "include", "template"], "child = [{ id = \"a\", command = \"sleep 1000\" }]")
         }
+        _ if text.contains("\"external\"") => String::new(),
         _ => unless(&["command", "unit"], "command = \"sleep 1000\""),
     };
     let id = unless(&["id"], "id = \"x\"");

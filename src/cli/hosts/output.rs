@@ -57,9 +57,8 @@ async fn collect(site: &Site, hosts: &[Surveyed]) -> Vec<(String, (String, Optio
 pub(super) async fn pages(site: &Site, hosts: &[Surveyed]) -> Code {
     let all = collect(site, hosts).await;
     for (number, (host, (text, problem))) in all.iter().enumerate() {
-        if !text.is_empty()
-            && !(site.is_single && all.len() == 1 && site.hosts[0] == *host || site.invocation.has("svg"))
-        {
+        let is_only_host = site.is_single && all.len() == 1 && site.hosts[0] == *host;
+        if !(text.is_empty() || is_only_host || site.invocation.has("svg")) {
             report::print(&format!("{}==> {host} <==\n", if number == 0 { "" } else { "\n" }));
         }
         report::print(&text.lines().map(|line| format!("{}\n", printable(line))).collect::<String>());

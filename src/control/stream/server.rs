@@ -126,8 +126,10 @@ impl Reader {
     }
 }
 
+type Sink = WriteHalf<Box<dyn Duplex>>;
+
 /// The sending half. It keeps what it has not sent yet, so a cancelled send cannot leave half a frame.
-struct Writer(Mutex<(WriteHalf<Box<dyn Duplex>>, Vec<u8>)>);
+struct Writer(Mutex<(Sink, Vec<u8>)>);
 
 impl Writer {
     async fn send(&self, frame: Frame) -> io::Result<()> {
