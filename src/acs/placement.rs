@@ -269,8 +269,11 @@ fn build_placed_container(
     let name = &container.name;
     let lang = choose_lang(report, container, of_project, work)?;
     if let Some(other) = of_project.and_then(|own| own.lang).filter(|other| *other != lang) {
-        let message =
-            format!("{name} is {} in the database and {} in the project", lang.word(), other.word());
+        let message = format!(
+            "{name} has the language {} in the database but {} in the project",
+            lang.word(),
+            other.word()
+        );
         report.warning(container.span, message);
     }
     if let (Some(own), Some(place)) =
@@ -454,7 +457,10 @@ fn warn_dangling_references(report: &mut Report, deployment: &Deployment) {
             && !container.contains('*')
             && named.insert(container)
         {
-            let message = format!("{} needs the container {container}, which has no record", component.name);
+            let message = format!(
+                "{} needs the container {container}, which has no record in the database",
+                component.name
+            );
             report.warning(component.span, message).maybe_hint(did_you_mean(container, &known));
         }
     }

@@ -56,7 +56,7 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
     let own: Vec<String> = deployment.left_to_acs.iter().map(|(what, n)| format!("{what} ({n})")).collect();
     write_list(
         &mut text,
-        "not imported, because ACS applies them itself: ",
+        "settings not imported, because ACS applies them itself: ",
         &own.iter().map(String::as_str).collect::<Vec<_>>(),
     );
     let unknown: Vec<String> =

@@ -303,7 +303,7 @@ fn container_table(placement: &Placement, container: &PlacedContainer, after: Op
         let why = "StartOnDemand: the manager starts it when a component is requested";
         lines.push(("enabled", "false".to_owned(), why));
     } else if !container.permanent {
-        let why = "none of its components must always run, so it is not restarted after a normal exit";
+        let why = "none of its components is required to run all the time, so the container is not restarted after a normal exit";
         lines.push(("restart", "\"transient\"".to_owned(), why));
     }
     let width = lines.iter().map(|(key, ..)| key.len()).max().unwrap_or_default();

@@ -110,8 +110,10 @@ impl Settings {
         let why =
             smtp::Server::new(url, &Settings { to: rejoin_addresses(&self.to), ..self.clone() }).err()?;
         #[cfg(not(feature = "smtp"))]
-        let why =
-            format!("this build has only sendmail, and cannot reach {}", crate::secrets::hide(&[], url));
+        let why = format!(
+            "this build can only send mail through sendmail, so it cannot reach {}",
+            crate::secrets::hide(&[], url)
+        );
         Some(format!("cannot use smtp: {why}"))
     }
 
@@ -299,7 +301,7 @@ async fn deliver(
             if message.retry_at().is_none() {
                 underway.send_modify(|count| *count -= 1);
                 lost.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(way, subject, "giving up on a message after its last retry");
+                tracing::warn!(way, subject, "dropping an alert: the last delivery attempt failed");
             } else {
                 waiting.push(message);
             }

@@ -67,7 +67,11 @@ impl Server {
             }
         }
         let login = match (address.user.clone(), password) {
-            (None, Some(_)) => return Err("it has a password but no user, as in smtp://USER@HOST".to_owned()),
+            (None, Some(_)) => {
+                return Err(
+                    "it has a password but no user; add one, as in smtp://USER:PASSWORD@HOST".to_owned()
+                );
+            }
             (user, password) => user.zip(password),
         };
         let (encryption, port) = match policy.as_deref() {

@@ -77,7 +77,7 @@ impl Webhook {
             _ if status.is_success() => Ok(()),
             // A redirect is not followed, because the settings do not name its target.
             Some(location) if status.is_redirection() => Err(DeliveryError::Refused(format!(
-                "the server responded with {status}; set webhook to {:?} if you trust it",
+                "the server responded with the redirect {status}; set webhook to {:?} if you trust that URL",
                 hide_webhook(location)
             ))),
             _ => Err(DeliveryError::Refused(format!("the server responded with {status}"))),
@@ -92,7 +92,7 @@ async fn connect(
     addresses: impl Iterator<Item = SocketAddr>,
     tls: Option<&Tls>,
 ) -> Result<Connection, String> {
-    let mut why = "it has no address".to_owned();
+    let mut why = "the host name resolves to no IP address".to_owned();
     for address in addresses {
         match timeout(CONNECT_TIMEOUT, Connection::to(place, address, tls)).await {
             Ok(Ok(connection)) => return Ok(connection),

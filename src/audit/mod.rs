@@ -215,11 +215,11 @@ impl Auditor<'_> {
             (Some(gap), _) if gap < -error && !self.clocks.was_set_back(a, b) => Sequencing::Overlap(
                 format!("{names}: {} started {} ms before {} had stopped ({})", b.node, -gap, a.node, a.how),
             ),
-            (Some(_), _) if self.clocks.was_set_back(a, b) => {
-                Sequencing::Unproved(format!("{names}: a clock was set back in between"))
-            }
+            (Some(_), _) if self.clocks.was_set_back(a, b) => Sequencing::Unproved(format!(
+                "{names}: their order is unknown, because a clock was set back between the stop and the start"
+            )),
             (Some(gap), _) => Sequencing::Unproved(format!(
-                "{names}: {gap} ms apart, and the clocks of these nodes may differ by {error} ms"
+                "{names}: their order is uncertain, because the stop and the start are {gap} ms apart and the nodes' clocks may differ by {error} ms"
             )),
             (None, Some(latest)) if latest > error => Sequencing::Proved("clocks", latest),
             (None, _) => Sequencing::Unproved(format!(

@@ -88,7 +88,7 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
         return Ok(Code::Done);
     }
     if planned.is_empty() {
-        let why = "no running service has a restart left within its limit, or --for is too short";
+        let why = "a restart of any running service would exceed a restart limit, or --for is too short";
         return Err(Failure::new(Code::Failed, format!("cannot inject faults into {tree}: {why}")));
     }
     // Fail before the first fault if the daemon does not allow chaos testing.
@@ -398,8 +398,10 @@ impl ChaosRun<'_> {
                 let Some(why) = self.why(path)? else { continue };
                 if !explains(&why, path, *before) {
                     let what = format!("fault {n}, {} to {}", kind.name(), case.planned.path);
-                    self.checker
-                        .record_violation(format!("{what}: why {path} does not explain it: {}", why.answer));
+                    self.checker.record_violation(format!(
+                        "{what}: `woodward why {path}` does not explain the restart; it reports: {}",
+                        why.answer
+                    ));
                 }
             }
         }
@@ -426,7 +428,7 @@ impl ChaosRun<'_> {
         }
         let missing = self.not_up_in(&self.tree).join(", ");
         if !missing.is_empty() {
-            self.checker.record_violation(format!("not up at the end: {missing}"));
+            self.checker.record_violation(format!("still not up at the end of the test: {missing}"));
         }
         Ok(())
     }

@@ -72,7 +72,7 @@ impl ChaosPrinter {
         self.tally.left_out = left_out;
         let limits = match left_out {
             0 => String::new(),
-            n => format!("; {n} more would exceed a restart limit"),
+            n => format!("; {n} more left out to stay within a restart limit"),
         };
         let (seed, faults, time) = (plan.seed, planned.len(), span(plan.duration));
         self.line(&format!("chaos on {}: seed {seed}, {faults} faults in {time}{limits}", plan.tree));
@@ -143,7 +143,7 @@ impl ChaosPrinter {
         let slowest = faults.iter().filter_map(|outcome| outcome.over_after).max().unwrap_or(0);
         let restarted: usize = faults.iter().map(|outcome| outcome.restarted).sum();
         self.line(&format!(
-            "\n{} faults, {} skipped; {restarted} restarts explained; the slowest recovery took {}",
+            "\n{} faults, {} skipped; {restarted} restarts explained by `woodward why`; the slowest recovery took {}",
             faults.len(),
             skipped.len(),
             about(Duration::from_millis(slowest)),

@@ -227,7 +227,7 @@ fn explain_interrupted_rollback(mut failure: Failure, is_rolling_back: bool) -> 
     }
     failure.message.push_str("; the new configuration stays in effect, and no rollback was done");
     failure.hint(
-        "repeat the command to wait and roll back on failure, or go back now with woodward apply --undo",
+        "repeat the command to wait for the result and roll back on failure, or revert now with woodward apply --undo",
     )
 }
 
@@ -402,7 +402,7 @@ fn reason(path: &PathForecast) -> String {
         reasons.push(format!("{}{place}{then}", changed.change.key));
     }
     if path.in_turn {
-        reasons.push("one at a time, while the others keep running".to_owned());
+        reasons.push("restarted one at a time, while the others keep running".to_owned());
     }
     reasons.join(", ")
 }

@@ -38,7 +38,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// Ends the warning about a daemon that does not respond.
-const NO_RESPONSE_NOTE: &str = "its figures are missing";
+const NO_RESPONSE_NOTE: &str = "its services are missing from this report";
 
 fn show(args: &Args) -> Result<Code, Failure> {
     let now = clock::wall();

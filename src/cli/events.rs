@@ -116,7 +116,9 @@ impl Output<'_> {
                     Err(_) => {
                         let Dropped { dropped } =
                             serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
-                        let note = format!("({dropped} events were dropped here: this reader was too slow)");
+                        let note = format!(
+                            "({dropped} events were skipped here, because this client read them too slowly)"
+                        );
                         report::print(&format!("{}\n", if self.args.json { text } else { &note }));
                     }
                 }
@@ -124,7 +126,10 @@ impl Output<'_> {
             });
         let Some(result) = closed else { return Ok(()) };
         result?;
-        Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon closed the connection"))
+        Err(Failure::new(
+            Code::TryAgain,
+            "cannot keep following the events: the daemon closed the connection",
+        ))
     }
 
     fn show_stored(&mut self, known: Vec<LastKnown>, paths: &[String]) {

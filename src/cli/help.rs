@@ -133,7 +133,10 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
 pub(super) const EXIT_STATUS: &[(Code, &str)] = &[
     (Code::Done, "Success."),
     (Code::Failed, "The operation failed, or not everything is up. For run: a tree gave up."),
-    (Code::Unproved, "cluster audit found no violation, but the records are too incomplete for a proof."),
+    (
+        Code::Unproved,
+        "cluster audit found no sign that a group ran on two nodes at once, but records are missing, so it cannot rule that out.",
+    ),
     (Code::Usage, "The command line is wrong, or a path matches no service or several."),
     (Code::NoDaemon, "No daemon could be reached."),
     (Code::TryAgain, "A timeout expired, the daemon did not answer, or woodward is already running."),
@@ -152,10 +155,10 @@ pub(super) const ENVIRONMENT: &[(&str, &str)] = &[
 /// The default files and directories.
 pub(super) const FILES: &[(&str, &str)] = &[
     ("/etc/woodward/woodward.toml", "Settings. Files in woodward.toml.d/ override it."),
-    ("~/.config/woodward/woodward.toml", "Additional settings of a user other than root."),
+    ("~/.config/woodward/woodward.toml", "Additional settings for a non-root user."),
     ("/etc/woodward/trees/", "The tree files that run when none is named."),
-    ("/run/woodward/", "Sockets and run state. Users other than root have $XDG_RUNTIME_DIR/woodward/."),
-    ("/var/lib/woodward/", "The history. Users other than root have $XDG_STATE_HOME/woodward/."),
+    ("/run/woodward/", "Sockets and run state. For non-root users, these are in $XDG_RUNTIME_DIR/woodward/."),
+    ("/var/lib/woodward/", "The event history. For non-root users, it is in $XDG_STATE_HOME/woodward/."),
 ];
 
 /// One example of a command.

@@ -141,8 +141,11 @@ impl Debugger {
     }
 
     fn summary(&self) -> String {
-        let mut text =
-            format!("end after {} events, {} of them dropped\n", self.steps, self.engine.stale_events());
+        let mut text = format!(
+            "replay ended after {} events, {} of them dropped as stale\n",
+            self.steps,
+            self.engine.stale_events()
+        );
         for (path, found) in &self.states {
             let _ = writeln!(text, "    {path}: {}", describe_state(Some(found)));
         }

@@ -57,7 +57,8 @@ pub struct Args {
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     if args.command.has_options_without_command() {
-        let message = "cannot read the command line: one of the options requires -- COMMAND";
+        let message =
+            "cannot read the command line: one of the given options is only valid together with -- COMMAND";
         return Failure::usage(message).hint("see woodward run --help").report();
     }
     if args.command.has_command() {
@@ -133,7 +134,7 @@ fn first_id(trees: &mut Trees, settings: &Settings) -> Result<String, Failure> {
     }
     if let Some(at) = &trees.at {
         if trees.files.len() != 1 {
-            return Err(Failure::usage("cannot run a subtree: --at needs one tree file")
+            return Err(Failure::usage("cannot run a subtree: --at needs exactly one tree file")
                 .hint("woodward run FILE --at PATH"));
         }
         if !at.split('/').all(is_id) {

@@ -43,7 +43,7 @@ impl Selection {
     pub fn locate<'c>(&self, client: &'c Client) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
         let mut found: Vec<(&Endpoint, String)> = Vec::new();
         if self.all || self.paths.iter().any(|asked| is_pattern(asked)) {
-            warn_if_silent(client, "its services are not affected");
+            warn_if_silent(client, "its services are not affected by this command");
         }
         if self.all {
             let trees =

@@ -358,7 +358,7 @@ fn summarize_last_known(args: &Args, known: &[LastKnown], now: u64) -> String {
     if old > 0 {
         let s = if old == 1 { "" } else { "s" };
         pages.push(format!(
-            "{old} older tree{s}: woodward status --all; to remove one: woodward forget TREE\n"
+            "{old} older tree{s} not shown; list with woodward status --all, or remove with woodward forget TREE\n"
         ));
     }
     pages.join("\n")

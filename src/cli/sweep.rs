@@ -46,7 +46,9 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
         if let Ok(state) = run::run_state_directory(&mut args.trees, args.state.as_deref()) {
             os::make_room(&state);
         }
-        print("nothing was stopped: woodward failed, and will take over the services when it restarts\n");
+        print(
+            "nothing was stopped: the woodward unit failed, and woodward will take over the running services when it restarts\n",
+        );
         return Ok(());
     }
     let state = match run_state_by_tree_id(&args) {

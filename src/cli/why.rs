@@ -120,7 +120,7 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
 
 /// Chooses the path to explain when none is given, across all daemons.
 fn most_urgent_path(client: &Client) -> Result<(&Endpoint, String), Failure> {
-    const MISSING: &str = "its trees may have more urgent problems";
+    const MISSING: &str = "that daemon's trees were not checked and may have more urgent problems";
     warn_if_silent(client, MISSING);
     let told = query_each(client.endpoints(), MISSING, |endpoint| {
         let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
@@ -130,8 +130,9 @@ fn most_urgent_path(client: &Client) -> Result<(&Endpoint, String), Failure> {
     // Prefer the most urgent problem, then the most recent event, then the first daemon.
     let rank = |(_, subject): &(&Endpoint, Subject)| (subject.urgency, subject.at);
     let most = told.into_iter().flatten().rev().max_by_key(rank);
-    most.map(|(endpoint, subject)| (endpoint, subject.path))
-        .ok_or_else(|| Failure::usage("cannot explain anything: no tree is running").hint("woodward status"))
+    most.map(|(endpoint, subject)| (endpoint, subject.path)).ok_or_else(|| {
+        Failure::usage("cannot look for a problem to explain: no tree is running").hint("woodward status")
+    })
 }
 
 /// A candidate for the path to explain.

@@ -47,7 +47,10 @@ impl Review for Changes {
             let splits = self.site.map(|site| new.splits(failover::guarded(plan), site)).unwrap_or_default();
             if let Some(split) = splits.first() {
                 let why = format!("{} is strict, and {split}", plan.tree.id);
-                return Err(refusal(why, "provide what is missing, or remove policy = \"strict\""));
+                return Err(refusal(
+                    why,
+                    "set up the protection that is missing, or remove policy = \"strict\" from [failover]",
+                ));
             }
             self.network.check_change(new).map_err(|error| {
                 refusal(&error, error.hint().unwrap_or("correct `address` or `gate` in [failover]"))

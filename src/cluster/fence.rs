@@ -152,7 +152,11 @@ async fn switch_off_and_verify(os: &Os, node: &str, agent: &Agent) -> Result<(),
             Ok(_) => return Ok(()),
             // No time was left for another status query.
             Err(_) if was_on => return Err(on.to_owned()),
-            Err(why) => return Err(format!("{why}, after action=off succeeded")),
+            Err(why) => {
+                return Err(format!(
+                    "action=off succeeded, but the status check that followed failed: {why}"
+                ));
+            }
         }
     }
 }

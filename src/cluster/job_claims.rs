@@ -56,7 +56,7 @@ impl JobClaims {
                 return Ok(true);
             }
         }
-        Err(format!("{} keeps changing in etcd", self.etcd.job_key(path)))
+        Err(format!("the etcd key {} keeps being changed concurrently", self.etcd.job_key(path)))
     }
 
     fn explain(&self, path: &str, error: &StoreError) -> String {

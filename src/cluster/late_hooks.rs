@@ -39,14 +39,14 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
                 let timeout = deadline.since(clock::now());
                 let ended = command::run_program(&means.os, program, additions, Vec::new(), timeout).await;
                 if let Err(error) = gate.dismiss() {
-                    tracing::info!(%group, %error, "cannot remove a hook from the gate");
+                    tracing::info!(%group, %error, "cannot remove a hook's rules from the nftables gate");
                 }
                 let ended = ended?;
                 if ended.status == ExitStatus::Code(0) { Ok(()) } else { Err(ended.describe()) }
             };
             if let Err(why) = attempt.await {
                 let why = crate::secrets::hide(&plan.secrets, &why);
-                let text = format!("after_stop {}, run after the lease expired: {why}", hook[0]);
+                let text = format!("the after_stop hook {} failed after the lease expired: {why}", hook[0]);
                 let record = means.dispatcher.record();
                 record.fact(FactLine::note(
                     clock::wall(),

@@ -153,7 +153,7 @@ impl AgentChecks {
                     let on = answer.as_ref().ok().copied();
                     let fault = match answer {
                         Ok(false) if beats => Some(format!(
-                            "the agent reports that {node} is powered off, but {node} is sending heartbeats"
+                            "the fence agent reports that {node} is powered off, but {node} is sending heartbeats"
                         )),
                         Ok(_) => None,
                         Err(why) => Some(why),

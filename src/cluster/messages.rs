@@ -71,7 +71,7 @@ pub fn person(order: &Order) -> String {
 /// Returns the kind of an event and its text.
 pub fn fact(fact: &Fact) -> (&'static str, String) {
     match fact {
-        Fact::Joined { term } => ("cluster_joined", format!("joined the cluster: term {}", term.0)),
+        Fact::Joined { term } => ("cluster_joined", format!("joined the cluster with lease number {}", term.0)),
         Fact::TermOver { term, groups, why } => {
             let killed =
                 if groups.is_empty() { String::new() } else { format!("; killed: {}", names(groups)) };
@@ -84,9 +84,9 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
         Fact::StoreOlder { revision, seen } => {
             let what = match revision {
                 0 => "etcd was replaced by a different etcd cluster".to_owned(),
-                _ => format!("etcd is at revision {revision} but was at {seen}: it was restored or emptied"),
+                _ => format!("etcd went back to revision {revision} from revision {seen}, so it was restored from a backup or emptied"),
             };
-            ("store_older", format!("{what}; no group runs until an operator confirms it"))
+            ("store_older", format!("{what}; no group runs until an operator runs `woodward cluster confirm --etcd`"))
         }
         Fact::NameTaken => {
             ("name_taken", "this node cannot join the cluster while another running machine has its name".to_owned())
@@ -109,7 +109,7 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
         Fact::Starting { epoch, .. } => ("group_starting", format!("is starting here, epoch {}", epoch.0)),
         Fact::Active { took, .. } => ("group_active", format!("is up here, after {}", format_millis(*took))),
         Fact::Stopping { .. } => ("group_stopping", "is stopping here".to_owned()),
-        Fact::Down { took, .. } => ("group_down", format!("is down here, after {}", format_millis(*took))),
+        Fact::Down { took, .. } => ("group_down", format!("is down on this node; stopping took {}", format_millis(*took))),
         Fact::Stuck { .. } => (
             "group_stuck",
             "was killed on this node, but some processes have not exited; other nodes cannot start it until they do".to_owned(),
@@ -121,7 +121,7 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
         Fact::NotMoved { why, .. } => ("move_refused", with_detail("the move was refused", why)),
         Fact::Paused { lasts } => {
             let text = format!(
-                "paused for {}: services keep running without etcd, and automatic starts, moves and takeovers are suspended",
+                "failover paused for {}: services keep running even if etcd is unreachable, and automatic starts, moves and takeovers are suspended",
                 format_millis(*lasts)
             );
             ("maintenance", text)

@@ -109,9 +109,9 @@ impl Problem {
             Problem::Undead { .. } => {
                 Some("the processes are stuck in the kernel: fix the disk or file server, or reboot")
             }
-            Problem::Network(error) => {
-                error.hint().or(Some("to run without the gate, set gate = false in [failover]"))
-            }
+            Problem::Network(error) => error.hint().or(Some(
+                "to run without the gate (the nftables packet filter), set gate = false in [failover]",
+            )),
         }
     }
 }

@@ -280,7 +280,9 @@ impl Network {
             None => {}
         }
         if waits {
-            return Err(format!("{address} is down until the host's own address in that subnet is back"));
+            return Err(format!(
+                "the virtual IP {address} stays down until the host's own address in that subnet is back"
+            ));
         }
         address::add(address, self.lease_left()).map_err(text)?;
         Ok((address::renewal(address).map_err(text)?, was_missing))
@@ -314,7 +316,7 @@ impl Network {
         let Some(group) = groups.get_mut(name) else { return };
         let renewals = group.presence.hidden();
         if let Some(Err(error)) = group.term.map(|term| self.0.lease.bind(name, term, &renewals)) {
-            tracing::warn!(group = %name, %error, "the keeper continues to renew addresses");
+            tracing::warn!(group = %name, %error, "cannot tell the keeper to stop renewing the group's virtual IP addresses");
         }
         group.bound = Some(renewals);
         group.remove_addresses(name);
@@ -325,7 +327,7 @@ impl Network {
         let Some(mut group) = self.lock().remove(name) else { return };
         group.remove_addresses(name);
         if let Err(error) = group.presence.dismiss() {
-            tracing::info!(group = %name, %error, "cannot remove a group from the gate");
+            tracing::info!(group = %name, %error, "cannot remove a group's rules from the nftables gate");
         }
     }
 
@@ -402,7 +404,7 @@ impl Group {
     fn remove_addresses(&mut self, name: &Name) {
         self.addresses_up = false;
         if let Err(error) = self.presence.vanish() {
-            tracing::warn!(group = %name, %error, "cannot remove an address");
+            tracing::warn!(group = %name, %error, "cannot remove a virtual IP address");
         }
     }
 }

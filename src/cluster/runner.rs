@@ -402,7 +402,7 @@ impl GroupRunner {
         }
         self.context.network.remove_group(&self.group);
         if let Err(error) = self.context.lease.unbind(&self.group) {
-            tracing::warn!(group = %self.group, %error, "cannot release a group from the lease");
+            tracing::warn!(group = %self.group, %error, "cannot detach a stopped group from this node's lease");
         }
     }
 

@@ -275,7 +275,7 @@ impl Task {
         match self.saved.write(self.keeper, self.cluster.saved(), self.cluster.timing()) {
             Ok(false) => {}
             Ok(true) => {
-                let text = "the cluster state for the next daemon can be saved again";
+                let text = "saving the cluster state for the next daemon works again";
                 self.record_note("kept_again", text.to_owned());
             }
             Err(error) => {
@@ -532,9 +532,13 @@ impl Task {
         self.record_network_events(self.network.restore());
         let text = match self.network.restore_gate() {
             Ok(false) => return,
-            Ok(true) => format!("{messages} parts of the gate were missing ({why}) and have been restored"),
+            Ok(true) => {
+                format!("{messages} parts of the nftables gate were missing ({why}) and have been restored")
+            }
             Err(error) => {
-                format!("{messages} parts of the gate were missing ({why}) and cannot be restored: {error}")
+                format!(
+                    "{messages} parts of the nftables gate were missing ({why}) and cannot be restored: {error}"
+                )
             }
         };
         self.record_note("network_mended", text);

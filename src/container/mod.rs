@@ -260,7 +260,7 @@ impl Container {
                         Some(false) => {
                             let hint = "set `name` in `container` to use a different name";
                             return Err(self
-                                .failure("start", "a running container with that name has another owner")
+                                .failure("start", "a running container with that name has another owner (another service or program)")
                                 .hint(hint));
                         }
                         // The runtime still has a record of an old container, for example after a power loss.

@@ -142,7 +142,7 @@ impl Client {
         let (endpoint, path) = self.locate(asked)?;
         match &self.silent {
             Some(silent) if path != asked.trim_matches('/') => Err(silent.clone().hint(format!(
-                "that daemon may also have a {asked}; if you mean {path}, use that full path"
+                "the unresponsive daemon may also have a match for {asked}; if you mean {path}, use that full path"
             ))),
             _ => Ok((endpoint, path)),
         }

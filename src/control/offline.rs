@@ -65,7 +65,7 @@ pub(crate) fn with_history_hint(failure: Failure, state: Option<&Path>, elsewher
         return failure;
     }
     failure.hint(
-        "to read the history, add --state DIR if the tree ran with it, and otherwise repeat the command without --socket and WOODWARD_SOCKET; to start a daemon, use woodward run FILE",
+        "to read the history, add --state DIR if the tree was run with that option; if not, repeat the command without --socket and WOODWARD_SOCKET. To start a daemon, use woodward run FILE",
     )
 }
 

@@ -155,7 +155,7 @@ impl<'a> ChildPlan<'a> {
                 if let Some(limit) = &worker.limit {
                     let period = span(std::time::Duration::from_secs(limit.period.into()));
                     let text = format!(
-                        "own limit of {} in {period}, then {}",
+                        "own restart limit of {} in {period}, then {}",
                         limit.intensity,
                         exhausted_name(limit.exhausted)
                     );

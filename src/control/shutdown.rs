@@ -26,8 +26,9 @@ pub(super) async fn shut_down<H: DaemonApi>(
     }
     if let Some(own_unit) = &server.own_unit {
         own_unit.prepare_shutdown().await.map_err(|(unit, why)| {
-            let message =
-                format!("systemd would restart {unit}, and does not allow this daemon to stop it: {why}");
+            let message = format!(
+                "systemd would restart {unit}, and does not allow this daemon to stop that unit: {why}"
+            );
             Problem::with_code(Code::NotPermitted, format!("cannot shut down: {message}"))
                 .hint(unit.command("stop"))
         })?;

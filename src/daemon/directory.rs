@@ -248,7 +248,9 @@ impl Writer {
             Why::First => return None,
             Why::Moved(order) => format!("by {}", messages::person(order)),
             Why::Failback => "to return to a preferred node".to_owned(),
-            Why::Follows(other) => format!("because of its `with` or `apart` rule for {other}"),
+            Why::Follows(other) => {
+                format!("because of its failover group's `with` or `apart` placement rule for group {other}")
+            }
             why => {
                 let from = owner.from.as_deref().unwrap_or("its node");
                 format!("because {}", messages::why(why).replacen("its node", from, 1))

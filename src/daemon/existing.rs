@@ -14,7 +14,7 @@ pub(crate) fn reject_copied_state(state: &Path, what: &str) -> Result<(), Failur
     let at = state.display();
     let message = format!("cannot {what}: {at} is a copy of the run state of another woodward, pid {pid}");
     Err(Failure::new(Code::TryAgain, message)
-        .hint(format!("remove the copy with rm -r {at} (it does not contain the history)")))
+        .hint(format!("remove the copy with rm -r {at} (it does not contain the history of events)")))
 }
 
 /// Returns the PID of the `woodward run` process: the parent of `daemon` if it runs the same program, and

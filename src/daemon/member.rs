@@ -50,7 +50,9 @@ pub(super) async fn prepare(
     let wrong = |why: String| Failure::new(Code::Config, format!("cannot run {id}: {why}"));
     if let Some(at) = at {
         let why = format!("it has [failover], so it can only run as a whole and not as the subtree {at}");
-        return Err(wrong(why).hint("disable failover for this run with failover = false in a layer"));
+        return Err(wrong(why).hint(
+            "to disable failover for this run, set failover = false in a layer (a drop-in file in NAME.d/)",
+        ));
     }
     if settings.etcd.0.is_empty() {
         let why = "it has [failover], but the `etcd` setting is empty".to_owned();

@@ -221,7 +221,7 @@ async fn supervise(
     #[cfg(feature = "full")]
     let watch = alerts::watch(&settings, os, &kernel_config.record, member.is_some())?;
     let (upgrades, upgrade_requests) = unbounded_channel();
-    tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has its records and its socket");
+    tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has opened its event history and its control socket");
     trees_running.set(true);
     let (handle, ended) = runtime::start_with_saved(kernel_config, plans, saved).await;
     #[cfg(feature = "full")]
@@ -252,11 +252,11 @@ async fn supervise(
         // If the trees have terminated, their result takes precedence over any other branch that is ready.
         biased;
         ends = ended => {
-            let ends = ends.map_err(|_| Failure::new(Code::TryAgain, "cannot continue: the daemon's dispatcher failed"))?;
+            let ends = ends.map_err(|_| Failure::new(Code::TryAgain, "cannot continue: the daemon's main task (the dispatcher) failed"))?;
             DaemonExit::Code(exit_code(&ends))
         }
         file = wait_for_upgrade(upgrade_requests, os) => DaemonExit::Replaced(file),
-        _ = signal_handler => return Err(Failure::new(Code::TryAgain, "cannot continue: the keeper has exited")),
+        _ = signal_handler => return Err(Failure::new(Code::TryAgain, "cannot continue: the keeper (the parent process of all services) has exited")),
         () = cluster_failed(&mut joined) => {
             return Err(Failure::new(Code::TryAgain, "cannot continue: this node's cluster task failed"));
         }

@@ -56,7 +56,8 @@ async fn forward(handle: &Handle, signal: i32) -> bool {
     }
     if !reached && !matches!(signal, libc::SIGHUP | libc::SIGQUIT) && !REPORTED.swap(true, Ordering::Relaxed)
     {
-        let text = format!("signal {signal} was not forwarded: no essential service is running");
+        let text =
+            format!("signal {signal} was not forwarded: no `essential` service is running to receive it");
         handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "signal", text));
         handle.record().keep();
     }
@@ -139,7 +140,7 @@ pub(super) async fn handle_signals(
                 let waited_for = stopping_services(&handle);
                 notice_printed = !waited_for.is_empty();
                 if notice_printed {
-                    print_stderr(format_args!("waiting for {waited_for}; send the signal again to kill"));
+                    print_stderr(format_args!("waiting for {waited_for}; send the signal again to kill the services immediately"));
                 }
                 // Try again later, in case no service was stopping or the view did not show it yet.
                 notice_timer.as_mut().reset(tokio::time::Instant::now() + SLOW_SHUTDOWN_NOTICE);

@@ -73,7 +73,7 @@ pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTr
         Ok(read) => read,
         Err(mut failure) => {
             if vars.iter().any(|vars| *vars != args.trees.vars) {
-                failure = failure.hint("saved variables are in effect; fix the tree, or remove them from TREE.saved.json in the state directory");
+                failure = failure.hint("variables saved by an earlier apply are in effect; fix the tree file, or remove the variables from TREE.saved.json in the state directory");
             }
             return fall_back_to_applied(earlier.filter(|_| running), failure, saved);
         }

@@ -79,7 +79,7 @@ pub(crate) fn read<'t>(
         if let Some((address, first, second)) =
             plans[..n].iter().find_map(|other| sockets::shared(other, plan))
         {
-            let message = format!("cannot run: {second} listens on {address}, and so does {first}");
+            let message = format!("cannot run: {second} and {first} both listen on {address}");
             return Err(config(format!("{message}; nothing was started")));
         }
     }
@@ -97,7 +97,7 @@ pub(crate) fn check_strict_groups(plans: &[Plan], settings: &Settings) -> Result
         false => {
             let message = format!("cannot run: {}; nothing was started", splits.join("\ncannot run: "));
             Err(Failure::new(Code::Config, message)
-                .hint("check woodward settings, or remove policy = \"strict\""))
+                .hint("fix the settings (run woodward settings to see them), or remove policy = \"strict\" from the tree file"))
         }
     }
 }
@@ -165,7 +165,7 @@ pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
     })?;
     let (link, target) = (linked_directory()?, std::env::current_dir().ok()?);
     Some(format!(
-        "warning: {} runs in {} even after {} points elsewhere\nhint: set working_directory = \"${{dir}}\" to follow the link",
+        "warning: {} keeps {} as its working directory even if the symlink {} is changed\nhint: set working_directory = \"${{dir}}\" to follow the symlink",
         worker.path,
         target.display(),
         link.display()

@@ -148,7 +148,7 @@ impl Control {
     /// Fails if there is no such child, or if `path` is the root of the tree.
     pub async fn remove_child(&self, path: &str) -> Result<(), Refused> {
         let Some((above, id)) = path.rsplit_once('/') else {
-            let why = "it is the root; stop the tree instead".to_owned();
+            let why = "it is the root supervisor; stop the tree instead".to_owned();
             return Err(Refused { verb: "remove", path: path.to_owned(), why });
         };
         self.request("remove", path, above, Verb::TerminateChild(id.into())).await?;

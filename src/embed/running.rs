@@ -66,7 +66,7 @@ pub enum StartError {
         why: String,
     },
     /// Another program is using this run state directory.
-    #[error("cannot use {}: another program is using it and supervises its services", .0.display())]
+    #[error("cannot use {}: another program is already supervising services from this state directory", .0.display())]
     Taken(PathBuf),
     /// An I/O operation failed.
     #[error("cannot {what}: {source}")]
@@ -81,7 +81,7 @@ pub enum StartError {
 /// The error for a tree whose supervision was lost, because the supervision thread failed or the keeper was
 /// killed. How the tree terminated is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot determine how the tree stopped: its dispatcher failed")]
+#[error("cannot determine how the tree stopped: its main task (the dispatcher) failed")]
 pub struct Lost;
 
 /// A running tree, returned by [`Builder::start`]. It dereferences to [`Control`], which inspects and changes

@@ -176,9 +176,11 @@ impl ErrorKind {
             ErrorKind::Restarting => "a restart of it is pending",
             ErrorKind::StartFailed => "its start failed",
             ErrorKind::BadSpec => "its specification is invalid",
-            ErrorKind::SimpleOneForOne => "it holds instances of a template",
-            ErrorKind::Temporary => "it is temporary, and its supervisor has removed it",
-            ErrorKind::Overtaken => "it was interrupted by another request or by the stop of a supervisor",
+            ErrorKind::SimpleOneForOne => {
+                "it is a simple_one_for_one supervisor, whose children are instances of a template"
+            }
+            ErrorKind::Temporary => "its restart type is `temporary`, so its supervisor has removed it",
+            ErrorKind::Overtaken => "it was interrupted by another request or because a supervisor stopped",
             ErrorKind::TreeExists => "that tree is already running",
             ErrorKind::Held => "it is held",
         }

@@ -51,7 +51,7 @@ pub struct Args {
     /// Check the lock file at this interval
     #[arg(long, value_name = "TIME", default_value = "200ms", value_parser = quantities::duration)]
     every: Duration,
-    /// Kill the guard and the command if the guard is frozen this long
+    /// Kill this guard process and the command if it freezes this long
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = quantities::duration)]
     fuse: Duration,
     /// The command to run
@@ -62,7 +62,7 @@ pub struct Args {
 /// Runs `guard lock`: takes the lock, then runs the command until it exits or the lock is lost.
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     if args.fuse < args.every * 2 {
-        return Err(Failure::usage("cannot guard: --fuse must be at least twice --every"));
+        return Err(Failure::usage("cannot guard: --fuse must be at least twice as long as --every"));
     }
     let lock = Lock {
         record: LockContents {
@@ -185,7 +185,7 @@ impl Lock {
         let Some(found) = self.current()? else { return Ok(true) };
         let ours = &self.record;
         if found.group != ours.group {
-            return Err(LockError::Lost(format!("it is the lock of {}", found.group)));
+            return Err(LockError::Lost(format!("the lock file belongs to failover group {}", found.group)));
         }
         let another = found.node.is_some() && ours.node.is_some() && found.node != ours.node;
         if found.epoch > ours.epoch || found.epoch == ours.epoch && another {
@@ -212,7 +212,7 @@ impl Lock {
                 return Ok(());
             }
         }
-        Err(LockError::Lost("other processes keep overwriting it".into()))
+        Err(LockError::Lost("other processes keep overwriting the lock file".into()))
     }
 
     /// Checks the file periodically and sends to `lost` when the lock is lost. An unreadable file does not
@@ -226,7 +226,7 @@ impl Lock {
             let looked = match self.needs_write() {
                 Ok(true) => {
                     print_stderr(format_args!(
-                        "{} contained a token older than {}: corrected",
+                        "{} contained a fencing token older than {}; writing the current token to it",
                         self.file.display(),
                         self.record.epoch
                     ));

@@ -67,7 +67,9 @@ async fn serve(listen: &str, to: String, newest: TokenStore) -> Result<ExitCode,
         print_stderr(format_args!("listening at {at}, for {to}"));
     }
     if newest.file.is_none() {
-        print_stderr("no --state: after a restart, an outdated token is accepted until a newer one is seen");
+        print_stderr(
+            "--state is not set: after a restart, the proxy accepts outdated fencing tokens until it sees a newer one",
+        );
     }
     let shared = Arc::new((to, Mutex::new(newest)));
     loop {
@@ -266,7 +268,7 @@ fn keep_alive(stream: &TcpStream) {
 }
 
 fn outdated_message(epoch: u64, group: &str, newest: u64) -> String {
-    format!("token {epoch} of {group} is outdated, {newest} has been seen")
+    format!("fencing token {epoch} of {group} is outdated: the newer token {newest} has been seen")
 }
 
 fn lock(newest: &Mutex<TokenStore>) -> MutexGuard<'_, TokenStore> {
@@ -304,7 +306,7 @@ impl TokenStore {
             let read = line.split_once(' ').and_then(|(group, epoch)| Some((group, epoch.parse().ok()?)));
             let (group, epoch) = read.filter(|(group, _)| is_name(group)).ok_or_else(|| {
                 cannot(format!("line {} is not `GROUP TOKEN`: {line:?}", n + 1)).hint(
-                    "write the newest token into the file; deleting the file would let outdated tokens in",
+                    "write the newest fencing token into the file; if you delete the file, the proxy will accept outdated tokens",
                 )
             })?;
             newest.groups.insert(group.to_owned(), watch::channel(epoch).0);

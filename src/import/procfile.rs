@@ -152,7 +152,7 @@ fn import_env_files(
         let pairs = all.iter().filter(|(name, _)| *name != "PORT").map(|(name, value)| (name, string(value)));
         root.set("environment", table(pairs));
         let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-        let why = "woodward would parse parts of the file differently, so its values were copied into the tree file; if they are secret, restrict its permissions";
+        let why = "woodward would parse parts of the file differently, so its values were copied into the tree file; if they are secret, restrict the tree file's permissions";
         out.notes.push(Remark { place: names.join(", "), what: String::new(), why: why.into() });
     }
     all

@@ -258,7 +258,7 @@ impl Keeper {
         }
         let DaemonState::Alive { pid, .. } = &self.daemon.state else { return };
         if self.shutdown.stage == ShutdownStage::NotRequested && seconds >= HUNG_AFTER {
-            log_line("killing the daemon because it hangs");
+            log_line("killing the daemon because it is not responding");
             sys::kill(*pid, if seconds == HUNG_AFTER { libc::SIGABRT } else { libc::SIGKILL }, false);
         }
     }

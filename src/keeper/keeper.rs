@@ -245,7 +245,7 @@ impl Keeper {
                 }
             }
             Err(e) => log_line(&format!(
-                "cannot save the process table, so services cannot be adopted if the keeper dies: {e}"
+                "cannot save the process table, so a new keeper cannot take over the services if this keeper dies: {e}"
             )),
         }
         if handed.is_none() {

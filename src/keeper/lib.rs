@@ -80,7 +80,7 @@ mod table;
 pub mod wire;
 
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-compile_error!("the keeper knows the system calls of x86_64 and aarch64");
+compile_error!("the keeper supports only the system calls of x86_64 and aarch64");
 
 use std::ffi::CString;
 use std::fs::File;

@@ -331,7 +331,9 @@ pub(crate) fn read_entries(state: &Path) -> io::Result<Vec<SavedEntry>> {
     let mut there = vec![0; header.len()];
     file.read_exact_at(&mut there, 0)?;
     if there != header || file.metadata()?.len() != LENGTH as u64 {
-        return Err(io::Error::other(format!("{FILE} is from another version, boot or namespace")));
+        return Err(io::Error::other(format!(
+            "{FILE} was written by another woodward version, before the last boot, or in another namespace"
+        )));
     }
     let found = read_records(&file)?;
     if predates_pid_1(&found) {

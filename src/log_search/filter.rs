@@ -47,7 +47,7 @@ impl Filter {
         let until = options.until.as_ref().map_or(Ok(u64::MAX), |text| parse_time("--until", text, now))?;
         if since > until {
             return Err(Failure::usage("cannot use this time range: --since is later than --until")
-                .hint("swap the two values; a duration such as 10m means that long ago"));
+                .hint("swap the two values; note that a duration such as 10m means 10 minutes ago"));
         }
         let grep = options.grep.as_ref().map(|text| {
             Matcher::new(text).map_err(|why| {

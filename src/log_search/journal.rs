@@ -86,7 +86,8 @@ fn next_record(output: &mut BufReader<Program>) -> io::Result<Option<Record>> {
 /// Returns the time of the oldest record of a user. It fails if the caller can read none of that user's records.
 pub fn oldest(uid: u32) -> io::Result<u64> {
     let first = next_record(&mut journalctl(uid, [])?)?;
-    let denied = || io::Error::other(format!("it has no records of user {uid} that you may read"));
+    let denied =
+        || io::Error::other(format!("the journal has no records of user {uid} that you are allowed to read"));
     first.map(|record| record.at()).ok_or_else(denied)
 }
 

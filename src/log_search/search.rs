@@ -234,7 +234,7 @@ impl<'a> Search<'a> {
         if file.writers > streams.iter().map(|stream| &stream.store.path).collect::<HashSet<_>>().len() {
             let name = file.name.display();
             self.warnings
-                .add(format!("{name} is shared; lines shown with that name may be from other services"));
+                .add(format!("several services write to {name}; lines shown under that file name may be from other services"));
         }
         let cut = cursor.leave_to_memory(memory_from);
         self.memory_cutoffs.extend(streams.iter().map(|stream| (stream.key(), (0, cut))));
@@ -277,7 +277,7 @@ impl<'a> Search<'a> {
             if is_selected && line.at == 0 && self.filter.has_range() {
                 let path = &line.path;
                 self.warnings.add(format!(
-                    "some lines of {path} lost their times when the daemon restarted and may be outside the range"
+                    "some lines of {path} lost their timestamps when the daemon restarted and may be outside the requested time range"
                 ));
             }
             is_selected

@@ -12,7 +12,7 @@ use crate::report::print_stderr;
 const MAX_SHOWN: usize = 5;
 
 const LOG_FILE_HINT: &str =
-    "to keep more, send the output to the journal or set `output = { file = ..., stamp = \"time\" }`";
+    "to keep more lines, send the output to the journal or set `output = { file = ..., stamp = \"time\" }`";
 const TIMESTAMP_HINT: &str = "set `stamp = \"time\"` in `output` to search the file by exact times";
 
 /// Why older output is missing.
@@ -77,7 +77,7 @@ impl Warnings {
                 let why = match loss {
                     GapCause::Memory => "only its most recent lines are kept, in memory",
                     GapCause::File => "its log files begin at that time",
-                    GapCause::Journal => "the journal begins at that time",
+                    GapCause::Journal => "the journal's oldest record was written at that time",
                 };
                 format!("output of {path} from before {} is no longer stored: {why}", time(until))
             }
@@ -90,7 +90,7 @@ impl Warnings {
                 _ => format!("between {} and {}", time(*earliest), time(*latest)),
             };
             format!(
-                "lines of {} written {between} have no timestamps and may be outside the range",
+                "lines of {} written {between} have no timestamps and may be outside the requested time range",
                 file.display()
             )
         });

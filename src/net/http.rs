@@ -139,7 +139,7 @@ impl Connection {
         let stream: Box<dyn Stream> = match (place.secure, tls) {
             (false, _) => Box::new(stream),
             (true, Some(tls)) => Box::new(tls.connect(&place.host, stream).await?),
-            (true, None) => return Err(io::Error::other("TLS is not configured for it")),
+            (true, None) => return Err(io::Error::other("TLS is not configured for this https:// URL")),
         };
         let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         let driver = tokio::spawn(async move {

@@ -48,7 +48,7 @@ pub enum TlsError {
     Nobody,
     /// The program was built without TLS support.
     #[cfg(not(feature = "tls"))]
-    #[error("cannot use https: this woodward was built without the feature tls")]
+    #[error("cannot use https: this woodward binary was built without the `tls` feature")]
     LeftOut,
 }
 
@@ -123,7 +123,10 @@ pub(crate) mod real {
                     // creates if there are no extensions, cannot be compared with its key, but etcd accepts
                     // it.
                     if let Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) = pair.keys_match() {
-                        return Err(unusable(key, format!("it is not the key of {}", certificate.display())));
+                        return Err(unusable(
+                            key,
+                            format!("the key does not match the certificate {}", certificate.display()),
+                        ));
                     }
                     config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
                 }

@@ -51,10 +51,12 @@ pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) ->
             }
         }
         format!(
-            "cores go to systemd-coredump, but none was found in {SYSTEMD_DIRECTORY} (coredumpctl info {pid})"
+            "core dumps go to systemd-coredump, but none was found in {SYSTEMD_DIRECTORY}; run coredumpctl info {pid}"
         )
     } else {
-        format!("cores go to {handler}; woodward cannot check whether it stored one for pid {pid}")
+        format!(
+            "core dumps are piped to {handler}; woodward cannot check whether it stored one for pid {pid}"
+        )
     };
     Some(Found { text, file: None })
 }

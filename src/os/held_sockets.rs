@@ -304,7 +304,9 @@ fn explain_address_in_use(address: &Address, taken: io::Error, spared: &[i32], l
         holders.iter().filter(|pid| all && spared.contains(pid)).map(ToString::to_string).collect();
     let remedy = match alone.as_slice() {
         [] => String::new(),
-        pids => format!(", left running by an earlier stop: `kill {}` frees it", pids.join(" ")),
+        pids => {
+            format!(", left running by an earlier stop; run `kill {}` to free the address", pids.join(" "))
+        }
     };
     match process_tree::describe(holders) {
         Some(who) => io::Error::new(taken.kind(), format!("Address already in use by {who}{remedy}")),

@@ -168,13 +168,15 @@ pub enum Unit {
 #[derive(Debug, thiserror::Error)]
 pub enum LeaseError {
     /// The keeper is a thread of this program, so it would die together with the daemon that it must outlive.
-    #[error("cannot enforce the lease: woodward is embedded in another program")]
+    #[error("cannot enforce the failover lease: woodward is embedded in another program")]
     Library,
     /// The keeper has died or does not answer.
-    #[error("cannot enforce the lease: there is no keeper")]
+    #[error(
+        "cannot enforce the failover lease: no keeper process is running to kill the services when it expires"
+    )]
     Unguarded,
     /// The group's cgroup files cannot be opened, so it could not be killed as a whole.
-    #[error("cannot bind {group} to the lease: {why}")]
+    #[error("cannot bind {group} to this node's failover lease: {why}")]
     Group {
         /// The name of the group.
         group: String,
@@ -182,10 +184,14 @@ pub enum LeaseError {
         why: io::Error,
     },
     /// The group's renewal messages or its name do not fit into a request.
-    #[error("cannot bind {0} to the lease: it has too many addresses, or its name is too long")]
+    #[error(
+        "cannot bind {0} to this node's failover lease: the group has too many virtual IP addresses, or its name is too long"
+    )]
     TooLong(String),
     /// The keeper has reached its maximum number of groups.
-    #[error("cannot bind {0}: this node already has the maximum of {GROUPS} failover groups")]
+    #[error(
+        "cannot bind {0} to the failover lease: this node already has the maximum of {GROUPS} failover groups"
+    )]
     Full(String),
     /// The group still has processes.
     #[error("cannot unbind {group}: processes {left:?} are still running")]
@@ -213,9 +219,9 @@ impl LeaseError {
             LeaseError::Group { why, .. } if why.kind() == io::ErrorKind::NotFound => {
                 Some("upgrade to Linux 5.14 or later: failover needs cgroup.kill")
             }
-            LeaseError::Full(_) => {
-                Some("move or stop other groups first, then run `woodward cluster forgive` for this group")
-            }
+            LeaseError::Full(_) => Some(
+                "move or stop other groups first, then run `woodward cluster forgive` so that this node tries the group again",
+            ),
             LeaseError::Watchdog { why, .. } if why.raw_os_error() == Some(libc::EBUSY) => {
                 Some("stop the other program that is using the watchdog")
             }
@@ -606,7 +612,7 @@ impl Lease {
                 let (path, wanted) = (watchdog.path.display().to_string(), watchdog.timeout);
                 if let Some(actual) = set_device_timeout(&device, timeout).filter(|bites| *bites > wanted) {
                     let text = format!(
-                        "the watchdog {path} resets this host {} s after the lease expires, but other nodes take over after {} ms: `wait` must exceed `hold` by at least the watchdog's time",
+                        "the watchdog {path} resets this host {} s after the lease expires, but other nodes take over after {} ms: `wait` must exceed `hold` by at least the watchdog's timeout",
                         actual.as_secs(),
                         wanted.as_millis()
                     );

@@ -576,7 +576,7 @@ pub enum SpawnError {
     #[error("group {0}: not known on this host")]
     NoGroup(String),
     /// The service belongs to a failover group, and this node's lease has expired or has not begun.
-    #[error("this node may not run it: its lease has expired")]
+    #[error("this node may not run the service: the node's failover lease has expired")]
     NoRight,
     /// The clone failed, or a step between clone and exec.
     #[error("{step}: {source}")]

@@ -223,7 +223,7 @@ fn clamp_limit(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u6
     let files =
         files.and_then(|text| text.trim().parse().ok()).filter(|most| *most < hard && is_allowed(*most));
     let most = files.unwrap_or(own.rlim_max);
-    tracing::warn!(child = path, limit = ?what, wanted = hard, most, "a limit is above the maximum allowed here; using the maximum");
+    tracing::warn!(child = path, limit = ?what, wanted = hard, most, "a resource limit (rlimit) is higher than woodward is allowed to set; using the highest allowed value");
     (resource, soft.min(most), most)
 }
 

@@ -193,7 +193,12 @@ impl Client {
         }
         let targets: Vec<u32> = descriptors.iter().map(|&(number, _)| number as u32).collect();
         let targets = Targets::new(&targets).ok_or_else(|| {
-            step("descriptors", io::Error::other("the service has too many, or one has a number below 3"))
+            step(
+                "descriptors",
+                io::Error::other(
+                    "the service has too many file descriptors to pass, or one of them has a number below 3",
+                ),
+            )
         })?;
 
         let mut text = Vec::new();

@@ -307,13 +307,13 @@ impl Agent {
                 .places(&plan.tree.id, None, None)
                 .map_err(|error| (OcfCode::Generic, error.to_string()))?;
             fs::write(self.started_id_file(&host), &self.id)
-                .map_err(|e| failed("cannot save its name", &e))?;
-            fs::write(&starting, "").map_err(|e| failed("cannot record its start", &e))?;
+                .map_err(|e| failed("cannot save the tree's id", &e))?;
+            fs::write(&starting, "").map_err(|e| failed("cannot record that the tree is starting", &e))?;
             let history = places.history.as_deref().filter(|history| history.is_dir());
             let token = self.next_token(history.unwrap_or(&places.run))?;
-            let (_, log) =
-                detach::open_log(&places).map_err(|(_, error)| failed("cannot open its log", &error))?;
-            let errors = log.try_clone().map_err(|e| failed("cannot open its log", &e))?;
+            let (_, log) = detach::open_log(&places)
+                .map_err(|(_, error)| failed("cannot open the daemon's log", &error))?;
+            let errors = log.try_clone().map_err(|e| failed("cannot open the daemon's log", &e))?;
             let program = std::env::current_exe().map_err(|e| failed("cannot run woodward", &e))?;
             let mut command = Command::new(program);
             command.args(["ocf", "host"]).env(GIVEN_TOKEN, token.to_string());
@@ -429,7 +429,7 @@ impl Agent {
 
     fn reload(&self) -> Outcome {
         let program = std::env::current_exe()
-            .map_err(|e| (OcfCode::Generic, format!("cannot find this program: {e}")))?;
+            .map_err(|e| (OcfCode::Generic, format!("cannot find the woodward executable: {e}")))?;
         let mut command = Command::new(program);
         command.arg("apply").arg(&self.tree);
         self.vars.iter().for_each(|(name, value)| {

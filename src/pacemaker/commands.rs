@@ -60,7 +60,7 @@ pub fn run_command(
         }
         "confirm" => run("stonith_admin", &["--confirm", &text("node")]),
         verb => Err(failed(format!("cannot {verb}: this command is not available with Pacemaker"))
-            .hint("see docs/guides/pacemaker.md for the equivalent")),
+            .hint("see docs/guides/pacemaker.md for the equivalent command")),
     }
 }
 

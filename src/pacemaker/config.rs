@@ -131,7 +131,7 @@ impl Config {
         match failover {
             Some(failover) => config.add_failover(failover),
             None => config.notes.push(format!(
-                "{} has no [failover] table: it may run on every node, without an address",
+                "{} has no [failover] table, so it may run on any node and has no virtual IP address",
                 plan.tree.id
             )),
         }
@@ -175,11 +175,11 @@ impl Config {
         self.notes.push(REQUIREMENTS.to_owned());
         if !self.fences.is_empty() {
             self.notes.push(
-                "a node that only votes needs a fence device too: while it is lost, Pacemaker starts nothing"
+                "a quorum-only node needs a fence device too: Pacemaker starts nothing while that node is unreachable and not fenced"
                     .to_owned(),
             );
             self.notes.push(
-                "replace the values in capitals with the options of each node's fence device".to_owned(),
+                "replace the upper-case placeholders with the options of each node's fence device".to_owned(),
             );
         }
     }

@@ -44,7 +44,7 @@ fn add_bans(groups: &mut [Part], constraints: &str) {
         let parts = groups.iter_mut().filter(|part| Some(part.group.as_str()) == group);
         for candidate in parts.flat_map(|part| &mut part.candidates) {
             if bars(location, &candidate.node) {
-                candidate.why_not.push(format!("the constraint {id} bars it from there"));
+                candidate.why_not.push(format!("the location constraint {id} bans the group from this node"));
             }
         }
     }
@@ -123,7 +123,7 @@ pub fn parse_preview(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<F
         Foretold {
             group: part.group.clone(),
             from: part.node.clone().unwrap_or_default(),
-            why: to.is_none().then(|| "Pacemaker finds no node for it".to_owned()),
+            why: to.is_none().then(|| "Pacemaker finds no node that can run the group".to_owned()),
             to,
             order: place,
             predicted: None,
@@ -244,7 +244,7 @@ fn parse_group(
             )
         }
         (_, Some(words)) => words.clone(),
-        (Some(_), None) => "Pacemaker has placed it there".to_owned(),
+        (Some(_), None) => "Pacemaker chose this node for the group".to_owned(),
         (None, None) => "Pacemaker is not running it on any node".to_owned(),
     };
     let candidate = |node: &Node| {

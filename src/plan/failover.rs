@@ -114,18 +114,18 @@ impl Failover {
         }
         if !fenced && !guarded {
             splits.push(
-                "a frozen node can resume and write before its keeper stops it: add a `woodward guard` to the tree, or set fencing = { policy = \"required\" } for every node"
+                "a frozen node can resume and write to shared data before its keeper process kills the services: add a `woodward guard` to the tree, or set fencing = { policy = \"required\" } for every node"
                     .to_owned(),
             );
         }
         if !fenced && !site.watchdog {
             splits.push(
-                "if the keeper is suspended while the daemon is dead, nothing stops the services: set `watchdog_device`, or set fencing = { policy = \"required\" } for every node"
+                "if the keeper is suspended while the daemon is dead, nothing stops the services when another node takes over: set `watchdog_device`, or set fencing = { policy = \"required\" } for every node"
                     .to_owned(),
             );
         } else if !fenced && self.timing.wait.saturating_sub(self.timing.hold) < Duration::from_secs(1) {
             splits.push(
-                "a watchdog counts whole seconds and would fire too late: `wait` must be a second longer than `hold`".to_owned(),
+                "the watchdog counts in whole seconds and would reset the host too late: `wait` must be at least one second longer than `hold`".to_owned(),
             );
         }
         splits

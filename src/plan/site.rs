@@ -35,7 +35,9 @@ pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
                     None if graph.providers.contains_key(tree) => {
                         format!("list the paths of {tree} with woodward plan")
                     }
-                    None => format!("name the file of the tree {tree} too, or check the files one at a time"),
+                    None => format!(
+                        "also pass the file of tree {tree} on the command line, or check the files one at a time"
+                    ),
                 };
                 found.insert(format!(
                     "{path} waits for {provider}, which none of these trees provides\nhint: {hint}"

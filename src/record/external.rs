@@ -108,12 +108,12 @@ pub(crate) fn reword(line: &mut FactLine, what: What, link: Option<&Link>) {
     line.fields.insert("external".to_owned(), true.into());
     line.text = match (what, link) {
         (What::Started, _) => "waiting for the external service".to_owned(),
-        (What::Adopted, _) => "still watched, adopted by this daemon".to_owned(),
+        (What::Adopted, _) => "the new daemon continues to watch the external service".to_owned(),
         (What::Asked { .. }, _) => {
             line.fields.remove("signal");
             "asked to stop watching".to_owned()
         }
-        (What::Ended { asked: true, .. }, _) => "ended: no longer watched".to_owned(),
+        (What::Ended { asked: true, .. }, _) => "ended: the external service is no longer watched".to_owned(),
         (What::Ended { .. }, Some(link)) if link.change.is_some() => {
             link.add_to(line);
             format!("ended: {}", link.description())

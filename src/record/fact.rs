@@ -225,7 +225,7 @@ fn exhausted_name(then: Exhausted) -> &'static str {
 pub(super) fn restart_clause(line: &FactLine, along: &str) -> String {
     let count = line.number("count").unwrap_or(0);
     let account = if count == 0 && line.flag("own_limit") {
-        "an external child does not count toward the limit".to_owned()
+        "an external child does not count toward the limit on restarts".to_owned()
     } else if count == 0 {
         let by = line.word("by").map(|_| format!(" {}", line.by_whom())).unwrap_or_default();
         format!("requested{by}, does not count toward the limit")
@@ -301,7 +301,7 @@ impl FactWriter<'_> {
                 }
                 (FactKind::Starting, "starting".to_owned())
             }
-            What::Adopted => (FactKind::Adopted, "already running, adopted by this daemon".to_owned()),
+            What::Adopted => (FactKind::Adopted, "already running, taken over by the new daemon".to_owned()),
             What::Started => (FactKind::Started, self.started()),
             What::Ready => (FactKind::Ready, self.ready()),
             What::Declined => (FactKind::Declined, "declined to start".to_owned()),
@@ -336,7 +336,10 @@ impl FactWriter<'_> {
                 (FactKind::LimitExceeded, self.limit_exceeded(then, own_limit))
             }
             What::AutoShutdown => {
-                let text = format!("significant child exited: {} shuts down", leaf(self.supervisor()));
+                let text = format!(
+                    "a child marked `significant` exited, so supervisor {} shuts down",
+                    leaf(self.supervisor())
+                );
                 (FactKind::AutoShutdown, text)
             }
             What::Parked { until } => {
@@ -368,7 +371,9 @@ impl FactWriter<'_> {
             self.put("changed", keys.to_vec());
         }
         match what {
-            ByApply::Started => (FactKind::StartedByApply, "started by apply: new in the tree".to_owned()),
+            ByApply::Started => {
+                (FactKind::StartedByApply, "started by apply: new in the tree file".to_owned())
+            }
             ByApply::Stopped => {
                 (FactKind::StoppedByApply, "stopped by apply: no longer in the tree".to_owned())
             }
@@ -498,7 +503,7 @@ impl FactWriter<'_> {
             return format!("asked to stop: console input, then {signal}, timeout {time}");
         }
         match worker.stop.command.as_ref().and_then(|command| command.first()) {
-            Some(program) => format!("asked to stop: {program}, then {signal}, timeout {time}"),
+            Some(program) => format!("asked to stop: command {program}, then {signal}, timeout {time}"),
             None => format!("asked to stop: {signal}, timeout {time}"),
         }
     }

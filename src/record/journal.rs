@@ -95,7 +95,7 @@ impl JournalWriter {
                 let lost = std::mem::take(&mut self.lost) + self.unsent.swap(0, Ordering::Relaxed);
                 if lost > 0 {
                     let s = if lost == 1 { "" } else { "s" };
-                    let text = format!("writing to the journal again; {lost} record{s} did not reach it");
+                    let text = format!("writing to the journal again; {lost} record{s} could not be written");
                     self.callback.note("", "journal_back", text);
                 }
                 true

@@ -69,7 +69,7 @@ macro_rules! kinds {
 
 kinds! {
     Adopted "adopted" Info
-        "A running process was adopted"
+        "A new daemon took over a running process"
         "The process was already running when a new daemon started. It keeps running.";
     Applied "applied" Notice
         "A tree file was applied"
@@ -96,14 +96,14 @@ kinds! {
         "A fault was injected"
         "`woodward chaos` is testing how this tree recovers. The failures that follow are intentional.";
     ClockSet "clock_set" Notice
-        "The clock of this host was set"
+        "The clock of this host was changed"
         "The system clock jumped by the amount in the message, so earlier timestamps are off by that amount. `woodward availability`, `woodward why` and `woodward status` correct for the jump.";
     ClusterJoined "cluster_joined" Notice
         "This node has joined its cluster"
         "The node can now be assigned failover groups. Any groups that it ran before joining have been stopped. For details, run: woodward cluster status.";
     ConsoleAttached "console_attached" Info
         "An operator attached to a console"
-        "The operator named in the message sees the service's terminal. Only the most recent operator who is not read-only can type.";
+        "The operator named in the message sees the service's terminal. Only the operator who most recently attached with write access can type.";
     ConsoleDetached "console_detached" Info
         "An operator detached from a console"
         "The service keeps running.";
@@ -121,13 +121,13 @@ kinds! {
         "Its start condition was not met. This is not a failure: the service counts as completed.";
     DependentsSkipped "dependents_skipped" Warning
         "A service stops before some of its dependents on other hosts"
-        "The hosts in the message did not answer, or did not stop their dependent services in time. They react when they next hear of the service. Run `woodward status` on them.";
+        "The hosts named in the message did not respond, or did not stop their dependent services in time. They react when they next receive the state of the service. Run `woodward status` on those hosts.";
     DependentsStopped "dependents_stopped" Info
         "The dependents of a service have stopped on all other hosts"
-        "The service itself is stopped next.";
+        "woodward now stops the service that they depend on.";
     DependentsStopping "dependents_stopping" Info
         "A service waits for its dependents on other hosts to stop"
-        "Services on the hosts in the message restart together with this service, so they are stopped first.";
+        "The hosts named in the message run services that restart together with this service, so those services are stopped first.";
     Done "done" Info
         "A task has completed"
         "It finished successfully and is not restarted.";
@@ -138,7 +138,7 @@ kinds! {
         "A process exited"
         "The message gives the exit status. If it names a signal that woodward did not send, the signal came from an operator, from the kernel (for out-of-memory kills, see `journalctl -k`), or from a bug in the program.\nFor the whole incident, run: woodward why @WOODWARD_PATH@. For its last output, run: woodward logs @WOODWARD_PATH@.";
     Evicted "evicted" Warning
-        "A process that should no longer run was stopped"
+        "A process left from before the daemon restarted was stopped"
         "A new daemon found the process still running, but its service is no longer in the tree file, or this node may no longer run its failover group. The message says which.";
     ExecFinished "exec_finished" Info
         "An operator's command has finished"
@@ -172,7 +172,7 @@ kinds! {
         "Its virtual IP addresses have been removed, and its services are now being stopped.";
     GroupStuck "group_stuck" Error
         "A failover group was killed but has not exited"
-        "One of its processes is stuck in the kernel, usually on an unresponsive disk or file server. No other node starts the group until the process has exited or this node is dead. Fix the cause, or power off this node.";
+        "One of its processes is stuck in the kernel, usually on an unresponsive disk or file server. No other node starts the group until the process has exited or this node is declared dead. Fix the cause, or power off this node.";
     Held "held" Notice
         "Automatic restarts are suspended"
         "An operator ran `woodward hold`. If the service exits, it is not restarted until the hold expires or you run: woodward release @WOODWARD_PATH@.";
@@ -184,31 +184,31 @@ kinds! {
         "Services are not affected. New events are buffered in memory. Free up disk space or fix the error in the message, and woodward will write them to the history.";
     CoreDump "core_dump" Warning
         "A service was killed by a signal that dumps core"
-        "The message names the core file if woodward has found it, and otherwise the program that `kernel.core_pattern` passes cores to.";
+        "If woodward found the core file, the message gives its path. Otherwise it names the program that `kernel.core_pattern` pipes core dumps to.";
     Evidence "evidence" Notice
-        "Evidence is collected from a hung service"
+        "Diagnostics are being collected from a hung service"
         "The `before_kill` hook runs before the service is stopped or killed. `woodward why` shows its output.";
     Saved "saved" Notice
-        "A saved stop or variable has changed"
-        "Saved stops and variables survive a reboot and a failover. `woodward start` removes a saved stop, and `woodward apply --unset` removes a saved variable.";
+        "A persistent stop or variable was saved or removed"
+        "A saved stop keeps a service stopped, and a saved variable keeps its value, even after a reboot or a failover. `woodward start` removes a saved stop, and `woodward apply --unset` removes a saved variable.";
     HookFailed "hook_failed" Warning
         "A hook has failed"
         "A hook such as `before_start` or `after_stop` failed. The message names the command.";
     JobDue "job_due" Info
         "A scheduled job is due"
-        "The job is being started for the due time in the message.";
+        "The job is being started for the scheduled time given in the message.";
     JobFailed "job_failed" Error
         "A run of a scheduled job has failed"
         "The run is not repeated, and the job runs again at its next due time. For its output, run: woodward logs @WOODWARD_PATH@. To run it now, run: woodward start @WOODWARD_PATH@.";
     JobMissed "job_missed" Warning
         "A run of a scheduled job was missed"
-        "The job could not start within `late` of its due time, for the reason in the message. To run it now, run: woodward start @WOODWARD_PATH@.";
+        "The job could not start within the allowed delay (`late`) after its scheduled time, for the reason in the message. To run it now, run: woodward start @WOODWARD_PATH@.";
     JobReplaced "job_replaced" Notice
-        "A run of a scheduled job is stopped for the next one"
-        "The job was due while its previous run was still going, and its `overlap` is `replace`.";
+        "A run of a scheduled job is stopped to make way for the next one"
+        "The job was due while its previous run was still in progress. Its `schedule` sets `overlap` to `replace`, so the previous run is stopped.";
     JobSkipped "job_skipped" Notice
         "A run of a scheduled job was skipped"
-        "The job was due while its previous run was still going. See `overlap` in its `schedule`.";
+        "The job was due while its previous run was still in progress. To change what happens then, set `overlap` in its `schedule`.";
     JournalBack "journal_back" Notice
         "The journal accepts records again"
         "The message gives the number of records that were dropped. Dropped events are still in the history.";
@@ -241,7 +241,7 @@ kinds! {
         "The service sent `MAINPID=` through sd_notify. Signals now go to that process, and the service is down when that process exits.";
     Maintenance "maintenance" Warning
         "Automatic failover was suspended or resumed"
-        "In maintenance mode, no failover group is started, moved or taken over automatically. To leave it, run: woodward cluster maintenance off.";
+        "In maintenance mode, no failover group is started, moved or taken over automatically. To leave maintenance mode, run: woodward cluster maintenance off.";
     NameTaken "name_taken" Error
         "Two nodes have the same name"
         "The node that joined first keeps running, and this node runs no failover groups. Give this node a unique name (the setting `node`, or its host name) and restart woodward.";
@@ -283,10 +283,10 @@ kinds! {
         "woodward has stopped restarting the service, usually because it crashed too often. It stays down until you start it, or until the next retry if one is scheduled.\nTo find the cause, run: woodward why @WOODWARD_PATH@\nTo start it now, run: woodward start @WOODWARD_PATH@";
     ProviderBack "provider_back" Notice
         "The state of a service on another host is known again"
-        "It has not restarted in the meantime, so nothing is restarted here.";
+        "The remote service has not restarted in the meantime, so no service on this host is restarted.";
     ProviderLost "provider_lost" Warning
         "The state of a service on another host is unknown"
-        "This host cannot reach etcd, or the provider's host has stopped reporting. Its dependents keep running, unless `lost_timeout` is set. Check etcd, the network and the provider's host.";
+        "This host cannot reach etcd, or the remote service's host has stopped reporting. Local services that depend on the remote service keep running, unless `lost_timeout` is set. Check etcd, the network and the remote host.";
     Ready "ready" Info
         "A service is ready"
         "It has finished starting. Services that were waiting for it can now start.";
@@ -307,7 +307,7 @@ kinds! {
         "This record repeats other events in the format of an Erlang/OTP supervisor report.";
     Restart "restart" Notice
         "A service is being restarted"
-        "Its supervisor's strategy, @WOODWARD_STRATEGY@, decides which other services restart with it. The message says how many do, and how much of the restart limit is used up.";
+        "Its supervisor's strategy, @WOODWARD_STRATEGY@, decides which other services restart with it. The message gives their number, and how much of the restart limit is used up.";
     RestartedByApply "restarted_by_apply" Notice
         "A service is restarted because its configuration changed"
         "`woodward apply` found changes in the service's configuration. The message lists the changed keys.";
@@ -319,7 +319,7 @@ kinds! {
         "The services that this service depends on are up again.";
     SettingsRefused "settings_refused" Error
         "A setting cannot be used"
-        "Services keep running, but alerts may not be delivered, or the daemon uses its previous settings. Run `woodward settings` to find the mistake, fix it, and run `woodward upgrade` to load the new settings.";
+        "Services keep running, but either alerts may not be delivered or the daemon is still using its previous settings. Run `woodward settings` to find the mistake, fix it, and run `woodward upgrade` to load the new settings.";
     Sick "sick" Warning
         "A health check has failed"
         "Too many consecutive checks failed, so the service is stopped and handled as if it had crashed. For details, run: woodward why @WOODWARD_PATH@.";
@@ -340,7 +340,7 @@ kinds! {
         "`woodward apply` started a service that is new in the tree file.";
     StartedByHand "started_by_hand" Notice
         "An operator started a service"
-        "The service had been stopped manually or parked, and is now being started on request.";
+        "The service had been stopped manually or parked (left down after failures), and is now being started on request.";
     Starting "starting" Info
         "A service is starting"
         "woodward runs its `before_start` hooks, if it has any, and then starts its process.";
@@ -364,7 +364,7 @@ kinds! {
         "Failover groups that were killed during the outage are restarted, on this node or another.";
     StoreOlder "store_older" Error
         "The cluster state in etcd has been rolled back"
-        "etcd was restored from a backup or emptied. No failover group runs until an operator confirms this. If it was intended, run on one node: woodward cluster confirm --etcd. Otherwise, check etcd first.";
+        "etcd was restored from a backup or emptied. No failover group runs until an operator accepts the rollback. If it was intended, run on one node: woodward cluster confirm --etcd. Otherwise, check etcd first.";
     StoreRefused "store_refused" Error
         "etcd cannot be used"
         "etcd rejects requests, for example because of authentication, permissions, its storage quota or its version. The message contains the error. This node runs no failover groups until the problem is fixed.";

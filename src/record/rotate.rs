@@ -322,7 +322,7 @@ impl RotatingFile {
         self.retry_at_size = 0;
         if let Err(error) = rotated_files::rotate(&open.real_path, self.keep, place) {
             self.retry_at_size = open.size + (open.size / 4).max(4096);
-            tracing::warn!(file = %self.path.display(), %error, "cannot rotate the file; it grows until rotation succeeds");
+            tracing::warn!(file = %self.path.display(), %error, "cannot rotate the log file; it keeps growing until rotation succeeds");
         }
     }
 }

@@ -173,7 +173,7 @@ impl Health {
     pub fn words(&self, zone: i32) -> String {
         let mut text = format!("{} of {}", self.good, self.asked);
         if let Some(other) = &self.waits_for {
-            text.push_str(&format!("; not checked while {other} is not up"));
+            text.push_str(&format!("; health not checked while {other} is not up"));
         }
         if let Some(figures) = &self.starved {
             text.push_str(&format!("; starved, one grace period: {figures}"));

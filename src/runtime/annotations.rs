@@ -119,7 +119,7 @@ impl Annotations {
                 budget.map_or(last.to_owned(), |budget| {
                     let period = span(Duration::from_secs(budget.period.into()));
                     match budget.intensity {
-                        0 => format!("{last}, and no restart is allowed"),
+                        0 => format!("{last}, and the restart limit is 0"),
                         allowed => format!("{last}, {} times in {period}", allowed.saturating_add(1)),
                     }
                 })

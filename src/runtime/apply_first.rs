@@ -108,7 +108,7 @@ impl Handle {
             self.record().fact(fact);
             self.record().keep();
         };
-        record("started_by_apply", "runs before the apply changes anything".to_owned());
+        record("started_by_apply", "started before the apply changes anything (`apply_first`)".to_owned());
         let end = match spec.runtime_max {
             Some(limit) => tokio::time::timeout(limit, end)
                 .await

@@ -190,7 +190,7 @@ impl Faults {
                 self.note(
                     path,
                     generation,
-                    "chaos: resumed; the daemon that had paused it has exited".into(),
+                    "chaos: resumed with SIGCONT, because the daemon that paused it has exited".into(),
                 );
             }
         }
@@ -275,7 +275,7 @@ impl Faults {
                 let output = self.0.record.writer(path);
                 let output = output.ok_or_else(|| failed(io::Error::other("its output is not captured")))?;
                 self.flood(path, &output, time).map_err(failed)?;
-                format!("a flood of lines for {}", span(time))
+                format!("flooding its output with log lines for {}", span(time))
             }
             Kind::Daemon => unreachable!("a fault of the daemon has no target and is handled above"),
         };
@@ -291,7 +291,10 @@ impl Faults {
         matches!(table.at_start.get(path)?.0, AtStart::Fail).then(|| {
             table.at_start.remove(path);
             self.0.waiting.store(table.at_start.len(), Ordering::Relaxed);
-            SpawnError::Step { step: "exec".to_owned(), source: io::Error::other("made to fail by chaos") }
+            SpawnError::Step {
+                step: "exec".to_owned(),
+                source: io::Error::other("failure injected by woodward chaos"),
+            }
         })
     }
 

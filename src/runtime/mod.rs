@@ -150,7 +150,7 @@ pub enum ServiceActionError {
     #[error("cannot signal or reload {0}: it is not a service")]
     NoWorker(String),
     /// The service has no `reload` key in its tree file.
-    #[error("cannot reload {0}: it has no `reload`")]
+    #[error("cannot reload {0}: its `reload` key is not set")]
     NoReload(String),
     /// The service has no main process.
     #[error("cannot {verb} {path}: it is not running")]

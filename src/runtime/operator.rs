@@ -130,7 +130,7 @@ impl Handle {
             return Err(cannot(Code::Failed, "it is external, and has no process on this host"));
         }
         if let Some(unit) = &service.plan.unit {
-            return Err(cannot(Code::Failed, &format!("systemd runs it as {unit}")));
+            return Err(cannot(Code::Failed, &format!("it is run by systemd as the unit {unit}")));
         }
         let Some(worker) = service.worker.filter(|worker| worker.pid().is_some()) else {
             return Err(cannot(Code::Failed, "it is not running").hint(format!("woodward status {path}")));

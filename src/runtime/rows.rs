@@ -153,7 +153,7 @@ fn shown_reason(row: &view::Row, state: State, annotation: Option<&Annotation>) 
     if let (State::Parked, Some(sibling)) =
         (state, reason.as_ref().and_then(|text| text.strip_prefix("restarted with ")))
     {
-        return Some(format!("stopped with {sibling} and not restarted"));
+        return Some(format!("stopped with its sibling {sibling} and not restarted"));
     }
     let is_declared_success = state == State::Stopped
         && row.key.is_some()

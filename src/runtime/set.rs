@@ -33,16 +33,17 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
     if let Some((key, _)) = set.values.iter().find(|(key, _)| !known.contains(&key.as_str())) {
         return Err(format!("`{key}` cannot change while a service runs; these can: {}", known.join(", ")));
     }
-    let mut root: Table = layer.parse().map_err(|error| format!("its layer cannot be read: {error}"))?;
+    let mut root: Table =
+        layer.parse().map_err(|error| format!("its layer (drop-in file) cannot be read: {error}"))?;
     let mut ids = set.path.split('/').skip(1).peekable();
     if ids.peek().is_none() {
-        return Err("a tree has no limits of its own".to_owned());
+        return Err("a tree has no limits of its own; set them on one of its services".to_owned());
     }
     let mut at = &mut root;
     for id in ids {
         let children = at.entry("child").or_insert_with(|| Value::Array(Vec::new()));
         let Value::Array(children) = children else {
-            return Err("its layer file has no list of children".to_owned());
+            return Err("its layer (drop-in file) has no list of children".to_owned());
         };
         let is = |child: &Value| child.get("id").and_then(Value::as_str) == Some(id);
         let place = children.iter().position(is).unwrap_or_else(|| {
@@ -50,7 +51,7 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
             children.len() - 1
         });
         let Some(Value::Table(child)) = children.get_mut(place) else {
-            return Err("its layer file is not a valid tree file".to_owned());
+            return Err("its layer (drop-in file) is not a valid tree file".to_owned());
         };
         at = child;
     }

@@ -133,7 +133,7 @@ impl Tasks {
         let checks = || self.0.checks.locked();
         let own = checks().get(&*format!("{}{name}", template(path))).cloned();
         let Some(ask) = own.or_else(|| checks().get(name).cloned()) else {
-            return Err(format!("this program has no check {name}"));
+            return Err(format!("this program has not registered a check named {name}"));
         };
         // Call the closure inside the spawned task, so that a panic becomes a failed check.
         let mut asked = AbortOnDrop(self.spawn(async move { ask().await }));

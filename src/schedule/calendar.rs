@@ -39,7 +39,7 @@ impl Zone {
             (Ok(rules), _) => Ok(Zone { rules, name: None }),
             (Err(_), None) => Ok(Zone { rules: TimeZone::UTC, name: None }),
             (Err(_), Some(name)) => {
-                Err(format!("cannot load the time zone \"{name}\" that TZ names: {}", why_missing()))
+                Err(format!("cannot load the time zone \"{name}\" set in the TZ variable: {}", why_missing()))
             }
         }
     }

@@ -227,9 +227,16 @@ fn expand_shorthand(word: &str) -> Result<Option<&'static str>, String> {
         "quarterly" => "01,04,07,10-01",
         "semiannually" => "01,07-01",
         "yearly" | "annually" | "@yearly" | "@annually" => "01-01",
-        "@reboot" => return Err("a one-shot without `schedule` runs when the tree starts".to_owned()),
+        "@reboot" => {
+            return Err(
+                "@reboot is not supported; remove `schedule`, and the one-shot runs when the tree starts"
+                    .to_owned(),
+            );
+        }
         other if other.starts_with('@') => {
-            return Err("the names are @hourly, @daily, @weekly, @monthly and @yearly".to_owned());
+            return Err(
+                "the supported shortcuts are @hourly, @daily, @weekly, @monthly and @yearly".to_owned()
+            );
         }
         _ => return Ok(None),
     }))
@@ -254,7 +261,11 @@ fn parse_list(text: &str, field: Field, range_mark: &str, downwards: bool) -> Re
         let (range, step) = match item.split_once('/') {
             Some((range, step)) => match step.parse::<usize>() {
                 Ok(step) if step > 0 => (range, Some(step)),
-                _ => return Err(format!("the step \"{step}\" of the {name} is not a positive whole number")),
+                _ => {
+                    return Err(format!(
+                        "the step \"{step}\" in the {name} field is not a positive whole number"
+                    ));
+                }
             },
             None => (item, None),
         };
@@ -274,7 +285,7 @@ fn parse_list(text: &str, field: Field, range_mark: &str, downwards: bool) -> Re
             },
         };
         if first > last {
-            return Err(format!("the range {range} of the {name} runs backwards"));
+            return Err(format!("the range {range} in the {name} field runs backwards"));
         }
         values.extend((first..=last).step_by(step.unwrap_or(1)));
         values = sorted(values);

@@ -44,7 +44,9 @@ impl Groups {
                 list.iter().map(|host| host.get_ref().as_str().map(str::to_owned)).collect::<Option<Vec<_>>>()
             });
             let hosts = match (check_host_name(name), texts) {
-                _ if name == ALL => Err("this name is reserved for the hosts of all groups".to_owned()),
+                _ if name == ALL => {
+                    Err("this group name is reserved: it selects the hosts of all groups".to_owned())
+                }
                 (Err(why), _) => Err(why.to_owned()),
                 (Ok(()), None) => Err("expected a list of host names".to_owned()),
                 (Ok(()), Some(hosts)) => {

@@ -108,7 +108,7 @@ pub const KEYS: &[Key] = &[
         "memory_facts",
         "2M",
         Takes::Size(64 << 10, G),
-        "Memory for recent events, for all services together.",
+        "Size of the in-memory buffer for recent events, shared by all services.",
     ),
     key(
         "memory_facts_per_child",
@@ -116,18 +116,23 @@ pub const KEYS: &[Key] = &[
         Takes::Count(16, 100_000),
         "Number of recent events kept in memory for each service and supervisor.",
     ),
-    key("memory_lines", "64K", Takes::Size(1 << 10, 64 * M), "Memory for the recent output of each service."),
+    key(
+        "memory_lines",
+        "64K",
+        Takes::Size(1 << 10, 64 * M),
+        "Size of the in-memory buffer for the recent output of each service.",
+    ),
     key(
         "memory_queue",
         "8M",
         Takes::Size(64 << 10, G),
-        "Size of the write queue for each destination (disk, journal or console) that is slow.",
+        "Size of the queue that buffers writes when a destination (disk, journal or console) is slow. Each destination has its own queue.",
     ),
     key(
         "evict_within",
         "10s",
         Takes::Time(Duration::from_secs(3600)),
-        "Time that a running service gets to stop when it is no longer in any tree.",
+        "Stop timeout for a running service that is no longer in any tree.",
     ),
     key(
         "chaos",
@@ -241,13 +246,13 @@ pub const KEYS: &[Key] = &[
         "ssh_command",
         "ssh -T -o BatchMode=yes",
         Takes::Text("a command with its options"),
-        "Command with which `-H` reaches a host. The host name and the remote command are appended to it.",
+        "Command that `-H` uses to connect to a remote host. The host name and the remote command are appended to it.",
     ),
     key(
         "remote_program",
         "woodward",
         Takes::Text("a command such as /opt/bin/woodward or sudo -n woodward"),
-        "Command that runs woodward on the hosts that `-H` reaches.",
+        "Command that runs woodward on a remote host selected with `-H`.",
     ),
     key(
         "host_timeout",

@@ -34,10 +34,12 @@ pub(crate) fn resolve_fault_path(plan: &Plan, fault: Fault) -> Result<Fault, Fai
             let near = resolve::nearest(&fault.path, paths());
             Err(near.map(|near| failure.clone().hint(format!("did you mean {near}?"))).unwrap_or(failure))
         }
-        ref found => {
-            Err(Failure::usage(format!("cannot simulate {}: it matches {}", fault.path, found.join(", ")))
-                .hint("use a longer path"))
-        }
+        ref found => Err(Failure::usage(format!(
+            "cannot simulate {}: the name matches several services: {}",
+            fault.path,
+            found.join(", ")
+        ))
+        .hint("use a longer path")),
     }
 }
 
@@ -191,7 +193,7 @@ impl Transcript<'_> {
             Some(TreeEnd::Failover) => "the tree gave up; it would fail over to another node".to_owned(),
             Some(TreeEnd::Reboot) => "the tree gave up; woodward run would exit with 1, and generated systemd units would reboot the host".to_owned(),
             Some(TreeEnd::Essential(_)) => "the essential service exited; nothing is left running".to_owned(),
-            None if !rests => format!("{up} of {all} up; the tree never settles"),
+            None if !rests => format!("{up} of {all} up; the tree keeps restarting and never settles"),
             None => format!("{up} of {all} up"),
         };
         let mut text = format!("now  {text}");

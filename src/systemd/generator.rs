@@ -108,7 +108,7 @@ fn generate_tree(
     let taken_by_others = shadowed_units(options.scope, Path::new("/"), dir, &plan.tree.id, names);
     if let Some(path) = taken_by_others.first() {
         return Err(format!(
-            "a unit with this name already exists, {}; give the tree another id",
+            "a unit with the same name already exists at {}; give the tree another id",
             path.display()
         ));
     }

@@ -229,7 +229,7 @@ fn check_inside_tree_dir(files: &BTreeSet<PathBuf>, tree: &Path) -> Result<(), F
         outside.join(", ")
     );
     Err(Failure::new(Code::Config, message)
-        .hint("move the files into that directory, or use their installed paths and name their package with --needs"))
+        .hint("move the files into the tree's directory, or refer to them by their installed paths and add the package that installs them with --needs"))
 }
 
 /// Copies files and directories recursively, following symbolic links.
@@ -285,7 +285,7 @@ fn external_programs(rendered: &Rendered, there: &Path) -> Vec<String> {
                 _ if program.contains('/') => drop(found.insert(program.to_owned())),
                 Ok(file) => drop(found.insert(file.display().to_string())),
                 Err(_) => print_stderr(format_args!(
-                    "warning: {}: {program} is not on this host, so its package is unknown",
+                    "warning: {}: {program} is not installed on this host, so the package that provides it is unknown",
                     worker.path
                 )),
             }

@@ -195,7 +195,7 @@ pub fn check_ownership(dir: &Path, steps: &[Step], force: bool) -> Result<(), Fa
     let hint = if yields {
         "nothing was written; move your changes to drop-ins, or use --force to discard them"
     } else {
-        "nothing was written; use --prefix to give the units other names"
+        "nothing was written; use --prefix to choose different unit names"
     };
     Err(Failure::new(Code::Failed, lines.join("\n")).hint(hint))
 }

@@ -68,7 +68,7 @@ pub fn supervisor(
         let span = settings.span("strategy").unwrap_or(written.span);
         report.warning(
             span,
-            format!("rest_for_one in {path} restarts no siblings: no child is `after` another"),
+            format!("rest_for_one in {path} restarts no siblings, because no child depends on another through `after`"),
         );
     }
     let own = match settings.get("shutdown") {
@@ -81,7 +81,7 @@ pub fn supervisor(
         && spec.order == Order::Listed
     {
         let message = format!(
-            "the children of {path} may take {} to stop, but {path} itself is allowed only {}",
+            "the children of {path} may take {} to stop, but the stop timeout (`shutdown`) of {path} is only {}",
             durations::show(sum),
             durations::show(own)
         );
@@ -106,7 +106,7 @@ fn restart_limit_warning(spec: &spec::Supervisor, made: &PlannedChild, otp: bool
     if patience.never() {
         let (crashes, period) = (patience.intensity + 1, durations::show(patience.period));
         return Some(format!(
-            "would never {end}: backoff spreads {crashes} crashes over {after}, but the restart limit's period is {period}"
+            "would never {end}: with backoff, {crashes} crashes take {after}, but the restart limit only counts those within {period}"
         ));
     }
     let hasty = !otp && patience.intensity > 0 && patience.gives_up_after < Duration::from_secs(1);

@@ -40,22 +40,30 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         if !has_console {
             // A value from `[defaults]` applies only to the services that have a console.
             if own.get("stop").and_then(|stop| stop.table()).is_some_and(|stop| stop.has("input")) {
-                refuse(span, "`stop.input` needs a console to type into", "set console = true");
+                refuse(span, "`stop.input` requires `console = true`", "set console = true");
             }
         } else if stop.get("command").is_some() {
             refuse(span, "`stop` has both `input` and `command`", "remove one of the two");
         } else if input.is_empty() || input.len() > MAX_STOP_INPUT {
             let message = format!("`stop.input` must have 1 to {MAX_STOP_INPUT} bytes");
-            refuse(span, &message, "set the keys that make the service exit, such as \"exit\\n\"");
+            refuse(
+                span,
+                &message,
+                "set it to the keystrokes that make the service exit, such as \"exit\\n\"",
+            );
         }
     }
     let Some(span) = settings.span("console").filter(|_| has_console) else { return };
     for key in ["unit", "container"].into_iter().filter(|key| own.has(key)) {
-        refuse(span, &format!("`console` does not apply to a {key}"), "remove `console`");
+        refuse(span, &format!("`console` does not apply to a service with `{key}`"), "remove `console`");
     }
     for entry in ["stdin", "stderr"].into_iter().filter_map(|key| own.entry(key)) {
         let message = format!("`{}` does not apply to a service with a console", entry.key);
-        refuse(entry.key_span, &message, "remove it: all three standard streams are the terminal");
+        refuse(
+            entry.key_span,
+            &message,
+            "remove it: with a console, stdin, stdout and stderr are all connected to the terminal",
+        );
     }
     if settings.table("stop").and_then(|stop| stop.keyword("kill")) == Some("process") {
         let hint = "remove `stop.kill`: the terminal is closed when the main process exits";

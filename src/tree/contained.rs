@@ -117,7 +117,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         (None, Some(_)) if !own.has("command") => {
             refuse(
                 span,
-                "a `rootfs` has no default command",
+                "`rootfs` requires `command`, because a root file system has no default command",
                 "set the program to run in it: command = [\"/bin/program\"]",
             );
         }
@@ -158,7 +158,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         Some(Engine::Docker) => {
             if table.get("rootfs").is_some() {
                 let hint = "create an image with `tar -C DIRECTORY -c . | docker import - NAME`, or set engine = \"podman\"";
-                refuse(at("rootfs"), "docker runs images only", hint);
+                refuse(at("rootfs"), "docker does not support `rootfs`; it runs only images", hint);
             }
             for key in NOT_FOR_DOCKER {
                 if let Some(span) = settings.span(key) {
@@ -204,8 +204,9 @@ pub fn reject_docker_in_failover(reader: &mut Reader, tree: &Table) {
     let paths: Vec<String> =
         reader.workers.iter().filter(by_docker).map(|worker| worker.path.clone()).collect();
     for path in paths {
-        let message =
-            format!("{path}: a docker container could keep running while another node starts its own");
+        let message = format!(
+            "{path}: after a failover, a docker container could keep running on the old node while the new node starts another"
+        );
         reader.report().error(entry.key_span, message).hint("set engine = \"podman\" in its `container`");
     }
 }

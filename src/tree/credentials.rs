@@ -33,7 +33,7 @@ pub fn check(vars: &mut Variables, settings: &DecodedTable, environment: &mut En
                 format!("{path}: the credential {} is not the absolute path of a file", quoted(name));
             vars.report
                 .error(span, message)
-                .hint("name the file that contains the secret; ${dir}/NAME is next to the tree file");
+                .hint("give the absolute path of the file that contains the secret; use ${dir}/NAME for a file next to the tree file");
         }
     }
     if settings.table("container").is_some() {

@@ -56,7 +56,10 @@ fn report_unknown_key(vars: &mut Variables, table: &Table, written: &str, span: 
             .iter()
             .any(|group| group.iter().any(|key| key.name == written));
     let hint = if outside {
-        Some(format!("the key is below {}: move it above that header", vars.report.sources.text(table.span)))
+        Some(format!(
+            "TOML assigns this key to the table {}: move it above that header",
+            vars.report.sources.text(table.span)
+        ))
     } else if never {
         Some("this key is never inherited; set it on the child or supervisor itself".to_owned())
     } else {
@@ -677,8 +680,11 @@ pub fn report_misplaced_keys(vars: &mut Variables, table: &Table, around: Keys) 
     for entry in table.entries.iter().filter(|_| header.starts_with('[')) {
         if keys::find(around, &entry.key).is_some() {
             vars.report
-                .error(entry.key_span, format!("`{}` is below the header {header}", entry.key))
-                .hint("move keys of the tree or child above its first table header");
+                .error(
+                    entry.key_span,
+                    format!("`{}` is below the header {header}, so TOML assigns it to that table", entry.key),
+                )
+                .hint("move the keys of a tree or child above its first table header");
         }
     }
 }

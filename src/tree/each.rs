@@ -20,7 +20,10 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
     else {
         let values = vars.report.sources.text(each.span).to_owned();
         let hint = match each.table() {
-            Some(_) => "use each.x = [...]; to repeat over several names, nest supervisors".to_owned(),
+            Some(_) => {
+                "set one variable, as in each.x = [...]; to repeat over several variables, nest supervisors"
+                    .to_owned()
+            }
             None => format!("write {{ n = {values} }}"),
         };
         vars.report.error(each.span, "`each` needs a table with exactly one variable name").hint(hint);
@@ -150,9 +153,7 @@ fn read_inventory(
 /// Checks that a variable name matches `[a-z][a-z0-9_]*` and is not reserved.
 pub fn check_name(name: &str) -> Result<(), String> {
     if ["tree", "host", "dir", "id", "path", "arg", "env"].contains(&name) {
-        return Err(format!(
-            "`{name}` is reserved in ${{}}: it is a built-in variable, so choose another name"
-        ));
+        return Err(format!("`{name}` is a built-in variable, reserved in ${{}}; choose another name"));
     }
     if is_name(name) { Ok(()) } else { Err(format!("`{name}` cannot be the name of a variable")) }
 }

@@ -17,9 +17,9 @@ pub struct Parsed {
     pub ambiguities: BTreeMap<&'static str, Vec<usize>>,
 }
 
-const HASH: &str = "` #` is part of the value, as in docker and systemd; compose starts a comment there. Quote the value to make all agree";
-const DOLLAR: &str = "`$` is kept, as in docker and systemd; compose substitutes a variable. Use single quotes to make systemd and compose agree";
-const BACKSLASH: &str = "backslashes are kept, as in docker and compose; systemd removes them. Use single quotes to make systemd and compose agree";
+const HASH: &str = "` #` is part of the value, as in docker and systemd; in compose it starts a comment. Quote the value to avoid the ambiguity";
+const DOLLAR: &str = "`$` is kept literally, as in docker and systemd; compose substitutes a variable. Use single quotes so that systemd and compose read the same value";
+const BACKSLASH: &str = "backslashes are kept, as in docker and compose; systemd removes them. Use single quotes so that systemd and compose read the same value";
 const ESCAPE: &str = "`\\n` and `\\t` in double quotes become a line break and a tab, as in compose; systemd keeps them unchanged";
 const CONTINUATION: &str =
     "the trailing backslash is kept, because the next line sets a variable; systemd would join the lines";

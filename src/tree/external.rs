@@ -76,14 +76,14 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
                     entry.key_span,
                     format!("{path}: `lost_timeout` has no effect without `ready.service`"),
                 )
-                .hint("remove it, and use `health` to set how soon a failing probe counts");
+                .hint("remove it, and use `health` to set how soon a failing probe marks the child as down");
         }
         return health::worker(vars, own, settings, false, path);
     };
     if let Some(entry) = own.entry("health") {
         vars.report
             .error(entry.key_span, format!("{path}: `health` has no effect with `ready.service`"))
-            .hint("set the health check on the provider, whose own host restarts it");
+            .hint("set the health check on the remote service instead; its own host restarts it");
     }
     if let Some(provider) = provider(settings) {
         if !is_path(&provider) {
@@ -93,7 +93,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         } else if provider == path {
             vars.report
                 .error(service.value.span, format!("{path} waits for itself"))
-                .hint("give this tree an id that differs from the id of the provider's tree");
+                .hint("give this tree a different id than the tree of the remote service");
         }
     }
     let without_etcd = match (cfg!(feature = "full"), vars.has_tasks) {

@@ -113,9 +113,9 @@ fn check_exhausted(vars: &mut Variables, tree: &Table, settings: &DecodedTable, 
     let Some(entry) = tree.entry("exhausted") else { return };
     if let Some(word) = settings.keyword("exhausted").filter(|word| *word != "failover") {
         let message = format!(
-            "{id} stays on the node where it gave up: with `exhausted = \"{word}\"` no other node takes over"
+            "if {id} exceeds its restart limit, it stays on the same node: with `exhausted = \"{word}\"` no other node takes over"
         );
-        vars.report.warning(entry.value.span, message).hint("leave it out: failover is the default");
+        vars.report.warning(entry.value.span, message).hint("leave it out: `exhausted` defaults to failover");
     }
 }
 
@@ -209,7 +209,10 @@ impl FailoverReader<'_> {
         let mode = self.settings.keyword("failback").or(table.keyword("mode")).unwrap_or("earned");
         for setting in table.entries.iter().filter(|setting| setting.key != "mode" && mode != "earned") {
             let message = format!("`{}` has no effect when failback is {mode}", setting.key);
-            self.vars.report.error(setting.span, message).hint("remove it, or set mode = \"earned\"");
+            self.vars
+                .report
+                .error(setting.span, message)
+                .hint("remove it, or set mode = \"earned\" for automatic failback");
         }
         let time = |key, minutes: u64| table.duration(key).unwrap_or(Duration::from_secs(minutes * 60));
         let probe = table.strings("probe");

@@ -162,7 +162,7 @@ const KEY_ALIASES: &[(&str, &str)] = &[
 
 /// The keys of other tools that woodward does not need, each with the reason.
 const NEEDLESS: &[(&str, &str)] = &[
-    ("redirect_stderr", "both streams go to `output`"),
+    ("redirect_stderr", "stdout and stderr both go to `output` by default"),
     ("remain_after_exit", "a one-shot that exited successfully counts as done"),
     ("remainafterexit", "a one-shot that exited successfully counts as done"),
     ("nodaemon", "woodward stays in the foreground"),

@@ -114,7 +114,12 @@ pub const STRATEGY: &[&str] = &["one_for_one", "one_for_all", "rest_for_one", "s
 
 /// The keys of every supervisor, including the root.
 pub const SUPERVISOR: &[Key] = &[
-    key("id", Kind::Id, "", "The name used in paths. May contain letters, digits and _ . : @ -"),
+    key(
+        "id",
+        Kind::Id,
+        "",
+        "The name used in paths such as shop/backend/api. May contain letters, digits and _ . : @ -",
+    ),
     key("description", Kind::Text, "", "A description in free text."),
     key("strategy", Kind::Choice(STRATEGY), "one_for_one", "Which siblings also restart when a child exits."),
     key(
@@ -128,7 +133,7 @@ pub const SUPERVISOR: &[Key] = &[
         "semantics",
         Kind::Choice(&["services", "otp"]),
         "services",
-        "Which defaults apply. With otp, the limit is 1 restart in 5s, there is no backoff, and a failed first start is final.",
+        "Which set of defaults applies. With otp, the limit is 1 restart in 5s, there is no backoff, and a failed first start is not retried.",
     ),
     key(
         "order",
@@ -140,15 +145,20 @@ pub const SUPERVISOR: &[Key] = &[
         "initial_start",
         Kind::Choice(&["retry", "fail"]),
         "retry",
-        "Whether a child whose first start fails is retried as after a crash, or makes the supervisor fail.",
+        "What happens when a child's first start fails: retry restarts the child as after a crash, and fail makes the supervisor fail.",
     ),
     key(
         "auto_shutdown",
         Kind::Choice(&["never", "any_significant", "all_significant"]),
         "never",
-        "Whether the supervisor shuts down when significant children exit normally.",
+        "Whether the supervisor shuts down when any or all of its children with significant = true have exited normally.",
     ),
-    key("retry_after", Kind::Duration, "", "How long to wait before retrying a parked supervisor."),
+    key(
+        "retry_after",
+        Kind::Duration,
+        "",
+        "How long to wait before starting this supervisor again once it is parked (down and no longer restarted).",
+    ),
     key(
         "environment",
         Kind::Environment,
@@ -163,7 +173,12 @@ pub const SUPERVISOR: &[Key] = &[
     ),
     key("defaults", Kind::Defaults, "", "Default keys for every service below this supervisor."),
     key("child", Kind::Children, "", "The children, in start order."),
-    key("template", Kind::Template, "", "The service of which simple_one_for_one starts instances."),
+    key(
+        "template",
+        Kind::Template,
+        "",
+        "The service definition from which a simple_one_for_one supervisor creates its instances.",
+    ),
 ];
 
 /// The keys that only the root has.
@@ -217,10 +232,15 @@ pub const CHILD: &[Key] = &[
         "significant",
         Kind::Boolean,
         "false",
-        "Whether a normal exit of this child counts for auto_shutdown.",
+        "Whether a normal exit of this child can shut down its supervisor; see auto_shutdown.",
     ),
-    key("after", Kind::Strings, "", "Siblings that must be ready first, under order = \"dependencies\"."),
-    key("each", Kind::Each, "", "Create one child for each item."),
+    key(
+        "after",
+        Kind::Strings,
+        "",
+        "Siblings that must be ready before this child starts. Applies when the supervisor has order = \"dependencies\".",
+    ),
+    key("each", Kind::Each, "", "Repeat this child: create one copy for each item in a list or range."),
     key("only", Kind::Only, "", "Include this child only if these variables have these values."),
     key("enabled", Kind::Boolean, "true", "If false, the child is left out of the tree."),
     key("autostart", Kind::Boolean, "true", "If false, the child stays down until an operator starts it."),
@@ -228,7 +248,12 @@ pub const CHILD: &[Key] = &[
 
 /// The keys that define a worker, which is any child that is not a supervisor. They are not inherited.
 pub const WORKER: &[Key] = &[
-    key("id", Kind::Id, "", "The name used in paths. May contain letters, digits and _ . : @ -"),
+    key(
+        "id",
+        Kind::Id,
+        "",
+        "The name used in paths such as shop/backend/api. May contain letters, digits and _ . : @ -",
+    ),
     key("description", Kind::Text, "", "A description in free text."),
     key(
         "kind",
@@ -240,7 +265,7 @@ pub const WORKER: &[Key] = &[
         "lost_timeout",
         Kind::DurationOrInfinity,
         "infinity",
-        "With ready.service: how long the provider's state may be unknown before the provider counts as down.",
+        "With ready.service: how long the state of the remote service may be unknown before that service counts as down.",
     ),
     key(
         "command",
@@ -258,7 +283,7 @@ pub const WORKER: &[Key] = &[
         "command_on_restart",
         Kind::Command,
         "",
-        "Replaces command for every start but the first since the tree was started.",
+        "The command to use for restarts. Only the first start since the tree was started uses `command`.",
     ),
     key(
         "unit",
@@ -290,7 +315,7 @@ pub const WORKER: &[Key] = &[
         "credentials",
         Kind::Environment,
         "",
-        "Secrets that the service receives as files in $CREDENTIALS_DIRECTORY: names and absolute paths.",
+        "Secrets that the service receives as files in $CREDENTIALS_DIRECTORY. Maps each name to the absolute path of the file that contains the secret.",
     ),
 ];
 
@@ -307,7 +332,7 @@ pub const INHERITED: &[Key] = &[
         "significant",
         Kind::Boolean,
         "false",
-        "Whether a normal exit of this child counts for auto_shutdown.",
+        "Whether a normal exit of this child can shut down its supervisor; see auto_shutdown.",
     ),
     key("runtime_max", Kind::Duration, "", "The longest time a one-shot may run."),
     key("backoff", Kind::Table(&[BACKOFF]), "", "Delays between restarts. false disables backoff."),
@@ -327,7 +352,7 @@ pub const INHERITED: &[Key] = &[
         "restart_prevent_exit_status",
         Kind::Statuses,
         "",
-        "Exit codes and signals that park the service immediately.",
+        "Exit codes and signals that park the service immediately: it stays down and is not restarted.",
     ),
     key(
         "restart_force_exit_status",
@@ -339,7 +364,7 @@ pub const INHERITED: &[Key] = &[
         "essential",
         Kind::Boolean,
         "false",
-        "When this service exits for good, the tree stops and woodward exits with the service's status.",
+        "When this service exits and will not be restarted, the tree stops and woodward exits with the service's exit status.",
     ),
     key("user", Kind::Account, "", "The user to run as."),
     key("group", Kind::Account, "", "The group to run as. Default: the user's primary group."),
@@ -357,7 +382,7 @@ pub const INHERITED: &[Key] = &[
         "working_directory",
         Kind::Path,
         "",
-        "The working directory of the service. Default: that of woodward.",
+        "The working directory of the service. Default: woodward's working directory.",
     ),
     key(
         "directories",
@@ -369,7 +394,7 @@ pub const INHERITED: &[Key] = &[
         "stdin",
         Kind::Choice(&["null", "open", "inherit"]),
         "null",
-        "Standard input. With open, it never reaches end of file.",
+        "Standard input: null is /dev/null, open is an input that never reaches end of file, and inherit is woodward's own standard input.",
     ),
     key(
         "pass_environment",
@@ -414,7 +439,7 @@ pub const INHERITED: &[Key] = &[
         "health",
         Kind::Table(&[HEALTH]),
         "",
-        "Health check (liveness probe). Without a probe of its own, it repeats the probe of ready.",
+        "Health check (liveness probe). If it specifies no probe, the probe in `ready` is repeated.",
     ),
     key("stop", Kind::Table(&[STOP]), "", "How to stop the service."),
     key(
@@ -480,13 +505,13 @@ pub const CONTAINER: &[Key] = &[
         "engine",
         Kind::Choice(&["podman", "docker", "crun", "runc"]),
         "",
-        "The container runtime. Default: the first of these that is installed. crun and runc support only rootfs.",
+        "The container runtime. Default: the first one installed of podman, docker, crun and runc. crun and runc support only rootfs.",
     ),
     key(
         "name",
         Kind::Text,
         "",
-        "The container's name. Default: the service's path with dots, such as site.analysis.",
+        "The container's name. Default: the service's path with dots instead of slashes, such as site.analysis.",
     ),
     key(
         "mounts",
@@ -518,26 +543,36 @@ pub const CONTAINER: &[Key] = &[
 /// Keys of `schedule`.
 pub const SCHEDULE: &[Key] = &[
     key("at", Kind::Paths, "", "A cron or systemd calendar expression, or a list of them."),
-    key("every", Kind::Duration, "", "A fixed interval, used instead of at."),
+    key("every", Kind::Duration, "", "A fixed interval between runs, used instead of `at`."),
     key(
         "zone",
         Kind::Text,
         "",
-        "The time zone of at, such as \"America/Santiago\". Default: that of the host.",
+        "The time zone for `at`, such as \"America/Santiago\". Default: the host's time zone.",
     ),
-    key("late", Kind::DurationOrInfinity, "1m", "How long after a due time its run may still start."),
+    key("late", Kind::DurationOrInfinity, "1m", "How late a run may still start after its scheduled time."),
     key(
         "overlap",
         Kind::Choice(&["skip", "wait", "replace"]),
         "skip",
         "What happens when the job is due while its previous run is still going.",
     ),
-    key("spread", Kind::Duration, "", "Delay every run by a fixed offset per host, which is less than this."),
+    key(
+        "spread",
+        Kind::Duration,
+        "",
+        "Spread runs across hosts: each host delays every run by its own fixed offset, which is less than this duration.",
+    ),
 ];
 
 /// Keys of `backoff`.
 pub const BACKOFF: &[Key] = &[
-    key("immediate", Kind::Integer(0, 1_000_000), "1", "The number of restarts without a delay."),
+    key(
+        "immediate",
+        Kind::Integer(0, 1_000_000),
+        "1",
+        "The number of immediate restarts before the backoff delay applies.",
+    ),
     key("first", Kind::Duration, "2s", "The first delay."),
     key(
         "factor",
@@ -596,7 +631,7 @@ pub const LIMITS: &[Key] = &[
     key("locks", Kind::Rlimit, "", "File locks."),
     key("memlock", Kind::Rlimit, "", "Locked memory, bytes."),
     key("msgqueue", Kind::Rlimit, "", "Message queues, bytes."),
-    key("nice", Kind::Rlimit, "", "20 minus the lowest nice value."),
+    key("nice", Kind::Rlimit, "", "The lowest nice value allowed, written as 20 minus that value."),
     key("nofile", Kind::Rlimit, "", "Open files."),
     key("nproc", Kind::Rlimit, "", "Processes of the user."),
     key("rss", Kind::Rlimit, "", "Resident memory, bytes."),
@@ -614,7 +649,12 @@ pub const OUTPUT: &[Key] = &[
     key("user", Kind::Account, "", "The owner of the file. Default: woodward's user."),
     key("group", Kind::Account, "", "The group of the file. Default: the service's group."),
     key("mode", Kind::Octal, "0640", "The mode of the file."),
-    key("stamp", Kind::Choice(&["none", "time", "stream", "both"]), "none", "The prefix of each line."),
+    key(
+        "stamp",
+        Kind::Choice(&["none", "time", "stream", "both"]),
+        "none",
+        "Prefix each line with the time, the name of the stream, both or nothing.",
+    ),
 ];
 
 /// Keys of `log_rate_limit`.
@@ -657,7 +697,7 @@ pub const READY: &[Key] = &[
         "settle",
         Kind::Duration,
         "0ms",
-        "How long the probe must keep succeeding or, without a probe, how long the service must have run.",
+        "How long the probe must keep succeeding before the service is ready. Without a probe, how long the service must run.",
     ),
 ];
 
@@ -698,7 +738,7 @@ pub const HEALTH: &[Key] = &[
         "class",
         Kind::Choice(&["critical", "not_so_critical", "not_critical"]),
         "",
-        "A preset for the check interval (`every`): 20s, 40s or 60s, respectively.",
+        "A preset for the check interval (`every`): critical is 20s, not_so_critical is 40s and not_critical is 60s.",
     ),
     key("every", Kind::Duration, "10s", "The interval between checks."),
     key("timeout", Kind::Duration, "3s", "The timeout for one check."),
@@ -713,7 +753,7 @@ pub const HEALTH: &[Key] = &[
         "shutdown",
         Kind::Shutdown,
         "",
-        "The stop timeout for an unhealthy service. Default: the service's shutdown.",
+        "The stop timeout for an unhealthy service. Default: the service's `shutdown` timeout.",
     ),
 ];
 
@@ -725,7 +765,12 @@ pub const STOP: &[Key] = &[
         "",
         "A command that stops the service. Processes that remain when it returns receive the signal.",
     ),
-    key("input", Kind::Text, "", "Text to type into the console. The signal follows after half of shutdown."),
+    key(
+        "input",
+        Kind::Text,
+        "",
+        "Text to type into the console to stop the service. The stop signal is sent after half of the `shutdown` timeout.",
+    ),
     key("signal", Kind::Signal, "SIGTERM", "The stop signal."),
     key(
         "kill",
@@ -797,7 +842,7 @@ pub const FAILOVER: &[Key] = &[
         "start_within",
         Kind::Duration,
         "",
-        "If the tree is not ready this long after it was assigned to a node, it counts as having given up there.",
+        "If the tree is not ready this long after it was assigned to a node, it counts as failed on that node, as if it had exceeded its restart limit.",
     ),
     key(
         "priority",
@@ -816,7 +861,7 @@ pub const FAILOVER: &[Key] = &[
         "policy",
         Kind::Choice(&["best_effort", "strict"]),
         "best_effort",
-        "With strict, the tree is refused if one more failure could make it run on two nodes.",
+        "With strict, the tree is refused unless it has full split-brain protection, so that no single failure can make it run on two nodes.",
     ),
 ];
 
@@ -841,17 +886,22 @@ pub const FAILBACK: &[Key] = &[
         "mode",
         Kind::Choice(FAILBACK_MODES),
         "earned",
-        "Fail back automatically (earned), on an operator's command (manual), or never.",
+        "When to fail back: automatically once the other failback conditions are met (earned), on an operator's command (manual), or never.",
     ),
     key(
         "steady",
         Kind::Duration,
         "5m",
-        "How long the preferred node must have sent heartbeats without a gap.",
+        "How long the preferred node must have sent heartbeats without a gap before a failback.",
     ),
-    key("quiet", Kind::Duration, "10m", "How long the tree must have run without any restart."),
+    key(
+        "quiet",
+        Kind::Duration,
+        "10m",
+        "How long the tree must have run without any restart before a failback.",
+    ),
     key("flap", Kind::Duration, "1h", "The minimum time since the previous failback."),
-    key("probe", Kind::Command, "", "A command that must succeed on the preferred node."),
+    key("probe", Kind::Command, "", "A command that must succeed on the preferred node before a failback."),
 ];
 
 /// Keys of `fencing`.
@@ -875,13 +925,13 @@ pub const FENCING: &[Key] = &[
         "level",
         Kind::Integer(1, 9),
         "",
-        "All agents of a level must succeed. Otherwise the next level is tried.",
+        "The fencing level of this agent. If any agent of a level fails, the next level is tried.",
     ),
     key(
         "action",
         Kind::Choice(&["off", "reboot"]),
         "off",
-        "With reboot, the node is powered on again after it was off.",
+        "With reboot, the fenced node is powered on again after it has been powered off.",
     ),
 ];
 

@@ -8,12 +8,12 @@ use super::resources::{Controller, LEAVES, Resources};
 
 /// The first of [`LEAVES`].
 #[doc(hidden)]
-#[deprecated(note = "woodward's own processes may be in any of `LEAVES`")]
+#[deprecated(note = "use `LEAVES`: woodward's own processes may be in any of these cgroups")]
 pub const SELF: &str = LEAVES[0];
 
 /// Returns whether this host can create mounts for a user other than root.
 #[doc(hidden)]
-#[deprecated(note = "ask `woodward check`: it tries the mounts of each service")]
+#[deprecated(note = "run `woodward check` instead: it tests the mounts of each service")]
 pub fn user_namespaces() -> bool {
     mounting() != Mounting::Nobody
 }
@@ -21,7 +21,7 @@ pub fn user_namespaces() -> bool {
 impl Resources {
     /// Returns the controllers that the limits need, without duplicates.
     #[doc(hidden)]
-    #[deprecated(note = "use `given`, which names the limits with their controllers")]
+    #[deprecated(note = "use `given`, which returns each configured limit with its cgroup controller")]
     pub fn controllers(&self) -> impl Iterator<Item = Controller> {
         let mut last = None;
         self.given().map(|limit| limit.controller).filter(move |&next| last.replace(next) != Some(next))

@@ -69,7 +69,7 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
         say(
             limit.key,
             &format!(
-                "the {name} controller of this host does not support it: the limit is not enforced{needs}"
+                "the {name} controller of this host does not support this key: the limit is not enforced{needs}"
             ),
         );
     }

@@ -173,7 +173,10 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
         refuse("significant", "a permanent child cannot be significant: it is always restarted");
     }
     if settings.keyword("restart") == Some("temporary") {
-        refuse("restart_force_exit_status", "a temporary child is never restarted");
+        refuse(
+            "restart_force_exit_status",
+            "`restart_force_exit_status` does not apply to a temporary child: it is never restarted",
+        );
     }
     health::worker(vars, own, settings, oneshot, path);
     unit::check(vars, own, settings, path);
@@ -275,7 +278,7 @@ pub fn check_siblings(
                 reader
                     .report()
                     .error(span, format!("{} cannot wait for \"{name}\", which is a scheduled job", made.path))
-                    .hint("remove it from `after`; to run one step after another, use `before_start` or one script");
+                    .hint("remove the job from `after`; to run steps in sequence, use `before_start` or put them in one script");
             } else if ids.contains(&name) {
                 if !made.child.after.iter().any(|id| **id == *name) {
                     made.child.after.push(name.into());

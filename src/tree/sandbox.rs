@@ -96,7 +96,11 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
         let key = ["private_tmp", "harden"].into_iter().find_map(|key| settings.span(key));
         let directories = plan.directories.iter().chain(&plan.working_directory);
         if let (Some(hidden), Some(span)) = (directories.into_iter().find(hidden), key) {
-            let message = format!("{} is hidden from {} by its private /tmp", hidden.display(), plan.path);
+            let message = format!(
+                "{} is not visible to {}, because the service has a private /tmp",
+                hidden.display(),
+                plan.path
+            );
             report.warning(span, message);
         }
     }
@@ -111,7 +115,7 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
         && matches!(accounts::user_numbered(uid), Ok(None))
     {
         let message = format!(
-            "user {uid} has no name on this host, so its group is also {uid}; container runtimes give such a user group 0: set `group` explicitly"
+            "user {uid} has no passwd entry on this host, so its group is also {uid}, whereas container runtimes use group 0: set `group` explicitly"
         );
         say("user", &message);
     }
@@ -163,7 +167,7 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
             } else if !capable(SETPCAP) && !sandbox.no_new_privileges {
                 say(
                     "capabilities",
-                    "without root the bounding set cannot be changed: no_new_privileges applies instead",
+                    "without root the capability bounding set cannot be changed: no_new_privileges applies instead",
                 );
             }
         }
@@ -197,7 +201,7 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
             say("read_only_paths", message);
         }
         _ if !sandbox.needs_mounts() => {
-            let message = "without root this is enforced by Landlock: no_new_privileges also applies, and files created next to these paths later are read-only too";
+            let message = "without root this is enforced by Landlock: no_new_privileges also applies, and files created later in the parent directories of these paths are read-only too";
             let more = "; before Linux 6.2, files can still be truncated";
             say(
                 "read_only_paths",

@@ -49,7 +49,9 @@ pub fn read(
         CONFLICTING_KEYS.iter().chain(&["restart"]).filter(|key| is_set(key)).filter_map(|key| own.entry(key))
     {
         let message = format!("{path}: `{}` does not apply to a scheduled job", entry.key);
-        vars.report.error(entry.key_span, message).hint("remove it; a job runs once for each due time");
+        vars.report
+            .error(entry.key_span, message)
+            .hint("remove this key; a scheduled job runs once for each scheduled time");
     }
     if own
         .get("schedule")

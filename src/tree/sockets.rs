@@ -55,8 +55,10 @@ pub fn shape(report: &mut Report, written: &Table) {
             report.error(written.span, message);
         }
         (Some(first), Some(second)) => {
-            let message = format!("a socket has one address, and `{}` is already set", first.key);
-            report.error(second.key_span, message).hint("give each socket its own { } in the list");
+            let message = format!("a socket can have only one address, and `{}` is already set", first.key);
+            report
+                .error(second.key_span, message)
+                .hint("write each socket as its own { } table in the `listen` list");
         }
         _ => {}
     }
@@ -112,7 +114,12 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &
             }
         }
         if plan.oneshot {
-            report.error(span, format!("{path}: a one-shot cannot be lazy: it runs in start order"));
+            report.error(
+                span,
+                format!(
+                    "{path}: a one-shot cannot be lazy: it runs in start order, not on the first connection"
+                ),
+            );
         }
     }
     if mode == Mode::Template {

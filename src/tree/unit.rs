@@ -73,13 +73,13 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
     }
     for key in UNIT_FILE_KEYS {
         if let Some(entry) = own.entry(key) {
-            let message = format!("{path}: `{key}` does not apply to a unit");
+            let message = format!("{path}: `{key}` does not apply to a child that sets `unit`");
             vars.report.error(entry.key_span, message).hint("set it in the unit file instead");
         }
     }
     for (table, key) in [("ready", "fd"), ("ready", "log"), ("health", "watchdog")] {
         if let Some(entry) = own.get(table).and_then(|value| value.table()?.entry(key)) {
-            let message = format!("{path}: `{table}.{key}` does not apply to a unit");
+            let message = format!("{path}: `{table}.{key}` does not apply to a child that sets `unit`");
             vars.report
                 .error(entry.key_span, message)
                 .hint("remove it: systemd owns the file descriptors of the unit's process");

@@ -314,10 +314,10 @@ impl Converter<'_> {
         broken |= self.has_line_break(at, table.span.end as usize);
         if broken {
             self.report
-                .error(table.span, "an inline table over several lines is not TOML 1.0")
+                .error(table.span, "TOML 1.0 does not allow an inline table to span several lines")
                 .hint("keep it on one line, or write dotted keys or a [header]");
         } else if self.text.get(at..table.span.end as usize).is_some_and(|rest| rest.contains(',')) {
-            self.report.error(table.span, "a trailing comma in an inline table is not TOML 1.0");
+            self.report.error(table.span, "TOML 1.0 does not allow a trailing comma in an inline table");
         }
     }
 

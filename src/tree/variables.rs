@@ -424,7 +424,10 @@ impl Variables {
             ("arg", Some(_)) => Err(error_at(range, format!("`{name}` is available only in a template"))),
             ("tree", None) => match &self.tree {
                 Some(tree) => text(tree),
-                None => Err(error_at(range, "`tree` is the id of the root and is not available here")),
+                None => Err(error_at(
+                    range,
+                    "the variable `tree` is the id of the root supervisor and is not available in this key",
+                )),
             },
             ("host", None) => text(&self.host),
             ("dir", None) => {
@@ -437,7 +440,7 @@ impl Variables {
                 None => Err(error_at(
                     range,
                     format!(
-                        "`{first}` refers to the service that uses the value, and there is no service here"
+                        "`{first}` refers to the service that uses the value, and there is no service here: this key is not part of a service"
                     ),
                 )),
             },

@@ -202,7 +202,8 @@ impl PlanFormatter<'_> {
             let names: Vec<&str> = paths.iter().map(|path| format::leaf(path)).collect();
             let whom = if all { "any child".to_owned() } else { names.join(", ") };
             let limit = if patience.never() {
-                "never exceeded, because the backoff outlasts the period".to_owned()
+                "never exceeded, because the backoff delays spread the restarts over more than `period`"
+                    .to_owned()
             } else if patience.gives_up_after.is_zero() {
                 format!("exceeded immediately by {} crashes in a row", patience.intensity + 1)
             } else {
@@ -308,7 +309,7 @@ fn exhausted_label(exhausted: Exhausted) -> &'static str {
         Exhausted::Escalate | Exhausted::Exit => "exit",
         Exhausted::Park => "park",
         Exhausted::Failover => "failover",
-        Exhausted::Reboot => "exit (generated units reboot)",
+        Exhausted::Reboot => "exit (generated systemd units reboot the host instead)",
     }
 }
 

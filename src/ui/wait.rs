@@ -64,7 +64,7 @@ impl WaitMonitor {
 
     /// Starts watching a command that waits for `systemctl`.
     pub(crate) fn for_systemd(action: &str, timeout: &Timeout) -> WaitMonitor {
-        let hint = "systemctl list-jobs shows what systemd is still doing; then run the command again";
+        let hint = "run systemctl list-jobs to see the pending jobs, and run the command again when they have finished";
         let wait = WaitMonitor::start_with_hint(action, timeout, hint);
         wait.waiting_for("systemd");
         wait

@@ -178,7 +178,7 @@ impl Deviation {
                 "A parked child starts again when a supervisor above it restarts."
             }
             Deviation::ParkingRestartsTheGroup => {
-                "The crash that parks a child still restarts the rest of its restart group once."
+                "The crash that parks a child (ends its automatic restarts) still restarts the rest of its restart group once."
             }
             Deviation::ParkingIsNoEnd => "A parked child does not count as exited for auto_shutdown.",
             Deviation::NoDeadline => "A supervisor's shutdown timeout is not enforced on its children.",
@@ -200,14 +200,16 @@ impl Deviation {
             Deviation::LogRotation => "Log files are not rotated.",
             Deviation::LogFile => "Log files get systemd's owner and mode, and their lines have no prefix.",
             Deviation::LogRate => {
-                "journald scales the rate limit with its free disk space, and does not apply it to files."
+                "journald allows more lines than `log_rate_limit` when more disk space is free. The limit does not apply to log files."
             }
             Deviation::SecretInUnit => "Values from an environment_file are copied into the unit.",
             Deviation::NoGeneration => "WOODWARD_GENERATION is not set.",
             Deviation::UserManager => {
                 "A user's systemd instance cannot change the user, raise priorities or grant capabilities."
             }
-            Deviation::SocketOrder => "Several sockets are passed in no particular order.",
+            Deviation::SocketOrder => {
+                "If a service has several sockets, they are passed in no particular order."
+            }
             Deviation::SocketStarts => {
                 "The sockets of a manually stopped service stay open, and a connection starts the service."
             }
@@ -225,7 +227,7 @@ impl Deviation {
             }
             Deviation::OneArgument => "A template instance can have only one argument.",
             Deviation::LeftoversAsked => {
-                "Processes left by a dead main process are signaled and waited for, not killed at once."
+                "Processes that remain after the main process exits receive the stop signal and get time to exit, instead of being killed at once."
             }
             Deviation::BackgroundLives => "Processes that a one-shot leaves in the background keep running.",
             Deviation::NoConsole => "The service has no terminal, and stop.input is not typed.",

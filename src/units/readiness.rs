@@ -50,14 +50,20 @@ pub fn lines(
             "the service is ready when it has exited successfully",
         );
         let limit = [worker.runtime_max, worker.ready.within].into_iter().flatten().min();
-        set_timeout(unit, "TimeoutStartSec", limit, "runtime_max", "the start fails if it takes longer");
+        set_timeout(
+            unit,
+            "TimeoutStartSec",
+            limit,
+            "runtime_max",
+            "the start fails if it takes longer than this",
+        );
         return;
     }
     let watchdog = matches!(&plan.health, Some(Health { check: Check::Watchdog(_), .. }));
     let form = Detection::of(plan);
     match (form, &plan.ready) {
         (Detection::Wrapped, _) => {
-            let rule = "woodward ready notifies systemd when the readiness probe succeeds";
+            let rule = "the `woodward ready` helper notifies systemd when the readiness probe succeeds";
             unit.set(Section::Service, "Type", "notify", "ready", rule);
         }
         (Detection::BySystemd, Some(_)) => {
@@ -81,7 +87,7 @@ pub fn lines(
     let helped = form != Detection::BySystemd || helper_health_check(plan, form).is_some();
     if helped || watchdog || plan.ready == Some(Probe::Notify) {
         let rule = if helped {
-            "woodward ready also sends notifications, and is not the main process"
+            "the `woodward ready` helper also sends notifications, and it is not the main process"
         } else {
             "any process of the service may send notifications"
         };
@@ -92,7 +98,13 @@ pub fn lines(
         Detection::BySystemd if plan.ready.is_none() => within + worker.ready.settle + TIMEOUT_MARGIN,
         Detection::BySystemd | Detection::Wrapped => within,
     });
-    set_timeout(unit, "TimeoutStartSec", within, "ready.within", "the start fails if it takes longer");
+    set_timeout(
+        unit,
+        "TimeoutStartSec",
+        within,
+        "ready.within",
+        "the start fails if it takes longer than this",
+    );
     if !plan.before_start.is_empty() || !plan.after_ready.is_empty() {
         deviates.push(Deviates {
             deviation: Deviation::TimePerCommand,
@@ -253,7 +265,8 @@ fn add_health_check(
                 );
             } else {
                 let value = format!("WATCHDOG_USEC={}", every.as_micros());
-                let rule = "replaces WatchdogSec=, which would begin before readiness and start_after";
+                let rule =
+                    "used instead of WatchdogSec=, whose timer would not wait for readiness and start_after";
                 unit.set(Section::Service, "Environment", value, "health.watchdog", rule);
             }
             if form == Detection::Wrapped {

@@ -17,7 +17,7 @@ pub fn refuse(rendering: &Rendering) -> Result<(), Error> {
     for unit in &rendering.units {
         // For example, the socket `admin` of `web` collides with the socket of `web-admin`.
         if let Some(other) = names.insert(&unit.name, &unit.path) {
-            let text = format!("{} is also the name of a unit of {other}", unit.name);
+            let text = format!("the unit name {} is already used for {other}", unit.name);
             return Err(Error::Impossible { path: unit.path.clone(), text });
         }
         if unit.name.len() > MAX_NAME {

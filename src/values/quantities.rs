@@ -195,7 +195,7 @@ pub fn percent(text: &str) -> Result<u64, Misread> {
         let bare = written.parse::<f64>().ok().filter(|n| *n > 0.0 && *n < 100_000.0);
         let meant = bare.map(|n| if n < 10.0 { (n * 100.0).round() as u64 } else { n.round() as u64 });
         let instead = meant.filter(fits).map(|n| format!("{n}%"));
-        Misread::new(format!("\"{text}\" is not a percentage of a CPU")).instead(instead)
+        Misread::new(format!("\"{text}\" is not a valid CPU percentage")).instead(instead)
     })
 }
 
@@ -204,7 +204,7 @@ pub fn octal(text: &str) -> Result<u32, Misread> {
     let written = text.trim();
     let digits = written.strip_prefix("0o").or_else(|| written.strip_prefix("0O")).unwrap_or(written);
     let number = u32::from_str_radix(digits, 8).ok().filter(|n| *n <= 0o777 && !digits.starts_with('+'));
-    number.ok_or_else(|| Misread::new(format!("\"{text}\" is not a file mode mask")))
+    number.ok_or_else(|| Misread::new(format!("\"{text}\" is not a valid umask")))
 }
 
 /// Converts a number from 0 to 255 into an exit status.

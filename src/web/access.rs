@@ -157,7 +157,8 @@ impl Access {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST).unwrap_or_default();
         if !self.is_allowed_host(strip_port(host)) {
-            let error = format!("cannot serve {host:?}: it is not a host name of this console");
+            let error =
+                format!("cannot serve {host:?}: this host name is not configured for the web console");
             let hint = "add the name to the setting web_names, or connect by IP address";
             return Err(refused(
                 StatusCode::MISDIRECTED_REQUEST,
@@ -228,7 +229,7 @@ impl Access {
     ) -> Result<(), Refusal> {
         if visitor.role < role {
             let (name, own) = (&visitor.name, visitor.role.name());
-            let error = format!("cannot do that as {own}: it requires the role {}", role.name());
+            let error = format!("cannot do that with the role {own}: it requires the role {}", role.name());
             let hint = format!("grant it with `woodward web --add-user {name} --role {}`", role.name());
             return Err(refused(
                 StatusCode::FORBIDDEN,
@@ -240,7 +241,7 @@ impl Access {
         if changes && !visitor.has_credentials && !shown {
             let problem = Problem::with_code(
                 Code::NotPermitted,
-                "cannot do that: the page was loaded in an earlier session",
+                "cannot do that: this page belongs to an earlier login session",
             )
             .hint("reload the page");
             return Err(refused(StatusCode::FORBIDDEN, problem));
@@ -284,7 +285,7 @@ impl Access {
                 StatusCode::UNAUTHORIZED,
                 Problem::with_code(
                     Code::NotPermitted,
-                    "cannot log in: this link is not valid for the running console",
+                    "cannot log in: this link is not valid for the running web console",
                 )
                 .hint("open the link that woodward web printed when it started"),
             )),

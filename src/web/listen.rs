@@ -174,7 +174,7 @@ mod tls {
 
     impl Tls {
         pub(super) fn open(_: &Certificate) -> Result<Tls, String> {
-            Err("cannot use HTTPS: this woodward was built without the feature tls".to_owned())
+            Err("cannot use HTTPS: this woodward binary was built without the `tls` feature".to_owned())
         }
 
         pub(super) async fn accept(&self, _: TcpStream) -> io::Result<Box<dyn Stream>> {

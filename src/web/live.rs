@@ -75,7 +75,7 @@ impl Live {
     pub(crate) fn with_history(socket: Option<PathBuf>, host: Host, history: Option<History>) -> Arc<Live> {
         let daemons = Mutex::new(Err(Problem::with_code(
             Code::TryAgain,
-            "cannot show the status yet: the console has just started",
+            "cannot show the status yet: the web console has just started",
         )));
         Arc::new(Live {
             socket,

@@ -195,7 +195,7 @@ async fn forward_to_daemon(
     let Some(route) = relay::route(&method, &address) else {
         let problem = Problem::new(
             MISSING,
-            format!("cannot serve {method} /v1/{address}: the console does not offer this endpoint"),
+            format!("cannot serve {method} /v1/{address}: the web console does not offer this endpoint"),
         );
         let hint = "use the command line or the daemon's socket";
         return Err(refused(StatusCode::NOT_FOUND, problem.hint(hint)));

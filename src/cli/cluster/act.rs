@@ -183,7 +183,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
         );
     }
     let where_to = part.node.as_deref().unwrap_or("no node");
-    let message = format!("cannot move {group}: it is on {where_to}: {}", part.why);
+    let message = format!("cannot move {group}: it is now on {where_to} ({})", part.why);
     Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")))
 }
 
@@ -308,7 +308,7 @@ pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
         return print_result(
             &mut member,
             &args.output,
-            "the current contents of etcd are accepted: all nodes rejoin automatically",
+            "accepted the data now in etcd as the cluster state: all nodes rejoin automatically",
         );
     };
     let node = member.resolve_node(node)?;
@@ -316,7 +316,7 @@ pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
     print_result(
         &mut member,
         &args.output,
-        &format!("{node} is confirmed to be off: its groups may be taken over"),
+        &format!("{node} is confirmed to be powered off: other nodes may now take over its groups"),
     )
 }
 

@@ -58,7 +58,11 @@ pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
     let mut member = Connection::find(&args.request.output.target)?;
     if args.on == "off" {
         submit(&member, "maintenance", &[("on", Some("false"))], &None)?;
-        return print_result(&mut member, &args.request.output, "the pause has ended");
+        return print_result(
+            &mut member,
+            &args.request.output,
+            "the pause has ended: automatic failover is active again",
+        );
     }
     let lasts = args.lasts.as_millis().to_string();
     submit(&member, "pause", &[("lasts", Some(&lasts))], &args.request.message)?;
@@ -66,7 +70,7 @@ pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
         unpaused_nodes(sheet, args.lasts).is_empty().then_some(())
     })?;
     let mut text = format!(
-        "paused for {}: services keep running without etcd, and automatic starts, moves and takeovers are suspended until `woodward cluster pause off`",
+        "failover paused for {}: services keep running even if etcd is unreachable, and automatic starts, moves and takeovers are suspended until `woodward cluster pause off`",
         compact(u64::try_from(args.lasts.as_millis()).unwrap_or(u64::MAX))
     );
     if all.is_none() {
@@ -95,7 +99,7 @@ pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
         (!known).then(|| sheet.node(&node).is_some())
     })?;
     let rest = match gone {
-        Some(true) => ", but stays in the status while a tree lists it in `nodes`",
+        Some(true) => ", but still appears in the status as long as a tree lists it in `nodes`",
         _ => "",
     };
     print_result(&mut member, &args.output, &format!("{node} was removed{rest}"))
@@ -145,7 +149,7 @@ fn render(looks: &[Look], style: Style) -> String {
     let node = looks.first().map_or("", |look| look.node.as_str());
     out.push_str(&match can_fence(looks) {
         true => format!("{node} can be fenced\n"),
-        false => format!("{node} cannot be fenced: if it dies, an operator must switch it off\n"),
+        false => format!("{node} cannot be fenced: if it fails, an operator must power it off\n"),
     });
     style.for_locale(&out)
 }

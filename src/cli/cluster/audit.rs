@@ -156,7 +156,7 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     let (lives, s) = (audit.lives.len(), if audit.lives.len() == 1 { "" } else { "s" });
     let verdict = match (audit.overlaps.len(), audit.unproved.len()) {
         (0, 0) => "no two overlapped".to_owned(),
-        (0, n) => format!("no overlap found, {n} not proved"),
+        (0, n) => format!("no overlap found, but {n} could not be ruled out"),
         (n, _) => format!("{n} OVERLAPPED"),
     };
     let nodes: Vec<&str> = nodes.into_iter().collect();
@@ -178,7 +178,7 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     if let Some(least) = gaps.min() {
         let n = count("clocks");
         how.push(format!(
-            "{n} proved by clocks: at least {least} ms apart, with a clock error of up to {error} ms"
+            "{n} proved by timestamps: stop and next start were at least {least} ms apart, with a clock error of up to {error} ms"
         ));
     }
     how.iter().for_each(|text| say(text, 4));

@@ -60,13 +60,15 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
         return print_result(&mut member, output, &text);
     }
     let Some(node) = &part.node else {
-        let message =
-            format!("cannot stop {group}: the request was dropped, and it is on no node: {}", part.why);
+        let message = format!(
+            "cannot stop {group}: the stop request was dropped, and the group is not assigned to a node: {}",
+            part.why
+        );
         return Err(Failure::new(Code::Failed, message).hint("run this command again"));
     };
-    let message = format!("cannot stop {group}: the request was dropped, and it is on {node}");
+    let message = format!("cannot stop {group}: the stop request was dropped, and the group is on {node}");
     Err(Failure::new(Code::Failed, message).hint(format!(
-        "unless another operator has started it, {node} runs an older woodward; run `woodward stop {group}` on {node}"
+        "either another operator started the group again, or {node} runs an older woodward; run `woodward stop {group}` on {node}"
     )))
 }
 

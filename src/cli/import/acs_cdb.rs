@@ -115,7 +115,10 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         report::print(&text);
         let message = format!("cannot write {}: it was edited manually; nothing was written", file.display());
         let layers = file.with_extension("d");
-        let hint = format!("move the changes to {}/site.toml, or use --force", layers.display());
+        let hint = format!(
+            "move your manual edits to {}/site.toml, or overwrite them with --force",
+            layers.display()
+        );
         return Err(Failure::new(Code::Failed, message).hint(hint));
     }
     let trees = import.trees.iter().filter(|(host, text)| there.get(*host) != Some(*text));
@@ -139,7 +142,7 @@ fn check_with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) ->
             let message =
                 format!("cannot load {} with its layers: {}", file.display(), summary(&diagnostics));
             return Err(Failure::new(Code::Config, message)
-                .hint("the tree was written; update its layers to match it"));
+                .hint("the tree file was written; update the override files in acs.d/ to match it"));
         }
     }
     Ok(Code::Done)

@@ -139,7 +139,8 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
             Err(_) => {
                 let Dropped { dropped } =
                     serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
-                let note = format!("({dropped} lines were dropped here: this reader was too slow)");
+                let note =
+                    format!("({dropped} lines were dropped here, because this client read them too slowly)");
                 report::print(&format!("{}\n", if args.json { text } else { &note }));
             }
         }
@@ -147,7 +148,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
     });
     let Some(result) = closed else { return Ok(()) };
     result?;
-    Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon closed the connection"))
+    Err(Failure::new(Code::TryAgain, "cannot keep following the logs: the daemon closed the connection"))
 }
 
 /// Encodes paths for a request, unless there are too many.

@@ -84,7 +84,7 @@ fn resolve_path<'r>(reading: &'r Reading, asked: &str) -> Result<&'r str, Failur
             Err(near.map(|near| failure.clone().hint(format!("did you mean {near}?"))).unwrap_or(failure))
         }
         _ => {
-            let message = format!("cannot show {asked}: it matches {}", found.join(", "));
+            let message = format!("cannot show {asked}: it matches several paths: {}", found.join(", "));
             Err(Failure::usage(message).hint("use a longer path"))
         }
     }

@@ -78,7 +78,11 @@ fn format_differences(dir: &Path, steps: &[Step], listed: bool) -> String {
     match (different, listed) {
         (0, true) => out += &format!("{}: {units} unit{plural}, up to date\n", dir.display()),
         (0, false) => out += &format!("{}: out of date\n", dir.join(manifest::FILE).display()),
-        _ => out += &format!("{different} differ; run woodward units diff for details\n"),
+        _ => {
+            out += &format!(
+                "{different} unit file(s) differ from the tree; run woodward units diff for details\n"
+            )
+        }
     }
     out
 }

@@ -158,7 +158,10 @@ fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
         .map_err(|error| Failure::new(Code::Config, error.to_string()))?;
     let rendered = rendering.units.into_iter().find(|unit| unit.name == file);
     if rendered.is_none() {
-        print_stderr(format_args!("warning: {} no longer generates {file}", asked.tree.display()));
+        print_stderr(format_args!(
+            "warning: the tree file {} no longer generates {file}",
+            asked.tree.display()
+        ));
     }
     Ok(Regenerated {
         rendered,

@@ -134,7 +134,7 @@ pub fn check_name_conflicts(
     }
     let one = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        format!("cannot install {name}: a unit with this name already exists, {}", path.display())
+        format!("cannot install {name}: a unit with this name already exists at {}", path.display())
     };
     let hint = format!("nothing was written; use --prefix NAME- to name the units NAME-{tree} and so on");
     let lines: Vec<String> = taken.iter().map(one).collect();

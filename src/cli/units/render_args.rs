@@ -82,7 +82,8 @@ impl RenderArgs {
             first.get_or_insert(rendered);
         }
         let Instances { rendering, misfits } = template::instances(&renderings);
-        let mut first = first.ok_or_else(|| Failure::new(Code::Usage, "the template has no values"))?;
+        let mut first = first
+            .ok_or_else(|| Failure::new(Code::Usage, "no instance values were given for the template"))?;
         (first.rendering, first.misfits) = (rendering, misfits);
         Ok(first)
     }
@@ -179,7 +180,10 @@ pub fn strict_failure(rendered: &Rendered, strict: bool) -> Option<Failure> {
         return None;
     }
     let names = names.join(",");
-    let message = format!("cannot generate exactly equivalent units for {}: {names}", rendered.plan.tree.id);
+    let message = format!(
+        "cannot generate units that behave exactly like tree {}; deviations: {names}",
+        rendered.plan.tree.id
+    );
     Some(
         Failure::new(Code::Config, message)
             .hint(format!("nothing was written; use --mode supervised or --accept {names}")),

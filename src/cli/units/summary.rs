@@ -230,7 +230,10 @@ impl Report {
         }
         for Misfit { unit, key, value } in &self.misfits {
             let what = if key.is_empty() { value.clone() } else { format!("{key}={value}") };
-            out += &wrap_indented(&format!("{unit}: does not fit the template: {what}"), 2);
+            out += &wrap_indented(
+                &format!("{unit}: does not fit the template unit shared by all instances: {what}"),
+                2,
+            );
         }
         if let Some(files) = self.files.as_ref().filter(|files| files.written) {
             let Files { directory, new, changed, removed, same, drop_ins, .. } = files;

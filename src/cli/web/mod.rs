@@ -164,7 +164,7 @@ fn read_proxy_secret(file: &Path) -> Result<String, Failure> {
     let config = |message: String| Failure::new(Code::Config, message);
     let text = settings::file::text(file).map_err(|error| {
         config(format!("cannot read the proxy secret {}: {error}", file.display()))
-            .hint("set web_proxy_secret to a file with a secret; without one, any client could claim to be any user")
+            .hint("set web_proxy_secret to a file containing a secret shared with the proxy; without one, any client could claim to be any user")
     })?;
     let secret = text.lines().next().unwrap_or_default().trim().to_owned();
     if secret.len() < 16 {

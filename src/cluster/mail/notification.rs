@@ -64,7 +64,7 @@ pub(super) fn for_event(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Optio
         ),
         Fact::TermOver { groups, .. } if !groups.is_empty() => plain(
             format!("{me} has lost its lease"),
-            "nothing urgent: other nodes take over its groups; run `woodward cluster status` to find the cause",
+            "no urgent action is needed, because other nodes take over this node's groups; run `woodward cluster status` to find the cause",
         ),
         Fact::Fenced { node, result: Err(_) } => plain(
             format!("{node} cannot be fenced"),
@@ -74,7 +74,7 @@ pub(super) fn for_event(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Optio
         ),
         Fact::Stuck { group, .. } => plain(
             format!("{group} cannot be killed on {me}"),
-            "a process is stuck in the kernel, possibly on a dead disk or file server; switch this node off if the group is needed",
+            "a process is stuck in the kernel, possibly on a failed disk or file server; if the group is needed, power off this node so that another can take over",
         ),
         _ => return None,
     };

@@ -73,8 +73,7 @@ pub(super) async fn apply<H: DaemonApi>(
             Request::Unset(file, unset)
         }
         _ if save || !unset.is_empty() => {
-            let error =
-                "cannot apply: `save` needs a variable, and `unset` cannot be combined with other changes";
+            let error = "cannot apply: `save` needs a variable to save, and `unset` cannot be combined with other changes";
             return Err(Problem::with_code(Code::Usage, error));
         }
         (false, None) => Request::Change(Wanted::File(file, vars)),
@@ -119,7 +118,7 @@ fn check_removal<H: DaemonApi>(daemon: &H, tree: &str) -> Result<(), Problem> {
             refuse("it is the daemon's only tree", format!("stop the daemon with woodward shutdown {tree}"))
         }
         Some(plan) if plan.failover.is_some() || plan.pacemaker.is_some() => {
-            refuse("it has [failover]", "restart woodward without its file".to_owned())
+            refuse("it has [failover]", "restart woodward without this tree's file".to_owned())
         }
         Some(_) => Ok(()),
     }
@@ -139,7 +138,7 @@ async fn respond<H: DaemonApi>(
     if rollback && !wait {
         return Err(Problem::with_code(
             Code::Usage,
-            "cannot apply: a rollback has to wait for the outcome, and `no_wait` is set",
+            "cannot apply: `rollback` cannot be combined with `no_wait`, because a rollback depends on the result",
         ));
     }
     let (sender, response) = follow::json_lines_response();
@@ -377,7 +376,7 @@ impl<H: DaemonApi> ApplyTask<H> {
                 biased;
                 reply = &mut done, if !is_carried_out => match reply {
                     Ok(Reply::Error(ErrorKind::Overtaken | ErrorKind::Noproc)) => {
-                        let why = "a later apply replaced it, or the tree was stopped";
+                        let why = "a later apply superseded this apply, or the tree was stopped";
                         return Err(interrupted(why).hint("check the result with woodward status").into());
                     }
                     Ok(_) => is_carried_out = true,
@@ -484,7 +483,7 @@ fn problem_for_refusal(refused: &Refused) -> Problem {
         Refused::Closed => Problem::with_code(Code::TryAgain, error),
         Refused::Broken(_) => Problem::with_code(Code::Config, error),
         Refused::NotRunning { file, running, .. } => Problem::with_code(Code::Usage, error).hint(format!(
-            "start it with woodward run {file}, or restore its id; this daemon runs {}",
+            "start it with woodward run {file}, or change `id` in the file back if you renamed the tree; this daemon runs {}",
             running.join(", ")
         )),
         Refused::Instance { path, .. } => {

@@ -90,7 +90,7 @@ fn assess(sheet: &Sheet, part: &Part, published: Option<Verdict>) -> Verdict {
             () if sheet.engine.is_none() && part.by.is_none() => {
                 Verdict::new(Starting, "It has not been placed yet.")
             }
-            () => Verdict::new(Failed, format!("It runs on no node: {}.", part.why)),
+            () => Verdict::new(Failed, format!("It is not running on any node: {}.", part.why)),
         };
     };
     if let Some(waits) = &part.waits {

@@ -327,9 +327,10 @@ impl Foretold {
         let why = match &foreseen.to {
             Err(why) => Some(why.clone()),
             Ok(_) if view.groups.iter().any(|group| group.name == foreseen.group) => None,
-            Ok(to) => {
-                Some(format!("an estimate, because {} does not have the tree; run this on {to}", view.me))
-            }
+            Ok(to) => Some(format!(
+                "this is an estimate, because {} does not have the tree file; run this command on {to} for an exact prediction",
+                view.me
+            )),
         };
         Foretold {
             group: foreseen.group.to_string(),

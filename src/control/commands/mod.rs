@@ -286,7 +286,7 @@ impl<H: DaemonApi> CommandTask<H> {
                     ServiceActionError::NoReload(_) => {
                         "add reload = { signal = \"SIGHUP\" } to the service in the tree file"
                     }
-                    _ => "name one of the services that woodward status lists below it",
+                    _ => "name one of the services that woodward status lists under this supervisor",
                 };
                 Some(Problem::with_code(Code::Usage, error.to_string()).hint(hint))
             }
@@ -442,7 +442,9 @@ fn hint(kind: ErrorKind, path: &str, rows: &RowIndex<'_>) -> Option<String> {
             };
             let down = std::iter::successors(parent(path), |path| parent(path)).take_while(is_down);
             let above = down.last().or(parent(path))?;
-            Some(format!("woodward start {above}, or woodward why {above}"))
+            Some(format!(
+                "run woodward start {above}, or find out why that supervisor is down with woodward why {above}"
+            ))
         }
         ErrorKind::Restarting => Some(format!("woodward status {path}")),
         ErrorKind::SimpleOneForOne => Some(format!("woodward start {path} --arg NAME=VALUE")),

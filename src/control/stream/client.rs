@@ -102,7 +102,7 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
             }
             Ending::Disconnected => {}
         }
-        client.notice("the daemon has gone away; waiting for the next one");
+        client.notice("lost the connection to the daemon; waiting for the next one to start");
         if !read_only {
             request.mode = if client.is_typist { AttachMode::Type } else { AttachMode::Wait };
         }
@@ -143,7 +143,7 @@ fn timed_out(what: &str) -> Failure {
 }
 
 fn disconnected(what: &str) -> Failure {
-    Failure::new(Code::TryAgain, format!("cannot {what}: the daemon has gone away"))
+    Failure::new(Code::TryAgain, format!("cannot {what}: lost the connection to the daemon"))
 }
 
 /// A connection on which the daemon has accepted a request.
@@ -427,10 +427,12 @@ impl Client {
                 connection.send(&Frame::new(frame::END, []));
             }
             _ if keys.is_empty() => {}
-            _ if self.discards_input => self.notice("not sent: this client is read-only; Ctrl-] detaches"),
+            _ if self.discards_input => {
+                self.notice("input not sent: this client is read-only; press Ctrl-] to detach")
+            }
             Some(connection) if has_room => connection.send(&Frame::new(frame::INPUT, keys)),
-            Some(_) => self.notice("not sent: the service is not reading its input"),
-            None => self.notice("not sent: there is no daemon; Ctrl-] detaches"),
+            Some(_) => self.notice("input not sent: the service is not reading its input"),
+            None => self.notice("input not sent: no daemon is connected; press Ctrl-] to detach"),
         }
         if detach.is_some() {
             self.restore_modes();

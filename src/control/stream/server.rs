@@ -271,7 +271,9 @@ async fn type_input(
                     .hint("add --control-keys to send it")
                     .into());
             }
-            let text = format!("{name} was not sent. Ctrl-] detaches, and --control-keys allows {name}");
+            let text = format!(
+                "{name} was not sent. Press Ctrl-] to detach, or attach with --control-keys to allow {name}"
+            );
             writer.send(Frame::new(frame::NOTICE, text)).await?;
             keys.retain(|key| filtered(key).is_none());
         }

@@ -101,19 +101,23 @@ impl Cluster {
         };
         if steady > now {
             return FailbackCheck::Blocked(
-                format!("{to} has not sent heartbeats for long enough (`steady`)"),
+                format!("{to} has not been sending heartbeats for long enough (see `failback.steady`)"),
                 Some(steady),
             );
         }
         if quiet + earned.quiet > now {
             return FailbackCheck::Blocked(
-                "the group has not run without restarts for long enough (`quiet`)".into(),
+                "the group has not been running for long enough without a restart (see `failback.quiet`)"
+                    .into(),
                 Some(quiet + earned.quiet),
             );
         }
         if let Some(flap) = self.local_groups[i].flapped.map(|at| at + earned.flap).filter(|flap| *flap > now)
         {
-            return FailbackCheck::Blocked("the last failback was too recent (`flap`)".into(), Some(flap));
+            return FailbackCheck::Blocked(
+                "the last failback was too recent (see `failback.flap`)".into(),
+                Some(flap),
+            );
         }
         if earned.probe { self.check_probe(i, epoch, to, &earned) } else { FailbackCheck::Allowed }
     }
@@ -134,7 +138,7 @@ impl Cluster {
             Some(None) => {}
             Some(Some(_)) | None => self.local_groups[i].ask = Some(to.clone()),
         }
-        FailbackCheck::Blocked(format!("{to} is probing whether it can run it"), None)
+        FailbackCheck::Blocked(format!("{to} is checking whether it can run the group"), None)
     }
 
     /// Starts the probes that other nodes have requested from this node.

@@ -311,7 +311,7 @@ impl Cluster {
         }
         effects.push(Effect::Fact(Fact::Stuck { group: group.clone(), epoch }));
         if self.config.groups[i].fencing != Fencing::None {
-            self.end_term(format!("a process of {group} does not exit"), effects);
+            self.end_term(format!("a process of {group} was killed but has not exited"), effects);
             self.delay_rejoin();
         }
     }
@@ -334,8 +334,10 @@ impl Cluster {
                 self.dirty = true;
             } else {
                 let group = self.config.groups[i].name.clone();
-                return self
-                    .end_term(format!("the owner of {group} was changed from outside this node"), effects);
+                return self.end_term(
+                    format!("the owner of {group} was changed in etcd from outside this node"),
+                    effects,
+                );
             }
         }
     }

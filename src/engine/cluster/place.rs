@@ -59,7 +59,7 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Obstacle::NotListed => write!(f, "is not listed in `nodes`"),
-            Obstacle::NoTree => write!(f, "does not have its tree"),
+            Obstacle::NoTree => write!(f, "does not have this group's tree file"),
             Obstacle::Away(Presence::Alive) => write!(f, "is alive"),
             Obstacle::Away(Presence::Doubtful) => write!(f, "has sent no heartbeat yet"),
             Obstacle::Away(Presence::Absent) => write!(f, "is not in the cluster"),
@@ -71,8 +71,8 @@ impl fmt::Display for Obstacle {
             },
             Obstacle::Avoided(why) => write!(f, "gave up there: {why}"),
             Obstacle::Apart(group) => write!(f, "runs {group}, which `apart` keeps it away from"),
-            Obstacle::NoLink(device) => write!(f, "has no link on {device}"),
-            Obstacle::Leaves => write!(f, "the group is moving away from it"),
+            Obstacle::NoLink(device) => write!(f, "has no network link on {device}"),
+            Obstacle::Leaves => write!(f, "the group is moving away from this node"),
         }
     }
 }

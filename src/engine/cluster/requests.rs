@@ -96,7 +96,9 @@ impl Cluster {
     fn move_transaction(&self, group: Name, to: Option<Name>, order: Order) -> Result<Transaction, String> {
         let i = self.require_group(&group)?;
         let Some((epoch, Owner { node: Some(owner), .. })) = self.register.owner(&group) else {
-            return Err(format!("{group} is on no node; run `woodward cluster why {group}`, then start it"));
+            return Err(format!(
+                "{group} is not assigned to any node; run `woodward cluster why {group}` to see why, then start the group"
+            ));
         };
         if self.requested_stop(&group).is_some() {
             return Err(format!("{group} is being stopped"));
@@ -177,12 +179,12 @@ impl Cluster {
             if !matches!(presence, Presence::Alive | Presence::Doubtful) {
                 let away = Obstacle::Away(presence);
                 return Err(format!(
-                    "{owner}, which has {group}, {away}: the group would stay down during the pause"
+                    "node {owner}, which has been assigned {group}, {away}: the group would stay down during the pause"
                 ));
             }
             if *owner != self.config.me && self.is_unresponsive(owner) {
                 return Err(format!(
-                    "{owner}, which has {group}, is silent: the group may or may not be running there"
+                    "node {owner}, which has been assigned {group}, is not responding: the group may or may not be running there"
                 ));
             }
         }
@@ -209,7 +211,7 @@ impl Cluster {
         let others = self.groups_of_other_nodes(&node);
         let untaken = |(group, owner): &(&Name, &Name)| **owner == node && others.contains(group);
         if let Some((group, _)) = self.owned_groups().find(untaken) {
-            return Err(format!("{group} is still assigned to it and has not been taken over yet"));
+            return Err(format!("{group} is still assigned to that node and has not been taken over yet"));
         }
         let mut keys = self.keys_to_remove(&node);
         keys.truncate(MAX_KEYS_PER_TRANSACTION);
@@ -260,7 +262,7 @@ impl Cluster {
             Some(_) if self.others_active_until > self.now => {
                 let left = self.others_active_until.since(self.now).as_secs() + 1;
                 Some(format!(
-                    "another node's lease may last {left} s more, according to the earlier contents of etcd"
+                    "another node's lease may last {left} s more, because it dates from before etcd lost data"
                 ))
             }
             Some(_) => None,

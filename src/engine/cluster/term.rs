@@ -428,7 +428,7 @@ impl Cluster {
                 let why = match standing.ahead {
                     0 => "the lease has expired".into(),
                     ahead => format!(
-                        "the clock was set {}.{}s forward, which counts as time that this machine was suspended",
+                        "the clock was set {}.{}s forward, which woodward treats as a system suspend, so the lease has expired",
                         ahead / 1000,
                         ahead % 1000 / 100
                     ),
@@ -469,8 +469,10 @@ impl Cluster {
         let why = match own.and_then(|member| member.fenced.clone()) {
             Some(by) if by == self.config.me && self.leaving.is_some() => "the node left the cluster".into(),
             Some(by) => format!("declared dead by {by}"),
-            None if self.register.revision_of(&key) == 0 => "its epoch was revoked".into(),
-            None => format!("another node is called {}", self.config.me),
+            None if self.register.revision_of(&key) == 0 => {
+                "this node's membership record was removed from etcd".into()
+            }
+            None => format!("another node uses the same name, {}", self.config.me),
         };
         let fenced = self.register.member(&self.config.me).is_some_and(|member| member.fenced.is_some());
         self.end_term(why, effects);

@@ -51,10 +51,10 @@ impl Timing {
     /// drift, and `hold` must span at least three heartbeats. The error names the rule that is violated.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.beat.is_zero() || self.beat * 3 > self.hold {
-            return Err("hold must be at least three times beat");
+            return Err("`hold` must be at least three times as long as `beat`");
         }
         if self.hold + KILL >= self.wait - self.wait / DRIFT {
-            return Err("hold plus 120 ms must be less than 95 % of wait");
+            return Err("`hold` plus 120 ms must be less than 95 % of `wait`");
         }
         Ok(())
     }

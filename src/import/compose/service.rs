@@ -312,7 +312,7 @@ impl Project<'_> {
         }
         if !names.is_empty() {
             let why = format!(
-                "woodward would parse {} differently, so the values were copied into the tree file; if they are secret, restrict its permissions",
+                "woodward would parse {} differently from Compose, so its values were copied into the tree file; if they are secret, restrict the tree file's permissions",
                 names.join(", ")
             );
             self.note(entry.line, name, &why);
@@ -373,7 +373,7 @@ impl Project<'_> {
             self.note(
                 given.line,
                 "healthcheck",
-                "there is no `test`, and the import cannot read the image's own health check; add `health` to the tree",
+                "the healthcheck has no `test`, and the import cannot read the image's own health check; add a `health` key to this service in the tree file",
             );
             return None;
         };

@@ -265,7 +265,11 @@ impl Keeper {
 
     fn watch_clocks(&mut self) -> Result<(), ()> {
         if self.lease.clocks.is_none() {
-            let clocks = Clocks::new().map_err(|e| log_line(&format!("cannot enforce the lease: {e}")))?;
+            let clocks = Clocks::new().map_err(|e| {
+                log_line(&format!(
+                    "cannot guarantee that failover groups are killed when the lease expires: {e}"
+                ))
+            })?;
             for fd in clocks.fds() {
                 self.epoll.add(fd, libc::EPOLLIN, LEASE_EVENT).map_err(drop)?;
             }

@@ -53,8 +53,8 @@ impl RealTime {
         }
         if !refused.is_empty() && !std::mem::replace(&mut self.warned, true) {
             log_line(&format!(
-                "the keeper has no {}: on a busy host it may kill failover groups late",
-                refused.join(" and no ")
+                "the keeper process runs without {}: on a busy host it may kill failover groups too late when the lease expires",
+                refused.join(" and ")
             ));
         }
     }

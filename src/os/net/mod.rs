@@ -86,7 +86,7 @@ pub enum NetError {
         on: String,
     },
     /// The lease has no time left, so the address must not be added.
-    #[error("cannot add {0}: the lease has expired")]
+    #[error("cannot add {0}: the lease has expired, so this node may not run failover groups")]
     Over(Address),
     /// The kernel rejected an operation on an address.
     #[error("cannot {what} {address}: {why}")]
@@ -110,7 +110,9 @@ pub enum NetError {
         why: io::Error,
     },
     /// The gate needs cgroup v2, and this directory is not in such a hierarchy.
-    #[error("cannot set up the gate: {0} is not in a cgroup v2 hierarchy")]
+    #[error(
+        "cannot set up the gate (the failover group's packet filter): {0} is not in a cgroup v2 hierarchy"
+    )]
     NoGroups(PathBuf),
 }
 
@@ -127,16 +129,16 @@ impl NetError {
         else {
             return match self {
                 NetError::Taken { .. } => Some(
-                    "a virtual address must be configured only in [failover]: remove it from the interface (ip addr del)",
+                    "remove the address from the interface with ip addr del; configure a virtual IP address only in [failover]",
                 ),
                 NetError::DeviceDown(_) => Some("bring the interface up: ip link set DEVICE up"),
                 _ => None,
             };
         };
         match (why.raw_os_error()?, self) {
-            (libc::EPERM | libc::EACCES, _) => {
-                Some("run as root or with CAP_NET_ADMIN to use virtual addresses and the gate")
-            }
+            (libc::EPERM | libc::EACCES, _) => Some(
+                "run as root or with CAP_NET_ADMIN to use virtual IP addresses and the gate (an nftables packet filter)",
+            ),
             (
                 libc::EAFNOSUPPORT | libc::EOPNOTSUPP | libc::EPROTONOSUPPORT | libc::ENOENT,
                 NetError::Gate { .. },

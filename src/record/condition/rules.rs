@@ -100,7 +100,7 @@ impl<'a> Forest<'a> {
                 Some(cause) => Verdict::new(Failed, sentence("Its last run failed", cause)),
                 None if row.state == State::Up => RUNNING.clone(),
                 None if row.next.is_some() => Verdict::new(Healthy, "It is waiting for its next run."),
-                None => Verdict::new(Healthy, "Its schedule has no more runs."),
+                None => Verdict::new(Healthy, "Its schedule has no future runs."),
             },
             State::Done => COMPLETED.clone(),
             State::Up => failing_checks(row)
@@ -113,7 +113,7 @@ impl<'a> Forest<'a> {
             }),
             State::Backoff => Verdict::new(Degraded, sentence("It is waiting to be restarted", cause(row))),
             State::Parked if row.next.is_some() => {
-                Verdict::new(Failed, sentence("It is parked until its next retry", cause(row)))
+                Verdict::new(Failed, sentence("It is parked (left down) until its next retry", cause(row)))
             }
             State::Parked => Verdict::new(Failed, sentence("It is parked", cause(row))),
             State::Waiting => self.waiting_verdict(at),
@@ -131,7 +131,8 @@ impl<'a> Forest<'a> {
         (limit.used >= many && row.restarts >= many && is_recent).then(|| {
             let period = span(Duration::from_secs(limit.period.into()));
             let (used, allowed) = (limit.used, limit.intensity);
-            let text = format!("It restarts often ({used} of {allowed} restarts allowed in {period})");
+            let text =
+                format!("It restarts often ({used} restarts so far; the limit is {allowed} in {period})");
             Verdict::new(Degraded, sentence(&text, cause(row)))
         })
     }
@@ -203,7 +204,7 @@ impl<'a> Forest<'a> {
             };
         }
         if let Some(held) = self.nearest_hold(at) {
-            let text = format!("It is not restarted while it is held by {}", held.by);
+            let text = format!("It is not restarted because {} ran `woodward hold`", held.by);
             return Verdict::new(Stopped, sentence(&text, held.text.as_deref().unwrap_or_default()));
         }
         if row.kind == Kind::Supervisor {
@@ -217,7 +218,7 @@ impl<'a> Forest<'a> {
                     Verdict::new(Failed, format!("It gave up: {}: {}.", child.path, reason(child)))
                 }
                 None if why == "a child of it could not be started" => {
-                    Verdict::new(Failed, "It gave up: a child could not be started.")
+                    Verdict::new(Failed, "It gave up because a child could not be started.")
                 }
                 None => Verdict::new(Stopped, "It has shut down."),
             };
@@ -247,9 +248,10 @@ impl<'a> Forest<'a> {
         let is_blamed =
             give_up_cause(supervisor).is_some_and(|cause| cause.contains(&format!("{}: ", row.path)));
         Some(match self.verdicts[above].condition {
-            Failed if is_blamed || has_exceeded_limit(row) || give_up_cause(row).is_some() => {
-                Verdict::new(Failed, sentence(&format!("It made its supervisor {path} give up"), cause(row)))
-            }
+            Failed if is_blamed || has_exceeded_limit(row) || give_up_cause(row).is_some() => Verdict::new(
+                Failed,
+                sentence(&format!("Its failure made its supervisor {path} give up"), cause(row)),
+            ),
             Failed => Verdict::new(Failed, format!("It is down because its supervisor {path} has failed.")),
             Stopped | Healthy => Verdict::new(Stopped, format!("Its supervisor {path} is stopped.")),
             _ => Verdict::new(Starting, format!("It is waiting for its supervisor {path}.")),
@@ -326,7 +328,7 @@ fn checks_wait_for(row: &Row) -> Option<String> {
 
 fn lost_provider(row: &Row) -> Option<Verdict> {
     let why = row.status_text.as_deref().filter(|_| row.pid.is_none())?.strip_prefix(STATE_UNKNOWN)?;
-    Some(Verdict::new(Degraded, sentence("The state of its provider is unknown", why)))
+    Some(Verdict::new(Degraded, sentence("The state of the remote service that it follows is unknown", why)))
 }
 
 fn failing_checks(row: &Row) -> Option<Verdict> {

@@ -52,7 +52,7 @@ pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
         let when = crate::record::format::stamp(due, known.zone);
         return Some(match due > known.now {
             true => format!("runs at {when}, in {}", time_left(known, row)?),
-            false => format!("the run due at {when} starts as soon as it can"),
+            false => format!("the run due at {when} is pending and starts as soon as possible"),
         });
     }
     if matches!(row.state, State::Parked | State::Stopped | State::Done) {
@@ -93,7 +93,10 @@ fn describe_consequence(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
             let Some(above) = known.row(above) else { return "gives up".to_owned() };
             let counts = above.limit.map(|limit| {
                 let period = span(Duration::from_secs(limit.period.into()));
-                format!(" and counts that restart ({} of {} in {period})", limit.used, limit.intensity)
+                format!(
+                    " and counts that restart toward its own restart limit ({} of {} in {period})",
+                    limit.used, limit.intensity
+                )
             });
             let counts = counts.unwrap_or_default();
             format!(

@@ -96,7 +96,7 @@ impl Handle {
         let _turn = self.apply_lock.lock().await;
         if !trees.iter().any(|tree| self.applied.load().can_undo(tree)) {
             return Err(Refused::Broken(format!(
-                "cannot undo: the last change was not to {}",
+                "cannot undo: the last change was not applied to {}",
                 trees.join(", ")
             )));
         }
@@ -117,7 +117,7 @@ impl Handle {
         let _turn = self.apply_lock.lock().await;
         let applied = self.applied.load_full();
         if source_of(&applied, &tree).is_none() || applied.sources().len() == 1 {
-            let why = "it is already being removed, or it is the last tree";
+            let why = "it is already being removed, or it is the only remaining tree";
             return Err(Refused::Broken(format!("cannot remove {tree}: {why}")));
         }
         self.remove_tree_locked(tree, dry, who).await

@@ -196,7 +196,8 @@ pub(super) fn override_proposal(
     running: &[Arc<Plan>],
 ) -> Result<Proposal, Refused> {
     let wrong = |why: String| Refused::NotSet { path: set.path.clone(), why };
-    let source = source_of(applied, &set.path).ok_or_else(|| wrong("no such tree runs here".to_owned()))?;
+    let source = source_of(applied, &set.path)
+        .ok_or_else(|| wrong("no such tree is running on this host".to_owned()))?;
     let layer = set::put(&applied.override_layer(&source.file), set).map_err(wrong)?;
     let options =
         Options { vars: source.vars.clone(), ..applied.options_with_overrides(&source.file, &layer) };
@@ -257,7 +258,7 @@ pub(super) fn read_proposals(
             plans[..n].iter().find_map(|before| sockets::shared(before, plan))
         {
             broken.push(format!(
-                "cannot apply: {other} listens on {address}, and so does {one}; nothing was changed"
+                "cannot apply: {other} and {one} would both listen on {address}; nothing was changed"
             ));
         }
     }

@@ -163,7 +163,9 @@ impl Console {
         let text = match (mode, &displaced) {
             (AttachMode::Type, Some(other)) => format!("{name} took over the console from {other}"),
             (AttachMode::Type, None) => format!("{name} attached to the console"),
-            (AttachMode::Watch | AttachMode::Wait, _) => format!("{name} attached to the console to watch"),
+            (AttachMode::Watch | AttachMode::Wait, _) => {
+                format!("{name} attached to the console (read-only)")
+            }
         };
         if mode == AttachMode::Type {
             self.send(ConsoleEvent::Notice(text.as_str().into(), displaced.is_none().then_some(number)));

@@ -102,7 +102,8 @@ impl Dispatcher {
     /// of the tree.
     fn remove_tree(&mut self, id: &str, dry: bool, who: &Who) -> Result<Forecast, Refused> {
         if self.is_group(id) {
-            let why = "it has [failover]\nhint: restart woodward without its file";
+            let why =
+                "it has [failover]\nhint: to remove a failover group, restart woodward without its tree file";
             return Err(Refused::Broken(format!("cannot remove {id}: {why}")));
         }
         let plan = self

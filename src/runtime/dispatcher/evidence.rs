@@ -55,7 +55,10 @@ impl Dispatcher {
         let note = move |text: String| {
             FactLine::note(clock::wall(), incident, &path, generation.0, "evidence", text)
         };
-        self.record.fact(note(format!("the signal waits up to {} for before_kill", span(hook.within))));
+        self.record.fact(note(format!(
+            "waiting up to {} for the `before_kill` hook before sending the signal",
+            span(hook.within)
+        )));
         self.restart_stop_timer(generation, ending, hook.within + KILL_TIME);
         let record = self.record.clone();
         worker.start_before_kill(hook, reason, move |result, output| {

@@ -300,7 +300,7 @@ impl Dispatcher {
             Assessment::Alive(offer) => {
                 if follower.lost_since.is_some() {
                     let text = format!(
-                        "{} is reported again on {}, and has not restarted",
+                        "{} is visible again on {}, and did not restart in the meantime",
                         follower.provider, used.node
                     );
                     self.record.fact(note("provider_back", text));

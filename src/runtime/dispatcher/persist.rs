@@ -229,7 +229,7 @@ impl Dispatcher {
             Ok(true) => {
                 // The disk may have been full, so the applied configuration is saved again too.
                 let _ = self.configuration.applied.load().keep();
-                let text = "the run state is being saved again".to_owned();
+                let text = "saving the run state works again".to_owned();
                 self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "kept_again", text));
             }
             Err(error) => self.report_write_error(Err(error)),

@@ -187,8 +187,11 @@ impl Dispatcher {
         let deadlines =
             rows.filter(|row| row.key.is_none() && row.state == State::Stopping).filter_map(|row| row.next);
         let time = deadlines.map(|end| end.since(now) / 2).fold(STOP_TIMEOUT, Duration::min);
-        let text =
-            format!("waiting up to {} for its dependents to stop on {}", span(time), list_hosts(&hosts));
+        let text = format!(
+            "waiting up to {} for its dependents to stop (hosts: {})",
+            span(time),
+            list_hosts(&hosts)
+        );
         let event =
             FactLine::note(clock::wall(), incident, path, provided.generation.0, "dependents_stopping", text);
         self.record.fact(event.with("hosts", Vec::from_iter(hosts)));

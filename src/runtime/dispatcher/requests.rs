@@ -58,7 +58,7 @@ impl Dispatcher {
     ) {
         let made = match self.table.template(&path) {
             Some((key, template)) => tree::instantiate(&template, args).map(|plan| (key, plan)),
-            None => Err("it has no template".to_owned()),
+            None => Err("it has no `template` to create instances from".to_owned()),
         };
         match made {
             Ok((template, plan)) => {

@@ -275,7 +275,7 @@ impl Dispatcher {
                 self.inbox.close();
                 return Err(why.into());
             }
-            self.record_panic(&why, "the daemon skips it and continues");
+            self.record_panic(&why, "the daemon skips this input and continues");
             match catch_unwind(AssertUnwindSafe(|| self.rebuild())) {
                 Ok(()) => return Ok(()),
                 Err(again) => panic = again,

@@ -67,7 +67,7 @@ impl LiveGeneration {
 impl Dispatcher {
     pub(super) fn start_generation(&mut self, generation: Gen, path: PathId, key: Key, first: bool) {
         if let Err(error) = self.persistence.generation_bound.reserve(generation) {
-            let text = format!("cannot save its generation number: {error}");
+            let text = format!("cannot save the generation number that identifies this run: {error}");
             let path = self.engine.path(path);
             self.record.fact(FactLine::note(clock::wall(), 0, &path, generation.0, "not_kept", text));
         }
@@ -220,7 +220,11 @@ impl Dispatcher {
         let Some(live) = self.live.get_mut(&generation) else { return };
         live.panics += 1;
         let (worker, given_up) = (live.worker.clone(), live.panics > MAX_PANICS);
-        let then = if given_up { "giving up and killing the service" } else { "a new task takes over" };
+        let then = if given_up {
+            "giving up and killing the service"
+        } else {
+            "woodward replaces that internal task"
+        };
         let (incident, path) = (live.incident.0, &worker.child.path);
         let text = format!("internal error in the task that manages it: {why}; {then}");
         self.record.fact(FactLine::note(clock::wall(), incident, path, generation.0, "worker_failed", text));

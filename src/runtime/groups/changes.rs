@@ -46,8 +46,7 @@ impl Handle {
                 None => Vec::new(),
             };
             if old.pacemaker != new.pacemaker {
-                let note =
-                    "[failover] takes effect when you load the output of `woodward pacemaker generate` again";
+                let note = "changes to [failover] take effect only after you load the output of `woodward pacemaker generate` into Pacemaker again";
                 notes.push(note.to_owned());
             }
             for note in notes {

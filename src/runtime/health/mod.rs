@@ -305,7 +305,9 @@ impl HealthMonitor {
                     let many = !matches!(health.check, Check::Watchdog(_)) && times > 1;
                     let times = if many { format!(", {times} times in a row") } else { String::new() };
                     let grace = watched.health_record.now().starved;
-                    let grace = grace.map(|figures| format!("; it has had its grace period: {figures}"));
+                    let grace = grace.map(|figures| {
+                        format!("; the extra round of checks for an overloaded host is used up: {figures}")
+                    });
                     outcomes.push(Outcome::Unhealthy(format!("{why}{times}{}", grace.unwrap_or_default())));
                 }
             }

@@ -261,7 +261,7 @@ impl Watch {
         if moment.late && !self.grace_used {
             (self.grace_used, self.missed) = (true, 0);
             todo.push(WatchAction::Starved(
-                "woodward itself was not running when the response was due".to_owned(),
+                "woodward itself was not running when the health check response was due".to_owned(),
             ));
             return todo;
         }

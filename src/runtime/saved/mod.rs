@@ -125,8 +125,8 @@ impl Saved {
     /// Fails if a tree's decisions cannot be read, because it might start a service that must stay stopped.
     pub(crate) fn check_readable(&self, tree: &str) -> Result<(), Failure> {
         let Some(why) = self.unreadable.get(tree) else { return Ok(()) };
-        Err(Failure::new(Code::Config, format!("cannot read the saved stops and variables of {tree}: {why}"))
-            .hint("repair the file, or delete it to discard them, and start woodward again"))
+        Err(Failure::new(Code::Config, format!("cannot read the stops and variables saved with --save for {tree}: {why}"))
+            .hint("repair the file, or delete it to discard the saved stops and variables; then start woodward again"))
     }
 
     /// Returns `given` with the saved variables of a tree in place of those with the same name.
@@ -234,7 +234,9 @@ impl Handle {
         // The next node may have read the store before the write arrived.
         let has_moved = self.groups.epoch(path) != epoch || self.groups.is_expired(path);
         if has_moved {
-            let message = format!("cannot stop {path}: its group left this node while the stop was saved");
+            let message = format!(
+                "cannot stop {path}: its failover group left this node while the stop was being saved"
+            );
             return Err(Failure::new(Code::TryAgain, message).hint("repeat the command on the active node"));
         }
         self.record_saved(path, format!("stop saved by {who}"), &who);
@@ -253,7 +255,10 @@ impl Handle {
         let turn = self.saved.turn.lock().await;
         let removed = self.store_decisions(root(path), vec![(format!("stop/{path}"), None)]).await;
         removed.map_err(|failure| Failure {
-            message: format!("cannot start {path}: its saved stop cannot be removed: {}", failure.message),
+            message: format!(
+                "cannot start {path}: the stop saved with --save cannot be removed: {}",
+                failure.message
+            ),
             ..failure
         })?;
         self.record_saved(path, format!("saved stop removed by {who}"), &who);
@@ -277,21 +282,25 @@ impl Handle {
     /// Refuses the paths whose stop could not be enforced at the next start.
     fn check_stop(&self, path: &str) -> Result<(), Failure> {
         if path.contains('#') {
-            let failure = Failure::usage("it is an instance, which does not survive a reboot");
+            let failure = Failure::usage("it is an instance of a template, which does not survive a reboot");
             return Err(failure.hint("stop it without --save"));
         }
         if self.view().row(path).is_some_and(|row| row.schedule().is_some()) {
             let failure = Failure::usage("it is a scheduled job");
-            return Err(failure.hint("put the job under a supervisor of its own, and save the stop of that"));
+            return Err(failure
+                .hint("put the job under a supervisor of its own, and stop that supervisor with --save"));
         }
         if let Storage::Cluster(_) = self.storage(root(path))? {
             if root(path) == path {
-                let failure = Failure::usage("it is a whole failover group, whose stop the cluster keeps");
+                let failure =
+                    Failure::usage("it is a whole failover group, which must be stopped through the cluster");
                 return Err(failure.hint(format!("woodward cluster stop {path}")));
             }
             if self.groups.epoch(path) == 0 || self.groups.is_expired(path) {
                 let failure = Failure::new(Code::Failed, "its group is not active on this node");
-                return Err(failure.hint("run the command on the node that woodward cluster status names"));
+                return Err(
+                    failure.hint("run the command on the active node, which woodward cluster status shows")
+                );
             }
         }
         Ok(())
@@ -300,8 +309,9 @@ impl Handle {
     fn storage(&self, tree: &str) -> Result<Storage<'_>, Failure> {
         let plan = self.plan_headers().into_iter().find(|plan| *plan.tree.id == *tree);
         if plan.as_ref().is_some_and(|plan| plan.pacemaker.is_some()) {
-            let failure =
-                Failure::usage("Pacemaker moves this tree, and the other nodes would not know of it");
+            let failure = Failure::usage(
+                "Pacemaker manages this tree, and a change saved here would not reach the other nodes",
+            );
             return Err(
                 failure.hint("change the tree file on every node, for example with autostart = false")
             );

@@ -22,7 +22,7 @@ fn cannot_save(failure: Failure) -> Failure {
 fn parse(entries: Vec<(String, Vec<u8>)>) -> Result<Decisions, String> {
     let parse = |(key, json): (String, Vec<u8>)| match serde_json::from_slice::<Decision>(&json) {
         Ok(decision) => Ok((key, decision)),
-        Err(error) => Err(format!("the saved decision {key} in etcd is invalid: {error}")),
+        Err(error) => Err(format!("the saved stop or variable {key} in etcd is invalid: {error}")),
     };
     entries.into_iter().map(parse).collect()
 }
@@ -144,7 +144,12 @@ impl Handle {
         {
             let changes: Changes = keys.into_iter().map(|key| (key, None)).collect();
             let removed = self.store_decisions(&tree, changes).await;
-            removed.map_err(|failure| cannot(format!("applied, but still saved: {}", failure.message)))?;
+            removed.map_err(|failure| {
+                cannot(format!(
+                    "the change was applied, but the saved value could not be removed: {}",
+                    failure.message
+                ))
+            })?;
             self.record_saved(&tree, format!("saved variable {} removed by {who}", names.join(", ")), &who);
         }
         Ok(reloads)

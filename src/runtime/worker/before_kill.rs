@@ -79,7 +79,7 @@ impl WorkerState {
                 },
                 () = &mut timeout => {
                     self.kill_helper(number);
-                    break format!("killed, it did not finish within {}", format::span(hook.within));
+                    break format!("killed because it did not finish within {}", format::span(hook.within));
                 }
                 // The pipe is read beyond the limit, so that the hook never blocks.
                 length = output.read(&mut piece), if is_open => {

@@ -182,7 +182,10 @@ impl WorkerState {
         progress.reset_for_next_process();
         progress.lazy = Lazy { start_reported: true, ..Lazy::default() };
         drop(progress);
-        self.report(WorkerEvent::Note("rests", "exited normally, listening again".to_owned()));
+        self.report(WorkerEvent::Note(
+            "rests",
+            "exited normally; waiting for the next connection".to_owned(),
+        ));
         true
     }
 }

@@ -81,10 +81,12 @@ pub(in crate::runtime) async fn probe_once(worker: &Arc<WorkerState>, probe: &Pr
         _ => match readiness::try_network_probe(probe).await {
             // Linux accepts connections for a stopped process until its backlog is full.
             Some(Ok(())) if matches!(probe, Probe::Tcp(_) | Probe::Unix(_)) && worker.is_suspended() => {
-                Err(NotReady::new("the process is stopped; only the kernel accepts connections".to_owned()))
+                Err(NotReady::new(
+                    "the process is suspended; the kernel still accepts connections on its socket".to_owned(),
+                ))
             }
             Some(answer) => answer,
-            None => Err(NotReady::new("this probe cannot be repeated".to_owned())),
+            None => Err(NotReady::new("this kind of probe cannot be repeated as a health check".to_owned())),
         },
     }
 }

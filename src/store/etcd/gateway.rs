@@ -364,15 +364,15 @@ impl ErrorResponse {
         let words = self.message.strip_prefix("etcdserver: ").unwrap_or(&self.message);
         let words: String = words.chars().take(300).flat_map(char::escape_debug).collect();
         let help = if is_full(&self.message) {
-            " (compact and defragment it, then etcdctl alarm disarm)"
+            " (compact and defragment the etcd database, then run etcdctl alarm disarm)"
         } else if self.message.contains("too many operations") {
-            " (its --max-txn-ops is too small)"
+            " (increase etcd's --max-txn-ops)"
         } else if self.message.contains("permission denied") {
             " (its user needs read and write below /woodward/)"
         } else if self.message.contains("user name is empty") {
             " (etcd requires a login: set etcd_user and etcd_password_file)"
         } else if self.is_gateway_cut_off() {
-            " (if this persists and etcd has --client-cert-auth, its own certificate needs the extended key usage clientAuth as well as serverAuth)"
+            " (if this persists and etcd runs with --client-cert-auth, give etcd's own certificate the extended key usage clientAuth as well as serverAuth)"
         } else {
             ""
         };

@@ -112,7 +112,7 @@ impl Etcd {
             match timeout(MAX_SILENCE, lines.frame()).await {
                 Ok(Some(Ok(frame))) => rest.extend_from_slice(&frame.into_data().unwrap_or_default()),
                 Ok(Some(Err(_)) | None) => break "the connection was lost".to_owned(),
-                Err(_) => break "its watch is silent".to_owned(),
+                Err(_) => break "its watch stream timed out without data".to_owned(),
             }
             while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = rest.drain(..=end).collect();

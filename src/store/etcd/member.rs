@@ -328,7 +328,7 @@ impl Member {
                 answer => return answer.map_err(RequestError::into_fault),
             }
         }
-        Err(Fault::refused(false, "it rejects the token that it issued"))
+        Err(Fault::refused(false, "it rejects the login token that it issued"))
     }
 
     /// Sends one request and reads the whole response.
@@ -442,7 +442,7 @@ impl Member {
                 refusal => return Err(refusal.into_fault()),
             }
         }
-        Err(Fault::refused(false, "it rejects the token that it issued"))
+        Err(Fault::refused(false, "it rejects the login token that it issued"))
     }
 
     /// Returns the auth token, logging in if necessary, or `None` if no login is needed. A login that
@@ -750,7 +750,7 @@ fn describe_plain_body(body: &[u8]) -> String {
     };
     let line: String = line.chars().take(200).flat_map(char::escape_debug).collect();
     let help = if line.contains("CommonName") {
-        " (with a login, the certificate must have no common name: openssl req -subj /O=woodward)"
+        " (when etcd_user is set, the client certificate must have no common name; create one with openssl req -subj /O=woodward)"
     } else {
         ""
     };

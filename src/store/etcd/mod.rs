@@ -370,7 +370,7 @@ impl Shared {
             },
             Some(StoreError::Away { member, why }) if !answers.is_empty() => StoreError::Away {
                 member,
-                why: format!("{why}; more than half of {of} {members} must respond at startup"),
+                why: format!("{why}; more than half of the {of} {members} must respond at startup"),
             },
             Some(error) => error,
             None => {

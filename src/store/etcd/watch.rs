@@ -84,7 +84,7 @@ pub(super) async fn run(
             StreamEnd::Fault(fault) => {
                 failed = Some(at);
                 if answer != fault.why {
-                    tracing::warn!(member = %member.name, why = %fault.why, "a watch continues on another member");
+                    tracing::warn!(member = %member.name, why = %fault.why, "an etcd watch failed and is moving to another member");
                     answer = fault.why;
                 }
             }

@@ -249,8 +249,10 @@ fn run_after_start(
         return runtime()?.block_on(asking.until_ready(None)).map_err(|why| Failure::new(Code::Failed, why));
     };
     if asking.main.is_none() {
-        return Err(Failure::usage("cannot watch a service: MAINPID is not set")
-            .hint("run health checks from a service's ExecStartPost=, or add -- COMMAND"));
+        return Err(Failure::usage(
+            "cannot monitor the service: the MAINPID environment variable is not set",
+        )
+        .hint("run health checks from a service's ExecStartPost=, or add -- COMMAND"));
     }
     // The sidecar reports the result through a pipe. One byte means ready, and end-of-file without it means
     // not ready.

@@ -70,7 +70,7 @@ fn header(report: &ClusterReport, style: Style) -> String {
         let nothing = "automatic starts, moves and takeovers are suspended";
         say(&match sheet.pause {
             Some(left) => format!(
-                "paused by {} for {} more: services keep running without etcd, and {nothing}",
+                "failover paused by {} ({} left): services keep running even if etcd is unreachable, and {nothing}",
                 requester(word),
                 compact(left)
             ),
@@ -238,7 +238,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     }
     if let Some(probe) = &part.probe {
         why.push(match (probe.able, &probe.why) {
-            (None, _) => format!("checking whether {} can run it before failback", probe.node),
+            (None, _) => format!("checking whether {} can run the group before failback", probe.node),
             (Some(true), _) => format!("{} can run it", probe.node),
             (Some(false), why) => {
                 format!("{} cannot run it: {}", probe.node, why.as_deref().unwrap_or("no reason given"))
@@ -283,9 +283,9 @@ pub fn why_not_running(sheet: &Sheet, part: &Part) -> Option<String> {
         _ if name == sheet.node && sheet.term.is_none() => Some(format!("{name} has no lease")),
         Seen::Silent if sheet.term.is_none() => Some(format!("this node sees no heartbeats from {name}")),
         Seen::Silent if sheet.pause.is_some() => {
-            Some(format!("{name} sends no heartbeats but may still be running it"))
+            Some(format!("{name} sends no heartbeats but may still be running the group"))
         }
-        Seen::Silent | Seen::Fenced => Some("its node is dead".to_owned()),
+        Seen::Silent | Seen::Fenced => Some("the group's node is dead".to_owned()),
         Seen::Alive | Seen::Absent => None,
     }
 }

@@ -160,7 +160,7 @@ fn write_conditions(page: &mut MetricsWriter, all: &[DaemonAnswer], absent: &Rep
     page.family(
         "woodward_condition",
         MetricType::Gauge,
-        "1 for the condition that a service or supervisor is in.",
+        "1 for the condition (health summary) that a service or supervisor is currently in.",
     );
     for Status { row, verdict } in statuses() {
         page.sample("", &labels(&row.path, &[("condition", verdict.condition.name())]), 1.0);
@@ -199,9 +199,11 @@ fn write_status(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     gauge("woodward_held", "1 if automatic restarts are suspended by woodward hold.", &|row| {
         row.held.as_ref().map(|_| 1.0)
     });
-    gauge("woodward_restart_intensity", "Restarts allowed within the period.", &|row| {
-        row.limit.map(|limit| limit.intensity.into())
-    });
+    gauge(
+        "woodward_restart_intensity",
+        "Restart limit: the most restarts allowed within the limit's time window.",
+        &|row| row.limit.map(|limit| limit.intensity.into()),
+    );
     gauge("woodward_restarts_in_period", "Restarts that currently count toward the restart limit.", &|row| {
         row.limit.map(|limit| limit.used.into())
     });
@@ -304,7 +306,7 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let Some(report) = all.iter().find_map(|told| told.cluster.as_ref()) else { return };
     let sheet = &report.sheet;
     let cluster = ("cluster", sheet.cluster.as_str());
-    page.family("woodward_cluster_term", MetricType::Gauge, "Number of the current lease term of a node.");
+    page.family("woodward_cluster_term", MetricType::Gauge, "Sequence number of a node's current lease.");
     for node in &sheet.nodes {
         if let Some(term) = node.term {
             page.sample("", &[cluster, ("node", &node.name)], term as f64);
@@ -329,7 +331,7 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     page.family(
         "woodward_cluster_group_condition",
         MetricType::Gauge,
-        "1 for the condition that a failover group is in.",
+        "1 for the condition (health summary) that a failover group is currently in.",
     );
     for part in &sheet.groups {
         let condition = ("condition", report.verdict(part).condition.name());

@@ -37,7 +37,10 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let Some(imported) = import::import(&graph, args.id.as_deref()) else {
         let templates = import::templates(&graph);
         if let Some(first) = templates.first() {
-            let message = format!("cannot import the units: {} has no instance", templates.join(", "));
+            let message = format!(
+                "cannot import the units: no instance of {} was given or found",
+                templates.join(", ")
+            );
             let hint = format!("name an instance: woodward units import {}", first.replacen('@', "@NAME", 1));
             return Err(Failure::new(Code::Config, message).hint(hint));
         }

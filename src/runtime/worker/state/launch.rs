@@ -136,8 +136,10 @@ impl WorkerState {
                     worker.context.faults.on_started(&worker.child.path, worker.generation.0);
                 }
                 if let Some(keys) = worker.context.os.missing_limits(&worker.child.path) {
-                    let text =
-                        format!("without {}: this host has no cgroup controller for it", keys.join(", "));
+                    let text = format!(
+                        "running without {}: this host has no cgroup controller for enforcement",
+                        keys.join(", ")
+                    );
                     worker.report(WorkerEvent::Note("limits_missing", text));
                 }
             }

@@ -316,14 +316,17 @@ impl WorkerState {
         let next = match (helper, hook) {
             (_, None) => Some(Step::KillingLeftovers),
             (Helper::Idle, Some(command)) if is_late && self.context.os.start_capacity() == 0 => {
-                let text = format!("after_stop {}: not run, too many others were being started", command[0]);
+                let text = format!(
+                    "after_stop {}: skipped, because time ran out and too many other processes were being started",
+                    command[0]
+                );
                 self.report(WorkerEvent::Note("hook_failed", text));
                 Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), Some(command)) if is_late => {
                 self.report(WorkerEvent::Note(
                     "hook_failed",
-                    format!("after_stop {}: killed, it took too long", command[0]),
+                    format!("after_stop {}: killed because it timed out", command[0]),
                 ));
                 Some(Step::KillingLeftovers)
             }

@@ -32,8 +32,7 @@ impl WorkerState {
         tokio::spawn(async move {
             tokio::time::sleep(ABORT_TIMEOUT).await;
             if worker.is_task() {
-                let text =
-                    "it blocks its thread and was abandoned: the thread is unavailable until the task yields";
+                let text = "the task blocks its thread and was abandoned: the thread is unavailable until the task yields";
                 worker.report(WorkerEvent::Note("blocked", text.to_owned()));
                 worker.update(|progress| progress.main = MainProcess::Emptied(Exit::Reason(Reason::Killed)));
             }

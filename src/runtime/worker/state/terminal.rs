@@ -46,7 +46,10 @@ impl WorkerState {
             }
             None => return,
         };
-        self.report(WorkerEvent::Note("console_lost", format!("{why}; restart it to get a new one")));
+        self.report(WorkerEvent::Note(
+            "console_lost",
+            format!("{why}; restart the service to get a new terminal"),
+        ));
     }
 
     /// Logs the last output of a terminal and closes it. Does nothing for a service without a console.

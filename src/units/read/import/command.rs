@@ -154,8 +154,11 @@ pub fn import(
         }
     };
     let privileges = ['+', '!', '|'].into_iter().find(|c| line.prefix.contains(*c));
-    let privileges = privileges
-        .map(|c| format!("`{c}`: in a tree, every command runs with the privileges of its service"));
+    let privileges = privileges.map(|c| {
+        format!(
+            "the `{c}` prefix is ignored: in a tree, every command runs with the privileges of its service"
+        )
+    });
     Ok(ImportedCommand { argv, line: written, may_fail: line.may_fail(), privileges })
 }
 

@@ -346,7 +346,7 @@ fn unsupported_dependencies(graph: &UnitGraph, at: usize, members: &[usize]) -> 
     for edge in graph.edges_from(at, DEPENDENCY_KEYS) {
         let Some((assignment, range)) = &edge.at else { continue };
         let why = match edge.key {
-            "Conflicts" => "trees do not support conflicts",
+            "Conflicts" => "trees have no equivalent of Conflicts=",
             "Upholds" => "set `restart = \"permanent\"` on the other service",
             _ if edge.to.is_some_and(inside) => continue,
             _ => "that unit is not part of this tree",
@@ -397,7 +397,7 @@ fn break_cycles(root: &mut Node, imported: &mut Imported) {
             std::mem::take(&mut child.after).into_iter().partition(|id| started.contains(id));
         child.after = kept;
         for id in dropped {
-            let why = "two groups would wait for each other".to_owned();
+            let why = "this ordering would make two groups of services wait for each other".to_owned();
             child.comments.push(format!("left: after {id}: {why}"));
             imported.left.push(Left {
                 unit: child.id.clone(),

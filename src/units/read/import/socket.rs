@@ -95,7 +95,7 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen
             ("Unit", key) if super::DEPENDENCY_KEYS.contains(&key) => {}
             ("Install", _) => {}
             _ if value.is_empty() => {}
-            _ => leave("`listen` has no equivalent key"),
+            _ => leave("a tree's `listen` table has no equivalent key"),
         }
     }
     // An empty address resets all earlier addresses, of every kind.

@@ -107,7 +107,10 @@ impl Timers {
                             span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))),
                         );
                         if !is_generated {
-                            timers.remarks.push(format!("{}= became a fixed offset for each host", a.key));
+                            timers.remarks.push(format!(
+                                "{}= was converted to `spread`, a delay that is fixed for each host",
+                                a.key
+                            ));
                         }
                     }
                     ("Timer", "DeferReactivation") if is_on => overlap = None,
@@ -120,7 +123,7 @@ impl Timers {
                         leave("trees cannot start a service when a file changes");
                         timers.has_lost_trigger = true;
                     }
-                    _ => leave("a schedule has no equivalent"),
+                    _ => leave("a tree's `schedule` has no equivalent key"),
                 }
             }
         }
@@ -132,13 +135,16 @@ impl Timers {
             match span.filter(|span| times.is_none() && span.as_secs() > 0 && span.subsec_nanos() == 0) {
                 Some(span) => {
                     times = Some(("every", string(&show(span))));
-                    timers.remarks.push(format!("{}= became runs at the multiples of the interval", a.key));
+                    timers.remarks.push(format!(
+                        "{}= was converted to `every`, which runs the job at fixed multiples of the interval",
+                        a.key
+                    ));
                 }
                 None => {
                     timers.left.push(Left::new(
                         name,
                         a,
-                        "a schedule is a calendar or one interval of whole seconds",
+                        "a `schedule` takes either calendar times or a single interval in whole seconds",
                     ));
                     timers.has_lost_trigger = true;
                 }
@@ -146,12 +152,15 @@ impl Timers {
         }
         for (name, a) in delays {
             match times {
-                Some(("every", _)) => {
-                    timers.remarks.push(format!("{}= is not needed to begin the runs", a.key))
-                }
-                _ => {
-                    timers.left.push(Left::new(name, a, "a schedule cannot count from the boot or the start"))
-                }
+                Some(("every", _)) => timers.remarks.push(format!(
+                    "{}= is not needed: a schedule with `every` triggers the first run by itself",
+                    a.key
+                )),
+                _ => timers.left.push(Left::new(
+                    name,
+                    a,
+                    "a `schedule` cannot be relative to the boot or to the start of systemd or the timer",
+                )),
             }
         }
         pairs.sort();
@@ -168,7 +177,7 @@ impl Timers {
             if self.has_lost_trigger {
                 lines.push(("autostart".to_owned(), "false".to_owned()));
                 self.remarks
-                    .push("it starts only with `woodward start`, because its trigger is lost".to_owned());
+                    .push("this service starts only with `woodward start`, because its timer or path trigger could not be converted".to_owned());
             }
             return;
         };
@@ -180,7 +189,7 @@ impl Timers {
             self.left.push(Left::new(
                 graph.name(at),
                 a,
-                "a scheduled job runs once for each due time, until it exits",
+                "does not apply to a scheduled job, which runs once for each scheduled time and then exits",
             ));
         }
         if lines.iter().any(|(key, _)| key == "listen") {

@@ -61,7 +61,7 @@ const STOPS_UNNEEDED: Pitfall = Pitfall {
     level: Level::Warning,
     means: "StopWhenUnneeded= is set, but no other unit wants or requires this one. It is stopped as soon \
             as it starts.",
-    remedy: "add Wants= to the unit that needs it; [Install] has that effect only while this unit is enabled",
+    remedy: "add Wants= to the unit that needs this one; WantedBy= in [Install] works only while this unit is enabled",
 };
 
 const BINDS_TO_ENDED: Pitfall = Pitfall {
@@ -267,7 +267,7 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
     {
         let many = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
         let message = format!(
-            "after {starts} crashes of {}{many} within {}, {} has used up its own start limit and stays down",
+            "after {starts} crashes of {}{many} within {}, the dependent unit {} reaches its own start limit and stays down",
             graph.name(*to),
             crate::values::durations::show(interval),
             graph.name(at)

@@ -10,13 +10,13 @@ const ORDER_MISSING: Pitfall = Pitfall {
     level: Level::Warning,
     means: "Requires=, Requisite= or BindsTo= is used without After=, so both units start at the same \
             time. The dependent unit also starts when its dependency has hit its start limit and is down.",
-    remedy: "add After= for the same unit",
+    remedy: "also list the required unit in After=",
 };
 const WANTS_UNORDERED: Pitfall = Pitfall {
     name: "wants-unordered",
     level: Level::Note,
     means: "Wants= is used without After= or Before=, so both units start at the same time.",
-    remedy: "add After= for the same unit if it is needed during startup",
+    remedy: "also list the wanted unit in After= if it must start first",
 };
 const AFTER_HOLE: Pitfall = Pitfall {
     name: "after-hole",
@@ -141,7 +141,7 @@ fn check_after_gap(findings: &mut Findings<'_>, at: usize) {
         let everywhere = (0..graph.units.len()).filter(|u| graph.units[*u].service.is_some()).collect();
         if is_ordered_through(findings, at, first, &everywhere) {
             let message = format!(
-                "when {} crashes, it and {} stop and start at the same time, because they are ordered only through units that do not restart",
+                "when {} crashes, that unit and {} stop and start at the same time, because After= links them only through units that do not restart",
                 graph.name(first),
                 graph.name(at)
             );

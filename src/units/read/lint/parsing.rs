@@ -167,7 +167,7 @@ fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
             && assignment.value.get(range.clone()).is_some_and(|text| text.contains("@."))
             && graph.units[at].loaded.name.instance.is_none()
         {
-            let message = format!("no instance is given, so this means {}", edge.name);
+            let message = format!("no instance name follows the @, so systemd reads this as {}", edge.name);
             findings.report(&NO_INSTANCE, at, graph.at(edge, message));
         }
         let known = ["service", "socket", "timer", "path"].iter().any(|end| edge.name.ends_with(end));

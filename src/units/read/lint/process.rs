@@ -96,7 +96,7 @@ const DOLLAR_LITERAL: Pitfall = Pitfall {
     level: Level::Warning,
     means: "$NAME is not expanded in the middle of an argument; only ${NAME} is. Environment= expands \
             neither form.",
-    remedy: "use ${NAME}; in Environment=, write the value itself",
+    remedy: "use ${NAME} in a command line; in Environment=, write the literal value instead of a variable",
 };
 const DOLLAR_TAKEN: Pitfall = Pitfall {
     name: "dollar-taken-from-shell",

@@ -57,7 +57,7 @@ fn check_commands(findings: &mut Findings<'_>, at: usize) {
         let mut diagnostic = findings.graph.about(at, format!("{name} has no ExecStart="));
         if ends {
             diagnostic.message =
-                format!("{name} has only ExecStop=, and nothing keeps it active until the stop");
+                format!("{name} has ExecStop= but no ExecStart=, so it does not stay active");
             diagnostic.hint = Some("add RemainAfterExit=yes".to_owned());
         }
         findings.report(&REFUSED, at, diagnostic);

@@ -38,13 +38,13 @@ const ON_FAILURE_OFTEN: Pitfall = Pitfall {
     level: Level::Note,
     means: "Since systemd 254, OnFailure= triggers on every crash and again at the start limit. Earlier \
             releases trigger it only at the limit.",
-    remedy: "use RestartMode=direct, or put the hook on a unit without Restart=",
+    remedy: "use RestartMode=direct, or set OnFailure= on a unit without Restart=",
 };
 const ON_SUCCESS_OFTEN: Pitfall = Pitfall {
     name: "on-success-each-restart",
     level: Level::Note,
     means: "systemd 252 also triggers OnSuccess= on systemctl stop and when a crashed unit is restarted.",
-    remedy: "check $MONITOR_EXIT_STATUS in the hook",
+    remedy: "check $MONITOR_EXIT_STATUS in the OnSuccess= unit",
 };
 const REMAINS: Pitfall = Pitfall {
     name: "remains-instead-of-restart",
@@ -72,7 +72,7 @@ const STEPS_ALONE: Pitfall = Pitfall {
     level: Level::Error,
     means: "RestartSteps= and RestartMaxDelaySec= work only together. Either one alone is ignored, and the \
             delay does not grow.",
-    remedy: "set both keys or neither",
+    remedy: "set both RestartSteps= and RestartMaxDelaySec=, or neither",
 };
 const OLD_LIMIT: Pitfall = Pitfall {
     name: "limit-in-service",

@@ -176,7 +176,8 @@ impl<'s> ServiceImporter<'s> {
         let found: BTreeSet<String> = found.collect();
         if !found.is_empty() && !self.generated {
             let found: Vec<String> = found.into_iter().collect();
-            self.remarks.push(format!("{}: replaced by the value on this host", found.join(", ")));
+            self.remarks
+                .push(format!("{}: each specifier was replaced by its value on this host", found.join(", ")));
         }
     }
 
@@ -224,7 +225,7 @@ impl<'s> ServiceImporter<'s> {
         self.import_exit_statuses(service, word);
         if follows {
             self.set("limit", table([("intensity", "0".to_owned()), ("period", "\"1s\"".to_owned())]));
-            let text = "after it exits, it starts again with its restart group; under systemd it stays down";
+            let text = "after this service exits, it starts again when its restart group (the services that restart together) restarts; under systemd it stays down";
             self.remarks.push(text.to_owned());
         }
         if self.generated || service.restart == "no" {
@@ -450,9 +451,11 @@ impl<'s> ServiceImporter<'s> {
             let why = match (&*assignment.section, &*assignment.key) {
                 ("Install", _) => "enable woodward's own unit instead",
                 (_, key) if key.starts_with("Condition") || key.starts_with("Assert") => {
-                    "conditions are evaluated before a tree runs; use `only` or `enabled`"
+                    "a tree has no conditions that are checked at each start; use `only` or `enabled`, which are evaluated before the tree runs"
                 }
-                (_, "OnFailure" | "OnSuccess") => "use a parent supervisor or `after_stop`",
+                (_, "OnFailure" | "OnSuccess") => {
+                    "handle the exit with a parent supervisor or an `after_stop` hook"
+                }
                 _ => "no equivalent key in a tree",
             };
             self.skip_line(assignment, why);

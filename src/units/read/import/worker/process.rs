@@ -202,7 +202,7 @@ impl ServiceImporter<'_> {
         }
         if !root && bounding.is_some() && bounding != has {
             for a in loaded.many("Service", "CapabilityBoundingSet") {
-                self.skip_line(a, "this only limits capabilities, whereas `capabilities` in a tree would grant them to the service's `user`");
+                self.skip_line(a, "this line only limits capabilities, whereas `capabilities` in a tree would grant them to the service's `user`");
             }
         }
     }

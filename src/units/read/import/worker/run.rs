@@ -56,7 +56,7 @@ impl ServiceImporter<'_> {
             .find(|(name, _)| PRESET_VARIABLES.contains(&&**name) && !files.is_empty() && !self.generated);
         if let Some((name, _)) = shared {
             self.remarks
-                .push(format!("{name} from `Environment=` overrides the environment files in the tree; under systemd the files override it"));
+                .push(format!("in the tree, {name} from `Environment=` overrides the environment files; under systemd the files override it"));
         }
         if !files.is_empty() {
             self.set("environment_file", list(&files));
@@ -98,7 +98,7 @@ impl ServiceImporter<'_> {
             };
             match self.expand_specifiers(path) {
                 Ok(path) if path.contains(['*', '?', '[']) => {
-                    self.skip_line(assignment, "patterns are not supported; list the files");
+                    self.skip_line(assignment, "wildcards are not supported; list each file");
                 }
                 Ok(path) => {
                     if !may_miss {
