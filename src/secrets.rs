@@ -6,6 +6,7 @@
 //! | form | example |
 //! |---|---|
 //! | the password of a URL or DSN | `postgres://app:SECRET@db/shop`, `app:SECRET@tcp(db)/shop` |
+//! | a login | `https://SECRET@host`, `-u app:SECRET`, `--user app:SECRET` |
 //! | an assignment to a secret name | `PGPASSWORD=SECRET`, `?api_key=SECRET`, `password = "SECRET"` |
 //! | the value of an option with a secret name | `--password SECRET`, `--token=SECRET` |
 //! | a header | `Authorization: SECRET`, `X-Api-Key: SECRET` |
@@ -44,6 +45,11 @@ pub(crate) fn hide_arguments(known: &[String], arguments: &[String]) -> Vec<Stri
 /// Masks the value of a variable or key: all of it if the name is that of a secret.
 pub(crate) fn hide_value(name: &str, value: &str) -> String {
     if names_a_secret(name) { HIDDEN.to_owned() } else { hide(&[], value) }
+}
+
+/// Masks the value of a key in a tree file. `credentials` has only names and paths, whatever the names are.
+pub(crate) fn hide_key(key: &str, value: &str) -> String {
+    if key == "credentials" { value.to_owned() } else { hide_value(key, value) }
 }
 
 /// Masks every string in a JSON value.
@@ -166,7 +172,7 @@ fn find(text: &str) -> Vec<Range<usize>> {
     let mut at = 0;
     while let Some(scheme) = text[at..].find("://") {
         at += scheme + 3;
-        found.extend(url_password(text, at));
+        found.extend(url_password(text, at).or_else(|| url_token(text, at)));
     }
     found.extend(text.match_indices("@tcp(").filter_map(|(end, _)| dsn_password(text, end)));
     found.extend(text.match_indices("jdbc:oracle:").filter_map(|(start, _)| oracle_password(text, start)));
@@ -174,7 +180,7 @@ fn find(text: &str) -> Vec<Range<usize>> {
     at = 0;
     while let Some(start) = text[at..].find(is_in_name).map(|offset| at + offset) {
         at = until(text, start, |c| !is_in_name(c));
-        if let Some(value) = named_value(text, start..at) {
+        if let Some(value) = named_value(text, start..at).or_else(|| login_password(text, start..at)) {
             at = value.end;
             found.push(value);
         }
@@ -218,6 +224,27 @@ fn url_password(text: &str, start: usize) -> Option<Range<usize>> {
         url[colon..].find('@').map(|offset| colon + offset).filter(|_| !is_port)
     })?;
     Some(start + colon + 1..start + end)
+}
+
+/// Finds the token of `https://TOKEN@host`. `start` is the position after `://`.
+fn url_token(text: &str, start: usize) -> Option<Range<usize>> {
+    let end = until(text, start, |c| !c.is_ascii_alphanumeric() && !"-_.~%+=".contains(c));
+    (text[..start].ends_with("https://") && text[end..].starts_with('@')).then_some(start..end)
+}
+
+/// Finds the password of `-u NAME:PASSWORD` or `--user NAME:PASSWORD`, if `option` is one of these options.
+fn login_password(text: &str, option: Range<usize>) -> Option<Range<usize>> {
+    if !matches!(&text[option.clone()], "-u" | "--user") {
+        return None;
+    }
+    let after = &text[option.end..];
+    let rest = after.strip_prefix(QUOTES).unwrap_or(after).strip_prefix([',', ' ', '\t'])?.trim_start();
+    let start = text.len() - rest.len();
+    let login = quoted(text, start).unwrap_or_else(|| bare(text, start, &[]));
+    let password = login.start + text[login.clone()].find(':')? + 1..login.end;
+    // Other programs take `UID:GID`, `HOST:PORT` or a URL here.
+    let value = &text[password.clone()];
+    (value.parse::<u16>().is_err() && !value.starts_with("//")).then_some(password)
 }
 
 /// Finds the password of `user:password@tcp(host)/database`. `end` is the position of the `@`.
@@ -346,6 +373,8 @@ mod tests {
         check("redis://:<p@ss:word>@cache and amqp://a:<b>@mq");
         check("smtp://ops@site.test:<pa/ss#w?rd>@mail:587");
         check("http://ana:<hush>@[::1]:80/a@b:c");
+        check("git clone https://<hush>@h:443/x; curl -u ana:<hush> --user 'ana:<a b>' h");
+        check(r#"["curl", "-u", "ana:<hush>", "h"]"#);
         check("--dsn app:<hush>@tcp(db:3306)/shop");
         check("jdbc:oracle:thin:u/<hush>@h:1521/x jdbc:oracle:thin:@//h:1521/x");
         check("https://h/?page=1&api_key=<hush>&next=2");
@@ -373,6 +402,7 @@ mod tests {
         check("http://ana@h:80/a@b http://h:8080/@ana http://[::1]:80/a@b docker://image@sha256:ab");
         check("tool --password-file /etc/p --max-tokens=4096 --no-password db --password --verbose");
         check("tool --token $TOKEN --password=${env.PASSWORD} postgres://a:${password}@db");
+        check("tool -u ana --user 1000:100 -u http://h/ -u ana:$WORD https://h/@ana");
         check("PWD=/srv tool; PWD=/srv tool; pwd");
         check("cannot read the password: No such file; site/renew-token: exit 1; fencing token 7");
     }
@@ -401,7 +431,7 @@ mod tests {
         #[test]
         fn masking_keeps_the_arguments_and_columns_of_any_text(
             arguments in prop::collection::vec(
-                r#"(--token|password|Authorization|x-secret|://|@tcp\(|[=:@/?&'"\\ \n,$äa1]){0,8}"#, 0..4
+                r#"(--token|-u |https|password|Authorization|x-secret|://|@tcp\(|[=:@/?&'"\\ \n,$äa1]){0,8}"#, 0..4
             )
         ) {
             prop_assert_eq!(hide_arguments(&[], &arguments).len(), arguments.len());

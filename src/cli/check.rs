@@ -195,8 +195,15 @@ fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
         .unwrap_or_default();
     let heads = |line: &str| line.split('#').next().is_some_and(|head| head.trim() == "[defaults]");
     let has_defaults = text.lines().any(heads);
+    // TOML does not allow a header for a table that the root has already defined inline or with dotted keys.
+    let root = text.lines().map(str::trim_start).take_while(|line| !line.starts_with('['));
+    let mut after_name = root.filter_map(|line| line.strip_prefix("defaults")).map(str::trim_start);
     let place = if has_defaults {
         "this line below [defaults]:\n"
+    } else if after_name.clone().any(|rest| rest.starts_with('=')) {
+        "this entry inside the braces of `defaults`:\n"
+    } else if after_name.any(|rest| rest.starts_with('.')) {
+        "this line next to the other keys of `defaults`:\ndefaults."
     } else {
         "these lines above the first [[child]]:\n[defaults]\n"
     };

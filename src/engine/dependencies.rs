@@ -121,12 +121,15 @@ impl Engine {
     }
 
     fn dependencies_are_ready(&self, n: NodeIx, c: ChildIx) -> bool {
+        let is_ready = |&a: &ChildIx| {
+            matches!(self.child[a].st, ChildStatus::Up { ready: true } | ChildStatus::Done)
+                && !self.child[a].mark
+        };
+        // A job that is not asked to run only becomes idle. Its dependencies are checked when a run is due.
+        let becomes_idle = self.child[c].traits.job && !self.has_start_request(c);
         !self.nodes[n].is_ending()
             && !self.waits_for_swap(n, c)
-            && self.edges(c, |e| &e.after).iter().all(|&a| {
-                matches!(self.child[a].st, ChildStatus::Up { ready: true } | ChildStatus::Done)
-                    && !self.child[a].mark
-            })
+            && (becomes_idle || self.edges(c, |e| &e.after).iter().all(is_ready))
     }
 
     /// Returns whether `c` could not start again after a restart, because it waits for a child that is stopped or parked.

@@ -186,7 +186,10 @@ fn convert(
     node.set("kind", string("oneshot"));
     if entry.times == "@reboot" {
         node.set("restart", string("temporary"));
-        note("@reboot became a one-shot that runs whenever the tree starts");
+        note(
+            "@reboot became a one-shot that runs whenever the tree starts, and the tree is starting until it exits; \
+             a daemon must become a service: remove its `kind` and `restart`",
+        );
     } else {
         node.set("schedule", schedule(&entry.times, variables)?);
     }
@@ -208,7 +211,39 @@ fn convert(
     }
     node.set("working_directory", string(home.as_deref().unwrap_or("/")));
     node.set("environment", table(variables.iter().map(|(name, value)| (name, string(value)))));
+    if starts_background_process(&command) {
+        let why = "the job was imported, but its background processes are killed when it exits; \
+                   a daemon must become a service that runs in the foreground";
+        let what = super::abbreviate(&command);
+        node.comments.push(super::skipped_comment(&entry.place, &what, why));
+        out.left.push(Remark { place: entry.place.clone(), what, why: why.to_owned() });
+    }
     Ok(node)
+}
+
+/// Returns whether a command seems to leave a process running, as cron allows.
+fn starts_background_process(command: &str) -> bool {
+    const LAUNCHERS: [&str; 6] = ["daemonize", "nohup", "procServ", "screen", "setsid", "tmux"];
+    let words = command.split(|c: char| c.is_whitespace() || "&|;()'\"".contains(c));
+    let mut names = words.filter_map(|word| word.rsplit('/').next());
+    if names.clone().any(|name| LAUNCHERS.contains(&name)) {
+        return true;
+    }
+    let mut quote = None;
+    let has_ampersand = command.char_indices().any(|(at, c)| {
+        let (before, after) = (&command[..at], &command[at + c.len_utf8()..]);
+        match c {
+            '"' | '\'' if quote.is_none() => quote = Some(c),
+            _ if quote == Some(c) => quote = None,
+            '&' if !before.ends_with(['&', '>', '<', '|', '\\']) && !after.starts_with(['&', '>']) => {
+                // Within quotes, only the end of a script such as `sh -c 'daemon &'` counts.
+                return quote.is_none_or(|quote| after.trim_start().starts_with(quote));
+            }
+            _ => {}
+        }
+        false
+    });
+    has_ampersand && !names.any(|name| name == "wait")
 }
 
 /// Returns the value of `schedule`. `CRON_TZ` and `RANDOM_DELAY` are variables of cronie.

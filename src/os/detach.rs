@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// Forks a background process in a new session, with stdin and stdout on `/dev/null` and stderr in `log`.
+/// Forks a background process in a new session, with stdin on `/dev/null` and stdout and stderr in `log`.
 /// Returns the child's PID in the parent, and `None` in the child. Call this while the process has only one
 /// thread.
 pub fn detach(log: &File) -> io::Result<Option<i32>> {
@@ -17,7 +17,7 @@ pub fn detach(log: &File) -> io::Result<Option<i32>> {
             unsafe {
                 libc::setsid();
                 libc::dup2(null.as_raw_fd(), 0);
-                libc::dup2(null.as_raw_fd(), 1);
+                libc::dup2(log.as_raw_fd(), 1);
                 libc::dup2(log.as_raw_fd(), 2);
             }
             Ok(None)

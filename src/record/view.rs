@@ -65,6 +65,8 @@ pub struct Row {
 pub(crate) const JOB_SCHEDULE: &str = "schedule: ";
 /// Starts the `reason` of a scheduled job whose last run has failed. The cause follows it.
 pub(crate) const JOB_FAILED: &str = "last run failed: ";
+/// Starts the `reason` of a scheduled job that has missed a run and has not run since.
+pub(crate) const JOB_MISSED: &str = "missed ";
 
 impl Row {
     /// Returns the schedule of a job that is idle or running.
@@ -75,6 +77,11 @@ impl Row {
     /// Returns why the last run of a job failed, if it did.
     pub(crate) fn job_failure(&self) -> Option<&str> {
         self.schedule().and(self.reason.as_deref()?.strip_prefix(JOB_FAILED))
+    }
+
+    /// Returns which runs a job has missed since its last run, and why.
+    pub(crate) fn job_miss(&self) -> Option<&str> {
+        self.schedule().and(self.reason.as_deref()?.strip_prefix(JOB_MISSED))
     }
 
     /// Returns whether the child needs no attention: it is up, has completed, or waits for a manual start.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Forecast, PathForecast, What};
-use crate::secrets::{HIDDEN, hide_value};
+use crate::secrets::{HIDDEN, hide_key};
 use crate::tree::WrittenKey;
 
 /// A key whose value has changed.
@@ -56,7 +56,7 @@ fn differing(old: &Keys<'_>, new: &Keys<'_>) -> Vec<ChangedValue> {
         (from != to).then(|| {
             let shown = |text: String| match key.starts_with("environment.") {
                 true => HIDDEN.to_owned(),
-                false => hide_value(key, &text),
+                false => hide_key(key, &text),
             };
             ChangedValue { key: key.to_owned(), from: from.map(shown), to: to.map(shown) }
         })

@@ -36,9 +36,12 @@ fn a_command_gets_the_environment_of_the_service_and_returns_its_exit_code() {
     assert!(code == Some(127) && errors.contains("no-such-program: not found"), "{code:?} {errors}");
     assert_eq!(bed.client(&["exec", "a", "--", "/etc/passwd"]).status.code(), Some(126));
 
-    bed.client_ok(&["exec", "a", "--", "true", "--password", "hunter2"]);
+    bed.client_ok(&["exec", "a", "--", "true", "-v", "-phunter2"]);
     let events = bed.client_ok(&["events", "a"]);
-    assert!(events.contains(" runs: true --password") && events.contains("has finished: exit 7"), "{events}");
+    assert!(
+        events.contains(" runs: true (2 arguments)") && events.contains("has finished: exit 7"),
+        "{events}"
+    );
     assert!(!events.contains("hunter2"), "{events}");
     assert_eq!(
         (bed.row("t/a")["restarts"].as_u64(), bed.client(&["exec", "t", "--", "true"]).status.code()),

@@ -105,10 +105,27 @@ fn stop_suspends_a_job_and_a_dependency_that_is_down_makes_it_miss() {
     wait_for_event(&bed, "job_missed", "t/db was not ready");
     bed.wait("two more due times", |bed| bed.read("ticks").len() >= ticks + 2);
     assert_eq!(runs(&bed), before);
+    let row = bed.row("t/needy");
+    assert!(row["condition"] == "degraded" && row["reason"].to_string().contains("missed the run"), "{row}");
+    let why = String::from_utf8_lossy(&bed.client(&["why", "t/needy"]).stdout).into_owned();
+    assert!(why.contains("it missed the run"), "{why}");
+    assert_eq!(bed.client(&["start", "t/needy"]).status.code(), Some(1));
+    assert_eq!(bed.state("t/needy"), "done", "a refused run is not queued");
     let needs = bed.read("needs").len();
     bed.client_ok(&["start", "t/db"]);
     bed.client_ok(&["start", "t/job"]);
     bed.wait("both to run again", |bed| bed.read("needs").len() > needs && runs(bed) > before + 1);
+    bed.wait("the miss to be cleared", |bed| bed.row("t/needy")["condition"] == "healthy");
+    bed.stop();
+}
+
+#[test]
+fn a_job_is_idle_although_its_dependency_has_never_started() {
+    let (db, job) = (service("db"), job("job", NEVER, "true"));
+    let bed = Bed::up(&format!(
+        "id = \"t\"\norder = \"dependencies\"\n{db}autostart = false\n{job}after = [\"db\"]\n"
+    ));
+    assert_eq!([&bed.row("t/job")["state"], &bed.row("t")["condition"]], ["done", "healthy"]);
     bed.stop();
 }
 
@@ -221,6 +238,6 @@ fn a_run_that_was_due_while_the_host_was_down_is_made_up_within_late() {
     bed.wait("one run for all those years", |bed| {
         runs(bed) == 1 && bed.row("t/patient")["reason"] == "last run succeeded"
     });
-    assert_eq!(bed.row("t/strict")["reason"], "has not run yet");
+    bed.wait("the miss to show", |bed| bed.row("t/strict")["condition"] == "degraded");
     bed.stop();
 }

@@ -8,7 +8,7 @@ use woodward_engine::spec::{Kind, Restart, Strategy, Supervisor};
 use crate::plan::external::External;
 use crate::plan::{Plan, outline};
 use crate::record::format::rfc3339;
-use crate::secrets::hide_value;
+use crate::secrets::{hide_key, hide_value};
 use crate::tree::Reading;
 use crate::ui::plan::{longest_stop, next_runs, ready_when};
 
@@ -87,7 +87,7 @@ pub fn keys(reading: &Reading, path: &str) -> Value {
     let keys = reading.said.iter().filter(|written| written.path == path).map(|written| {
         json!({
             "key": written.key,
-            "value": hide_value(&written.key, &written.value),
+            "value": hide_key(&written.key, &written.value),
             "file": written.place.as_ref().map(|place| &place.file),
             "line": written.place.as_ref().map(|place| place.line),
         })

@@ -10,7 +10,7 @@ use super::check::read_tree_with_format;
 use crate::control::resolve;
 use crate::daemon::trees::variable;
 use crate::report::{self, Code, Failure};
-use crate::secrets::hide_value;
+use crate::secrets::{hide_key, hide_value};
 use crate::tree::{Options, Reading, WrittenKey};
 use crate::ui;
 use crate::ui::style::wrap_indented;
@@ -97,7 +97,7 @@ fn format_child_keys(reading: &Reading, asked: &str) -> Result<String, Failure> 
     let origin =
         |written: &WrittenKey| written.place.as_ref().map(|place| format!("{}:{}", place.file, place.line));
     let rows = all.iter().filter_map(|written| {
-        Some([written.key.clone(), hide_value(&written.key, &written.value), origin(written)?])
+        Some([written.key.clone(), hide_key(&written.key, &written.value), origin(written)?])
     });
     let mut text = format!("{path}\n{}", table(rows.collect()));
     let defaults = all.iter().filter(|written| written.place.is_none());

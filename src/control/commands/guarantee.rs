@@ -92,17 +92,21 @@ impl StartGuarantee {
     pub(super) fn refusal(&self, view: &View) -> Option<Problem> {
         let rows = RowIndex::new(view.rows());
         let row = rows.get(&self.path).filter(|row| matches!(row.state, State::Up | State::Starting))?;
-        let above = parent(&self.path)?;
-        let needed = row.after.iter().filter_map(|id| rows.get(&format!("{above}/{id}")));
-        let cause =
-            needed.into_iter().find_map(|needed| match (needed.state, rows.find_blocker(needed)) {
-                (State::Stopped, _) => Some(needed),
-                (_, Blocker::Stuck(cause)) => Some(cause),
-                (_, Blocker::InTransition(_)) => None,
-            })?;
+        let cause = stuck_dependency(row, &rows)?;
         let why = format!("it could not start again, because its dependency {}", describe(cause));
         let problem = Problem::with_code(Code::Failed, format!("cannot {} {}: {why}", self.verb, self.path));
         Some(problem.hint(format!("woodward start {}", cause.path)))
+    }
+
+    /// Refuses to run a job whose dependency is stopped or parked. The engine would queue the run, which would then
+    /// start at some later time although the request has failed.
+    pub(super) fn job_refusal(&self, view: &View) -> Option<Problem> {
+        let rows = RowIndex::new(view.rows());
+        let row = rows.get(&self.path).filter(|row| matches!(row.state, State::Done | State::Stopped))?;
+        rows.get(parent(&self.path)?).filter(|above| matches!(above.state, State::Up | State::Starting))?;
+        let cause = stuck_dependency(row, &rows)?;
+        let message = format!("cannot {} {}: its dependency {}", self.verb, self.path, describe(cause));
+        Some(Problem::with_code(Code::Failed, message).hint(format!("woodward start {}", cause.path)))
     }
 
     /// Reports that `row` is not up because of `cause`.
@@ -124,6 +128,17 @@ impl StartGuarantee {
         };
         Problem::with_code(Code::Failed, format!("cannot {} {}: {why}", self.verb, self.path)).hint(hint)
     }
+}
+
+/// Returns a direct or indirect dependency of `row` that will not come up without an operator.
+fn stuck_dependency<'a>(row: &Row, rows: &RowIndex<'a>) -> Option<&'a Row> {
+    let above = parent(&row.path)?;
+    let mut needed = row.after.iter().filter_map(|id| rows.get(&format!("{above}/{id}")));
+    needed.find_map(|needed| match (needed.state, rows.find_blocker(needed)) {
+        (State::Stopped, _) => Some(needed),
+        (_, Blocker::Stuck(cause)) => Some(cause),
+        (_, Blocker::InTransition(_)) => None,
+    })
 }
 
 /// Returns the nearest row at or above `path` that is held.

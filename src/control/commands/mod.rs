@@ -158,6 +158,17 @@ impl<H: DaemonApi> CommandTask<H> {
         let starts = matches!(wish, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
         let promise = starts.then(|| StartGuarantee::new(verb, &self.path, &goes_along, &self.daemon.view()));
         self.send(&Step::Plan { path: self.path.clone(), goes_along, stays_up }).await;
+        let is_job = || {
+            let mut workers = plan.iter().flat_map(|plan| &plan.workers);
+            workers.any(|worker| worker.schedule.is_some() && *worker.path == *self.path)
+        };
+        let refusal = promise
+            .as_ref()
+            .filter(|_| is_job())
+            .and_then(|promise| promise.job_refusal(&self.daemon.view()));
+        if refusal.is_some() {
+            return self.send(&self.outcome(&self.path, refusal, Vec::new())).await;
+        }
 
         // Subscribe before sending the request, so that its first event is not missed.
         let mut facts = self.daemon.follow_facts();

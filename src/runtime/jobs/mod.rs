@@ -18,7 +18,7 @@ use super::compact_view::CompactRow;
 use super::groups::{Groups, root};
 use super::inbox::Inbox;
 use super::running_plan::RunningPlan;
-use super::view::{JOB_FAILED, JOB_SCHEDULE, State};
+use super::view::{JOB_FAILED, JOB_MISSED, JOB_SCHEDULE, State};
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
@@ -140,6 +140,13 @@ impl Jobs {
             let (id, before) = (context.engine.find(path), job.saved.ledger.clone());
             let decisions = job.advance(path, id, seconds(now), context);
             job.is_unsaved |= job.saved.ledger != before;
+            for decision in &decisions {
+                match decision {
+                    Decision::Missed { .. } => job.saved.miss = Some(job.describe(path, decision, now).text),
+                    Decision::Run(_) => job.saved.miss = None,
+                    Decision::Replace(_) | Decision::Skipped { .. } => {}
+                }
+            }
             let next = job.saved.ledger.next(&job.schedule);
             if std::mem::replace(&mut job.next, next) != next || job.is_unsaved {
                 actions.extend(id.map(|id| (id, JobAction::Show)));
@@ -195,15 +202,18 @@ impl Jobs {
             let text = format!("the run failed: {cause}");
             FactLine::note(line.at, line.incident, &line.path, line.generation, "job_failed", text)
         });
+        job.saved.miss = None;
         (job.saved.result, job.is_unsaved, self.quiet) = (Some(result), true, 0..0);
         failure
     }
 
-    /// Adds the schedule, the last result and the next due time to the row of a job that is idle or running.
+    /// Adds the schedule, the last result or miss, and the next due time to the row of a job that is idle or running.
     pub(super) fn annotate(&self, compact: CompactRow) -> CompactRow {
         let Some(job) = self.by_path.get(compact.path()) else { return compact };
         let mut row = Arc::unwrap_or_clone(compact.to_row());
+        let has_failed = job.saved.result.as_ref().is_some_and(|result| result.starts_with(JOB_FAILED));
         row.reason = match row.state {
+            State::Done if job.saved.miss.is_some() && !has_failed => job.saved.miss.clone(),
             State::Done => Some(job.saved.result.clone().unwrap_or_else(|| "has not run yet".to_owned())),
             // A job that keeps failing stays failed until a run has succeeded.
             State::Up => job.saved.result.clone(),
@@ -224,6 +234,7 @@ impl Job {
             schedule: schedule.to_string(),
             ledger: Ledger::starting_at(now),
             result: None,
+            miss: None,
             is_new: true,
         });
         Job {
@@ -326,7 +337,7 @@ impl Job {
                 format!("skipped {}: the previous run was still going", runs(*first, *last)),
             ),
             Decision::Missed { first, last, why } => {
-                ("job_missed", last, format!("missed {}: {why}", runs(*first, *last)))
+                ("job_missed", last, format!("{JOB_MISSED}{}: {why}", runs(*first, *last)))
             }
         };
         FactLine::note(now, 0, path, 0, kind, text)

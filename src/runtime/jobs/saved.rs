@@ -27,6 +27,8 @@ pub(super) struct SavedJob {
     pub(super) ledger: Ledger,
     /// The result of the last run, as `status` shows it.
     pub(super) result: Option<String>,
+    /// The latest miss since the last run, as `status` shows it.
+    pub(super) miss: Option<String>,
     /// Whether this node has no earlier knowledge of the job, so that `ledger` is only a guess.
     #[serde(skip)]
     pub(super) is_new: bool,

@@ -76,9 +76,11 @@ impl Execution {
                 (streams, stdout, vec![(libc::STDIN_FILENO, stdin), (libc::STDERR_FILENO, stderr)])
             }
         };
-        let text = format!("{} runs: {}", operator.name(), operator.describe_command(&command));
-        operator.record(worker.generation.0, "exec_started", &text);
+        // The arguments are left out, because no list of the forms that a password can take is complete.
         let program = operator.describe_command(&command[..1]);
+        let plural = if command.len() == 2 { "" } else { "s" };
+        let text = format!("{} runs: {program} ({} argument{plural})", operator.name(), command.len() - 1);
+        operator.record(worker.generation.0, "exec_started", &text);
         let command = match &worker.child.plan.container {
             Some(container) => container.exec_command(terminal.is_some(), command),
             None => command,
