@@ -282,8 +282,13 @@ async fn a_repeated_event_sends_only_one_alert() {
 #[tokio::test]
 async fn each_long_etcd_outage_and_its_end_are_reported() {
     let bed = harness().await;
-    let mail = bed.mail_by("grep Subject >>$dir/mails");
+    let sendmail = vec![bed.program("sendmail", "grep Subject >>$dir/mails")];
+    let settings = Settings { to: vec!["ops@site".to_owned()], sendmail, ..settings() };
+    let alerter = crate::alert::Alerter::start(settings, bed.os.clone()).expect("the settings are valid");
+    let mail = Mail::with_post(alerter.clone());
     let passes = async |time: u64| {
+        // A delivery that is still running would time out when the clock jumps.
+        alerter.wait_until_idle().await;
         // Let the spawned task start its timer before the clock advances.
         tokio::task::yield_now().await;
         tokio::time::pause();

@@ -458,7 +458,9 @@ mod tests {
                 let path = entry.path();
                 let name = entry.file_name();
                 match path.is_dir() {
-                    true if name != "engine" && name != "keeper" && name != "tree" => collect(&path, into),
+                    true if !["engine", "keeper", "tree", "tests"].iter().any(|other| name == *other) => {
+                        collect(&path, into)
+                    }
                     false if path.extension().is_some_and(|end| end == "rs") && name != "tests.rs" => {
                         let text = std::fs::read_to_string(&path).expect("a source can be read");
                         into.push(text.split("#[cfg(test)]").next().unwrap_or_default().to_owned());
@@ -476,6 +478,7 @@ mod tests {
             for start in ["back.note(", "::note(", "WorkerEvent::Note(", "Outcome::Fact("] {
                 for (at, _) in text.match_indices(start) {
                     let call = text[at..].split(");").next().unwrap_or_default();
+                    let call = call.split(".with(").next().unwrap_or_default();
                     let first = call.split('"').skip(1).step_by(2).find(is_kind);
                     missing.extend(first.filter(|word| find(word).is_none()).map(str::to_owned));
                 }

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use crate::tree::{self, keys};
 use crate::units::{self, Mode, Options};
 
-/// The keys that do not affect how a unit runs. `apply_first` only orders the steps of `woodward apply`, and
-/// the others are resolved when the tree is planned.
-const KEYS_WITHOUT_UNIT_LINES: &[&str] = &["each", "only", "enabled", "apply_first"];
+/// The keys that do not affect how a unit runs. `apply_first` only orders the steps of `woodward apply`, external
+/// children are refused as native units, and the other keys are resolved when the tree is planned.
+const KEYS_WITHOUT_UNIT_LINES: &[&str] =
+    &["each", "only", "enabled", "apply_first", "lost_timeout", "ready.service"];
 
 /// A sample use of each key, with any other keys that it needs. Dotted names are keys inside a table.
 const SAMPLES: &[(&str, &str)] = &[
