@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot, watch};
@@ -41,6 +42,30 @@ pub(super) struct Directory {
     /// The start of all keys. It lies outside the cluster state, where earlier releases warn about unknown keys.
     root: String,
     node: String,
+    /// Whether it has been logged that etcd denies access, as a notice and as a warning.
+    has_logged_denial: [AtomicBool; 2],
+}
+
+impl Directory {
+    /// Logs once that etcd denies access to the directory. It is a warning only if a dependency `is_affected`, because
+    /// every daemon looks for dependents, even in an installation that has none.
+    fn log_denial(&self, error: &StoreError, is_affected: bool) {
+        let root = &self.root;
+        let is_denied = matches!(error, StoreError::Refused { why, .. } if why.contains(root.as_str()));
+        if !is_denied || self.has_logged_denial[usize::from(is_affected)].swap(true, Ordering::Relaxed) {
+            return;
+        }
+        if is_affected {
+            tracing::warn!(
+                "dependencies between hosts do not work: the etcd user needs read and write access below {root}; \
+                 nothing else is affected"
+            );
+        } else {
+            tracing::info!(
+                "the etcd user has no access below {root}, which only dependencies between hosts need"
+            );
+        }
+    }
 }
 
 /// The running connection.
@@ -65,7 +90,9 @@ pub(super) fn prepare(
     };
     match (opened, dependent) {
         (Ok((etcd, node)), _) => {
-            Ok(Some(Directory { etcd, root: format!("/woodward/.services/{}/", settings.cluster), node }))
+            let root = format!("/woodward/.services/{}/", settings.cluster);
+            etcd.use_for_keys_below(&root);
+            Ok(Some(Directory { etcd, root, node, has_logged_denial: Default::default() }))
         }
         (Err(mut failure), Some(worker)) => {
             failure.message =
@@ -139,6 +166,7 @@ impl Writer {
                     self.expiry.as_ref().map(|(_, at)| *at)
                 }
                 Err(error) => {
+                    self.directory.log_denial(&error, true);
                     (self.expiry, has_failed) = (None, true);
                     self.distrust_written();
                     Some(Instant::now() + next_delay(&mut delay, &error))
@@ -185,7 +213,7 @@ impl Writer {
     /// Makes this host's keys in etcd match `wanted`.
     async fn write(&mut self, wanted: &Wanted) -> Result<(), StoreError> {
         let directory = self.directory.clone();
-        let Directory { etcd, root, node } = &*directory;
+        let Directory { etcd, root, node, .. } = &*directory;
         let expiry = self.current_expiry(wanted).await?;
         let (mut writes, mut values) = (Vec::new(), BTreeMap::new());
         let is_written = |key: &String, value: &String| {
@@ -281,6 +309,7 @@ async fn follow(directory: Arc<Directory>, topic: Topic, dispatcher: Handle, rew
         };
         let error = directory.etcd.follow_prefix(&prefix, report).await;
         was_lost = true;
+        directory.log_denial(&error, matches!(topic, Topic::Providers(_)));
         dispatcher.update_directory(Update::Lost(topic.clone(), error.to_string()));
         if began.elapsed() > MAX_REFUSED_DELAY {
             delay = FIRST_RETRY_DELAY;

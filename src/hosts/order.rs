@@ -6,7 +6,14 @@ use super::protocol::{Survey, tree_of};
 
 /// The level of each tree of each host. A tree's level is higher than those of the trees that it depends on. Trees that
 /// depend on each other have the same level.
-pub(crate) struct Levels(HashMap<Unit, usize>);
+///
+/// A probe does not tell which tree it waits for. So trees with probed external children, and the trees that depend on them,
+/// have higher levels than all others.
+pub(crate) struct Levels {
+    levels: HashMap<Unit, usize>,
+    /// The lowest level that a tree can have if it waits for a probe.
+    pub first_probing: usize,
+}
 
 /// What is started or stopped as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -37,7 +44,7 @@ impl Levels {
         };
         let mut providers: HashMap<&str, Vec<usize>> = HashMap::new();
         let mut groups: HashMap<&str, Vec<usize>> = HashMap::new();
-        let mut needs = Vec::new();
+        let (mut needs, mut probing) = (Vec::new(), BTreeSet::new());
         for &(host, survey) in surveys {
             for group in &survey.groups {
                 groups.entry(&group.name).or_default().push(number(Unit::of(host, survey, &group.name)));
@@ -47,6 +54,7 @@ impl Levels {
                 let unit = number(Unit::of(host, survey, path));
                 match row["provider"].as_str() {
                     Some(provider) => needs.push((unit, provider)),
+                    None if row["external"] == true => probing.extend([unit]),
                     None => providers.entry(path).or_default().push(unit),
                 }
             }
@@ -57,17 +65,19 @@ impl Levels {
             edges[unit]
                 .extend(providers.get(path).or_else(|| groups.get(tree_of(path))).into_iter().flatten());
         }
-        let levels = levels(&edges);
-        Levels(numbers.into_iter().map(|(unit, number)| (unit, levels[number])).collect())
+        let levels = levels(&edges, &probing);
+        let levels = numbers.into_iter().map(|(unit, number)| (unit, levels[number])).collect();
+        Levels { levels, first_probing: edges.len() }
     }
 
     pub(crate) fn of(&self, unit: &Unit) -> usize {
-        self.0.get(unit).copied().unwrap_or(0)
+        self.levels.get(unit).copied().unwrap_or(0)
     }
 }
 
-/// Returns the length of the longest chain of dependencies below each node, with each cycle counted as one node.
-fn levels(edges: &[BTreeSet<usize>]) -> Vec<usize> {
+/// Returns the length of the longest chain of dependencies below each node, with each cycle counted as one node. The
+/// number of nodes is added for each node that reaches one in `probing`.
+fn levels(edges: &[BTreeSet<usize>], probing: &BTreeSet<usize>) -> Vec<usize> {
     let reachable = |from: usize| {
         let (mut seen, mut open) = (BTreeSet::from([from]), vec![from]);
         while let Some(node) = open.pop() {
@@ -84,7 +94,8 @@ fn levels(edges: &[BTreeSet<usize>]) -> Vec<usize> {
         let below = reach[node].iter().filter(|other| !reach[**other].contains(&node));
         levels[node] = below.map(|other| levels[*other] + 1).max().unwrap_or(0);
     }
-    levels
+    let offset = |reach: &BTreeSet<usize>| if reach.is_disjoint(probing) { 0 } else { edges.len() };
+    levels.iter().zip(&reach).map(|(level, reach)| level + offset(reach)).collect()
 }
 
 #[cfg(test)]
@@ -96,7 +107,8 @@ mod tests {
     #[test]
     fn members_of_a_cycle_share_a_level() {
         let edges = [&[1][..], &[2], &[1, 3], &[], &[4]].map(|edges| edges.iter().copied().collect());
-        assert_eq!(levels(&edges), [2, 1, 1, 0, 0]);
+        assert_eq!(levels(&edges, &BTreeSet::new()), [2, 1, 1, 0, 0]);
+        assert_eq!(levels(&edges, &BTreeSet::from([1])), [7, 6, 6, 0, 0]);
     }
 
     #[test]

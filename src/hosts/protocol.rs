@@ -102,6 +102,9 @@ pub(crate) struct Group {
     /// The node that runs it.
     pub owner: Option<String>,
     pub verdict: Verdict,
+    /// Why this node has no lease, such as `no quorum`, with the remedy as the hint. `owner` may then be out of date.
+    #[serde(default)]
+    pub outage: Option<Problem>,
 }
 
 /// What one PATH argument means on a host.

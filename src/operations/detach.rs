@@ -14,11 +14,13 @@ use nix::unistd::Pid;
 
 use super::is_up::{self, UpCheck};
 use crate::control::client::Client;
+use crate::control::cluster::sheet::Sheet;
+use crate::control::message::Up;
 use crate::control::places::Places;
 use crate::control::target::Target;
 use crate::os::detach::detach;
 use crate::record::console::LOG;
-use crate::record::format::from_rfc3339;
+use crate::record::format::{from_rfc3339, is_within, printable};
 use crate::report::{self, Code, Failure};
 use crate::ui::wait::{Timeout, WaitMonitor};
 
@@ -94,8 +96,21 @@ pub(crate) fn wait_until_up(
 /// Waits until everything is up, something will not come up, or woodward has exited, and reports the result.
 fn wait_and_report(pid: Pid, places: &Places, log: &Path, before: u64) -> Result<Code, Failure> {
     let target = Target::at(places.socket.clone());
+    let runs = format!("woodward is running in the background, pid {pid}; its log is {}\n", log.display());
     let found = loop {
-        match wait_until_up(None, &target, SETTLE_TIME, || try_exit_code(pid)) {
+        // Nothing comes up on a standby node, so that ends the wait too. The Pacemaker agent must not do this.
+        let mut standby = None;
+        let waited = wait_until_up(None, &target, SETTLE_TIME, || {
+            try_exit_code(pid).or_else(|| {
+                standby = describe_standby(&target);
+                standby.as_ref().map(|_| 0)
+            })
+        });
+        if let Some(standby) = standby {
+            report::print(&format!("{}; {runs}", printable(&standby)));
+            return Ok(Code::Done);
+        }
+        match waited {
             // The daemon is gone but the keeper is not. Either a new daemon starts, or woodward is about to
             // exit, which gives a better error.
             Ok(Err(failure)) if failure.code == Code::NoDaemon => {}
@@ -103,7 +118,6 @@ fn wait_and_report(pid: Pid, places: &Places, log: &Path, before: u64) -> Result
             Err(code) => return report_early_exit(code, log, before),
         }
     };
-    let runs = format!("woodward is running in the background, pid {pid}; its log is {}\n", log.display());
     match found.failure() {
         None => {
             report::print(&format!("everything is up; {runs}"));
@@ -114,6 +128,24 @@ fn wait_and_report(pid: Pid, places: &Places, log: &Path, before: u64) -> Result
             Err(failure)
         }
     }
+}
+
+/// Returns where the failover groups run if this node has joined its cluster, and everything that is not up here is in a
+/// group that is up on another node.
+fn describe_standby(target: &Target) -> Option<String> {
+    let client = target.client().ok()?;
+    let endpoint = client.endpoints().first()?;
+    let sheet: Sheet =
+        client.get(endpoint, "/v1/cluster").ok().filter(|sheet: &Sheet| sheet.term.is_some())?;
+    let Up { missing, .. } = client.get::<Up>(endpoint, "/v1/up").ok()?;
+    let mut places = std::collections::BTreeSet::new();
+    for path in &missing {
+        let part = sheet.groups.iter().find(|part| is_within(path, &part.group) && sheet.is_up(part))?;
+        let node = part.node.as_ref().filter(|node| **node != sheet.node)?;
+        places.insert(format!("{} runs on {node}", part.group));
+    }
+    let places: Vec<String> = places.into_iter().collect();
+    (!places.is_empty()).then(|| format!("this node is a standby: {}", places.join(", ")))
 }
 
 /// Handles an early exit of woodward: prints the last lines that it logged after offset `before`, and passes

@@ -1,9 +1,11 @@
 //! `apply -H`: which files go where, and that nothing changes unless every host accepts them.
 
 use std::fs;
+use std::os::unix::process::ExitStatusExt;
+use std::process::Stdio;
 
-use super::ssh::Operator;
-use crate::support::bed::Bed;
+use super::ssh::{Operator, Ran};
+use crate::support::bed::{Bed, kill};
 
 const OLD: &str =
     "id = \"t\"\n[[child]]\nid = \"web\"\ncommand = \"sleep 1000\"\nenvironment = { HOME = \"${dir}\" }\n";
@@ -71,4 +73,19 @@ fn a_directory_has_a_file_for_each_host_and_a_rollback_restores_the_old_file() {
     let ran = operator.run(1, &["apply", "trees", "-H", "all", "--rollback", "--json"]);
     assert_eq!(ran.results(), "a done, b failed, c skipped");
     assert_eq!(hosts.each_ref().map(|host| host.read("tree.toml")), [&good, OLD, OLD]);
+
+    let ran = operator.run(1, &["apply", "trees/b/t.toml", "-H", "b"]);
+    ran.shows("apply --undo would leave the new files installed on b").shows("apply PREVIOUS_FILE -H b");
+
+    let slow = format!("{OLD}[[child]]\nid = \"slow\"\nkind = \"oneshot\"\ncommand = \"sleep 1003\"\n");
+    write(&operator.bed, "slow.toml", &slow);
+    let mut command = operator.command(&["apply", "slow.toml", "-H", "a,c", "--rollback"]);
+    let apply = command.stdout(Stdio::piped()).spawn().expect("it starts");
+    hosts[0].wait("the apply to begin", |host| host.status().iter().any(|row| row["path"] == "t/slow"));
+    kill(i32::try_from(apply.id()).expect("a pid"), libc::SIGINT);
+    let out = apply.wait_with_output().expect("it exits");
+    assert_eq!(out.status.signal(), Some(libc::SIGINT));
+    let ran =
+        Ran { code: -1, stdout: String::from_utf8_lossy(&out.stdout).into_owned(), stderr: String::new() };
+    ran.shows("a unknown the command was interrupted").shows("c skipped").shows("apply PREVIOUS_FILE -H a");
 }

@@ -69,8 +69,52 @@ fn paths_follow_their_group_and_a_site_stops_and_starts_in_dependency_order() {
     assert!(is_up(&gas01, "acs/manager") && is_up(&dv01, "antenna/container"));
     operator.run(0, &["start", "-H", "central"]).shows("gas01 done");
 
+    // The standby is named first, but must not keep a file that fails on the group's node.
+    let bad = format!("{CENTRAL}[[child]]\nid = \"bad\"\nkind = \"oneshot\"\ncommand = \"false\"\n");
+    operator.bed.write("bad.toml", &bad);
+    let ran = operator.run(1, &["apply", "bad.toml", "-H", "gas02,gas01", "--rollback", "--json"]);
+    assert_eq!(ran.results(), "gas02 skipped, gas01 failed");
+    assert_eq!([gas01.read("acs.toml"), gas02.read("acs.toml")], [CENTRAL, CENTRAL]);
+
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let probe = format!("tcp = \"{}\"", listener.local_addr().expect("it is bound"));
+    let _dv02 = operator.host("dv02", &ANTENNA.replace("service = \"acs/manager\"", &probe));
+    assert_eq!(
+        operator.run(0, &["start", "-H", "dv02,all", "--json"]).plan(),
+        "1 gas01 start acs, 2 dv01 start antenna, 3 dv02 start antenna"
+    );
+
     assert_eq!(
         operator.run(0, &["shutdown", "-H", "all", "--json"]).plan(),
         "1 dv01 shutdown, 2 gas02 shutdown, 3 gas01 shutdown"
     );
+}
+
+#[test]
+fn a_standby_detaches_and_reports_lost_quorum() {
+    let (operator, mut etcd) = (Operator::new("central = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
+    let tree = CENTRAL.replace(r#""2s", hold = "15s", wait = "18s""#, r#""500ms", hold = "6s", wait = "7s""#);
+    let gas01 = node(&operator, &etcd, "gas01", &tree);
+    gas01.wait("the group to run", |host| is_up(host, "acs/manager"));
+
+    let mut gas02 = Bed::new();
+    gas02.settings(&format!("node = \"gas02\"\netcd = \"{}\"\n", etcd.url(0)));
+    gas02.write("acs.toml", &tree);
+    let timeout = format!("--timeout={}s", wait::timeout().as_secs());
+    let out = gas02.command().args(["run", "-d", "acs.toml", "--state", "state", &timeout]).output();
+    let out = out.expect("it starts");
+    let text = String::from_utf8_lossy(&out.stdout);
+    assert!(out.status.success() && text.contains("standby: acs runs on gas01"), "{out:?}");
+    operator.add("gas02", &gas02);
+
+    etcd.kill(0);
+    for host in [&gas01, &gas02] {
+        host.wait("the lease to expire", |host| {
+            String::from_utf8_lossy(&host.client(&["cluster", "status"]).stdout).contains("no quorum")
+        });
+    }
+    let ran = operator.run(0, &["status", "-H", "central"]);
+    ran.shows("gas02 unknown - acs cannot run here: no quorum");
+    operator.run(1, &["start", "-H", "central"]).shows("gas01 failed cannot start acs: no quorum");
+    gas02.client_ok(&["shutdown"]);
 }

@@ -56,7 +56,13 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         }
         match checked {
             Ok(_) if is_dry => change.skip(number, "the check passed; this is a dry run"),
-            Ok(steps) => steps.into_iter().for_each(|(_, step)| change.add(0, number, step)),
+            Ok(steps) => {
+                for (_, step) in steps {
+                    // A standby node cannot try a file, so it gets only files that worked on the group's node.
+                    let is_late = hosts[number].survey().is_some_and(|survey| is_standby(survey, &step));
+                    change.add(usize::from(is_late), number, step);
+                }
+            }
             Err(problem) => change.fail(number, problem),
         }
     }
@@ -64,6 +70,16 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         return Ok(change.finish("nothing was changed, because the check did not pass on every host"));
     }
     Ok(change.run(site.parallel.unwrap_or(1)).await)
+}
+
+/// Returns whether the step is about failover groups, and the host runs none of them.
+fn is_standby(survey: &Survey, step: &Step) -> bool {
+    let id = match &step.request {
+        Request::Apply(bundle, _) => bundle.id.as_deref(),
+        _ => None,
+    };
+    let groups = || survey.groups.iter().filter(|group| id.is_none_or(|id| group.name == id));
+    groups().next().is_some() && !groups().any(|group| survey.owns(group))
 }
 
 /// Returns the check and the apply of each tree file for a host.

@@ -2,13 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use nix::sys::signal::{Signal, raise};
 use serde_json::{Value, json};
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
 use tokio::task::JoinSet;
 
 use super::site::{Running, Site, Surveyed, exit_code, hint_for, prefixed, with_host};
 use crate::control::message::Problem;
 use crate::hosts::link::Link;
 use crate::hosts::protocol::Request;
+use crate::os::signal_pipe::SignalPipe;
 use crate::record::format::printable;
 use crate::report::Code;
 use crate::ui::style::{Colour, Style};
@@ -33,6 +37,7 @@ pub(super) struct Change<'a> {
 struct Progress {
     planned: usize,
     done: usize,
+    is_running: bool,
     problem: Option<Problem>,
     /// Why the host has nothing to do.
     note: Option<String>,
@@ -53,6 +58,13 @@ impl<'a> Change<'a> {
         self.stages.entry(stage).or_default().entry(host).or_default().push(step);
     }
 
+    /// Joins the stage `first` and all later ones into one. The steps of each host keep their order.
+    pub(super) fn merge_stages_from(&mut self, first: usize) {
+        for (host, steps) in self.stages.split_off(&first).into_values().flatten() {
+            self.stages.entry(first).or_default().entry(host).or_default().extend(steps);
+        }
+    }
+
     /// Records why a host is skipped, unless it gets a step after all.
     pub(super) fn skip(&mut self, host: usize, why: impl Into<String>) {
         self.progress[host].note = Some(why.into());
@@ -68,7 +80,49 @@ impl<'a> Change<'a> {
 
     /// Prints the plan, changes `parallel` hosts at a time, and prints the results.
     pub(super) async fn run(mut self, parallel: usize) -> Code {
+        let signals = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM]).ok();
         self.print_plan(parallel);
+        let outcome = tokio::select! {
+            // Ctrl-C also ends ssh, which must not be reported as a lost connection.
+            biased;
+            Some(signal) = next_signal(signals.as_ref()) => Err(signal),
+            why_skipped = self.run_stages(parallel) => Ok(why_skipped),
+        };
+        drop(signals);
+        match outcome {
+            Ok(why_skipped) => self.finish(&why_skipped),
+            Err(signal) => {
+                self.mark_interrupted();
+                self.finish("the command was interrupted");
+                let _ = std::io::Write::flush(&mut std::io::stdout());
+                // A shell ends its script only if the command dies of the signal.
+                let _ = raise(signal);
+                Code::TryAgain
+            }
+        }
+    }
+
+    /// Records that the result is unknown on the hosts whose steps were running.
+    fn mark_interrupted(&mut self) {
+        let invocation = &self.site.invocation;
+        let copies_files = invocation.command == "apply" && !invocation.arguments.is_empty();
+        for (host, progress) in self.hosts.iter().zip(&mut self.progress).filter(|(_, one)| one.is_running) {
+            let name = &host.name;
+            let hint = match copies_files {
+                true => format!(
+                    "the new files may still be installed on {name}, even with --rollback; \
+                     check woodward status -H {name}, and {}",
+                    how_to_go_back(name)
+                ),
+                false => format!("woodward status -H {name}"),
+            };
+            let error = "the command was interrupted, and the operation may continue on the host";
+            progress.problem = Some(Problem::with_code(Code::TryAgain, error).hint(hint));
+        }
+    }
+
+    /// Runs the stages, and returns why any remaining steps were skipped.
+    async fn run_stages(&mut self, parallel: usize) -> String {
         let mut first_failure: Option<usize> = None;
         let mut failed = vec![false; self.hosts.len()];
         for stage in std::mem::take(&mut self.stages).into_values() {
@@ -82,12 +136,14 @@ impl<'a> Change<'a> {
                         let work =
                             perform(self.hosts[number].name.clone(), link.clone(), steps, self.site.json);
                         running.spawn(async move { (number, work.await) });
+                        self.progress[number].is_running = true;
                     }
                 }
                 let Some(result) = running.join_next().await else { break };
                 let (number, (done, problem)) =
                     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
                 self.progress[number].done += done;
+                self.progress[number].is_running = false;
                 if problem.is_some() {
                     self.progress[number].problem = problem;
                     failed[number] = true;
@@ -96,7 +152,7 @@ impl<'a> Change<'a> {
             }
         }
         let why = first_failure.map(|number| format!("after the failure on {}", self.hosts[number].name));
-        self.finish(&why.unwrap_or_default())
+        why.unwrap_or_default()
     }
 
     fn print_plan(&self, parallel: usize) {
@@ -139,7 +195,7 @@ impl<'a> Change<'a> {
         let (style, width) = (Style::for_stdout(), self.name_width());
         let mut text = if self.site.json { String::new() } else { "\n".to_owned() };
         let mut hints = Vec::new();
-        for (host, Progress { planned, done, problem, note }) in self.hosts.iter().zip(&self.progress) {
+        for (host, Progress { planned, done, problem, note, .. }) in self.hosts.iter().zip(&self.progress) {
             let (result, colour, reason) = match problem {
                 Some(problem) if host.answer.is_err() || problem.code == Code::TryAgain.number() => {
                     ("unknown", Colour::Yellow, problem.error.clone())
@@ -180,6 +236,17 @@ impl<'a> Change<'a> {
     }
 }
 
+/// Waits for a signal. Returns `None` if signals cannot be received.
+async fn next_signal(signals: Option<&SignalPipe>) -> Option<Signal> {
+    let mut reader = pipe::Receiver::from_owned_fd(signals?.fd().try_clone_to_owned().ok()?).ok()?;
+    Signal::try_from(i32::from(reader.read_u8().await.ok()?)).ok()
+}
+
+/// Returns the advice for undoing an apply that has copied files to `host`.
+fn how_to_go_back(host: &str) -> String {
+    format!("go back by applying the previous file: woodward apply PREVIOUS_FILE -H {host}")
+}
+
 /// Prints to standard output. A closed pipe must not end a change halfway with the exit code 0, so errors are ignored.
 pub(super) fn print(text: &str) {
     let _ = std::io::Write::write_all(&mut std::io::stdout().lock(), text.as_bytes());
@@ -200,7 +267,17 @@ async fn perform(host: String, link: Link, steps: Vec<Step>, json: bool) -> (usi
         while let Some(line) = running.line().await {
             print_output(&host, &line, json);
         }
-        if let (_, Some(problem)) = running.finish().await {
+        if let (_, Some(mut problem)) = running.finish().await {
+            // The daemon does not know that its files were replaced.
+            if matches!(step.request, Request::Apply(..))
+                && let Some(hint) = problem.hint.as_mut().filter(|hint| hint.contains("apply --undo"))
+            {
+                let back = how_to_go_back(&host);
+                *hint = format!(
+                    "apply --undo would leave the new files installed on {host}; \
+                     fix the cause and apply again, or {back}"
+                );
+            }
             return (done, Some(problem));
         }
     }

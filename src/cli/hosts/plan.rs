@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, HashSet};
 use super::change::{Change, Step};
 use super::invocation::Invocation;
 use super::site::{Site, Surveyed, includes_node};
+use crate::control::message::Problem;
 use crate::hosts::order::{Levels, Unit};
-use crate::hosts::protocol::{Group, Query, Request, Survey};
+use crate::hosts::protocol::{Group, Query, Request, Survey, tree_of};
 use crate::report::{Code, Failure};
 
 /// The plan names at most this many paths of a step.
@@ -48,6 +49,9 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             running.push((number, survey));
         }
     }
+    if command == "start" && fail_without_lease(site, &mut running, &mut change) && !site.keep_going {
+        return Ok(change.finish("nothing was started, because a failover group cannot run"));
+    }
     match command.as_str() {
         "start" | "stop" => start_or_stop(site, &hosts, &running, &mut change),
         "shutdown" => shut_down(site, &running, &mut change),
@@ -66,6 +70,35 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     }
     let is_whole = paths.is_empty() && matches!(command.as_str(), "start" | "stop");
     Ok(change.run(site.parallel.unwrap_or(if is_whole { usize::MAX } else { 1 })).await)
+}
+
+/// Fails the nodes of each selected failover group for which no selected node has a lease, and removes them from `running`.
+/// Returns whether there are any.
+fn fail_without_lease(site: &Site, running: &mut Vec<(usize, &Survey)>, change: &mut Change<'_>) -> bool {
+    let groups = running.iter().flat_map(|&(_, survey)| &survey.groups);
+    let able: HashSet<(String, String)> = groups
+        .filter(|group| group.outage.is_none())
+        .map(|group| (group.cluster.clone(), group.name.clone()))
+        .collect();
+    let before = running.len();
+    running.retain(|&(number, survey)| {
+        let is_selected = |group: &Group| {
+            site.invocation.arguments.is_empty()
+                || survey.paths().iter().any(|path| tree_of(path) == group.name)
+                || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name))
+        };
+        for group in survey.groups.iter().filter(|group| is_selected(group)) {
+            if let Some(outage) = &group.outage
+                && !able.contains(&(group.cluster.clone(), group.name.clone()))
+            {
+                let error = format!("cannot start {}: {}", group.name, outage.error);
+                change.fail(number, Problem { error, ..outage.clone() });
+                return false;
+            }
+        }
+        true
+    });
+    running.len() < before
 }
 
 fn has_trees(survey: &Survey) -> bool {
@@ -117,7 +150,7 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
         .flat_map(|&(number, survey)| survey.groups.iter().map(move |group| (number, survey, group)))
         .collect();
     // Any of a group's nodes can pass the request on, and its owner is preferred.
-    groups.sort_by_key(|(_, survey, group)| !survey.owns(group));
+    groups.sort_by_key(|(_, survey, group)| (!survey.owns(group), group.outage.is_some()));
     let mut handled = HashSet::new();
     for (number, survey, group) in groups {
         let is_selected = match asked.is_empty() {
@@ -153,6 +186,10 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
             // The group has a node already, but services in it may have been stopped.
             change.add(stage(&unit), number, step(site, &on_paths, name));
         }
+    }
+    if is_start && asked.is_empty() && site.parallel.is_none() {
+        // A probe may wait for any of these trees, so none of them may hold up another.
+        change.merge_stages_from(levels.first_probing);
     }
 }
 

@@ -61,6 +61,8 @@ fn read_daemons(
         if let Ok(cluster) = client.get::<ClusterReport>(endpoint, "/v1/cluster") {
             let sheet = &cluster.sheet;
             survey.node = Some(sheet.node.clone());
+            let outage = crate::ui::cluster::outage(sheet)
+                .map(|(why, remedy)| Problem::with_code(Code::Failed, why).hint(remedy));
             for part in
                 sheet.groups.iter().filter(|part| part.candidates.iter().any(|one| one.node == sheet.node))
             {
@@ -71,6 +73,7 @@ fn read_daemons(
                     cluster: sheet.cluster.clone(),
                     owner,
                     verdict: cluster.verdict(part),
+                    outage: outage.clone(),
                 });
             }
         }
@@ -156,8 +159,21 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
     }
     let is_asked =
         |group: &Group| is_whole || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name));
-    for group in survey.groups.iter().filter(|group| !survey.owns(group) && is_asked(group)) {
+    for group in &survey.groups {
+        let is_selected = is_asked(group) || paths.iter().any(|path| tree_of(path) == group.name);
+        if let Some(outage) = group.outage.as_ref().filter(|_| is_selected) {
+            // What the node last heard about the group may no longer be true.
+            let reason = format!("{} cannot run here: {}", group.name, outage.error);
+            let known = verdicts.iter().chain([&group.verdict]).any(|one| one.condition == Condition::Failed);
+            verdicts.push(Verdict::new(if known { Condition::Failed } else { Condition::Unknown }, reason));
+            continue;
+        }
         match &group.owner {
+            _ if survey.owns(group) || !is_asked(group) => {}
+            Some(_) if is_whole && group.verdict.condition != Condition::Healthy => {
+                let reason = format!("standby for {}", explain(&group.name, &group.verdict));
+                verdicts.push(Verdict::new(group.verdict.condition, reason));
+            }
             Some(owner) if is_whole => {
                 verdicts.push(Verdict::new(
                     Condition::Healthy,

@@ -190,6 +190,9 @@ pub fn is_locked(words: &str) -> bool {
     refusals.iter().chain(&STALE_LOGIN_MESSAGES).any(|refusal| words.contains(refusal))
 }
 
+/// The advice that follows etcd's "permission denied".
+pub const ACCESS_ADVICE: &str = " (its user needs read and write below /woodward/)";
+
 /// Gives access to a response's header. A response that returns `None` is exempt from the check of the
 /// cluster ID.
 pub trait HasHeader {
@@ -368,7 +371,7 @@ impl ErrorResponse {
         } else if self.message.contains("too many operations") {
             " (increase etcd's --max-txn-ops)"
         } else if self.message.contains("permission denied") {
-            " (its user needs read and write below /woodward/)"
+            ACCESS_ADVICE
         } else if self.message.contains("user name is empty") {
             " (etcd requires a login: set etcd_user and etcd_password_file)"
         } else if self.is_gateway_cut_off() {

@@ -41,6 +41,12 @@ pub(crate) enum KeyEvent {
 }
 
 impl Etcd {
+    /// Declares that this client is used only for plain keys below `root`. If etcd denies access to them, the error
+    /// names `root`, and the caller has to log it.
+    pub(crate) fn use_for_keys_below(&self, root: &str) {
+        self.0.common.key_root.get_or_init(|| root.to_owned());
+    }
+
     /// Writes keys unconditionally.
     pub(crate) async fn write_keys(&self, writes: &[KeyWrite]) -> Result<(), StoreError> {
         let operation = |write: &KeyWrite| match write {
@@ -145,8 +151,13 @@ impl Etcd {
         body: &Value,
     ) -> Result<T, StoreError> {
         self.0.ensure_identified().await?;
-        let response = self.request_in_turn(path, body).await;
-        if matches!(response, Err(StoreError::Refused { .. })) {
+        let mut response = self.request_in_turn(path, body).await;
+        if let (Err(StoreError::Refused { why, .. }), Some(root)) =
+            (&mut response, self.0.common.key_root.get())
+            && let Some(refusal) = why.strip_suffix(gateway::ACCESS_ADVICE)
+        {
+            *why = format!("{refusal} (its user needs read and write below {root})");
+        } else if matches!(response, Err(StoreError::Refused { .. })) {
             // etcd may have been replaced. Their owners write these keys again, so no operator has to confirm it.
             self.0.common.cluster.store(0, Ordering::Release);
         }

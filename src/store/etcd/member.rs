@@ -217,7 +217,11 @@ impl Member {
             return;
         }
         let before = std::mem::replace(&mut known.fault, fault.cloned());
+        // Once the revision offset has been read, such a client asks only for plain keys.
+        let is_for_keys = self.common.key_root.get().is_some() && self.common.base().is_some();
         match fault {
+            // The member works, and the caller knows whether the keys are needed.
+            Some(fault) if is_for_keys && fault.why.ends_with(gateway::ACCESS_ADVICE) => {}
             Some(fault) if fault.differs_from(before.as_ref()) => {
                 tracing::warn!(member = %self.name, why = %fault.why, "an etcd member cannot be used");
             }

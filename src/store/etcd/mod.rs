@@ -36,7 +36,7 @@ mod watch;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -154,6 +154,8 @@ struct Shared {
 #[derive(Debug)]
 struct Common {
     credentials: Credentials,
+    /// The prefix of the plain keys, if this client is used only for those.
+    key_root: OnceLock<String>,
     /// The etcd cluster ID, or 0 until it has been determined.
     cluster: AtomicU64,
     /// The revision offset, once it has been read.
@@ -246,6 +248,7 @@ impl Etcd {
         let certificates = secure.then(|| tls.unwrap_or_default());
         let common = Arc::new(Common {
             credentials: Credentials::open(user, password_file, certificates)?,
+            key_root: OnceLock::new(),
             cluster: AtomicU64::new(0),
             base: Mutex::new(None),
             identify_request: gateway::identify(&Prefix::of(&cluster)),

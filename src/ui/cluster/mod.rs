@@ -98,6 +98,16 @@ fn header(report: &ClusterReport, style: Style) -> String {
     out
 }
 
+/// Returns why this node can run no group and what has to happen first. Returns `None` if the node has a lease or is about
+/// to get one, or if the cluster is paused.
+pub(crate) fn outage(sheet: &Sheet) -> Option<(&'static str, String)> {
+    match () {
+        () if sheet.term.is_some() || sheet.pause.is_some() => None,
+        () if sheet.engine.is_some() => Some(("no quorum", "see crm_mon -A for details".to_owned())),
+        () => Some((no_lease_reason(sheet)?, remedy(sheet))),
+    }
+}
+
 /// Returns a short reason why this node has no lease, or `None` if the reason is unknown.
 fn no_lease_reason(sheet: &Sheet) -> Option<&'static str> {
     let faults: Vec<&str> = sheet.store.iter().filter_map(|member| member.fault.as_deref()).collect();
