@@ -629,7 +629,7 @@ fn self_signed_and_version_1_certificates_are_accepted() {
         key: Some(etcd.file("server.key")),
     };
     let error = tls::Tls::open(&files).expect_err("another's key").to_string();
-    assert!(error.contains("it is not the key of "), "{error}");
+    assert!(error.contains("the key does not match the certificate "), "{error}");
 }
 
 #[test]

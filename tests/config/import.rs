@@ -216,7 +216,7 @@ fn a_manually_edited_tree_is_not_overwritten_unless_forced() {
     let output = [
         "edited manually, and differs",
         "-",
-        "hint: move the changes to OUT/gas01/acs.d/site.toml, or use --force",
+        "hint: move your manual edits to OUT/gas01/acs.d/site.toml, or overwrite them with --force",
     ];
     site.import(&[], 1, &output);
     assert_eq!(site.text("gas01"), changed);

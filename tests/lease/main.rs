@@ -259,7 +259,7 @@ fn a_frozen_daemon_loses_its_group_at_the_deadline() {
     bed.wait_for_line("ended db/s ", "");
     assert!(at("on_fired 1") < at("ended db/s"), "{lines:#?}");
     bed.send("launch bound db/t exec sleep 1000");
-    bed.wait_for_line("failed db/t ", "may not run it");
+    bed.wait_for_line("failed db/t ", "may not run the service");
 }
 
 fn a_stopped_keeper_is_resumed_and_nothing_is_lost() {

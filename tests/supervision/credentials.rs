@@ -119,7 +119,7 @@ fn invalid_credentials_are_refused() {
             "woodward sets",
         ),
         ("container.image = \"x\"\ncredentials.key = \"/x\"", "does not apply to a container"),
-        ("unit = \"x.service\"\ncredentials.key = \"/x\"", "does not apply to a unit"),
+        ("unit = \"x.service\"\ncredentials.key = \"/x\"", "does not apply to a child that sets `unit`"),
     ] {
         bed.write("tree.toml", &format!("id = \"t\"\n[[child]]\nid = \"a\"\n{keys}\n"));
         let output = bed.client(&["check", "tree.toml"]);

@@ -108,7 +108,7 @@ fn describe_location(part: &Part, now: u64) -> String {
         (Some(node), Some("active") | None) => format!("{group}: on {node} for {ago}: {}", part.why),
         (Some(node), Some(phase)) => format!("{group}: {phase} on {node}: {}", part.why),
         (None, _) if part.since == 0 => format!("{group}: on no node: {}", part.why),
-        (None, _) => format!("{group}: not assigned to a node for {ago}: {}", part.why),
+        (None, _) => format!("{group}: on no node for {ago}: {}", part.why),
     }
 }
 

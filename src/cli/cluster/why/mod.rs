@@ -130,7 +130,7 @@ pub fn page(
         "",
         &match &part.node {
             Some(node) => format!("{name} is on {node}: {}", part.why),
-            None => format!("{name} is not assigned to a node: {}", part.why),
+            None => format!("{name} is on no node: {}", part.why),
         },
     );
     if part.since > 0 {
