@@ -111,7 +111,7 @@ fn a_replay_shows_events_effects_and_changes_of_state() {
     assert!(text.contains(step), "{text}");
     assert!(
         text.contains(
-            "8/8  at 602 ms  started 9  (not current: dropped)\nend after 8 events, 1 of them dropped"
+            "8/8  at 602 ms  started 9  (not current: dropped)\nreplay ended after 8 events, 1 of them dropped as stale"
         ),
         "{text}"
     );
