@@ -268,7 +268,7 @@ fn keep_alive(stream: &TcpStream) {
 }
 
 fn outdated_message(epoch: u64, group: &str, newest: u64) -> String {
-    format!("fencing token {epoch} of {group} is outdated: the newer token {newest} has been seen")
+    format!("token {epoch} of {group} is outdated, {newest} has been seen")
 }
 
 fn lock(newest: &Mutex<TokenStore>) -> MutexGuard<'_, TokenStore> {

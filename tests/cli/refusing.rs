@@ -19,20 +19,10 @@ fn an_ambiguous_path_lists_the_matches_and_changes_nothing() {
 fn every_command_reports_a_missing_daemon() {
     let bed = Bed::new();
     for verb in ["status", "is-up", "logs", "events"] {
-        check(
-            &bed,
-            &[verb],
-            69,
-            &["cannot reach a daemon at ", "no such socket", "hint: start one with woodward run FILE"],
-        );
+        check(&bed, &[verb], 69, &["cannot reach a daemon at ", "no such socket", "woodward run FILE"]);
     }
     for verb in ["why", "start", "stop", "restart", "hold", "release"] {
-        check(
-            &bed,
-            &[verb, "web"],
-            69,
-            &["cannot reach a daemon at ", "hint: start one with woodward run FILE"],
-        );
+        check(&bed, &[verb, "web"], 69, &["cannot reach a daemon at ", "woodward run FILE"]);
     }
 }
 

@@ -411,7 +411,7 @@ fn cluster_commands_show_bans_record_a_stop_and_obey_their_timeout() {
         let (ended, said) = run(words);
         assert!(ended == Some(code) && said.contains(part), "{words:?}: {ended:?}: {said}");
     };
-    says(&["cluster", "why", "t"], 0, "not on vote: the constraint t-only bars it");
+    says(&["cluster", "why", "t"], 0, "not on vote: the location constraint t-only bans the group");
     says(&["cluster", "why", "t"], 0, "not on n1: eligible");
     says(&["cluster", "stop", "t", "-m", "disks"], 0, "t is stopped on all nodes");
     says(&["cluster", "why", "t"], 0, "stopped by ana: \"disks\"");

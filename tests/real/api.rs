@@ -32,7 +32,7 @@ command = ["sleep", "1000"]
 
 /// Returns the router's endpoints and methods, in the notation of the OpenAPI description.
 fn routes(bed: &Bed) -> BTreeSet<(String, String)> {
-    let source = fs::read_to_string(repository("src/control/server/mod.rs")).expect("the router is there");
+    let source = fs::read_to_string(repository("src/control/server/router.rs")).expect("the router is there");
     let mut routes = BTreeSet::new();
     for line in source.lines().filter_map(|line| line.trim().strip_prefix(".route(\"")) {
         let (address, handlers) = line.split_once("\", ").expect("an address and its handlers");
@@ -106,8 +106,8 @@ fn every_endpoint_is_documented_and_matches_its_schema() {
 #[test]
 fn the_cluster_commands_are_documented() {
     let source = fs::read_to_string(repository("src/control/cluster/mod.rs")).expect("it is there");
-    let verbs = source.split_once("const COMMANDS: &str = \"").and_then(|(_, rest)| rest.split_once('"'));
-    let verbs: Vec<&str> = verbs.expect("the verbs").0.split(", ").collect();
+    let verbs = source.split_once("const COMMANDS").and_then(|(_, rest)| rest.split('"').nth(1));
+    let verbs: Vec<&str> = verbs.expect("the list of commands").split(", ").collect();
     let description = OpenApi::read();
     let described = &description.0["paths"]["/v1/cluster/{verb}"]["post"]["parameters"][0]["schema"]["enum"];
     assert_eq!(*described, serde_json::json!(verbs));

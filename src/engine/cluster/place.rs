@@ -71,7 +71,7 @@ impl fmt::Display for Obstacle {
             },
             Obstacle::Avoided(why) => write!(f, "gave up there: {why}"),
             Obstacle::Apart(group) => write!(f, "runs {group}, which `apart` keeps it away from"),
-            Obstacle::NoLink(device) => write!(f, "has no network link on {device}"),
+            Obstacle::NoLink(device) => write!(f, "has no link on {device}"),
             Obstacle::Leaves => write!(f, "the group is moving away from this node"),
         }
     }
