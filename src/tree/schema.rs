@@ -119,7 +119,9 @@ fn kind_schema(kind: Kind) -> Value {
         Kind::TableOrTables(keys) => {
             any(vec![table_schema(keys, &[]), json!({ "type": "array", "items": table_schema(keys, &[]) })])
         }
-        Kind::ChoiceOrTable(words, keys) => any(vec![json!({ "enum": words }), table_schema(keys, &[])]),
+        Kind::ChoiceOrTable(words, keys) => {
+            any(vec![json!({ "enum": words }), variable(), table_schema(keys, &[])])
+        }
         Kind::TextOrTable(keys) => any(vec![text(), table_schema(keys, &[]), json!({ "const": false })]),
         Kind::Each => json!({ "type": "object", "minProperties": 1, "maxProperties": 1 }),
         Kind::Only => json!({ "type": "object" }),
