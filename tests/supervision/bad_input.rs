@@ -248,7 +248,8 @@ fn a_detached_run_reports_that_it_cannot_write_its_log() {
 fn the_file_size_limit_does_not_kill_the_daemon() {
     let mut bed = Bed::new();
     let script = "until [ -e go ]; do sleep 0.01; done; seq 10000; exec sleep 1000";
-    let log = bed.path().join("log");
+    // The log file starts half full, so that it reaches the limit before the buffer in the run directory does.
+    let log = bed.write("log", &"earlier\n".repeat(1024));
     let keys = format!("command = [\"sh\", \"-c\", {script:?}]\noutput = {{ file = {log:?} }}");
     let file = bed.write("tree.toml", &tree(&keys));
     bed.run(&[file]);

@@ -20,7 +20,7 @@ pub enum Refused {
     Broken(String),
     /// No tree with this ID is running, and it cannot be added.
     #[error(
-        "cannot apply {file}: tree {id} is not running here, and a renamed tree, a subtree or the first failover group cannot be added while woodward runs"
+        "cannot apply {file}: no tree {id} runs here, and a renamed tree, a subtree or the first failover group cannot be added"
     )]
     NotRunning {
         /// The tree file.

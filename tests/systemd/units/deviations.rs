@@ -238,6 +238,16 @@ fn deviation_no_console() {
 }
 
 #[test]
+fn deviation_no_before_kill() {
+    let keys = "shutdown = \"200ms\"\nbefore_kill = { command = \"touch /run/evidence\" }";
+    let tree = script("trap '' TERM; echo ignoring; exec sleep infinity", keys);
+    let mut bed = start_with_deviation(Deviation::NoBeforeKill, "t/a", &tree);
+    bed.wait("journalctl -o cat -u t-a | grep -qx ignoring");
+    bed.wait("systemctl stop t-a; systemctl show -p Result t-a | grep -qx Result=timeout");
+    bed.wait("test ! -e /run/evidence");
+}
+
+#[test]
 fn deviation_no_generation() {
     let tree = script("echo \"number:$WOODWARD_GENERATION:\"; exec sleep infinity", "");
     let mut bed = start_with_deviation(Deviation::NoGeneration, "t/a", &tree);
