@@ -469,7 +469,7 @@ mod tests {
         let found = text(&[]);
         assert!(found.contains("Address already in use by ") && found.contains(&own.to_string()), "{found}");
         assert!(!found.contains("kill"), "{found}");
-        assert!(text(&[own]).ends_with(&format!("`kill {own}` frees it")), "{}", text(&[own]));
+        assert!(text(&[own]).ends_with(&format!("run `kill {own}` to free the address")), "{}", text(&[own]));
         let unfinished = explain_address_in_use(&address, taken(), &[own], Duration::ZERO);
         assert_eq!(unfinished.to_string(), taken().to_string());
     }

@@ -676,7 +676,7 @@ mod tests {
         check(2, asked, &extras(&worker), "asked to stop: SIGTERM, timeout 10s");
         check(2, What::Asked { within: None }, &extras(&worker), "asked to stop: SIGTERM, timeout none");
         worker.stop.command = Some(vec!["acsStopManager".to_owned(), "2".to_owned()]);
-        check(2, asked, &extras(&worker), "asked to stop: acsStopManager, then SIGTERM, timeout 10s");
+        check(2, asked, &extras(&worker), "asked to stop: command acsStopManager, then SIGTERM, timeout 10s");
         worker.task = true;
         check(2, asked, &extras(&worker), "asked to stop: timeout 10s");
     }

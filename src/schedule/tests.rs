@@ -90,7 +90,7 @@ fn an_invalid_expression_is_explained() {
         ("* * * *", "five fields, not 4"),
         ("0 * * * * *", "five fields, not 6"),
         ("60 * * * *", "\"60\" is not a valid minute (0 to 59)"),
-        ("*/0 * * * *", "the step \"0\" of the minute"),
+        ("*/0 * * * *", "the step \"0\" in the minute"),
         ("0 5-3 * * *", "runs backwards"),
         ("Mün 03:00", "\"Mün\" is not a valid day of the week"),
         ("24:00", "not a valid hour"),

@@ -399,7 +399,13 @@ fn binding_too_many_groups_is_refused_with_the_limit() {
     bed.send(&format!("begin 1 60000\n{binds}bind g1\nunbind g7\nbind h\nbind i"));
     let refused: Vec<String> = bed.lines().into_iter().filter(|line| line.starts_with("cannot ")).collect();
     let full = "this node already has the maximum of 256 failover groups";
-    assert_eq!(refused, [format!("cannot bind g257: {full}"), format!("cannot bind i: {full}")]);
+    assert_eq!(
+        refused,
+        [
+            format!("cannot bind g257 to the failover lease: {full}"),
+            format!("cannot bind i to the failover lease: {full}")
+        ]
+    );
 }
 
 fn the_keeper_feeds_the_watchdog_while_a_group_is_bound() {

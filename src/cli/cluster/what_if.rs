@@ -98,17 +98,12 @@ fn describe_takeover(sheet: &Sheet, one: &Foretold) -> String {
     let wait = sheet.node(&one.from).and_then(|node| node.timing).map(|[_, _, wait]| wait);
     let mut text = match (one.predicted, wait, one.start_took) {
         (Some(all), Some(wait), Some(start)) => {
-            format!(
-                "up after {}: {} takeover delay + {} start time",
-                tenths(all),
-                tenths(wait),
-                tenths(start)
-            )
+            format!("up after {}: {} wait + {} start", tenths(all), tenths(wait), tenths(start))
         }
         (Some(all), ..) => format!("up after {}", tenths(all)),
         (None, Some(wait), None) => format!("up after {} + its start time (not measured yet)", tenths(wait)),
         (None, Some(wait), Some(start)) => {
-            format!("up after {} + fencing time + {} start time", tenths(wait), tenths(start))
+            format!("up after {} + fencing + {} start", tenths(wait), tenths(start))
         }
         (None, None, _) => "the takeover time is unknown".to_owned(),
     };

@@ -93,10 +93,7 @@ fn describe_consequence(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
             let Some(above) = known.row(above) else { return "gives up".to_owned() };
             let counts = above.limit.map(|limit| {
                 let period = span(Duration::from_secs(limit.period.into()));
-                format!(
-                    " and counts that restart toward its own restart limit ({} of {} in {period})",
-                    limit.used, limit.intensity
-                )
+                format!(" and counts that restart ({} of {} in {period})", limit.used, limit.intensity)
             });
             let counts = counts.unwrap_or_default();
             format!(
