@@ -153,7 +153,7 @@ impl Access {
     }
 
     /// Rejects a request unless it comes from the console's own page or from a client that is not a browser.
-    pub fn check_host_and_origin(&self, method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
+    pub fn is_ours(&self, method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST).unwrap_or_default();
         if !self.is_allowed_host(strip_port(host)) {

@@ -70,7 +70,7 @@ pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) ->
 
 /// Middleware that rejects cross-site requests and adds the security headers to every response.
 async fn check_origin(State(console): State<Console>, request: Request, next: Next) -> Response {
-    let mut response = match console.access.check_host_and_origin(request.method(), request.headers()) {
+    let mut response = match console.access.is_ours(request.method(), request.headers()) {
         Ok(()) => next.run(request).await,
         Err(refusal) => refusal.into_response(),
     };
