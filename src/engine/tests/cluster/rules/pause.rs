@@ -137,7 +137,7 @@ fn a_pause_is_refused_while_a_group_owner_is_silent() {
     world.run(4000);
     let why =
         world.request("h2", Request::Pause { lasts: ms(1000), order: by_ana() }).expect_err("h1 is away");
-    assert!(why.starts_with("h1, which has db, sends no heartbeats"), "{why}");
+    assert!(why.starts_with("node h1, which has been assigned db, sends no heartbeats"), "{why}");
     let long = Request::Pause { lasts: ms(90_000_000), order: by_ana() };
     assert!(world.request("h2", long).is_err(), "longer than a day");
 }
