@@ -10,7 +10,7 @@
 //! builds the package, as it does woodward's own. The maintainer scripts are in `units/package/tree`.
 #![allow(
     clippy::disallowed_methods,
-    reason = "a verb in the foreground waits for the tools of the distribution"
+    reason = "a foreground command runs the packaging tools and waits for them"
 )]
 
 use std::collections::BTreeSet;

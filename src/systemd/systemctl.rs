@@ -1,5 +1,5 @@
 //! A wrapper around this host's `systemctl`.
-#![allow(clippy::disallowed_methods, reason = "a verb in the foreground waits for it; it is no service")]
+#![allow(clippy::disallowed_methods, reason = "a foreground command runs this tool and waits for it")]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

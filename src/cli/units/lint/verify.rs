@@ -1,5 +1,5 @@
 //! Runs `systemd-analyze verify` on the requested units, because systemd is the authority on what it accepts.
-#![allow(clippy::disallowed_methods, reason = "a verb in the foreground waits for it; it is no service")]
+#![allow(clippy::disallowed_methods, reason = "a foreground command runs this tool and waits for it")]
 
 use std::collections::BTreeMap;
 use std::fs;
