@@ -120,6 +120,8 @@ mod ui;
 #[doc(hidden)]
 pub mod units;
 mod values;
+#[doc(hidden)]
+pub mod version;
 #[cfg(test)]
 #[path = "../tests/support/wait.rs"]
 mod wait;

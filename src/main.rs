@@ -5,5 +5,8 @@ use std::process::ExitCode;
 woodward_keeper::first_instructions!();
 
 fn main() -> ExitCode {
+    if let Some(commit) = woodward_commit::commit!() {
+        woodward::version::set_commit(commit);
+    }
     woodward::cli::main()
 }

@@ -6,7 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/`. Each may use only those before it. `engine`, `keeper` and `capi` are crates of their own.
-const MODULES: [&str; 40] = [
+const MODULES: [&str; 42] = [
+    "commit",
+    "version",
     "engine",
     "keeper",
     "sync",

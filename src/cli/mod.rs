@@ -77,7 +77,7 @@ use report::{Code, Failure};
 
 /// A process supervisor that applies Erlang/OTP supervision trees to services
 #[derive(Parser)]
-#[command(name = "woodward", version, max_term_width = 80)]
+#[command(name = "woodward", version = crate::version::own(), max_term_width = 80)]
 struct Cli {
     #[command(subcommand)]
     command: Verb,

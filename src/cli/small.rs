@@ -105,7 +105,7 @@ fn dispatch(name: &str, args: Arguments) -> Result<ExitCode, Failure> {
             Code::Done.into()
         }
         "--version" | "-V" => {
-            report::print(concat!("woodward ", env!("CARGO_PKG_VERSION"), " (small build)\n"));
+            report::print(&format!("woodward {} (small build)\n", crate::version::own()));
             Code::Done.into()
         }
         "" => {

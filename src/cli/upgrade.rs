@@ -13,6 +13,7 @@ use crate::control::target::Target;
 use crate::os::clock;
 use crate::report::{Code, Failure, end, print, print_stderr};
 use crate::ui::wait::{Timeout, WaitMonitor};
+use crate::version::describe;
 
 /// The time between two checks of whether the new daemon responds.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -77,7 +78,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             left_out(cannot(why).hint("see the standard error of woodward run; the services are unaffected"));
             continue;
         }
-        let (before, after) = (&endpoint.daemon.woodward, &daemon.woodward);
+        let [before, after] = [&endpoint.daemon, &daemon].map(|d| describe(&d.woodward, d.commit.as_deref()));
         print(&format!("{trees}: woodward {before} replaced by {after}, daemon pid {}\n", daemon.pid));
     }
     // A daemon that does not respond was not upgraded.

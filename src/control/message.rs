@@ -52,6 +52,9 @@ impl From<Problem> for Failure {
 pub struct Daemon {
     /// The version of woodward.
     pub woodward: String,
+    /// The commit that woodward was built from, if it is known. It ends in `-dirty` if the sources were modified.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     /// The PID of the daemon.
     pub pid: u32,
     /// The short host name.

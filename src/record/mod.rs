@@ -249,8 +249,7 @@ impl Record {
         if let Some(os) = &inner.os {
             tokio::spawn(resume_after_keeper(os.clone(), Arc::downgrade(&inner.logger)));
         }
-        let text =
-            format!("daemon started, woodward {}, pid {}", env!("CARGO_PKG_VERSION"), std::process::id());
+        let text = format!("daemon started, woodward {}, pid {}", crate::version::own(), std::process::id());
         let started = FactLine::note(clock::wall(), 0, "", 0, FactKind::DaemonStarted.name(), text);
         let started = match clock::boot() {
             Some(boot) => started.with("boot", boot),

@@ -65,6 +65,7 @@ pub(in crate::control) async fn about<H: DaemonApi>(
     params.finish()?;
     let answer = Daemon {
         woodward: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: crate::version::commit().map(str::to_owned),
         pid: std::process::id(),
         host: short_host_name(),
         started: server.daemon.view().started.clone(),
