@@ -81,12 +81,14 @@ library:
 	cargo build --release --package woodward-c
 
 install-library:
-	test -e target/release/libwoodward_c.so || $(MAKE) library
+	test -e target/release/woodward-keeper || $(MAKE) library
 	PREFIX=$(PREFIX) DESTDIR=$(DESTDIR) $(if $(LIBDIR),LIBDIR=$(LIBDIR)) src/capi/install target/release
 
 uninstall:
 	rm -f $(DESTDIR)$(PREFIX)/include/woodward.h $(DESTDIR)$(PREFIX)/include/woodward.hpp \
 		$(DESTDIR)$(or $(LIBDIR),$(PREFIX)/lib)/libwoodward.* $(DESTDIR)$(or $(LIBDIR),$(PREFIX)/lib)/pkgconfig/woodward.pc
+	rm -rf $(DESTDIR)$(or $(LIBDIR),$(PREFIX)/lib)/cmake/woodward
+	rm -f $(DESTDIR)$(or $(LIBDIR),$(PREFIX)/lib)/woodward/woodward-keeper
 	rm -f $(DESTDIR)$(PREFIX)/bin/woodward $(DESTDIR)$(PREFIX)/lib/systemd/catalog/woodward.catalog \
 		$(UNITS:%=$(DESTDIR)$(PREFIX)/lib/systemd/system/%) $(DESTDIR)$(OCF)/tree
 	rm -f $(BASH_SCRIPT) $(ZSH_SCRIPT) $(FISH_SCRIPT) $(SHARE)/man/man1/woodward.1 $(SHARE)/man/man1/woodward-*.1 \

@@ -3,12 +3,15 @@
 //! A C task function may block, so each start runs in its own thread. The next start waits until the previous
 //! call has returned. `unsafe` is used only for the pointers and callbacks that the C program passes in.
 
+mod call;
+mod end;
+mod events;
 mod task;
 
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -30,6 +33,28 @@ pub struct Host {
     runtime: Handle,
     /// Dropping this sender shuts the runtime down.
     _shutdown: oneshot::Sender<()>,
+    /// The functions that receive events.
+    listeners: Arc<events::Listeners>,
+    /// The process that created the host. A forked child has a copy of the host, but none of its threads.
+    pid: u32,
+}
+
+/// A marker and room for a path. The script `install` finds the marker in the static library and writes the
+/// installed path of `woodward-keeper` after it, because a static library cannot locate its own directory.
+static INSTALLED_KEEPER: [u8; 4096 + MARKER_LENGTH] = {
+    let mut bytes = [0; 4096 + MARKER_LENGTH];
+    let marker: &[u8; MARKER_LENGTH] = b"WOODWARD_INSTALLED_KEEPER=";
+    bytes.split_at_mut(MARKER_LENGTH).0.copy_from_slice(marker);
+    bytes
+};
+const MARKER_LENGTH: usize = 26;
+
+fn installed_keeper() -> Option<PathBuf> {
+    // SAFETY: the pointer comes from a static. The read is volatile because the compiler does not know that
+    // the bytes are changed after compilation.
+    let bytes = unsafe { std::ptr::read_volatile(&raw const INSTALLED_KEEPER) };
+    let path = CStr::from_bytes_until_nul(&bytes[MARKER_LENGTH..]).ok()?;
+    (!path.is_empty()).then(|| OsStr::from_bytes(path.to_bytes()).into())
 }
 
 /// Whether a [`Control`] is available. Tasks may need it before [`Host::start`] has returned.
@@ -42,7 +67,7 @@ enum ControlState {
 }
 
 /// A readiness or health check of the C program. It returns 0 on success.
-type Probe = unsafe extern "C" fn(*mut c_void) -> c_int;
+type Probe = unsafe extern "C-unwind" fn(*mut c_void) -> c_int;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -50,6 +75,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Host {
     fn new(builder: Builder) -> Result<Host, String> {
+        woodward::os::declare_c_host(installed_keeper());
         let cannot = |error: std::io::Error| format!("cannot start a thread: {error}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot)?;
         let handle = runtime.handle().clone();
@@ -67,6 +93,8 @@ impl Host {
             callback_permits: Mutex::default(),
             runtime: handle,
             _shutdown: serves,
+            listeners: Arc::default(),
+            pid: std::process::id(),
         })
     }
 
@@ -85,9 +113,12 @@ impl Host {
     fn start(&self) -> Result<(), String> {
         let builder = lock(&self.builder).take().ok_or("cannot start the tree: it was already started")?;
         self.control_state.send_replace(ControlState::Pending);
-        let steering = self.control_state.clone();
-        let builder =
-            builder.steered_by(move |control| drop(steering.send_replace(ControlState::Available(control))));
+        let since = woodward::os::clock::wall();
+        let (steering, listeners) = (self.control_state.clone(), self.listeners.clone());
+        let builder = builder.steered_by(move |control| {
+            listeners.start(&control, since);
+            steering.send_replace(ControlState::Available(control));
+        });
         match self.runtime.block_on(builder.start()) {
             Ok(running) => {
                 *lock(&self.running) = Some(running);
@@ -135,6 +166,7 @@ impl Drop for Host {
             // `woodward_host_free` has no way to report the result.
             let _ = self.runtime.block_on(running.stop());
         }
+        self.listeners.finish();
         // Wait for all callbacks to return, because the program may free their data as soon as the host is
         // freed.
         for function in std::mem::take(&mut *lock(&self.callback_permits)) {
@@ -162,23 +194,36 @@ fn wrap_probe(
                 let Data(data) = { data };
                 // SAFETY: the program registered this function and its data, and both stay valid until the
                 // host is freed.
-                unsafe { ask(data) }
+                call::in_thread(move || unsafe { ask(data) })
             });
-            match answer.await {
-                Ok(0) => Ok(()),
-                Ok(code) => Err(format!("returned {code}")),
-                Err(error) => Err(error.to_string()),
-            }
+            answer.await.map_err(|error| error.to_string())?
         })
     }
 }
 
+/// Reads a tree file with the variables in a C list of `NAME=VALUE` strings.
+fn read(file: &Path, variables: *const *const c_char) -> Result<Builder, String> {
+    let mut entries = Vec::new();
+    while !variables.is_null() {
+        // SAFETY: the header requires a list that ends with NULL, and no earlier entry was NULL.
+        let entry = unsafe { *variables.add(entries.len()) };
+        if entry.is_null() {
+            break;
+        }
+        entries.push(from_c_string(entry));
+    }
+    let pairs = entries.iter().map(|entry| {
+        entry.split_once('=').ok_or_else(|| format!("cannot set the variable {entry:?}: expected NAME=VALUE"))
+    });
+    Builder::read_with(file, &pairs.collect::<Result<Vec<_>, _>>()?).map_err(|error| error.to_string())
+}
+
 /// Parses a tree from a string, by way of a temporary file.
-fn parse(text: &str) -> Result<Builder, String> {
+fn parse(text: &str, variables: *const *const c_char) -> Result<Builder, String> {
     let mut file =
         tempfile::Builder::new().prefix("tree").suffix(".toml").tempfile().map_err(|e| e.to_string())?;
     file.write_all(text.as_bytes()).map_err(|error| error.to_string())?;
-    Builder::read(file.path()).map_err(|error| error.to_string())
+    read(file.path(), variables)
 }
 
 // ---- C interface ----
@@ -201,11 +246,22 @@ fn from_c_path<'a>(name: *const c_char) -> &'a Path {
     Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(name) }.to_bytes()))
 }
 
-/// Dereferences a host pointer. Returns `None` for NULL.
-fn host<'a>(host: *const Host) -> Option<&'a Host> {
+/// Dereferences a host pointer. Fails for NULL and in a forked child, where any wait would last forever.
+fn usable_host<'a>(host: *const Host) -> Result<&'a Host, String> {
     // SAFETY: the header requires a pointer from `woodward_host_read` or `woodward_host_parse` that has not
     // been freed.
-    unsafe { host.as_ref() }
+    match unsafe { host.as_ref() } {
+        None => Err("the host is NULL".to_owned()),
+        Some(host) if host.pid != std::process::id() => {
+            Err("cannot use the host in a forked child: it belongs to the parent process".to_owned())
+        }
+        Some(host) => Ok(host),
+    }
+}
+
+/// Like [`usable_host`], for the functions that cannot report an error.
+fn host<'a>(host: *const Host) -> Option<&'a Host> {
+    usable_host(host).ok()
 }
 
 /// Copies a message into a C buffer, truncated at a character boundary and NUL-terminated.
@@ -248,12 +304,32 @@ fn into_host_pointer(builder: Result<Builder, String>, error: *mut c_char, size:
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_read(name: *const c_char, error: *mut c_char, size: usize) -> *mut Host {
-    into_host_pointer(Builder::read(from_c_path(name)).map_err(|error| error.to_string()), error, size)
+    woodward_host_read_with(name, std::ptr::null(), error, size)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn woodward_host_read_with(
+    name: *const c_char,
+    variables: *const *const c_char,
+    error: *mut c_char,
+    size: usize,
+) -> *mut Host {
+    into_host_pointer(read(from_c_path(name), variables), error, size)
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_parse(tree: *const c_char, error: *mut c_char, size: usize) -> *mut Host {
-    into_host_pointer(parse(&from_c_string(tree)), error, size)
+    woodward_host_parse_with(tree, std::ptr::null(), error, size)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn woodward_host_parse_with(
+    tree: *const c_char,
+    variables: *const *const c_char,
+    error: *mut c_char,
+    size: usize,
+) -> *mut Host {
+    into_host_pointer(parse(&from_c_string(tree), variables), error, size)
 }
 
 #[unsafe(no_mangle)]
@@ -289,8 +365,22 @@ extern "C" fn woodward_host_outlive(of: *mut Host, directory: *const c_char) {
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn woodward_host_history(of: *mut Host, directory: *const c_char) {
+    if let Some(host) = host(of) {
+        host.update_builder(|builder| builder.history(from_c_path(directory)));
+    }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn woodward_host_console(of: *mut Host, enabled: c_int) {
+    if let Some(host) = host(of) {
+        host.update_builder(|builder| builder.console(enabled != 0));
+    }
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn woodward_host_start(of: *mut Host, error: *mut c_char, size: usize) -> c_int {
-    to_return_code(host(of).map_or(Err("the host is NULL".to_owned()), Host::start), error, size)
+    to_return_code(usable_host(of).and_then(Host::start), error, size)
 }
 
 #[unsafe(no_mangle)]
@@ -334,9 +424,9 @@ extern "C" fn woodward_host_restart(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done =
-        host(of).map(|host| host.run_command(async |control| control.restart(&from_c_string(path)).await));
-    to_return_code(done.unwrap_or_else(|| Err("the host is NULL".to_owned())), error, size)
+    let done = usable_host(of)
+        .and_then(|host| host.run_command(async |control| control.restart(&from_c_string(path)).await));
+    to_return_code(done, error, size)
 }
 
 #[unsafe(no_mangle)]
@@ -346,9 +436,9 @@ extern "C" fn woodward_host_stop_child(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done =
-        host(of).map(|host| host.run_command(async |control| control.stop_child(&from_c_string(path)).await));
-    to_return_code(done.unwrap_or_else(|| Err("the host is NULL".to_owned())), error, size)
+    let done = usable_host(of)
+        .and_then(|host| host.run_command(async |control| control.stop_child(&from_c_string(path)).await));
+    to_return_code(done, error, size)
 }
 
 #[unsafe(no_mangle)]
@@ -358,14 +448,16 @@ extern "C" fn woodward_host_start_child(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done = host(of)
-        .map(|host| host.run_command(async |control| control.start_child_again(&from_c_string(path)).await));
-    to_return_code(done.unwrap_or_else(|| Err("the host is NULL".to_owned())), error, size)
+    let done = usable_host(of).and_then(|host| {
+        host.run_command(async |control| control.start_child_again(&from_c_string(path)).await)
+    });
+    to_return_code(done, error, size)
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_free(host: *mut Host) {
-    if !host.is_null() {
+    // A forked child gets here when it calls `exit` and the host is a global object.
+    if usable_host(host).is_ok() {
         // SAFETY: the header requires a pointer from `woodward_host_read` or `woodward_host_parse` that is
         // freed only once.
         drop(unsafe { Box::from_raw(host) });

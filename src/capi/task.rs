@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use woodward::embed::{Context, Outcome};
 
-use super::from_c_string;
+use super::{call, from_c_string};
 
 /// The C function of a task. It returns 0 when its work is done; any other value counts as a crash.
-pub type Body = unsafe extern "C" fn(*mut Task, *mut c_void) -> c_int;
+pub type Body = unsafe extern "C-unwind" fn(*mut Task, *mut c_void) -> c_int;
 
 /// The opaque pointer that is passed back to the program's callback.
 #[derive(Clone, Copy)]
@@ -83,23 +83,21 @@ async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> 
     thread.spawn(move || {
         let _free = free;
         let Data(data) = { data };
+        let own = &raw mut task;
         // SAFETY: the program registered this function and its data, and both stay valid until the host is
-        // freed.
-        let code = unsafe { body(&mut task, data) };
+        // freed. The task outlives the call.
+        let outcome = call::in_thread(move || unsafe { body(own, data) });
         // The receiver is gone if the task was abandoned.
-        let _ = result_sender.send((code, task.failure.take()));
+        let _ = result_sender.send(outcome.map_err(|why| task.failure.take().unwrap_or(why)));
     })?;
-    let (code, failure) = tokio::select! {
+    let outcome = tokio::select! {
         told = &mut result => told?,
         () = context.stopped() => {
             drop(stop_guard);
             result.await?
         }
     };
-    match code {
-        0 => Ok(()),
-        code => Err(failure.unwrap_or_else(|| format!("returned {code}")).into()),
-    }
+    Ok(outcome?)
 }
 
 /// Requests a stop when it is dropped: sets the flag and closes the pipe.

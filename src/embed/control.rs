@@ -195,6 +195,12 @@ impl Control {
         }
     }
 
+    /// Returns the low-level handle, which libwoodward needs before the start has returned.
+    #[doc(hidden)]
+    pub fn raw_handle(&self) -> &Handle {
+        &self.handle
+    }
+
     /// Returns a snapshot of the state of every child, without waiting.
     pub fn status(&self) -> Arc<View> {
         self.handle.view()

@@ -94,6 +94,7 @@ mod fingerprints;
 mod running;
 #[cfg(test)]
 mod tests;
+mod unsupported;
 
 use std::fmt;
 use std::future::Future;
@@ -310,6 +311,7 @@ impl Builder {
             TreeSource::Built(tree) => child::to_plan(&tree, &mut tasks)?,
             TreeSource::Read(plan) => *plan,
         };
+        unsupported::check(&plan)?;
         file::assign_tasks(&plan, bodies, &mut tasks)?;
         Ok(Prepared { plan, tasks, options })
     }

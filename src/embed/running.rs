@@ -212,15 +212,9 @@ impl Hosted {
         let keeper = match hosted::start(state, ways) {
             Ok(keeper) => keeper,
             Err(KeeperError::StateInUse) => return Err(StartError::Taken(state.clone())),
-            Err(KeeperError::CannotExecute(error)) if options.outlives => {
-                return Err(io_error("start a keeper that outlives this program")(error));
-            }
-            // Fall back to a keeper thread. Services then stop only if the program exits in an orderly way.
-            Err(KeeperError::CannotExecute(_)) => {
-                os::library().map_err(io_error("start the keeper's thread"))?
-            }
+            Err(KeeperError::CannotExecute(error)) => return Err(io_error("start the keeper")(error)),
         };
-        let os = Os::connect(keeper, state).await.map_err(|error| match options.outlives {
+        let os = Os::connect(keeper.channel, state).await.map_err(|error| match options.outlives {
             // A keeper serves only one program at a time.
             true => StartError::Taken(state.clone()),
             false => io_error("reach the keeper")(error),
@@ -230,6 +224,9 @@ impl Hosted {
         let record =
             Record::open(record_places, Some(os.clone())).map_err(io_error("open the history and logs"))?;
         let last_old_event = record.facts("").last().map_or(0, |fact| fact.seq);
+        if let Some(fallback) = keeper.fallback {
+            record.fact(super::Event::note(os::clock::wall(), 0, "", 0, "keeper_fallback", fallback));
+        }
         let notify = NotifyServer::open(&os, &state.join("notify"), |_| ());
         let notify = notify.map_err(io_error("listen for sd_notify"))?;
         let listener = match &options.socket {

@@ -1,7 +1,7 @@
 //! The keeper of a *host program*, which embeds woodward as a library. The keeper is a separate process, so
 //! that it can stop the services however the host program exits.
 //!
-//! When the channel closes:
+//! When the channel closes or the host program exits:
 //!
 //! * By default the keeper sends SIGTERM to the services, sends SIGKILL after ten seconds, and exits.
 //! * If the services are to outlive the program ([`Host::keeps`]), the keeper waits for the next program to
@@ -16,7 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::keeper::Keeper;
+use crate::keeper::{HOST_EVENT, Keeper};
 use crate::{TRY_AGAIN, descendants, lock, sys};
 
 /// The name of the socket in the state directory that the next host program connects to.
@@ -143,7 +143,58 @@ fn socket_address(state: &Path) -> io::Result<(libc::sockaddr_un, libc::socklen_
     Ok((address, length as libc::socklen_t, directory))
 }
 
+/// Returns the PID of the process that created or connected the other end of a socket. Returns `None` if that
+/// process is in a PID namespace that this process cannot see.
+fn peer_pid(socket: &OwnedFd) -> Option<i32> {
+    let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
+    let mut length = size_of::<libc::ucred>() as libc::socklen_t;
+    let place = (&raw mut peer).cast();
+    // SAFETY: writes at most `length` bytes to `peer`.
+    unsafe { libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, place, &mut length) };
+    (peer.pid > 0).then_some(peer.pid)
+}
+
 impl Keeper {
+    /// Starts serving a host program. The program itself is watched as well as its channel, because a child
+    /// that it forked keeps the channel open after the program has died.
+    pub(crate) fn attach_host(&mut self, channel: OwnedFd) -> io::Result<()> {
+        self.forget_host();
+        let pid = peer_pid(&channel);
+        self.attach_channel(channel)?;
+        let Some(pid) = pid else { return Ok(()) };
+        match sys::pidfd_open(pid) {
+            Some(pidfd) => {
+                self.epoll.add(pidfd.as_raw_fd(), libc::EPOLLIN, HOST_EVENT)?;
+                self.host_pidfd = Some(pidfd);
+            }
+            None if io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH) => self.shut_channel(),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Ends the connection if the host program has exited.
+    pub(crate) fn check_host(&mut self) {
+        if self.host_pidfd.as_ref().is_some_and(|pidfd| sys::readable(pidfd.as_raw_fd(), Duration::ZERO)) {
+            self.forget_host();
+            self.shut_channel();
+        }
+    }
+
+    fn forget_host(&mut self) {
+        if let Some(pidfd) = self.host_pidfd.take() {
+            self.epoll.remove(pidfd.as_raw_fd());
+        }
+    }
+
+    /// Makes the channel report end of file after the messages that the program has already sent.
+    fn shut_channel(&self) {
+        if let Some(channel) = &self.daemon.channel {
+            // SAFETY: the call takes no pointers.
+            unsafe { libc::shutdown(channel.fd.as_raw_fd(), libc::SHUT_RD) };
+        }
+    }
+
     /// Accepts a connection from the next host program. Only one program is served at a time, so this first
     /// checks whether the previous one has just disconnected.
     pub(crate) fn accept_host(&mut self, now: u64) {
@@ -153,10 +204,11 @@ impl Keeper {
         // pointers are allowed.
         let next = unsafe { libc::accept4(door, std::ptr::null_mut(), std::ptr::null_mut(), flags) };
         let Ok(next) = sys::owned(next) else { return };
+        self.check_host();
         self.receive(now, usize::MAX);
         if self.daemon.channel.is_none() {
             // If this fails, the program sees its channel close.
-            let _ = self.attach_channel(next);
+            let _ = self.attach_host(next);
         }
     }
 

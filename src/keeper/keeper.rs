@@ -55,6 +55,7 @@ pub(crate) const ENTRY_EVENT: u64 = 4 << 60;
 pub(crate) const LEASE_EVENT: u64 = 5 << 60;
 const RECONNECT_EVENT: u64 = 6 << 60;
 pub(crate) const STATE_EVENT: u64 = 7 << 60;
+pub(crate) const HOST_EVENT: u64 = 8 << 60;
 
 /// The delay between taking the log pipes from the daemon and starting to read them.
 pub(crate) const LOG_TAKEOVER_DELAY: u64 = SECOND / 100;
@@ -158,6 +159,8 @@ pub(crate) struct Keeper {
     pub state_dir: StateDirectory,
     /// The socket that the next host program connects to, if the services are to outlive the current one.
     pub reconnect_socket: Option<OwnedFd>,
+    /// The pidfd of the host program that connected last, until that program exits.
+    pub host_pidfd: Option<OwnedFd>,
     /// When to release the memory that was needed only during startup.
     pub trim_at: Option<u64>,
     pub message: Message,
@@ -279,7 +282,7 @@ impl Keeper {
             keeper.epoll.add(door.as_raw_fd(), libc::EPOLLIN, RECONNECT_EVENT)?;
         }
         (keeper.daemon.state, keeper.reconnect_socket) = (DaemonState::HostProgram, door);
-        keeper.attach_channel(fd)?;
+        keeper.attach_host(fd)?;
         Ok(keeper)
     }
 
@@ -328,6 +331,7 @@ impl Keeper {
             replace: Replacement::default(),
             state_dir: StateDirectory::default(),
             reconnect_socket: None,
+            host_pidfd: None,
             trim_at: None,
             message: Message::default(),
             buffer: vec![0; MESSAGE],
@@ -391,6 +395,7 @@ impl Keeper {
             LOGS_EVENT => self.pipes_readable(now),
             LEASE_EVENT => self.clear_lease_timers(),
             RECONNECT_EVENT => self.accept_host(now),
+            HOST_EVENT => self.check_host(),
             STATE_EVENT => self.schedule_state_check(now),
             _ => {
                 let (slot, generation) = (data as u32, data >> 32 & 0x0fff_ffff);

@@ -1,39 +1,55 @@
-//! Starts the keeper for a host program that embeds woodward, by executing that program a second time.
+//! Starts the keeper for a host program that embeds woodward.
 //!
 //! ```text
-//! program ─executes itself─► constructor ─fork─► keeper, in its own session ─► services
-//!    │                          └─ exits when the keeper is ready
-//!    └── channel: it closes however the program exits, and the keeper then stops the services
+//! program ─spawns─► woodward-keeper ─fork─► keeper, in its own session ─► services
+//!    │                  └─ exits when the keeper is ready
+//!    └── channel: the keeper stops the services when the channel closes or the program exits
 //! ```
 //!
-//! The library's constructor runs before `main` and checks `argv[0]`. It does nothing else unless the process
-//! is a keeper or a [`stage`]. If woodward is a shared library, `LD_PRELOAD` loads it into the new process
-//! first, so that the host program's own code never runs a second time.
+//! | Host | Keeper and [`stage`] | Fallback |
+//! |---|---|---|
+//! | Any, if `WOODWARD_KEEPER` is set | That executable | None: the start fails |
+//! | A C or C++ program, or a shared object | `woodward-keeper` ([`keeper_file`]) | The program itself, then a thread |
+//! | A Rust program | The program itself | A thread |
+//!
+//! Every fallback is reported. In each of these executables, the library's constructor checks `argv[0]` and
+//! takes over before `main` if the process is a keeper or a stage. It runs before the program's own
+//! constructors, but after those of its shared libraries, which is why `woodward-keeper` exists.
 
-use std::ffi::{CStr, OsStr, OsString};
+use std::ffi::{CString, OsStr, OsString};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::process::CommandExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{ExitCode, ExitStatus};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use woodward_keeper::{Host, TRY_AGAIN};
 
+use super::keeper_file::{self, NAME, VARIABLE};
 use super::{clock, stage, sweep};
+use crate::sync::Locked;
 
-/// The `argv[0]` by which the constructor recognizes a keeper.
-const NAME: &str = "woodward-keeper";
-/// The environment variable that loads the library ahead of the program's own libraries.
+/// The environment variable that loads the library into the program when it is executed again.
 const PRELOAD: &str = "LD_PRELOAD";
+const THIS_PROGRAM: &str = "/proc/self/exe";
+/// The exit code for a wrong command line (`EX_USAGE`).
+const USAGE: u8 = 64;
 
 /// Whether the constructor has run. If it has, it also runs when this program is executed again.
 static CONSTRUCTOR_RAN: AtomicBool = AtomicBool::new(false);
+/// Set if the host uses the C API. Contains the installed path of `woodward-keeper`, if it is known.
+static C_HOST: OnceLock<Option<PathBuf>> = OnceLock::new();
+/// The `woodward-keeper` that the last start of a tree found.
+static KEEPER_FILE: Mutex<Option<PathBuf>> = Mutex::new(None);
 
+// Programs may use priorities from 101 on, and the Rust runtime uses 99.
 #[used]
-#[unsafe(link_section = ".init_array")]
+#[unsafe(link_section = ".init_array.00100")]
 static CONSTRUCTOR: extern "C" fn() = constructor;
 
 /// What happens to the services and the state directory when the host program exits.
@@ -50,44 +66,135 @@ pub(crate) struct KeeperOptions {
 pub(crate) enum KeeperError {
     /// Another program is using the state directory.
     StateInUse,
-    /// This program cannot be executed a second time.
+    /// No keeper can be run.
     CannotExecute(io::Error),
 }
 
+/// A started keeper.
+pub(crate) struct Keeper {
+    /// The channel for [`super::Os::connect`].
+    pub(crate) channel: OwnedFd,
+    /// Which fallback was used and why, if any. It has been printed, and the caller records it as an event.
+    pub(crate) fallback: Option<String>,
+}
+
+/// Declares that the host is a C or C++ program, which should not be executed a second time. `installed` is
+/// the path at which `woodward-keeper` was installed. This function is only for libwoodward.
+pub fn declare_c_host(installed: Option<PathBuf>) {
+    C_HOST.get_or_init(|| installed);
+}
+
+/// The `main` function of `woodward-keeper`. The constructor has already taken over if the library started
+/// the process, so this only answers an operator.
+pub fn keeper_main() -> ExitCode {
+    answer_operator(&std::env::args_os().skip(1).collect::<Vec<_>>()).into()
+}
+
+fn answer_operator(args: &[OsString]) -> u8 {
+    if matches!(args, [flag] if flag == "--version") {
+        return writeln!(io::stdout(), "{}", keeper_file::version()).is_err().into();
+    }
+    let _ = writeln!(io::stderr(), "error: {NAME} is started by libwoodward; its only option is --version");
+    USAGE
+}
+
 /// Starts a keeper for this state directory, or connects to the one that an earlier program left running.
-/// Returns the channel for [`super::Os::connect`].
-pub(crate) fn start(state: &Path, options: KeeperOptions) -> Result<OwnedFd, KeeperError> {
-    if options.keep_services
-        && let Ok(channel) = woodward_keeper::knock(state)
-    {
-        return Ok(channel);
+pub(crate) fn start(state: &Path, options: KeeperOptions) -> Result<Keeper, KeeperError> {
+    let library = is_shared_object().then(|| keeper_file::mapped_at(constructor as *const () as usize));
+    let file = match keeper_file::specified() {
+        Some(file) => Some(Ok(file.map_err(|why| KeeperError::CannotExecute(io::Error::other(why)))?)),
+        None if library.is_none() && C_HOST.get().is_none() => None,
+        None => Some(keeper_file::search(
+            library.as_ref().and_then(Option::as_deref),
+            C_HOST.get().and_then(Option::as_deref),
+        )),
+    };
+    if let Some(Ok(file)) = &file {
+        let channel = connect_or(state, options, || spawn(file, None, state, options))?;
+        *KEEPER_FILE.locked() = Some(file.clone());
+        return Ok(Keeper { channel, fallback: None });
     }
-    if !CONSTRUCTOR_RAN.load(Ordering::Relaxed) {
-        return Err(KeeperError::CannotExecute(io::Error::other(
-            "the library's constructor has not run in this program",
-        )));
+    let missing = file.and_then(Result::err);
+    let (channel, fallback) = match connect_or(state, options, || execute_again(library, state, options)) {
+        Ok(channel) => {
+            let effect = "the keeper is a second copy of this program, which runs the constructors of its \
+                          shared libraries again";
+            (channel, missing.map(|missing| format!("{missing}, so {effect}")))
+        }
+        Err(KeeperError::CannotExecute(error)) => {
+            let missing = missing.map(|missing| format!("{missing}, and ")).unwrap_or_default();
+            let why = format!("{missing}this program cannot be executed again ({error})");
+            if options.keep_services {
+                return Err(KeeperError::CannotExecute(io::Error::other(why)));
+            }
+            let effect = "the keeper is a thread, and services keep running if this program is killed";
+            (super::library().map_err(KeeperError::CannotExecute)?, Some(format!("{why}, so {effect}")))
+        }
+        Err(error) => return Err(error),
+    };
+    if let Some(fallback) = &fallback {
+        // A program that was written for an earlier release watches neither events nor `tracing`.
+        let hint = format!("install {} on PATH, or set {VARIABLE} to its path", keeper_file::version());
+        let _ = writeln!(io::stderr(), "woodward: warning: {fallback}\nhint: {hint}");
     }
+    Ok(Keeper { channel, fallback })
+}
+
+/// Connects to the keeper of services that have outlived an earlier program, or else calls `start`.
+fn connect_or(
+    state: &Path,
+    options: KeeperOptions,
+    start: impl FnOnce() -> Result<OwnedFd, KeeperError>,
+) -> Result<OwnedFd, KeeperError> {
+    options.keep_services.then(|| woodward_keeper::knock(state).ok()).flatten().map_or_else(start, Ok)
+}
+
+/// Starts this program as the keeper. `library` is set if woodward is in a shared object, and contains the
+/// path of that object if it is known.
+fn execute_again(
+    library: Option<Option<PathBuf>>,
+    state: &Path,
+    options: KeeperOptions,
+) -> Result<OwnedFd, KeeperError> {
+    // If the constructor did not take over, the program's `main` would run a second time.
+    let can_preload = |path: &Path| {
+        path.exists() && !path.as_os_str().as_bytes().iter().any(|byte| matches!(byte, b' ' | b':'))
+    };
+    let why = match &library {
+        _ if !CONSTRUCTOR_RAN.load(Ordering::Relaxed) => "the library's constructor has not run",
+        None => return spawn(Path::new(THIS_PROGRAM), None, state, options),
+        Some(_) if keeper_file::is_privileged() => {
+            "LD_PRELOAD does not work for a setuid, setgid or file-capability program"
+        }
+        Some(Some(path)) if can_preload(path) => {
+            return spawn(Path::new(THIS_PROGRAM), Some(path), state, options);
+        }
+        Some(_) => "LD_PRELOAD cannot load a library that was deleted or has a space or colon in its path",
+    };
+    Err(KeeperError::CannotExecute(io::Error::other(why)))
+}
+
+/// Runs `program` as a keeper, and returns the channel when the keeper is ready.
+fn spawn(
+    program: &Path,
+    preload: Option<&Path>,
+    state: &Path,
+    options: KeeperOptions,
+) -> Result<OwnedFd, KeeperError> {
     let (ours, theirs) = woodward_keeper::channel().map_err(KeeperError::CannotExecute)?;
-    let number = theirs.as_raw_fd();
-    #[expect(clippy::disallowed_methods, reason = "the keeper spawns everything but itself")]
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0(NAME).arg(state).arg(number.to_string());
-    command.arg(if options.keep_services { "keeps" } else { "ends" }).arg(if options.remove_state {
-        "removes"
-    } else {
-        "leaves"
-    });
-    if let Some(library) = shared_library_path().map_err(KeeperError::CannotExecute)? {
-        command.env(PRELOAD, library);
-    }
-    // SAFETY: the closure makes one system call, which is safe between fork and exec.
-    unsafe {
-        command.pre_exec(move || match libc::fcntl(number, libc::F_SETFD, 0) {
-            0 => Ok(()),
-            _ => Err(io::Error::last_os_error()),
-        });
-    }
-    match command.status() {
+    // Before glibc 2.29, a descriptor that is duplicated onto itself stays close-on-exec.
+    let number = if theirs.as_raw_fd() == 3 { 4 } else { 3 };
+    let args: [OsString; 5] = [
+        NAME.into(),
+        state.into(),
+        number.to_string().into(),
+        (if options.keep_services { "keeps" } else { "ends" }).into(),
+        (if options.remove_state { "removes" } else { "leaves" }).into(),
+    ];
+    let inherited = std::env::vars_os().filter(|(name, _)| preload.is_none() || name != PRELOAD);
+    let environment = inherited.chain(preload.map(|library| (PRELOAD.into(), library.into())));
+    let environment: Vec<_> = environment.map(|(name, value)| [name, value].join(OsStr::new("="))).collect();
+    match run_to_exit(program, &args, &environment, (theirs.as_raw_fd(), number)) {
         Ok(status) if status.success() => Ok(ours),
         Ok(status) if status.code() == Some(TRY_AGAIN.into()) => Err(KeeperError::StateInUse),
         Ok(status) => Err(KeeperError::CannotExecute(io::Error::other(status.to_string()))),
@@ -95,6 +202,53 @@ pub(crate) fn start(state: &Path, options: KeeperOptions) -> Result<OwnedFd, Kee
         Err(error) if error.raw_os_error() == Some(libc::ECHILD) => Ok(ours),
         Err(error) => Err(KeeperError::CannotExecute(error)),
     }
+}
+
+/// Runs a program with the descriptor `from` as its descriptor `to`, and waits for it. `Command` would need a
+/// `fork` to pass the descriptor, and that runs the `pthread_atfork` handlers of the host.
+fn run_to_exit(
+    program: &Path,
+    args: &[OsString],
+    environment: &[OsString],
+    (from, to): (RawFd, RawFd),
+) -> io::Result<ExitStatus> {
+    let strings = |list: &[OsString]| {
+        list.iter().map(|item| CString::new(item.as_bytes())).collect::<Result<Vec<_>, _>>()
+    };
+    let pointers = |list: &[CString]| -> Vec<*mut libc::c_char> {
+        list.iter().map(|item| item.as_ptr().cast_mut()).chain([std::ptr::null_mut()]).collect()
+    };
+    let check = |errno| if errno == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) };
+    let (program, args, environment) =
+        (CString::new(program.as_os_str().as_bytes())?, strings(args)?, strings(environment)?);
+    let (argv, envp) = (pointers(&args), pointers(&environment));
+    let (mut pid, mut status) = (0, 0);
+    // SAFETY: `actions` is initialized before use, and both lists end with a null pointer and outlive the call.
+    unsafe {
+        let mut actions = std::mem::zeroed();
+        check(libc::posix_spawn_file_actions_init(&mut actions))?;
+        let spawned = check(libc::posix_spawn_file_actions_adddup2(&mut actions, from, to)).and_then(|()| {
+            let defaults = std::ptr::null();
+            check(libc::posix_spawn(
+                &mut pid,
+                program.as_ptr(),
+                &actions,
+                defaults,
+                argv.as_ptr(),
+                envp.as_ptr(),
+            ))
+        });
+        libc::posix_spawn_file_actions_destroy(&mut actions);
+        spawned?;
+    }
+    // SAFETY: writes to `status`.
+    while unsafe { libc::waitpid(pid, &mut status, 0) } < 0 {
+        let error = io::Error::last_os_error();
+        if error.kind() != io::ErrorKind::Interrupted {
+            return Err(error);
+        }
+    }
+    Ok(ExitStatus::from_raw(status))
 }
 
 /// Waits up to `within` for a keeper to exit. By then it has cleaned up its cgroups and its state directory.
@@ -119,38 +273,29 @@ pub(crate) fn wait_for_exit(keeper: i32, within: Duration) {
     }
 }
 
-/// Returns whether executing this program can run the stage. That fails for a shared library, which may not
-/// be loaded in the new process.
-pub(super) fn can_run_stage() -> bool {
-    CONSTRUCTOR_RAN.load(Ordering::Relaxed) && shared_library_path().is_ok_and(|library| library.is_none())
+/// Opens the executable that runs the stage. Returns `None` for a shared object without `woodward-keeper`,
+/// because the stage must not pass `LD_PRELOAD` on to the service.
+pub(super) fn open_stage() -> io::Result<Option<Arc<OwnedFd>>> {
+    let can_execute_again = || CONSTRUCTOR_RAN.load(Ordering::Relaxed) && !is_shared_object();
+    let file = KEEPER_FILE.locked().clone().or_else(|| can_execute_again().then(|| THIS_PROGRAM.into()));
+    let open = |file| std::fs::File::options().read(true).custom_flags(libc::O_PATH).open(file);
+    Ok(file.map(open).transpose()?.map(|file| Arc::new(file.into())))
 }
 
-/// Returns the path of this library if it is a shared object, or `None` if it is linked into the program.
-fn shared_library_path() -> io::Result<Option<PathBuf>> {
+/// Returns whether this library is in a shared object, as opposed to being linked into the program.
+fn is_shared_object() -> bool {
     let object_at = |address: *const libc::c_void| {
-        // SAFETY: a zeroed `Dl_info` is valid, and the name is a C string that the loader keeps alive.
+        // SAFETY: a zeroed `Dl_info` is valid, and the call only writes to it.
         unsafe {
             let mut info: libc::Dl_info = std::mem::zeroed();
-            (libc::dladdr(address, &mut info) != 0 && !info.dli_fname.is_null()).then(|| {
-                (info.dli_fbase, PathBuf::from(OsStr::from_bytes(CStr::from_ptr(info.dli_fname).to_bytes())))
-            })
+            (libc::dladdr(address, &mut info) != 0).then_some(info.dli_fbase)
         }
     };
-    // SAFETY: the calls take no pointers.
-    let (headers, secure) = unsafe { (libc::getauxval(libc::AT_PHDR), libc::getauxval(libc::AT_SECURE)) };
-    let (Some((own, file)), Some((program, _))) =
-        (object_at(constructor as *const libc::c_void), object_at(headers as *const _))
-    else {
-        // The program is statically linked.
-        return Ok(None);
-    };
-    match own == program {
-        true => Ok(None),
-        false if secure != 0 => {
-            Err(io::Error::other("LD_PRELOAD does not work for a setuid, setgid or file-capability program"))
-        }
-        false => std::fs::canonicalize(file).map(Some),
-    }
+    // SAFETY: the call takes no pointers.
+    let headers = unsafe { libc::getauxval(libc::AT_PHDR) };
+    // Both lookups fail in a statically linked program.
+    let objects = object_at(constructor as *const libc::c_void).zip(object_at(headers as *const _));
+    objects.is_some_and(|(own, program)| own != program)
 }
 
 /// Runs before `main` in every program that links this library.
@@ -184,7 +329,7 @@ fn run_keeper(args: &[OsString]) -> ! {
         // SAFETY: none of the program's own code has run, so there is nothing to clean up.
         unsafe { libc::_exit(code.into()) }
     };
-    let [state, channel, keeps, removes] = args else { leave(1) };
+    let [state, channel, keeps, removes] = args else { leave(answer_operator(args)) };
     let Some(channel) = channel.to_str().and_then(|text| text.parse().ok()) else { leave(1) };
     close_inherited(channel);
     let Ok((mut status_reader, mut status_writer)) = io::pipe() else { leave(1) };
@@ -236,6 +381,8 @@ fn close_inherited(channel: RawFd) {
 #[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "a test starts a program")]
 mod tests {
+    use std::process::Command;
+
     use super::*;
 
     extern "C" fn handle(_: i32) {}

@@ -25,6 +25,7 @@ pub mod held_sockets;
 pub(crate) mod hosted;
 #[cfg(feature = "full")]
 pub(crate) mod keepalive;
+mod keeper_file;
 pub mod lease;
 mod legacy_layout;
 mod limits;
@@ -64,6 +65,8 @@ use sd_notify::NotifyState;
 
 #[doc(hidden)]
 pub use compat::*;
+#[doc(hidden)]
+pub use hosted::{declare_c_host, keeper_main};
 pub use process_list::Members;
 pub use process_tree::{ends_within, is_suspended};
 pub use program::{group_number, make_directories, user_numbers};

@@ -176,7 +176,7 @@ impl Client {
                 step(
                     "stage",
                     io::Error::other(
-                        "sandboxing, cgroup v1 limits, consoles and a separate stderr are not available when woodward is a shared library: link it into the program",
+                        "sandboxing, cgroup v1 limits, consoles and a separate stderr need the woodward-keeper executable when woodward is a shared library: install it, or set WOODWARD_KEEPER to its path",
                     ),
                 )
             })?;

@@ -218,6 +218,9 @@ kinds! {
     KeptAgain "kept_again" Notice
         "The daemon can save its state again"
         "The data that a new daemon needs to take over the services is up to date again.";
+    KeeperFallback "keeper_fallback" Warning
+        "An embedded tree runs without the keeper executable"
+        "The message says which guarantee is weakened. Install woodward-keeper with the library, or set WOODWARD_KEEPER to its path.";
     KernelFailed "kernel_failed" Error
         "Internal error in woodward"
         "The part of the daemon that makes supervision decisions crashed, and was restarted from its saved state. Services are not affected. Please report this bug and include this record.";

@@ -79,7 +79,7 @@ impl Client {
             cgroups,
             held_sockets: HeldSockets::from_snapshot(held),
             limits,
-            exe: hosted::can_run_stage().then(open_own_binary).transpose()?,
+            exe: hosted::open_stage()?,
             state: Mutex::new(table),
             inbox,
             runtime: tokio::runtime::Handle::current(),
@@ -161,11 +161,4 @@ async fn remove_stale_cgroups(
     let any_alone = !alone.is_empty();
     alone.into_iter().for_each(Group::retire);
     (kept, any_alone)
-}
-
-fn open_own_binary() -> io::Result<Arc<OwnedFd>> {
-    use std::os::unix::fs::OpenOptionsExt;
-    let mut options = std::fs::File::options();
-    let file = options.read(true).custom_flags(libc::O_PATH).open("/proc/self/exe")?;
-    Ok(Arc::new(file.into()))
 }

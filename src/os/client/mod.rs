@@ -45,8 +45,8 @@ pub(super) struct Client {
     pub cgroups: Option<Cgroups>,
     pub held_sockets: HeldSockets,
     pub limits: Limits,
-    /// This program's binary, which runs the stage. `None` if woodward is a shared library in another
-    /// program.
+    /// The executable that runs the stage. `None` if woodward is a shared library and `woodward-keeper` was
+    /// not found.
     pub exe: Option<Arc<OwnedFd>>,
     pub state: Mutex<Table>,
     pub inbox: mpsc::UnboundedSender<LocalEvent>,

@@ -1,0 +1,78 @@
+//! Reports how a tree has ended.
+
+use std::ffi::{c_char, c_int};
+use std::sync::Arc;
+
+use woodward::embed::{Control, Event, State};
+use woodward::record::Who;
+
+use super::{Host, host, usable_host, write_error};
+
+/// `woodward_end` in C.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub enum End {
+    Running = 0,
+    Stopped = 1,
+    Shutdown = 2,
+    Essential = 3,
+    GaveUp = 4,
+    Lost = 5,
+}
+
+/// Returns the event in which the tree of this program ended, if it has.
+fn final_event(host: &Host, control: &Control) -> Option<Arc<Event>> {
+    let last = control.raw_handle().record().facts("").into_iter().rfind(|event| event.kind == "tree_ended");
+    last.filter(|event| event.seq > host.listeners.last_old_event())
+}
+
+/// Explains the end of a tree for which [`Control::over`] has returned.
+fn explain(host: &Host, control: &Control) -> (End, String) {
+    let view = control.status();
+    let root = view.rows().next();
+    let why = |path: &str| control.raw_handle().record().why(path, &view, 0).answer;
+    match (final_event(host, control), root) {
+        (Some(event), _) => {
+            let end = match event.word("how") {
+                Some("stopped") => End::Stopped,
+                Some("shutdown") => End::Shutdown,
+                Some("essential") => End::Essential,
+                _ => return (End::GaveUp, why(&event.path)),
+            };
+            (end, format!("{}: {}", event.path, event.outcome()))
+        }
+        // A root that is parked or was stopped like a child has no final event, because it can start again.
+        (None, Some(root)) if root.state == State::Parked => (End::GaveUp, why(&root.path)),
+        (None, Some(root)) if root.state == State::Stopped => (End::Stopped, why(&root.path)),
+        (None, _) => {
+            (End::Lost, "the tree is no longer supervised: its keeper or its thread has died".to_owned())
+        }
+    }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn woodward_host_wait(of: *mut Host, seconds: f64, message: *mut c_char, size: usize) -> End {
+    let ended = usable_host(of).and_then(|host| {
+        let control = host.control().ok_or("the tree is not running")?;
+        let is_over = host.block_with_timeout(seconds, control.over()).is_some();
+        Ok(if is_over { explain(host, &control) } else { (End::Running, String::new()) })
+    });
+    let (end, text) = ended.unwrap_or_else(|why| (End::Lost, why));
+    write_error(&text, message, size);
+    end
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn woodward_host_exit_status(of: *mut Host) -> c_int {
+    let event = host(of).and_then(|host| final_event(host, &host.control()?));
+    let Some(event) = event.filter(|event| event.word("how") == Some("essential")) else { return -1 };
+    let status = event.number("exit_code").or(event.number("exit_signal").map(|signal| 128 + signal));
+    status.map_or((event.word("exit") != Some("normal")).into(), |status| status as c_int)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn woodward_host_stop(of: *mut Host) {
+    if let Some(control) = host(of).and_then(Host::control) {
+        control.raw_handle().shut_down(Who::default());
+    }
+}

@@ -1,0 +1,29 @@
+//! Refuses the parts of a tree file that only the `woodward` program can run.
+
+use super::BuildError;
+use crate::plan::Plan;
+use crate::plan::container::{self, OWN};
+
+/// Fails if the tree is a failover group, which needs the cluster of a daemon, or has a container or a unit.
+/// Their wrappers are commands of the `woodward` program, so starting one would run the host program instead.
+pub(super) fn check(plan: &Plan) -> Result<(), BuildError> {
+    let refuse = |path: &str, what: &str| {
+        let why = format!("an embedded tree cannot have {what}; run the tree with `woodward run` instead");
+        Err(BuildError { path: path.to_owned(), why })
+    };
+    if plan.failover.is_some() {
+        return refuse(&plan.tree.id, "a [failover] table");
+    }
+    for worker in &plan.workers {
+        match worker.command.as_slice() {
+            [own, verb, ..] if own == OWN && verb == container::VERB => {
+                return refuse(&worker.path, "a container");
+            }
+            [own, verb, ..] if own == OWN && verb == crate::tree::unit::VERB => {
+                return refuse(&worker.path, "a systemd unit");
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}

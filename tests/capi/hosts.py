@@ -1,0 +1,264 @@
+#!/usr/bin/env python3
+"""Installs libwoodward, builds the programs in `programs` with CMake, and runs them.
+
+    hosts.py DIRECTORY [UNITTEST ARGUMENTS]
+
+DIRECTORY contains the files that `make library` builds.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+from typing import Any
+
+HERE = Path(__file__).resolve().parent
+TIMEOUT = 100 * float(os.environ.get("WOODWARD_TEST_SCALE", "1"))
+STOPPED, SHUTDOWN, ESSENTIAL, GAVE_UP, LOST = range(1, 6)
+
+WORK = tempfile.TemporaryDirectory(prefix="capi-")
+PREFIX, BUILD = Path(WORK.name, "prefix"), Path(WORK.name, "build")
+KEEPER = PREFIX / "lib64/woodward/woodward-keeper"
+
+# The service goes through the sandbox stage, and saves what it and its keeper look like.
+INSPECT = """
+command = ["sh", "-c", "readlink /proc/$PPID/exe >keeper; grep NoNewPrivs /proc/self/status >sandbox; exit 7"]
+no_new_privileges = true
+essential = true
+restart = "temporary"
+"""
+BRIEF = 'command = "true"\nessential = true\nrestart = "temporary"'
+
+CTYPES = """
+import ctypes, sys
+ctypes.CDLL(sys.argv[2])
+library = ctypes.CDLL(sys.argv[1])
+library.woodward_host_read.restype = ctypes.c_void_p
+host = ctypes.c_void_p(library.woodward_host_read(b"site.toml", None, 0))
+assert library.woodward_host_start(host, None, 0) == 0
+print("end", library.woodward_host_wait(host, ctypes.c_double(-1), None, 0), library.woodward_host_exit_status(host), "")
+library.woodward_host_free(host)
+"""
+
+
+def build(built: str) -> None:
+    environment = {**os.environ, "PREFIX": str(PREFIX), "LIBDIR": str(PREFIX / "lib64"), "DESTDIR": ""}
+    subprocess.run([HERE / "../../src/capi/install", built], env=environment, check=True)
+    # Debian's CMake does not search lib64 below a prefix, but it does search a directory that contains `cmake`.
+    subprocess.run(["cmake", "-S", HERE / "programs", "-B", BUILD, f"-DCMAKE_PREFIX_PATH={PREFIX}/lib64/cmake"], check=True)
+    subprocess.run(["cmake", "--build", BUILD], check=True)
+
+
+class Hosts(unittest.TestCase):
+    def setUp(self) -> None:
+        self.directory = Path(tempfile.mkdtemp(dir=WORK.name))
+        self.environment = {"PATH": "/usr/bin:/bin", "TMPDIR": str(self.directory)}
+        self.output = self.errors = ""
+
+    def tree(self, child: str, root: str = "", name: str = "camera") -> None:
+        place = "" if "task" in child or "unit" in child else f'working_directory = "{self.directory}"'
+        (self.directory / "site.toml").write_text(f'id = "site"\n{root}\n[[child]]\nid = "{name}"\n{place}\n{child}\n')
+
+    def run_host(self, *command: str | Path, status: int = 0) -> None:
+        (self.directory / "calls").write_text("")
+        # The default size of a pthread's stack is this limit.
+        limited = ["sh", "-c", 'ulimit -S -s 8192 && exec "$@"', "sh", *command]
+        done = subprocess.run(
+            limited, cwd=self.directory, env=self.environment, capture_output=True, text=True, timeout=TIMEOUT, check=False
+        )
+        self.output, self.errors = done.stdout, done.stderr
+        self.assertEqual(done.returncode, status, self.output + self.errors)
+
+    def start_host(self, mode: str) -> subprocess.Popen[str]:
+        pipe = subprocess.PIPE
+        command = ["timeout", "--foreground", str(TIMEOUT), str(BUILD / "shared"), mode]
+        host = subprocess.Popen(command, cwd=self.directory, env=self.environment, stdin=pipe, stdout=pipe, text=True)
+        self.addCleanup(host.__exit__, None, None, None)
+        self.addCleanup(host.terminate)
+        return host
+
+    def read_until(self, host: subprocess.Popen[str], *texts: str) -> None:
+        assert host.stdout is not None
+        self.output = ""
+        while not all(text in self.output for text in texts):
+            line = host.stdout.readline()
+            self.assertTrue(line, f"expected {texts} in:\n{self.output}")
+            self.output += line
+
+    def kill_host(self, host: subprocess.Popen[str]) -> None:
+        """Kills only the program, which is the child of `timeout`, and leaves its forked child."""
+        os.kill(int(Path(f"/proc/{host.pid}/task/{host.pid}/children").read_text()), signal.SIGKILL)
+        host.wait()
+
+    def events(self, kind: str | None = None, label: str = "event ") -> list[dict[str, Any]]:
+        events = [json.loads(line[len(label) :]) for line in self.output.splitlines() if line.startswith(label)]
+        return [event for event in events if kind in (None, event["kind"])]
+
+    def file(self, name: str) -> list[str]:
+        return (self.directory / name).read_text().split()
+
+    def assert_end(self, reason: int, status: int = -1, text: str = "") -> None:
+        self.assertRegex(self.output, f"(?m)^end {reason} {status} .*{text}")
+
+    def assert_event(self, text: str) -> None:
+        self.assertTrue(any(text in event["text"] for event in self.events()), self.output)
+
+    def hide_keeper(self) -> Path:
+        hidden = KEEPER.rename(self.directory / "elsewhere")
+        self.addCleanup(hidden.rename, KEEPER)
+        return hidden
+
+    def test_no_code_of_the_host_runs_twice(self) -> None:
+        hosts: list[tuple[list[str | Path], list[str]]] = [
+            ([BUILD / "shared", "run"], ["library", "program"]),
+            ([BUILD / "static", "run"], ["library", "program"]),
+            ([BUILD / "loader", BUILD / "libplugin.so", "run"], ["library", "loader", "program"]),
+            ([sys.executable, "-c", CTYPES, PREFIX / "lib64/libwoodward.so.0", BUILD / "libdevice.so"], ["library"]),
+        ]
+        self.tree(INSPECT)
+        for command, calls in hosts:
+            with self.subTest(command[0]):
+                self.run_host(*command)
+                self.assert_end(ESSENTIAL, 7)
+                self.assertEqual(self.file("calls"), calls)
+                self.assertEqual(self.file("keeper"), [str(KEEPER.resolve())])
+                self.assertEqual(self.file("sandbox"), ["NoNewPrivs:", "1"])
+                self.assertEqual(self.errors, "")
+
+    def test_a_missing_keeper_is_reported_and_the_tree_still_runs(self) -> None:
+        self.hide_keeper()
+        self.tree(BRIEF)
+        for program in ("shared", "static"):
+            with self.subTest(program):
+                self.run_host(BUILD / program, "run")
+                self.assert_end(ESSENTIAL, 0)
+                self.assertIn("warning: woodward-keeper was not found, so the keeper is a second copy", self.errors)
+                self.assertEqual(len(self.events("keeper_fallback")), 1)
+                self.assertEqual(self.file("calls").count("program"), 1)
+
+    def test_a_keeper_thread_is_reported(self) -> None:
+        self.hide_keeper()
+        self.tree(BRIEF)
+        # LD_PRELOAD splits this path at the space.
+        (libraries := self.directory / "my libraries").mkdir()
+        os.link(PREFIX / "lib64/libwoodward.so.0", libraries / "libwoodward.so.0")
+        self.environment["LD_LIBRARY_PATH"] = str(libraries)
+        self.run_host(BUILD / "shared", "run")
+        self.assert_end(ESSENTIAL, 0)
+        self.assertIn("services keep running if this program is killed", self.errors)
+        self.assert_event("the keeper is a thread")
+        self.assertEqual(self.file("calls"), ["library", "program"])
+
+    def test_the_keeper_can_be_specified_or_shipped_with_the_program(self) -> None:
+        hidden = self.hide_keeper()
+        self.tree(INSPECT)
+        self.run_host("env", f"WOODWARD_KEEPER={hidden}", BUILD / "static", "run")
+        self.assertEqual(self.file("keeper"), [str(hidden.resolve())])
+        os.link(BUILD / "static", self.directory / "static")
+        os.link(hidden, self.directory / "woodward-keeper")
+        self.run_host("./static", "run")
+        self.assertEqual(self.file("keeper"), [str(self.directory.resolve() / "woodward-keeper")])
+
+    def test_a_wrong_keeper_is_refused(self) -> None:
+        self.tree(BRIEF)
+        for keeper, why in (("/nowhere", "cannot execute /nowhere"), (shutil.which("true"), "is not woodward-keeper")):
+            self.run_host("env", f"WOODWARD_KEEPER={keeper}", BUILD / "shared", "run", status=3)
+            self.assertRegex(self.output, f"refused cannot start the keeper: .*{why}.*WOODWARD_KEEPER")
+
+    def test_services_stop_when_a_host_that_has_forked_dies(self) -> None:
+        self.tree('command = "sleep 1000"')
+        host = self.start_host("fork")
+        self.read_until(host, "child cannot use the host in a forked child", '"started"')
+        service = os.pidfd_open(self.events("started")[-1]["fields"]["pid"])
+        self.addCleanup(os.close, service)
+        self.kill_host(host)
+        self.assertTrue(select.select([service], [], [], TIMEOUT)[0], "the service is still running")
+
+    def test_the_next_program_takes_over_from_a_host_that_has_forked(self) -> None:
+        self.tree('command = "sleep 1000"')
+        first = self.start_host("outlive")
+        self.read_until(first, "child ", '"started"')
+        keeper = int(self.file("state/keeper.pid")[0])
+        self.kill_host(first)
+        try:
+            second = self.start_host("outlive")
+            self.read_until(second, "child ", '"adopted"')
+            self.assertEqual(self.events("started"), [])
+        finally:
+            os.kill(keeper, signal.SIGKILL)
+        self.read_until(second, f"end {LOST} -1 ")
+
+    def test_a_task_has_the_default_stack_of_a_pthread(self) -> None:
+        self.tree('kind = "task"\nessential = true\nrestart = "temporary"', name="work")
+        self.run_host(BUILD / "shared", "stack")
+        self.assert_end(ESSENTIAL, 0)
+
+    def test_a_task_that_exits_its_thread_has_crashed(self) -> None:
+        self.tree('kind = "task"', "intensity = 1", "work")
+        for mode, cause in (("exit", "called pthread_exit"), ("cancel", "was cancelled")):
+            self.run_host(BUILD / "shared", mode)
+            self.assert_event(cause)
+            self.assertEqual(len(self.events("restart")), 1)
+            self.assert_end(GAVE_UP, text="site")
+
+    def test_cpp_failures_keep_their_cause(self) -> None:
+        variables = 'intensity = 0\n[vars]\nCHECK = "@none"'
+        self.tree('kind = "task"', variables, "work")
+        for mode, cause in (("exit", "called pthread_exit"), ("nested", "cannot read the encoder: no answer on ttyS0")):
+            self.run_host(BUILD / "control", mode)
+            self.assert_event(cause)
+            self.assertRegex(self.output, f"(?m)^threw .*{cause}")
+            self.assertIn("shutter closed", self.errors)
+        self.tree('kind = "task"\nhealth = { exec = "${CHECK}", every = "100ms", misses = 1 }', variables, "work")
+        self.run_host(BUILD / "control", "check")
+        self.assert_event("the sensor is at 20 C")
+
+    def test_a_task_can_stop_the_tree(self) -> None:
+        self.tree('kind = "task"', '[vars]\nCHECK = ""', "work")
+        self.run_host(BUILD / "control", "stop")
+        self.assertIn(f"end {STOPPED} tree_ended site: stopped on request", self.output)
+        self.assertIn("an event listener failed: the log is full", self.errors)
+
+    def test_the_end_of_a_tree_has_a_reason(self) -> None:
+        self.tree('command = "true"\nrestart = "transient"\nsignificant = true', 'auto_shutdown = "any_significant"')
+        self.run_host(BUILD / "shared", "run")
+        self.assert_end(SHUTDOWN)
+        self.tree('command = "false"', 'intensity = 0\nexhausted = "park"')
+        self.run_host(BUILD / "shared", "run")
+        self.assert_end(GAVE_UP)
+
+    def test_variables_events_and_the_history(self) -> None:
+        self.tree('command = ["sh", "-c", "exit ${CODE}"]\nessential = true\nrestart = "temporary"', '[vars]\nCODE = "1"')
+        for code in (5, 6):
+            self.run_host(BUILD / "shared", "history", f"CODE={code}")
+            self.assert_end(ESSENTIAL, code, f"exit {code}")
+            numbers = [event["seq"] for event in self.events()]
+            self.assertEqual(numbers, list(range(numbers[0], numbers[-1] + 1)))
+            self.assertEqual((len(self.events("started")), len(self.events("tree_ended"))), (1, 1))
+        self.assertEqual([event["fields"]["exit_code"] for event in self.events("tree_ended", "past ")], [5, 6])
+        self.run_host(BUILD / "shared", "run", "CODE", status=3)
+        self.assertIn('cannot set the variable "CODE": expected NAME=VALUE', self.output)
+
+    def test_what_only_the_program_can_run_is_refused(self) -> None:
+        for child, root, what in (
+            ('command = "true"', '[failover]\nnodes = ["a", "b"]', "failover"),
+            ('container = { image = "localhost/none" }', "", "container"),
+            ('unit = "none.service"', "", "unit"),
+        ):
+            self.tree(child, root)
+            self.run_host(BUILD / "shared", "run", status=3)
+            self.assertRegex(self.output, f"(?s)refused .*embed.*{what}|refused .*{what}.*embed")
+
+
+if __name__ == "__main__":
+    with WORK:
+        build(sys.argv.pop(1))
+        unittest.main()

@@ -1,0 +1,27 @@
+# The programs of ../hosts.py, built as a user's project would build them.
+cmake_minimum_required(VERSION 3.13)
+project(hosts C CXX)
+set(CMAKE_CXX_STANDARD 11)
+add_compile_options(-Wall -Wextra -Wpedantic -Werror)
+
+find_package(woodward 999 QUIET)
+if(woodward_FOUND)
+  message(FATAL_ERROR "a request for a later version was accepted")
+endif()
+find_package(woodward 0.2 REQUIRED)
+
+add_library(device SHARED device.c)
+
+add_executable(shared host.c)
+target_link_libraries(shared woodward::woodward device pthread)
+add_executable(static host.c)
+target_link_libraries(static woodward::static device)
+
+add_library(plugin MODULE host.c)
+target_compile_definitions(plugin PRIVATE main=plugin_main)
+target_link_libraries(plugin woodward::woodward device pthread)
+add_executable(loader loader.c)
+target_link_libraries(loader device dl)
+
+add_executable(control control.cpp)
+target_link_libraries(control woodward::woodward pthread)
