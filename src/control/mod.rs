@@ -24,6 +24,7 @@
 //! | `GET /v1/settings` | The settings in effect, with their origins |
 //! | `GET /v1/availability?path=&since=` | The availability figures of each path |
 //! | `GET /v1/stretches?path=&since=` | The intervals in which a path was up, down or down on purpose, with reasons |
+//! | `GET /v1/strips?path=&since=` | A coarse timeline for each path |
 //! | `GET /v1/usage?path=` | Each child's resource usage, restarts by reason and time to readiness |
 //! | `GET /v1/chaos` | The processes of every generation (requires the `chaos` setting) |
 //! | `POST /v1/chaos?path=&fault=&time=&pick=` | Injects one fault (requires the `chaos` setting) |

@@ -1,5 +1,5 @@
-//! `GET /v1/availability` and `GET /v1/stretches`: availability figures and timelines. They are computed from
-//! the whole history, on a separate thread.
+//! `GET /v1/availability`, `/v1/stretches` and `/v1/strips`: availability figures and timelines. They are
+//! computed from the whole history, on a separate thread.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -32,6 +32,15 @@ pub(super) async fn stretches<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let path = resolve_one(&server.daemon, &params.required("path")?)?;
     compute_from_history(&server.daemon, path, params, availability::stretches).await
+}
+
+/// `GET /v1/strips?path=&since=`: returns a coarse timeline for each path.
+pub(super) async fn strips<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let path = resolve_one_or_all(&server.daemon, params.take("path"))?;
+    compute_from_history(&server.daemon, path, params, availability::strips::strips).await
 }
 
 async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(

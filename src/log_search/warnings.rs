@@ -67,7 +67,29 @@ impl Warnings {
     }
 
     /// Prints the warnings to standard error. A gap matters only if it ends at or after `from`, where the result begins.
-    pub fn print(mut self, from: u64) {
+    pub fn print(self, from: u64) {
+        self.groups(from).into_iter().for_each(|(warnings, hint)| print(warnings, hint));
+    }
+
+    /// Returns the warnings that [`Warnings::print`] shows, with each hint appended to the last warning of its kind.
+    #[cfg(feature = "web")]
+    pub fn texts(self, from: u64) -> Vec<String> {
+        let mut all = Vec::new();
+        for (mut warnings, hint) in self.groups(from) {
+            if warnings.len() > MAX_SHOWN {
+                let omitted = warnings.split_off(MAX_SHOWN).len();
+                warnings.push(format!("{omitted} similar warnings are not shown"));
+            }
+            if let Some((last, hint)) = warnings.last_mut().zip(hint) {
+                last.push_str(&format!(" ({hint})"));
+            }
+            all.extend(warnings);
+        }
+        all
+    }
+
+    /// Returns the warnings of each kind, with the hint for that kind.
+    fn groups(mut self, from: u64) -> [(Vec<String>, Option<&'static str>); 3] {
         self.gaps.retain(|(_, until, _)| *until >= from);
         let gaps = self.gaps.iter().map(|(path, until, loss)| match (*until, loss) {
             (u64::MAX, _) => {
@@ -83,7 +105,6 @@ impl Warnings {
             }
         });
         let in_memory = self.gaps.iter().any(|(.., loss)| matches!(loss, GapCause::Memory));
-        print(gaps.collect(), in_memory.then_some(LOG_FILE_HINT));
         let imprecise = self.imprecise.iter().map(|(file, earliest, latest)| {
             let between = match earliest {
                 0 => format!("before {}", time(*latest)),
@@ -94,8 +115,11 @@ impl Warnings {
                 file.display()
             )
         });
-        print(imprecise.collect(), Some(TIMESTAMP_HINT));
-        print(self.others, None);
+        [
+            (gaps.collect(), in_memory.then_some(LOG_FILE_HINT)),
+            (imprecise.collect(), Some(TIMESTAMP_HINT)),
+            (self.others, None),
+        ]
     }
 }
 

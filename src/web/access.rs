@@ -15,6 +15,7 @@
 //!
 //! The user's role is looked up for every request, so a change to an account takes effect immediately.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -66,8 +67,7 @@ pub struct Access {
     /// The host names under which browsers may reach the console, in lowercase.
     names: Vec<String>,
     https: bool,
-    /// The name of the session cookie. It contains the port, because browsers share cookies between all ports
-    /// of a host.
+    /// The name of the session cookie.
     cookie: String,
     sessions: Sessions,
     attempts: LoginThrottle,
@@ -141,7 +141,7 @@ impl Access {
             proxy,
             names: names.collect(),
             https,
-            cookie: format!("woodward_{}", listen.port()),
+            cookie: cookie_name(listen),
             sessions: Sessions::default(),
             attempts: LoginThrottle::default(),
         }
@@ -150,6 +150,16 @@ impl Access {
     /// Returns whether users log in with a name and password, as opposed to the printed link.
     pub fn has_accounts(&self) -> bool {
         matches!(self.login_mode, Entry::Accounts(_))
+    }
+
+    /// Returns the `WWW-Authenticate` value for a 401 response to this request. A browser is not offered basic
+    /// authentication, because it would cover the login form with its own prompt and could never log out.
+    pub(super) fn challenge(&self, headers: &HeaderMap) -> &'static str {
+        match &self.login_mode {
+            Entry::Link { .. } => "Bearer realm=\"woodward\"",
+            Entry::Accounts(_) if is_from_browser(headers) => "Cookie realm=\"woodward\"",
+            Entry::Accounts(_) => "Basic realm=\"woodward\", charset=\"UTF-8\"",
+        }
     }
 
     /// Rejects a request unless it comes from the console's own page or from a client that is not a browser.
@@ -197,13 +207,16 @@ impl Access {
     pub async fn visitor(&self, headers: &HeaderMap, from: IpAddr) -> Option<Visitor> {
         let by_proxy = self.user_from_proxy(headers).await;
         let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        // A proxy with its own password prompt forwards those credentials, which are not valid here.
-        if let Some(credentials) = authorization.filter(|_| by_proxy.is_none()) {
-            let name = self.user_from_authorization(credentials, from).await?;
-            return Some(Visitor { role: self.role(&name)?, name, has_credentials: true, session: None });
-        }
         let session = self.session_cookie(headers).and_then(|cookie| self.sessions.find(cookie));
         let session = session.filter(|session| session.mark == self.password_version(&session.name));
+        // A proxy with its own password prompt forwards those credentials, which are not valid here. Checking
+        // them would also delay every request of a logged-in page.
+        let is_known = by_proxy.is_some() || session.is_some() && is_from_browser(headers);
+        if let Some(credentials) = authorization.filter(|_| !is_known)
+            && let Some(name) = self.user_from_authorization(credentials, from).await
+        {
+            return Some(Visitor { role: self.role(&name)?, name, has_credentials: true, session: None });
+        }
         let name = match by_proxy {
             Some(name) => name,
             None => session.as_ref()?.name.clone(),
@@ -362,6 +375,35 @@ impl Access {
 /// Generates the key for the login link. It is valid for one run of the console.
 pub fn new_key() -> String {
     random_secret()
+}
+
+/// Returns a cookie name that no other console uses. Browsers share cookies between all ports of a host, so
+/// consoles behind SSH tunnels or one proxy would otherwise overwrite each other's. The name survives a restart
+/// of the console, so that old cookies do not pile up.
+fn cookie_name(listen: SocketAddr) -> String {
+    let mut hasher = DefaultHasher::new();
+    let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    (nix::unistd::gethostname().unwrap_or_default(), boot, listen).hash(&mut hasher);
+    format!("woodward_{}_{:08x}", listen.port(), hasher.finish() >> 32)
+}
+
+/// Returns whether a browser sent the request. Browsers omit `Sec-Fetch-Mode` without HTTPS, so the page also
+/// marks its own requests, and its event streams are recognized by their type.
+fn is_from_browser(headers: &HeaderMap) -> bool {
+    headers.contains_key("sec-fetch-mode")
+        || headers.contains_key("x-requested-with")
+        || headers.get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream")
+}
+
+/// Returns whether the client uses HTTPS to reach a proxy in front of the console. A client that lies about
+/// this only restricts its own cookie.
+pub(super) fn is_behind_tls(headers: &HeaderMap) -> bool {
+    let text = |name: &str| {
+        headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase()
+    };
+    text("origin").starts_with("https://")
+        || text("x-forwarded-proto").starts_with("https")
+        || text("forwarded").replace('"', "").contains("proto=https")
 }
 
 /// Returns the host of a `Host` header, without the port.

@@ -49,8 +49,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The interval between resource samples for the child that a page shows.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// The number of output lines that a page gets when it opens.
-const FIRST_LINES: usize = 200;
 
 /// Tracks the daemons of this host and broadcasts their status to the open pages.
 #[derive(Debug)]
@@ -331,8 +329,7 @@ impl Live {
             // An error means that the page was closed.
             let _ = live.serve(sender, frames, path, &is_let_in).await;
         });
-        let head = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
-        (head, Body::new(body)).into_response()
+        event_stream(body)
     }
 
     async fn serve(
@@ -354,7 +351,6 @@ impl Live {
             let past = json!({ "samples": self.usage_history.samples(&path), "limits": {} });
             page.send_data(sse_frame("samples", &past.to_string())).await?;
             let socket = self.socket_of(&path).await;
-            tasks.spawn(stream_output(socket.clone(), path.clone(), sender.clone()));
             tasks.spawn(stream_usage(socket, path, sender));
         }
         loop {
@@ -399,37 +395,22 @@ fn daemon_exited(socket: &Path) -> Problem {
     .hint("start it with `woodward run` or `systemctl start woodward`")
 }
 
-/// Returns the row without its health check counts. They change constantly, and must not trigger an update.
+/// Returns the row with its health check counts limited to 1. They change constantly, and only the first check
+/// should trigger an update.
 fn without_check_counts(row: &Row) -> Row {
-    let health = row.health.as_ref().map(|health| Health { good: 0, asked: 0, ..health.now() }.into());
+    let limited = |health: Health| Health { good: health.good.min(1), asked: health.asked.min(1), ..health };
+    let health = row.health.as_ref().map(|health| limited(health.now()).into());
     Row { health, ..row.clone() }
 }
 
-fn sse_frame(event: &str, json: &str) -> Bytes {
-    Bytes::from(format!("event: {event}\ndata: {json}\n\n"))
+/// Returns the response for a stream of server-sent events.
+pub(super) fn event_stream(body: Channel<Bytes, Infallible>) -> Response {
+    let head = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
+    (head, Body::new(body)).into_response()
 }
 
-/// Streams the output of a child and its descendants to a page.
-async fn stream_output(socket: Option<PathBuf>, path: String, page: mpsc::Sender<Bytes>) {
-    let Some(socket) = socket else { return };
-    let (sender, mut lines) = mpsc::channel(256);
-    let uri = format!("/v1/logs?path={}&n={FIRST_LINES}&follow=true", encode(&path));
-    let read = async move { client::follow(Method::GET, &socket, &uri, &sender).await };
-    let tell = async {
-        let mut some: Vec<String> = Vec::with_capacity(FIRST_LINES);
-        while let Some(Ok(line)) = lines.recv().await {
-            some.push(line);
-            while let Ok(Ok(line)) = lines.try_recv() {
-                some.push(line);
-            }
-            if page.send(sse_frame("lines", &format!("[{}]", some.join(",")))).await.is_err() {
-                return;
-            }
-            some.clear();
-        }
-    };
-    // This ends when the daemon exits. The page learns of that from the status stream.
-    let _ = tokio::join!(read, tell);
+pub(super) fn sse_frame(event: &str, json: &str) -> Bytes {
+    Bytes::from(format!("event: {event}\ndata: {json}\n\n"))
 }
 
 /// Sends the resource usage of a child to a page periodically, until the page is closed.

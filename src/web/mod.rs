@@ -5,6 +5,7 @@
 //! browser ──► listen ──► access ──┬──► page     static files built into the program
 //!             (TLS)      (login,  │──► live     live status ◄── events ── daemons' sockets
 //!                         roles)  │──► relay    queries and commands ──► the right daemon
+//!                                 │──► logs     log search and live output
 //! Prometheus ──────────────────►  └──► metrics  OpenMetrics
 //! ```
 //!
@@ -23,6 +24,8 @@ mod attempts;
 pub mod listen;
 #[cfg(feature = "web")]
 pub mod live;
+#[cfg(feature = "web")]
+mod logs;
 #[cfg(feature = "web")]
 mod merged;
 pub mod metrics;

@@ -61,6 +61,9 @@ const ROUTES: &[Route] = &[
     get("logs", &["path", "n", "follow"]),
     get("availability", &["path", "since"]),
     get("stretches", &["path", "since"]),
+    get("strips", &["path", "since"]),
+    get("incidents", &["path", "since", "until", "n"]),
+    get("impact", &["path"]),
     get("usage", &["path"]),
     get("cluster", &[]),
     get("cluster/foresee", &["dead"]),
@@ -70,6 +73,7 @@ const ROUTES: &[Route] = &[
     post("hold", &["path", "text", "for", "no_wait"], Role::Operator),
     post("release", &["path", "text", "no_wait"], Role::Operator),
     post("reload", &["path", "text", "no_wait"], Role::Operator),
+    post("signal", &["path", "text", "signal", "no_wait"], Role::Operator),
     post("set", SET_PARAMS, Role::Operator),
     post("cluster/move", &["group", "node", "text"], Role::Operator),
     post("cluster/drain", &["node", "text"], Role::Operator),
@@ -78,11 +82,11 @@ const ROUTES: &[Route] = &[
     post("cluster/start", &["group"], Role::Operator),
     post("cluster/maintenance", &["on", "text"], Role::Admin),
     // `file` is not allowed, so only the files that the daemon was started with can be applied.
-    post("apply", &["text"], Role::Admin),
+    post("apply", &["text", "undo", "dry_run", "expect"], Role::Admin),
 ];
 
 /// The endpoints that merge the responses of all daemons if no path or tree is given.
-const MERGED_ENDPOINTS: &[&str] = &["status", "up", "events", "logs", "usage", "availability"];
+const MERGED_ENDPOINTS: &[&str] = &["status", "up", "events", "logs", "usage", "availability", "strips"];
 
 /// Returns the route for a method and a path relative to `/v1`, if it is allowed.
 pub fn route(method: &Method, address: &str) -> Option<&'static Route> {
@@ -214,7 +218,7 @@ fn select_daemons<'e>(endpoints: &'e [Endpoint], about: Option<&str>) -> Vec<&'e
     if found.is_empty() { endpoints.iter().collect() } else { found }
 }
 
-fn runs_path(endpoint: &Endpoint, about: &str) -> bool {
+pub(super) fn runs_path(endpoint: &Endpoint, about: &str) -> bool {
     endpoint.daemon.trees.iter().any(|tree| is_within(about, tree) || is_within(tree, about))
 }
 

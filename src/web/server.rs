@@ -6,6 +6,7 @@
 //! | `POST /login`, `/logout` | sets or removes the session cookie | everyone |
 //! | `GET /session` | the user, the role and the CSRF token | logged-in users |
 //! | `GET /live?path=` | the live status ([`super::live`]) | viewers |
+//! | `GET /logs?path=&since=&until=&grep=&n=&follow=` | a log search ([`super::logs`]) | viewers |
 //! | `GET /metrics` | OpenMetrics | viewers |
 //! | `GET /changes` | a preview of an apply | operators, because it shows errors in tree files |
 //! | `/v1/…` | the daemon's response | depends on the route |
@@ -14,17 +15,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::extract::{ConnectInfo, Path, Query, Request, State};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use serde_json::json;
 
-use super::access::{Access, Login, Refusal, Visitor, refused};
+use super::access::{Access, Login, Refusal, Visitor, is_behind_tls, refused};
 use super::accounts::Role;
 use super::listen::{Connections, Peer};
 use super::live::Live;
+use super::logs::LogQuery;
 use super::{metrics, page, relay};
 use crate::control::client::MISSING;
 use crate::control::message::Problem;
@@ -51,13 +53,14 @@ pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) ->
     let known = Router::new()
         .route("/session", get(session))
         .route("/live", get(live_stream))
+        .route("/logs", get(logs))
         .route("/metrics", get(serve_metrics))
         .route("/changes", get(changes))
         .route("/v1/{*address}", get(forward_to_daemon).post(forward_to_daemon))
         .layer(middleware::from_fn_with_state(console.clone(), require_login));
     let app = Router::new()
         .route("/", get(index))
-        .route("/page/{name}", get(asset))
+        .route("/page/{*name}", get(asset))
         .route("/login", post(log_in))
         .route("/logout", post(log_out))
         .merge(known)
@@ -70,16 +73,30 @@ pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) ->
 
 /// Middleware that rejects cross-site requests and adds the security headers to every response.
 async fn check_origin(State(console): State<Console>, request: Request, next: Next) -> Response {
+    let (challenge, is_tls) = (console.access.challenge(request.headers()), is_behind_tls(request.headers()));
     let mut response = match console.access.is_ours(request.method(), request.headers()) {
         Ok(()) => next.run(request).await,
         Err(refusal) => refusal.into_response(),
     };
+    let is_unauthorized = response.status() == StatusCode::UNAUTHORIZED;
     let headers = response.headers_mut();
+    if is_unauthorized {
+        headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+    }
+    if let Some(cookie) = headers.get_mut(header::SET_COOKIE)
+        && is_tls
+        && !cookie.as_bytes().ends_with(b"; Secure")
+        && let Ok(secure) = HeaderValue::from_bytes(&[cookie.as_bytes(), b"; Secure"].concat())
+    {
+        *cookie = secure;
+    }
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_FRAME_OPTIONS, "DENY"),
+        // Without this, nginx holds back streamed events and progress.
+        (HeaderName::from_static("x-accel-buffering"), "no"),
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
@@ -161,6 +178,19 @@ async fn live_stream(
 ) -> Response {
     let access = console.access.clone();
     console.live.page(path.filter(|path| !path.is_empty()), move || access.is_let_in(&visitor))
+}
+
+async fn logs(
+    State(console): State<Console>,
+    Extension(visitor): Extension<Visitor>,
+    Query(query): Query<LogQuery>,
+) -> HandlerResult {
+    let answers = console.live.answers().await;
+    if query.follow {
+        return Ok(query.stream(answers, move || console.access.is_let_in(&visitor)));
+    }
+    let found = query.search(&answers.map_err(relay::error_response)?).await;
+    Ok(Json(found.map_err(relay::error_response)?).into_response())
 }
 
 /// Serves the metrics. Without a daemon, the response still succeeds and has `woodward_up 0`.

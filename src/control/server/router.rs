@@ -53,6 +53,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/settings", get(queries::settings::<H>))
         .route("/v1/availability", get(uptime::availability::<H>))
         .route("/v1/stretches", get(uptime::stretches::<H>))
+        .route("/v1/strips", get(uptime::strips::<H>))
         .route("/v1/usage", get(usage::usage::<H>))
         .route("/v1/events", get(follow::events::<H>))
         .route("/v1/logs", get(follow::logs::<H>))

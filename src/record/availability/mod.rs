@@ -18,6 +18,8 @@
 //! down, and is attributed to the cause that began it.
 
 mod figures;
+#[cfg(feature = "full")]
+pub(crate) mod strips;
 #[cfg(test)]
 mod tests;
 mod timeline;

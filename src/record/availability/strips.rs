@@ -1,0 +1,82 @@
+//! Reduces the timeline of every path to a fixed number of time slots, so that a table can show a strip in
+//! each row. The size of the result does not depend on how often a service has crashed.
+
+use serde::Serialize;
+
+use super::timeline::{self, Condition, Span};
+use super::{Asked, figures, paths_in_tree_order, timeline_for};
+use crate::record::format::is_within;
+
+/// The number of slots in a strip. Over a day, each is half an hour long.
+const SLOTS: usize = 48;
+/// The default period in milliseconds.
+const DAY: u64 = 86_400_000;
+
+/// The availability of one path over a period.
+#[derive(Debug, Serialize)]
+pub(crate) struct Strip {
+    path: String,
+    /// One letter per slot, oldest first, for the worst state within that slot.
+    slots: String,
+    ratio: Option<f64>,
+    interruptions: u32,
+}
+
+/// Returns the strips of the queried path and of everything below it.
+pub(crate) fn strips(asked: &Asked<'_>) -> Vec<Strip> {
+    let timelines = timeline::build(asked.facts, asked.now, asked.live);
+    let since = asked.since.unwrap_or(asked.now.saturating_sub(DAY)).min(asked.now);
+    let strip = |path: &str| {
+        let spans = timeline_for(&timelines, path);
+        let figures = figures::summarize(path, &spans, since, asked.now);
+        let slots = slots(&spans, since, asked.now);
+        Strip { path: figures.path, slots, ratio: figures.ratio, interruptions: figures.interruptions }
+    };
+    paths_in_tree_order(&timelines)
+        .into_iter()
+        .filter(|path| is_within(path, asked.path))
+        .map(strip)
+        .collect()
+}
+
+fn slots(spans: &[Span], since: u64, until: u64) -> String {
+    let mut worst = [Condition::Absent; SLOTS];
+    let slot_at = |at: u64| ((at - since) * SLOTS as u64 / (until - since)) as usize;
+    for span in spans {
+        let (from, end) = (span.from.max(since), span.until.min(until));
+        if from < end {
+            let covered = &mut worst[slot_at(from)..=slot_at(end - 1)];
+            covered.iter_mut().for_each(|slot| *slot = span.condition.max(*slot));
+        }
+    }
+    let letter = |condition: &Condition| match condition {
+        Condition::Absent => '-',
+        Condition::Up => 'u',
+        Condition::Planned => 'p',
+        Condition::Unknown => '?',
+        Condition::Down => 'd',
+    };
+    worst.iter().map(letter).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use super::timeline::Cause;
+    use super::*;
+
+    #[test]
+    fn a_slot_shows_its_worst_state_however_short() {
+        let cause = Rc::new(Cause { path: String::new(), text: String::new() });
+        let span = |from, until, condition| Span { from, until, condition, cause: cause.clone() };
+        let spans = [
+            span(1200, 1450, Condition::Up),
+            span(1450, 1451, Condition::Down),
+            span(1451, 5700, Condition::Up),
+            span(5700, 9000, Condition::Planned),
+        ];
+        assert_eq!(slots(&spans, 1000, 5800), format!("--uud{}p", "u".repeat(42)));
+        assert_eq!(slots(&spans, 2000, 2000), "-".repeat(SLOTS));
+    }
+}
