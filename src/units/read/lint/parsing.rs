@@ -160,6 +160,15 @@ fn check_value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
     }
 }
 
+/// Returns whether `name` is a valid unit name according to `systemd.unit(5)`.
+fn is_unit_name(name: &str) -> bool {
+    let fits = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
+    name.len() < 256
+        && name.rsplit_once('.').is_some_and(|(stem, kind)| {
+            keys::is_kind(kind) && !stem.is_empty() && !stem.starts_with('@') && stem.chars().all(fits)
+        })
+}
+
 fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     for edge in graph.edges_from(at, DEPENDENCIES) {
@@ -169,6 +178,19 @@ fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
         {
             let message = format!("no instance name follows the @, so systemd reads this as {}", edge.name);
             findings.report(&NO_INSTANCE, at, graph.at(edge, message));
+        }
+        if let Some((assignment, range)) = &edge.at
+            && !edge.name.contains('%')
+            && !is_unit_name(&edge.name)
+        {
+            let message = format!("systemd ignores {}={}: that is not a unit name", edge.key, edge.name);
+            let mut diagnostic = assignment.at_value(Severity::Error, range.clone(), message);
+            diagnostic.hint = Some(match edge.name.contains(',') {
+                true => "separate the names with spaces only".to_owned(),
+                false => format!("write the whole name with its type, such as {}.service", edge.name),
+            });
+            findings.report(&BAD_VALUE, at, diagnostic);
+            continue;
         }
         let known = ["service", "socket", "timer", "path"].iter().any(|end| edge.name.ends_with(end));
         let template = graph.units[at].loaded.name.is_template();
