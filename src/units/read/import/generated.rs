@@ -27,8 +27,9 @@ pub fn is_anchor(graph: &UnitGraph, at: usize) -> bool {
     graph.units[at].loaded.text("Service", "RuntimeDirectory", "").starts_with("woodward-units/")
 }
 
-/// Reconstructs the tree from these units, all of which woodward generated.
-pub fn import(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Option<Node> {
+/// Reconstructs the tree from these units, all of which woodward generated. Also returns the units that
+/// became workers.
+pub fn import(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Option<(Node, Vec<usize>)> {
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
     for at in members {
         let Some(path) = path(graph, *at) else { continue };
@@ -41,15 +42,16 @@ pub fn import(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> 
         places.into_iter().partition(|(_, at)| is_anchor(graph, *at));
     let workers: Vec<(String, usize)> = workers.into_iter().collect();
     let root = anchors.keys().find(|path| !path.contains('/'))?.clone();
-    let tree = Tree { graph, anchors, workers };
+    let tree = Tree { graph, members, anchors, workers };
     let mut node = tree.node(&root, imported);
     node.comments.push("Converted by `woodward units import` from units that woodward generated.".to_owned());
     node.set("defaults.pass_environment", "false");
-    Some(node)
+    Some((node, tree.workers.iter().map(|(_, at)| *at).collect()))
 }
 
 struct Tree<'s> {
     graph: &'s UnitGraph,
+    members: &'s [usize],
     anchors: BTreeMap<String, usize>,
     workers: Vec<(String, usize)>,
 }
@@ -154,18 +156,15 @@ impl Tree<'_> {
     }
 
     fn worker(&self, path: &str, at: usize, imported: &mut Imported) -> Node {
-        let reader = ServiceImporter::new(self.graph, at, true, false);
+        let reader = ServiceImporter::new(self.graph, at, self.members, true, false);
         let mut node = Node { id: path.rsplit('/').next().unwrap_or(path).to_owned(), ..Node::default() };
-        node.comments = reader.left.iter().map(super::Left::comment).collect();
+        node.comments = reader.ledger.left.iter().map(super::Left::comment).collect();
         node.lines = reader.lines;
         node.set("backoff", self.backoff(at).unwrap_or_else(|| "false".to_owned()));
         if let Some(limit) = self.limit(at) {
             node.set("limit", limit);
         }
-        imported.left.extend(reader.left);
-        imported
-            .remarks
-            .extend(reader.remarks.into_iter().map(|text| (self.graph.name(at).to_owned(), text)));
+        imported.add(self.graph.name(at), reader.ledger);
         node
     }
 

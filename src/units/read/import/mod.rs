@@ -1,6 +1,6 @@
 //! Converts units to a tree: commands, environment, service types, users, limits, readiness, stopping, hooks,
 //! sockets and resources. It also reports the strategy that the units implement, and every line that has no
-//! tree key.
+//! tree key ([`ledger`]).
 //!
 //! Units that woodward generated are converted back to their original tree ([`generated`]). Other units
 //! become workers of one root with `order = "dependencies"`. Those that restart one another ([`group`]) get a
@@ -9,6 +9,8 @@
 mod command;
 mod generated;
 pub mod group;
+mod ledger;
+mod relations;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -24,22 +26,8 @@ use crate::diagnostic::Place;
 
 use crate::tree::write::{self, Node, string, table};
 use group::{Group, Strategy};
+use ledger::Ledger;
 use worker::ServiceImporter;
-
-/// The keys that refer to other units. They are evaluated for all units together.
-const DEPENDENCY_KEYS: &[&str] = &[
-    "Wants",
-    "Requires",
-    "Requisite",
-    "BindsTo",
-    "PartOf",
-    "Upholds",
-    "After",
-    "Before",
-    "StopPropagatedFrom",
-    "DefaultDependencies",
-    "Conflicts",
-];
 
 /// The placeholder for a command that cannot be imported. The tree is rejected until the operator replaces
 /// it.
@@ -88,7 +76,20 @@ pub struct Left {
     pub why: String,
 }
 
+impl Imported {
+    /// Adds what is reported about a unit.
+    fn add(&mut self, unit: &str, ledger: Ledger<'_>) {
+        self.left.extend(ledger.left);
+        self.remarks.extend(ledger.remarks.into_iter().map(|text| (unit.to_owned(), text)));
+    }
+}
+
 impl Left {
+    /// Reports something about a unit that is not written in one of its lines.
+    fn of_unit(unit: &str, key: &str, why: &str) -> Left {
+        Left { unit: unit.to_owned(), key: key.to_owned(), value: String::new(), place: None, why: why.to_owned() }
+    }
+
     fn new(unit: &str, assignment: &Assignment, why: impl Into<String>) -> Left {
         Left {
             unit: unit.to_owned(),
@@ -127,23 +128,27 @@ pub fn import(graph: &UnitGraph, id: Option<&str>) -> Option<Imported> {
     let mut imported = Imported { pitfalls: lint::lint(graph), ..Imported::default() };
     imported.left = templates.iter().map(|at| without_instance(graph, *at)).collect();
     imported.left.extend(timer::without_service(graph, &members));
-    let of_whole_tree = imported.left.len();
+    let mut comments: Vec<String> = imported.left.iter().map(Left::comment).collect();
     let own = members.iter().all(|at| generated::path(graph, *at).is_some());
     let root = own.then(|| generated::import(graph, &members, &mut imported)).flatten();
-    let mut root = root.unwrap_or_else(|| import_foreign_units(graph, &members, &mut imported));
+    let (mut root, converted) =
+        root.unwrap_or_else(|| (import_foreign_units(graph, &members, &mut imported), members.clone()));
+    let of_services = imported.left.len();
+    relations::account_for_other_units(graph, &members, &converted, &mut imported);
+    comments.extend(imported.left[of_services..].iter().map(Left::comment));
     if let Some(id) = id {
         root.id = write::id(id);
     }
-    root.comments.extend(imported.left.iter().take(of_whole_tree).map(Left::comment));
+    root.comments.extend(comments);
     imported.text = root.to_toml();
     Some(imported)
 }
 
 /// Reports a template without a known instance, which cannot be imported.
 fn without_instance(graph: &UnitGraph, at: usize) -> Left {
-    let unit = graph.name(at).to_owned();
+    let unit = graph.name(at);
     let why = format!("this is a template; name an instance, such as {}", unit.replacen('@', "@NAME", 1));
-    Left { unit, key: "DefaultInstance".to_owned(), value: String::new(), place: None, why }
+    Left::of_unit(unit, "DefaultInstance", &why)
 }
 
 /// Returns the requested templates that have no known instance.
@@ -239,18 +244,15 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
         .collect();
     for group in &groups {
         let node = |at: usize, imported: &mut Imported| {
-            let reader = ServiceImporter::new(graph, at, false, follows.contains(&at));
+            let reader = ServiceImporter::new(graph, at, members, false, follows.contains(&at));
             let mut node = Node { id: names[&at].clone(), lines: reader.lines, ..Node::default() };
-            let mut left = reader.left;
-            left.extend(unsupported_dependencies(graph, at, members));
             node.comments = vec![graph.name(at).to_owned()];
-            node.comments.extend(left.iter().map(Left::comment));
-            node.comments.extend(reader.remarks.iter().map(|text| format!("note: {text}")));
+            node.comments.extend(reader.ledger.left.iter().map(Left::comment));
+            node.comments.extend(reader.ledger.remarks.iter().map(|text| format!("note: {text}")));
             let pitfalls = imported.pitfalls.iter().filter(|finding| finding.unit == graph.name(at));
             node.comments
                 .extend(pitfalls.map(|f| format!("pitfall: {}: {}", f.pitfall.name, f.said.message)));
-            imported.left.extend(left);
-            imported.remarks.extend(reader.remarks.into_iter().map(|text| (graph.name(at).to_owned(), text)));
+            imported.add(graph.name(at), reader.ledger);
             node
         };
         let foreign = |at: &usize, own: &[usize]| -> BTreeSet<String> {
@@ -331,32 +333,6 @@ fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> 
     };
     imported.found.push(found);
     text
-}
-
-/// Returns a unit's dependencies that the tree cannot express, such as those on units outside it.
-fn unsupported_dependencies(graph: &UnitGraph, at: usize, members: &[usize]) -> Vec<Left> {
-    let inside = |to: usize| {
-        let kind = &*graph.units[to].loaded.name.kind;
-        members.contains(&to)
-            || (kind == "target" && graph.units[to].asked)
-            || kind == "socket"
-            || (kind == "timer" && timer::started_by(graph, to) == Some(at))
-    };
-    let mut found: Vec<Left> = Vec::new();
-    for edge in graph.edges_from(at, DEPENDENCY_KEYS) {
-        let Some((assignment, range)) = &edge.at else { continue };
-        let why = match edge.key {
-            "Conflicts" => "trees have no equivalent of Conflicts=",
-            "Upholds" => "set `restart = \"permanent\"` on the other service",
-            _ if edge.to.is_some_and(inside) => continue,
-            _ => "that unit is not part of this tree",
-        };
-        let mut left = Left::new(graph.name(at), assignment, why);
-        left.place = Some(assignment.place(range.start));
-        left.value = edge.name.clone();
-        found.push(left);
-    }
-    found
 }
 
 /// Drops the `after` entries that name a scheduled job, at and below a supervisor.

@@ -2,7 +2,8 @@
 
 use super::super::graph::UnitGraph;
 use super::super::values;
-use super::Left;
+use super::ledger::{Ledger, no_equivalent};
+use super::relations;
 use crate::tree::write::string;
 
 /// One entry of `listen`, as key-value pairs.
@@ -25,43 +26,47 @@ const ADDRESS_KEYS: &[(&str, &str)] = &[
 const FILE_KEYS: &[(&str, &str)] =
     &[("SocketMode", "mode"), ("SocketUser", "user"), ("SocketGroup", "group")];
 
-/// Returns a service's `listen` entries, the socket lines that were not carried over, and the indices of its
-/// socket units.
-pub fn listen(graph: &UnitGraph, at: usize) -> (Vec<Listen>, Vec<Left>, Vec<usize>) {
+/// Returns a service's `listen` entries and the indices of its socket units. What is reported about those units
+/// is added to the service's `report`.
+pub fn listen(graph: &UnitGraph, at: usize, members: &[usize], report: &mut Ledger<'_>) -> (Vec<Listen>, Vec<usize>) {
     let sockets = sockets(graph, at);
-    let (mut listen, mut left) = (Vec::new(), Vec::new());
+    let mut listen = Vec::new();
     for socket in &sockets {
-        convert_socket_unit(graph, *socket, &mut listen, &mut left);
+        let mut ledger = Ledger::new(&graph.units[*socket].loaded);
+        listen.extend(convert_socket_unit(graph, *socket, &mut ledger));
+        relations::account(graph, *socket, members, &mut ledger);
+        ledger.close(no_equivalent);
+        report.left.extend(ledger.left);
+        report.remarks.extend(ledger.remarks);
     }
     make_names_unique(&mut listen);
-    (listen, left, sockets)
+    (listen, sockets)
 }
 
 /// Returns the name that systemd gives each of a service's sockets, in order. All sockets of one unit share a
 /// name.
 pub fn descriptor_names(graph: &UnitGraph, at: usize) -> Vec<String> {
     let one = |socket: &usize| {
-        let (mut listen, mut left) = (Vec::new(), Vec::new());
-        convert_socket_unit(graph, *socket, &mut listen, &mut left);
+        let listen = convert_socket_unit(graph, *socket, &mut Ledger::new(&graph.units[*socket].loaded));
         vec![descriptor_name(graph, *socket); listen.len()]
     };
     sockets(graph, at).iter().flat_map(one).collect()
 }
 
+/// Returns the service of a socket unit, if the socket was requested or the service names it.
+pub fn service_of(graph: &UnitGraph, socket: usize) -> Option<usize> {
+    let loaded = &graph.units[socket].loaded;
+    let stem = loaded.name.full.strip_suffix(".socket").filter(|_| !loaded.masked)?;
+    let service = graph.find(&loaded.text("Socket", "Service", &format!("{stem}.service")))?;
+    let own = &graph.units[service].loaded;
+    let is_named = graph.edges_from(service, &["Wants", "Requires", "BindsTo", "After"]).any(|e| e.to == Some(socket))
+        || own.words("Service", "Sockets").iter().any(|(_, word)| own.name.expand(&word.text).0 == loaded.name.full);
+    (graph.units[socket].asked || is_named).then_some(service)
+}
+
 /// Returns the socket units of a service.
 fn sockets(graph: &UnitGraph, at: usize) -> Vec<usize> {
-    let own = graph.name(at);
-    let named: Vec<&str> =
-        graph.edges_from(at, &["Wants", "Requires", "BindsTo", "After"]).map(|e| &*e.name).collect();
-    let belongs = |socket: &usize| {
-        let loaded = &graph.units[*socket].loaded;
-        let stem = loaded.name.full.trim_end_matches("socket");
-        loaded.name.kind == "socket"
-            && loaded.text("Socket", "Service", &format!("{stem}service")) == own
-            && !loaded.masked
-            && (graph.units[*socket].asked || named.contains(&&*loaded.name.full))
-    };
-    (0..graph.units.len()).filter(belongs).collect()
+    (0..graph.units.len()).filter(|socket| service_of(graph, *socket) == Some(at)).collect()
 }
 
 fn descriptor_name(graph: &UnitGraph, socket: usize) -> String {
@@ -70,32 +75,27 @@ fn descriptor_name(graph: &UnitGraph, socket: usize) -> String {
 }
 
 /// Converts the sockets of one unit, in file order.
-fn convert_socket_unit(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Vec<Left>) {
+fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut Ledger<'_>) -> Vec<Listen> {
     let loaded = &graph.units[socket].loaded;
+    let mut listen: Vec<Listen> = Vec::new();
+    match super::generated::path(graph, socket) {
+        Some(_) => ledger.take_derived("Unit", "Description"),
+        None => ledger.note_descriptions(),
+    }
+    // `descriptor_name`, `service_of` and the loop below read these keys.
+    for key in ["FileDescriptorName", "Service"].into_iter().chain(ADDRESS_KEYS.iter().map(|(key, _)| *key)) {
+        let _ = ledger.take_all("Socket", key);
+    }
+    let _ = ledger.parse("Socket", "Accept", |text| values::boolean(text).filter(|accepts| !accepts));
     let mut common: Listen = vec![("name", string(&descriptor_name(graph, socket)))];
+    let backlog = ledger.parse("Socket", "Backlog", |text| text.parse::<u16>().ok());
+    common.extend(backlog.map(|backlog| ("backlog", backlog.to_string())));
     let mut file: Listen = Vec::new();
-    for assignment in &loaded.assignments {
-        let (section, key) = (&*assignment.section, &*assignment.key);
-        let mut leave = |why: &str| left.push(Left::new(&loaded.name.full, assignment, why));
-        let Ok(value) = graph.host.fill(loaded, &assignment.value) else {
-            leave("a specifier's value is known only on the target host");
-            continue;
-        };
-        if let Some((_, ours)) = FILE_KEYS.iter().find(|(theirs, _)| *theirs == key) {
-            file.retain(|(other, _)| other != ours);
-            file.extend((!value.is_empty()).then(|| (*ours, string(&value))));
-            continue;
-        }
-        match (section, key) {
-            ("Socket", "Backlog") if value.parse::<u16>().is_ok() => common.push(("backlog", value)),
-            ("Socket", "FileDescriptorName" | "Service") | ("Unit", "Description" | "Documentation") => {}
-            ("Socket", key) if ADDRESS_KEYS.iter().any(|(theirs, _)| *theirs == key) => {}
-            ("Socket", "Accept") if values::boolean(&value) == Some(false) => {}
-            (section, _) if section.starts_with("X-") => {}
-            ("Unit", key) if super::DEPENDENCY_KEYS.contains(&key) => {}
-            ("Install", _) => {}
-            _ if value.is_empty() => {}
-            _ => leave("a tree's `listen` table has no equivalent key"),
+    for (theirs, ours) in FILE_KEYS {
+        let Some(line) = ledger.take("Socket", theirs) else { continue };
+        match graph.host.fill(loaded, &line.value) {
+            Ok(value) => file.push((*ours, string(&value))),
+            Err(why) => ledger.leave(line, why),
         }
     }
     // An empty address resets all earlier addresses, of every kind.
@@ -106,7 +106,10 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen
     let addresses: Vec<_> = addresses.collect();
     let from = addresses.iter().rposition(|(a, _)| a.value.is_empty()).map_or(0, |at| at + 1);
     for (assignment, ours) in &addresses[from..] {
-        let Ok(value) = graph.host.fill(loaded, &assignment.value) else { continue };
+        let Ok(value) = graph.host.fill(loaded, &assignment.value) else {
+            ledger.leave(assignment, "a specifier's value is known only on the target host");
+            continue;
+        };
         match address(&value, ours) {
             Some((key, address)) => {
                 let mut pairs = common.clone();
@@ -117,13 +120,18 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen
                 pairs.extend(file.iter().filter(|_| key == "unix").cloned());
                 listen.push(pairs);
             }
-            None => left.push(Left::new(
-                &loaded.name.full,
+            None => ledger.leave(
                 assignment,
                 "trees do not support this kind of socket, so the service receives one socket fewer",
-            )),
+            ),
         }
     }
+    if !listen.iter().flatten().any(|(key, _)| *key == "unix") {
+        for (key, _) in FILE_KEYS {
+            ledger.note("Socket", key, "the unit has no Unix socket that the tree supports");
+        }
+    }
+    listen
 }
 
 /// Converts an address to its tree key and value, or returns `None` if trees do not support it.

@@ -3,7 +3,8 @@
 use super::super::graph::UnitGraph;
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
-use super::Left;
+use super::ledger::{Ledger, no_equivalent};
+use super::{Left, relations};
 use crate::schedule::Calendar;
 use crate::tree::write::{list, string, table};
 use crate::values::durations::show;
@@ -19,6 +20,10 @@ const NOT_FOR_JOBS: &[&str] = &[
     "restart_prevent_exit_status",
     "restart_force_exit_status",
 ];
+
+/// The `[Timer]` keys for due times.
+const TRIGGER_KEYS: &[&str] =
+    &["OnCalendar", "OnUnitActiveSec", "OnUnitInactiveSec", "OnActiveSec", "OnBootSec", "OnStartupSec"];
 
 /// The result of converting the timers of one service.
 #[derive(Default)]
@@ -45,7 +50,7 @@ pub fn started_by(graph: &UnitGraph, trigger: usize) -> Option<usize> {
 
 /// Returns whether the service at `at` becomes a scheduled job.
 pub fn is_job(graph: &UnitGraph, at: usize) -> bool {
-    Timers::of(graph, at).schedule.is_some()
+    Timers::of(graph, at, &[]).schedule.is_some()
 }
 
 /// Reports the requested timer and path units whose service is not imported.
@@ -56,19 +61,14 @@ pub fn without_service(graph: &UnitGraph, members: &[usize]) -> Vec<Left> {
             && matches!(&*unit.loaded.name.kind, "timer" | "path")
             && !started_by(graph, *at).is_some_and(|service| members.contains(&service))
     };
-    let left = |at: usize| Left {
-        unit: graph.name(at).to_owned(),
-        key: "Unit".to_owned(),
-        value: String::new(),
-        place: None,
-        why: "the service that it starts was not found; name that service too".to_owned(),
-    };
+    let why = "the service that it starts was not found; name that service too";
+    let left = |at: usize| Left::of_unit(graph.name(at), "Unit", why);
     (0..graph.units.len()).filter(is_lost).map(left).collect()
 }
 
 impl Timers {
     /// Converts all timers that start the service at `at`.
-    pub fn of(graph: &UnitGraph, at: usize) -> Timers {
+    pub fn of(graph: &UnitGraph, at: usize, members: &[usize]) -> Timers {
         let mut timers = Timers::default();
         let (mut calendars, mut intervals, mut delays) = (Vec::new(), Vec::new(), Vec::new());
         let mut pairs: Vec<(&str, String)> = Vec::new();
@@ -76,56 +76,67 @@ impl Timers {
         for trigger in (0..graph.units.len()).filter(|trigger| started_by(graph, *trigger) == Some(at)) {
             let (name, loaded) = (graph.name(trigger), &graph.units[trigger].loaded);
             let is_generated = super::generated::path(graph, trigger).is_some();
+            let mut ledger = Ledger::new(loaded);
+            for key in TRIGGER_KEYS {
+                // The loop below reads these lines in the order of the file.
+                let _ = ledger.take_all("Timer", key);
+            }
             // An empty value of any of the keys for due times clears them all.
-            let is_trigger = |a: &Assignment| a.section == "Timer" && a.key.starts_with("On");
-            let cleared = loaded.assignments.iter().rposition(|a| is_trigger(a) && a.value.is_empty());
-            for (nth, a) in loaded.assignments.iter().enumerate() {
-                let is_in_effect = match is_trigger(a) {
-                    true => cleared.is_none_or(|cleared| nth > cleared),
-                    false if a.section == "Timer" => {
-                        loaded.last("Timer", &a.key).is_some_and(|last| std::ptr::eq(last, a))
-                    }
-                    false => !a.value.is_empty() && !a.section.starts_with("X-"),
-                };
-                let span = values::span(&a.value).filter(|span| *span != INFINITY);
-                let is_on = values::boolean(&a.value) == Some(true);
-                let mut leave = |why: &str| timers.left.push(Left::new(name, a, why));
-                match (&*a.section, &*a.key) {
-                    _ if !is_in_effect => {}
-                    ("Timer", "OnCalendar") => match Calendar::parse(&a.value, None) {
+            let is_trigger = |a: &&Assignment| a.section == "Timer" && TRIGGER_KEYS.contains(&&*a.key);
+            let triggers: Vec<&Assignment> = loaded.assignments.iter().filter(is_trigger).collect();
+            let from = triggers.iter().rposition(|a| a.value.is_empty()).map_or(0, |cleared| cleared + 1);
+            for &a in &triggers[from..] {
+                match &*a.key {
+                    "OnCalendar" => match Calendar::parse(&a.value, None) {
                         Ok(calendar) if calendar.next(0).is_some() => calendars.push(a.value.clone()),
                         unusable => {
-                            leave(&unusable.err().unwrap_or_else(|| "it matches no date".to_owned()));
+                            ledger.leave(a, unusable.err().unwrap_or_else(|| "it matches no date".to_owned()));
                             timers.has_lost_trigger = true;
                         }
                     },
-                    ("Timer", "OnUnitActiveSec" | "OnUnitInactiveSec") => intervals.push((name, a, span)),
-                    ("Timer", "OnActiveSec" | "OnBootSec" | "OnStartupSec") => delays.push((name, a)),
-                    ("Timer", "Persistent") => pairs.extend(is_on.then(|| ("late", string("infinity")))),
-                    ("Timer", "RandomizedDelaySec" | "RandomizedOffsetSec") if span.is_some() => {
-                        pairs.extend(
-                            span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))),
-                        );
-                        if !is_generated {
-                            timers.remarks.push(format!(
-                                "{}= was converted to `spread`, a delay that is fixed for each host",
-                                a.key
-                            ));
-                        }
+                    "OnUnitActiveSec" | "OnUnitInactiveSec" => {
+                        intervals.push((name, a, values::span(&a.value).filter(|span| *span != INFINITY)));
                     }
-                    ("Timer", "DeferReactivation") if is_on => overlap = None,
-                    ("Timer", "Unit" | "AccuracySec" | "FixedRandomDelay" | "RemainAfterElapse") => {}
-                    ("Timer", _) if values::boolean(&a.value) == Some(false) => {}
-                    ("Unit", "Description" | "Documentation" | "SourcePath") | ("Path", "Unit") => {}
-                    ("Unit", "PartOf") if is_generated => {}
-                    ("Install", "WantedBy") if a.value == "timers.target" => {}
-                    ("Path", _) => {
-                        leave("trees cannot start a service when a file changes");
-                        timers.has_lost_trigger = true;
-                    }
-                    _ => leave("a tree's `schedule` has no equivalent key"),
+                    _ => delays.push((name, a)),
                 }
             }
+            if ledger.parse("Timer", "Persistent", values::boolean) == Some(true) {
+                pairs.push(("late", string("infinity")));
+            }
+            for key in ["RandomizedDelaySec", "RandomizedOffsetSec"] {
+                let span = ledger.parse("Timer", key, |text| values::span(text).filter(|span| *span != INFINITY));
+                pairs.extend(span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))));
+                if span.is_some() && !is_generated {
+                    ledger.remarks.push(format!("{key}= was converted to `spread`, a delay that is fixed for each host"));
+                }
+            }
+            if ledger.parse("Timer", "DeferReactivation", values::boolean) == Some(true) {
+                overlap = None;
+            }
+            for key in ["WakeSystem", "OnClockChange", "OnTimezoneChange"] {
+                let _ = ledger.parse("Timer", key, |text| values::boolean(text).filter(|is_on| !is_on));
+            }
+            for key in ["AccuracySec", "FixedRandomDelay", "RemainAfterElapse"] {
+                match is_generated {
+                    true => ledger.take_derived("Timer", key),
+                    false => ledger.note("Timer", key, "a `schedule` does not need this setting"),
+                }
+            }
+            match is_generated {
+                true => ["Description", "SourcePath"].iter().for_each(|key| ledger.take_derived("Unit", key)),
+                false => ledger.note_descriptions(),
+            }
+            // `started_by` has read the name of the service.
+            let is_path = loaded.name.kind == "path";
+            let _ = ledger.take(if is_path { "Path" } else { "Timer" }, "Unit");
+            timers.has_lost_trigger |= is_path;
+            relations::account(graph, trigger, members, &mut ledger);
+            ledger.close(|line| match &*line.section {
+                "Path" => "trees cannot start a service when a file changes",
+                _ => no_equivalent(line),
+            });
+            timers.left.append(&mut ledger.left);
+            timers.remarks.append(&mut ledger.remarks);
         }
         let mut times = (!calendars.is_empty()).then(|| match &calendars[..] {
             [one] => ("at", string(one)),
@@ -153,8 +164,8 @@ impl Timers {
         for (name, a) in delays {
             match times {
                 Some(("every", _)) => timers.remarks.push(format!(
-                    "{}= is not needed: a schedule with `every` triggers the first run by itself",
-                    a.key
+                    "{}={} is not needed: a schedule with `every` triggers the first run by itself",
+                    a.key, a.value
                 )),
                 _ => timers.left.push(Left::new(
                     name,
@@ -193,18 +204,17 @@ impl Timers {
             ));
         }
         if lines.iter().any(|(key, _)| key == "listen") {
-            self.left.push(Left {
-                unit: graph.name(at).to_owned(),
-                key: "Sockets".to_owned(),
-                value: String::new(),
-                place: None,
-                why: "a scheduled job cannot have sockets".to_owned(),
-            });
+            self.left.push(Left::of_unit(graph.name(at), "Sockets", "a scheduled job cannot have sockets"));
         }
-        lines.retain(|(key, _)| {
+        let is_dropped = |(key, _): &mut (String, String)| {
             let first = key.split('.').next().unwrap_or(key);
-            !NOT_FOR_JOBS.contains(&first) && first != "listen"
-        });
+            NOT_FOR_JOBS.contains(&first) || first == "listen"
+        };
+        for (key, value) in lines.extract_if(.., is_dropped) {
+            if key.starts_with("ready.") || key.ends_with("_exit_status") {
+                self.remarks.push(format!("a scheduled job cannot have `{key} = {value}`"));
+            }
+        }
         lines.extend([("kind".to_owned(), string("oneshot")), ("schedule".to_owned(), schedule)]);
     }
 }

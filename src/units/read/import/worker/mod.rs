@@ -4,19 +4,20 @@
 mod process;
 mod run;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use woodward_engine::spec::Status;
 
-use super::super::graph::{Service, Unit, UnitGraph};
+use super::super::graph::{RESTARTS, Service, TYPES, Unit, UnitGraph};
 use super::super::host::OF_ONE_HOST;
-use super::super::keys;
+use super::super::quoting::{self, Escapes};
 use super::super::specifiers::Percent;
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
-use super::Left;
 use super::command::Variables;
+use super::ledger::{INVALID, Ledger, no_equivalent};
+use super::relations;
 use crate::tree::write::{string, table};
 use crate::values::durations::show;
 use crate::values::quantities::signal_name;
@@ -34,13 +35,12 @@ pub struct ServiceImporter<'s> {
     pub generated: bool,
     /// The resulting tree keys and their values.
     pub lines: Vec<(String, String)>,
-    /// The lines that were not carried over.
-    pub left: Vec<Left>,
-    /// Notes on settings that were carried over with a small difference.
-    pub remarks: Vec<String>,
+    /// The consumed keys, and what is reported about the service.
+    pub ledger: Ledger<'s>,
+    /// The services that are imported together with this one.
+    members: &'s [usize],
     /// Whether another unit's crash restarts this service.
     restarted_by_others: bool,
-    handled_keys: BTreeSet<(String, String)>,
     variables: Variables,
 }
 
@@ -49,6 +49,7 @@ impl<'s> ServiceImporter<'s> {
     pub fn new(
         graph: &'s UnitGraph,
         at: usize,
+        members: &'s [usize],
         generated: bool,
         restarted_by_others: bool,
     ) -> ServiceImporter<'s> {
@@ -57,10 +58,9 @@ impl<'s> ServiceImporter<'s> {
             at,
             generated,
             lines: Vec::new(),
-            left: Vec::new(),
-            remarks: Vec::new(),
+            ledger: Ledger::new(&graph.units[at].loaded),
+            members,
             restarted_by_others,
-            handled_keys: BTreeSet::new(),
             variables: Variables::default(),
         };
         let Some(service) = graph.units[at].service.as_ref() else { return reader };
@@ -79,11 +79,12 @@ impl<'s> ServiceImporter<'s> {
         if generated {
             reader.import_generated_lines();
         }
-        reader.report_unhandled();
-        let mut timers = super::timer::Timers::of(graph, at);
+        relations::account(graph, at, members, &mut reader.ledger);
+        reader.ledger.close(no_equivalent);
+        let mut timers = super::timer::Timers::of(graph, at, members);
         timers.apply_to(&mut reader.lines, graph, at);
-        reader.left.append(&mut timers.left);
-        reader.remarks.append(&mut timers.remarks);
+        reader.ledger.left.append(&mut timers.left);
+        reader.ledger.remarks.append(&mut timers.remarks);
         reader
     }
 
@@ -96,15 +97,25 @@ impl<'s> ServiceImporter<'s> {
         self.lines.push((key.to_owned(), value.into()));
     }
 
-    /// Marks a key as handled, so that it is not reported as unsupported.
-    fn mark_handled(&mut self, section: &str, key: &str) {
-        self.handled_keys.insert((section.to_owned(), key.to_owned()));
+    /// Consumes a `[Service]` key and returns its effective assignment.
+    #[must_use]
+    fn take(&mut self, key: &str) -> Option<&'s Assignment> {
+        self.ledger.take("Service", key)
     }
 
-    /// Marks a `[Service]` key as handled and returns its effective assignment.
-    fn take(&mut self, key: &str) -> Option<&'s Assignment> {
-        self.mark_handled("Service", key);
-        self.unit().loaded.last("Service", key)
+    /// Like [`Self::take`], but returns the parsed value. An invalid value is reported.
+    #[must_use]
+    fn take_parsed<T>(&mut self, key: &str, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+        self.ledger.parse("Service", key, parse)
+    }
+
+    /// Consumes a `[Service]` key that the tree does not need. The reason is noted unless woodward wrote the
+    /// line.
+    fn note(&mut self, key: &str, why: &str) {
+        match self.generated {
+            true => self.ledger.take_derived("Service", key),
+            false => self.ledger.note("Service", key, why),
+        }
     }
 
     /// Like [`Self::take`], but returns the value with its specifiers expanded.
@@ -126,17 +137,27 @@ impl<'s> ServiceImporter<'s> {
 
     /// Takes a key's value as a time span.
     fn take_duration(&mut self, key: &str) -> Option<Duration> {
-        self.take_text(key).and_then(|text| values::span(&text))
+        self.take_parsed(key, values::span)
     }
 
     /// Takes the words of all of a key's assignments.
     fn take_words(&mut self, key: &str) -> Vec<String> {
-        self.mark_handled("Service", key);
+        self.take_parsed_words(key, |word| Some(word.to_owned()))
+    }
+
+    /// Like [`Self::take_words`], but parses each word. A line with an invalid word is reported.
+    fn take_parsed_words<T>(&mut self, key: &str, parse: impl Fn(&str) -> Option<T>) -> Vec<T> {
         let mut found = Vec::new();
-        for (assignment, word) in self.unit().loaded.words("Service", key) {
-            match self.expand_specifiers(&word.text) {
-                Ok(text) => found.push(text),
-                Err(why) => self.skip_line(assignment, why),
+        for line in self.ledger.take_all("Service", key) {
+            let (words, problems) = quoting::split(&line.value, Escapes::C);
+            if words.is_empty() || problems.iter().any(|problem| problem.fatal) {
+                self.skip_line(line, INVALID);
+            }
+            for word in words {
+                match self.expand_specifiers(&word.text).and_then(|text| parse(&text).ok_or(INVALID.to_owned())) {
+                    Ok(parsed) => found.push(parsed),
+                    Err(why) => self.skip_line(line, why),
+                }
             }
         }
         found
@@ -144,13 +165,15 @@ impl<'s> ServiceImporter<'s> {
 
     /// Records that a line is not carried over.
     fn skip_line(&mut self, assignment: &Assignment, why: impl Into<String>) {
-        self.left.push(Left::new(&self.unit().loaded.name.full, assignment, why));
+        self.ledger.leave(assignment, why);
     }
 
     fn import_description(&mut self, service: &Service) {
-        self.mark_handled("Unit", "Description");
-        self.mark_handled("Unit", "Documentation");
-        if let Some(description) = self.unit().loaded.last("Unit", "Description") {
+        match self.generated {
+            true => self.ledger.take_derived("Unit", "Documentation"),
+            false => self.ledger.note("Unit", "Documentation", "the tree has no place for this text"),
+        }
+        if let Some(description) = self.ledger.take("Unit", "Description") {
             let text =
                 self.expand_specifiers(&description.value).unwrap_or_else(|_| description.value.clone());
             let path = self.unit().loaded.last("X-Woodward", "Path").map(|a| a.value.clone());
@@ -176,7 +199,7 @@ impl<'s> ServiceImporter<'s> {
         let found: BTreeSet<String> = found.collect();
         if !found.is_empty() && !self.generated {
             let found: Vec<String> = found.into_iter().collect();
-            self.remarks
+            self.ledger.remarks
                 .push(format!("{}: each specifier was replaced by its value on this host", found.join(", ")));
         }
     }
@@ -185,16 +208,21 @@ impl<'s> ServiceImporter<'s> {
         if service.kind == "oneshot" {
             self.set("kind", "\"oneshot\"");
         }
+        let remains = self.take_parsed("RemainAfterExit", values::boolean);
+        let Some(line) = self.unit().loaded.last("Service", "RemainAfterExit") else { return };
+        match (remains, service.kind == "oneshot") {
+            (Some(true), false) => {
+                self.skip_line(line, "only a service with `kind = \"oneshot\"` counts as done after it exits");
+            }
+            (Some(false), true) => self.ledger.remark(line, "in a tree, a finished one-shot counts as done"),
+            _ => {}
+        }
     }
 
     fn import_restart(&mut self, service: &Service) {
         let assignment = self.take("Restart");
-        for key in ["RemainAfterExit", "RestartSec", "RestartSteps", "RestartMaxDelaySec", "RestartMode"] {
-            self.mark_handled("Service", key);
-        }
-        for key in ["StartLimitIntervalSec", "StartLimitInterval", "StartLimitBurst"] {
-            self.mark_handled("Unit", key);
-            self.mark_handled("Service", key);
+        if let Some(line) = assignment.filter(|line| !RESTARTS.contains(&&*line.value)) {
+            self.skip_line(line, INVALID);
         }
         let oneshot = service.kind == "oneshot";
         // A service that restarts only with its group becomes transient, with a limit of zero restarts. A
@@ -226,12 +254,33 @@ impl<'s> ServiceImporter<'s> {
         if follows {
             self.set("limit", table([("intensity", "0".to_owned()), ("period", "\"1s\"".to_owned())]));
             let text = "after this service exits, it starts again when its restart group (the services that restart together) restarts; under systemd it stays down";
-            self.remarks.push(text.to_owned());
+            self.ledger.remarks.push(text.to_owned());
         }
+        self.note("RestartMode", "this line affects only which services restart together");
         if self.generated || service.restart == "no" {
+            let why = "the service is not restarted by its own exit";
+            for key in ["RestartSec", "RestartSteps", "RestartMaxDelaySec"] {
+                self.note(key, why);
+            }
+            for (section, key) in START_LIMIT_KEYS {
+                match self.generated {
+                    true => self.ledger.take_derived(section, key),
+                    false => self.ledger.note(section, key, why),
+                }
+            }
             return;
         }
-        self.set("backoff", self.backoff(service));
+        // `service` already has these values, and the defaults in place of invalid ones.
+        let _ = self.take_duration("RestartSec");
+        for (section, key) in START_LIMIT_KEYS {
+            let is_valid = |text: &str| match *key {
+                "StartLimitBurst" => text.parse::<u32>().is_ok(),
+                _ => values::span(text).is_some(),
+            };
+            let _ = self.ledger.parse(section, key, |text| is_valid(text).then_some(()));
+        }
+        let backoff = self.backoff(service);
+        self.set("backoff", backoff);
         let limit = match service.limit {
             Some((starts, interval)) => {
                 let seconds = if interval == INFINITY { 31_536_000 } else { interval.as_secs().max(1) };
@@ -246,21 +295,25 @@ impl<'s> ServiceImporter<'s> {
         self.set("limit", limit);
     }
 
-    fn backoff(&self, service: &Service) -> String {
-        if service.delay.is_zero() {
-            return "false".to_owned();
-        }
-        let loaded = &self.unit().loaded;
-        let steps: Option<f64> = loaded.last("Service", "RestartSteps").and_then(|a| a.value.parse().ok());
-        let most = loaded.last("Service", "RestartMaxDelaySec").and_then(|a| values::span(&a.value));
+    fn backoff(&mut self, service: &Service) -> String {
+        let steps: Option<f64> = self.take_parsed("RestartSteps", |text| text.parse().ok());
+        let most = self.take_duration("RestartMaxDelaySec");
         let (factor, max) = match (steps, most) {
             (Some(steps), Some(most))
-                if steps > 0.0 && most > service.delay && self.graph.release.0 >= 254 =>
+                if steps > 0.0 && most > service.delay && !service.delay.is_zero() && self.graph.release.0 >= 254 =>
             {
                 ((most.as_secs_f64() / service.delay.as_secs_f64()).powf(1.0 / steps), most)
             }
-            _ => (1.0, service.delay),
+            _ => {
+                for key in ["RestartSteps", "RestartMaxDelaySec"] {
+                    self.note(key, "the delay does not grow under this systemd either");
+                }
+                (1.0, service.delay)
+            }
         };
+        if service.delay.is_zero() {
+            return "false".to_owned();
+        }
         table([
             ("immediate", "0".to_owned()),
             ("first", format_delay(service.delay)),
@@ -272,11 +325,9 @@ impl<'s> ServiceImporter<'s> {
 
     /// Imports the exit status lists: which exits are normal, and which prevent or force a restart.
     fn import_exit_statuses(&mut self, service: &Service, word: &str) {
-        let read =
-            |words: Vec<String>| words.iter().filter_map(|word| values::status(word)).collect::<Vec<_>>();
-        let mut success = read(self.take_words("SuccessExitStatus"));
-        let mut force = read(self.take_words("RestartForceExitStatus"));
-        let prevent = read(self.take_words("RestartPreventExitStatus"));
+        let mut success = self.take_parsed_words("SuccessExitStatus", values::status);
+        let mut force = self.take_parsed_words("RestartForceExitStatus", values::status);
+        let prevent = self.take_parsed_words("RestartPreventExitStatus", values::status);
         let clean: Vec<Status> = CLEAN_SIGNALS.iter().copied().map(Status::Signal).collect();
         if service.kind != "oneshot"
             && word == "transient"
@@ -317,6 +368,15 @@ impl<'s> ServiceImporter<'s> {
 
     fn import_readiness(&mut self, service: &Service) {
         let kind = self.take("Type");
+        let is_known = |line: &Assignment| TYPES.iter().any(|(name, _)| *name == line.value);
+        match kind {
+            Some(line) if !is_known(line) => self.skip_line(line, INVALID),
+            Some(line) if line.value != service.kind => {
+                self.ledger.remark(line, "this systemd does not know the type, and ignores the line");
+            }
+            Some(line) if line.value == "idle" => self.ledger.remark(line, "the start is not delayed"),
+            _ => {}
+        }
         let whole = self.take_duration("TimeoutSec");
         let start = self.take_duration("TimeoutStartSec").or(whole);
         let asked = self.lines.iter().any(|(key, _)| key.starts_with("ready."));
@@ -330,11 +390,11 @@ impl<'s> ServiceImporter<'s> {
                 };
                 match kind.or_else(|| self.unit().loaded.last("Service", "BusName")) {
                     Some(assignment) => self.skip_line(assignment, why),
-                    None => self.remarks.push(why.to_owned()),
+                    None => self.ledger.remarks.push(why.to_owned()),
                 }
-                self.mark_handled("Service", "BusName");
-                self.mark_handled("Service", "PIDFile");
-                self.mark_handled("Service", "GuessMainPID");
+                for key in ["BusName", "PIDFile", "GuessMainPID"] {
+                    self.note(key, "woodward supervises the process that it starts");
+                }
             }
             _ => {}
         }
@@ -358,12 +418,14 @@ impl<'s> ServiceImporter<'s> {
         if let Some(time) = self.take_duration("WatchdogSec").filter(|time| !time.is_zero()) {
             self.set("health.watchdog", string(&show(time)));
         }
-        self.mark_handled("Service", "NotifyAccess");
+        if self.take("NotifyAccess").is_some_and(|line| line.value != "all") {
+            self.note("NotifyAccess", "in a tree, every process of a service may send notifications");
+        }
     }
 
     fn import_stop(&mut self) {
-        let whole = self.take_duration("TimeoutSec");
-        let signal = self.take_text("KillSignal").and_then(|text| values::signal(&text));
+        let whole = self.take("TimeoutSec").and_then(|line| values::span(&line.value));
+        let signal = self.take_parsed("KillSignal", values::signal);
         let time = self.take_duration("TimeoutStopSec").or(whole);
         match time {
             _ if signal == Some(9) => self.set("shutdown", "\"brutal_kill\""),
@@ -374,19 +436,14 @@ impl<'s> ServiceImporter<'s> {
         if let Some(signal) = signal.filter(|signal| !matches!(signal, 9 | 15)) {
             self.set("stop.signal", string(&signal_name(signal)));
         }
-        let mode = self.take("KillMode");
-        match mode.map(|a| &*a.value) {
-            Some("mixed") => self.set("stop.kill", "\"mixed\""),
-            Some("process") => self.set("stop.kill", "\"process\""),
-            Some("none") => {
-                if let Some(mode) = mode {
-                    self.skip_line(mode, "woodward kills all processes that a service leaves behind");
-                }
-            }
-            Some(_) if self.generated => self.set("stop.kill", "\"group\""),
-            _ => {}
+        let Some(mode) = self.take("KillMode") else { return };
+        match &*mode.value {
+            "mixed" | "process" => self.set("stop.kill", string(&mode.value)),
+            "control-group" if self.generated => self.set("stop.kill", "\"group\""),
+            "control-group" => {}
+            "none" => self.skip_line(mode, "woodward kills all processes that a service leaves behind"),
+            _ => self.skip_line(mode, INVALID),
         }
-        self.mark_handled("Service", "TimeoutStopFailureMode");
     }
 
     /// Handles the extra lines that woodward writes into generated units.
@@ -397,7 +454,7 @@ impl<'s> ServiceImporter<'s> {
             self.set("harden", "\"strict\"");
         }
         for key in DERIVED_KEYS {
-            self.mark_handled("Service", key);
+            self.ledger.take_derived("Service", key);
         }
         let hardening: Vec<String> = loaded
             .assignments
@@ -410,55 +467,9 @@ impl<'s> ServiceImporter<'s> {
             })
             .map(|a| a.key.clone())
             .collect();
-        hardening.iter().for_each(|key| self.mark_handled("Service", key));
+        hardening.iter().for_each(|key| self.ledger.take_derived("Service", key));
         for key in ["SourcePath", "ConditionPathExists", "OnFailure"] {
-            self.mark_handled("Unit", key);
-        }
-    }
-
-    /// Reports every key that was not handled.
-    fn report_unhandled(&mut self) {
-        let unit = self.unit();
-        // Every line of a cumulative key counts. For other keys, only the last line does.
-        let mut counts: BTreeMap<(&str, &str), Vec<&Assignment>> = BTreeMap::new();
-        for a in &unit.loaded.assignments {
-            let place = (a.section.clone(), a.key.clone());
-            let skipped = a.section.starts_with("X-") || a.key.starts_with("X-");
-            // Dependencies are evaluated for the whole tree, not here.
-            let dependency = a.section == "Unit" && super::DEPENDENCY_KEYS.contains(&&*a.key);
-            if skipped || dependency || self.handled_keys.contains(&place) {
-                continue;
-            }
-            let lines = counts.entry((&a.section, &a.key)).or_default();
-            if a.value.is_empty() || !keys::adds_up(&a.section, &a.key) {
-                lines.clear();
-            }
-            lines.extend((!a.value.is_empty()).then_some(a));
-        }
-        let mut left: Vec<&Assignment> = counts.into_values().flatten().collect();
-        left.sort_by_key(|a| (a.file.name.clone(), a.key_at));
-        for assignment in left {
-            if assignment.section == "Install" && assignment.key == "Alias" {
-                continue;
-            }
-            let asked = |name: &str| {
-                let name = self.unit().loaded.name.expand(name).0;
-                self.graph.find(&name).is_some_and(|at| self.graph.units[at].asked)
-            };
-            if assignment.section == "Install" && assignment.value.split_whitespace().all(asked) {
-                continue;
-            }
-            let why = match (&*assignment.section, &*assignment.key) {
-                ("Install", _) => "enable woodward's own unit instead",
-                (_, key) if key.starts_with("Condition") || key.starts_with("Assert") => {
-                    "a tree has no conditions that are checked at each start; use `only` or `enabled`, which are evaluated before the tree runs"
-                }
-                (_, "OnFailure" | "OnSuccess") => {
-                    "handle the exit with a parent supervisor or an `after_stop` hook"
-                }
-                _ => "no equivalent key in a tree",
-            };
-            self.skip_line(assignment, why);
+            self.ledger.take_derived("Unit", key);
         }
     }
 }
@@ -481,7 +492,17 @@ const DERIVED_KEYS: &[&str] = &[
     "WatchdogSignal",
     "TimeoutAbortSec",
     "TimeoutStartFailureMode",
+    "TimeoutStopFailureMode",
     "UnsetEnvironment",
+];
+
+/// The keys of the start limit, in the sections where systemd reads them.
+const START_LIMIT_KEYS: &[(&str, &str)] = &[
+    ("Unit", "StartLimitIntervalSec"),
+    ("Unit", "StartLimitInterval"),
+    ("Unit", "StartLimitBurst"),
+    ("Service", "StartLimitInterval"),
+    ("Service", "StartLimitBurst"),
 ];
 
 /// The keys generated by `harden = "strict"`, besides those that begin with `Protect` or `Restrict`.

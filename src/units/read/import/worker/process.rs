@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::super::ledger::INVALID;
 use super::super::socket;
 use super::run::DIRECTORIES;
 use super::{Assignment, ServiceImporter};
@@ -32,6 +33,9 @@ impl ServiceImporter<'_> {
             }
         }
         if let Some(directory) = self.take("WorkingDirectory") {
+            if directory.value.starts_with('-') && !self.generated {
+                self.ledger.remark(directory, "in a tree, the start fails if the directory is missing");
+            }
             let root = self.unit().loaded.last("Service", "User").is_none();
             match self.expand_specifiers(directory.value.trim_start_matches('-')) {
                 Ok(path) if path.starts_with('/') => self.set("working_directory", string(&path)),
@@ -53,6 +57,9 @@ impl ServiceImporter<'_> {
         }
         let mut directories = Vec::new();
         for (key, root, _) in DIRECTORIES {
+            for line in self.unit().loaded.many("Service", key).into_iter().filter(|a| a.value.contains(':')) {
+                self.skip_line(line, "the directory is created, but not the symbolic link to it");
+            }
             directories.extend(
                 self.take_words(key)
                     .iter()
@@ -61,25 +68,31 @@ impl ServiceImporter<'_> {
         }
         if !directories.is_empty() {
             if directories.iter().any(|path| path.starts_with("/run/")) {
-                self.remarks.push("directories in /run are not removed when the service stops".to_owned());
+                self.ledger.remarks.push("directories in /run are not removed when the service stops".to_owned());
             }
             self.set("directories", list(&directories));
         }
     }
 
     pub(super) fn import_rlimit(&mut self, name: &str) -> Option<(String, String)> {
-        let text = self.take_text(&format!("Limit{}", name.to_uppercase()))?;
-        let one = |text: &str| match values::size(text) {
-            Some(u64::MAX) => Some("infinity".to_owned()),
-            Some(number) => Some(number.to_string()),
-            None => values::span(text).map(|time| time.as_secs().to_string()),
+        let one = |text: &str| match (name, values::size(text)) {
+            (_, Some(u64::MAX)) => Some("infinity".to_owned()),
+            _ if text.parse::<u64>().is_ok() => Some(text.to_owned()),
+            ("cpu", _) => values::span(text).map(|time| time.as_secs().to_string()),
+            ("rttime", _) => values::span(text).map(|time| time.as_micros().to_string()),
+            (_, size) => size.map(|number| number.to_string()),
         };
-        let both: Option<Vec<String>> = text.split(':').map(one).collect();
-        Some((name.to_owned(), string(&both?.join(":"))))
+        let both = |text: &str| text.split(':').map(one).collect::<Option<Vec<String>>>();
+        let both = self.take_parsed(&format!("Limit{}", name.to_uppercase()), both)?;
+        Some((name.to_owned(), string(&both.join(":"))))
     }
 
     pub(super) fn import_streams(&mut self) {
-        let output = self.take("StandardOutput").filter(|a| a.value != "inherit");
+        let output = self.take("StandardOutput");
+        if let Some(line) = output.filter(|a| a.value == "inherit") {
+            self.ledger.remark(line, "the tree keeps the output in its log");
+        }
+        let output = output.filter(|a| a.value != "inherit");
         if let Some(output) = output.filter(|a| a.value != "journal") {
             self.import_destination("output", output);
         }
@@ -99,7 +112,10 @@ impl ServiceImporter<'_> {
     fn import_destination(&mut self, key: &str, assignment: &Assignment) {
         match assignment.value.split_once(':').unwrap_or((&assignment.value, "")) {
             (name @ ("journal" | "null"), "") => self.set(key, string(name)),
-            ("file" | "append" | "truncate", path) if !path.is_empty() => {
+            (how @ ("file" | "append" | "truncate"), path) if !path.is_empty() => {
+                if how != "append" {
+                    self.ledger.remark(assignment, "a tree always appends to the file");
+                }
                 match self.expand_specifiers(path) {
                     Ok(path) => self.set(key, table([("file", string(&path))])),
                     Err(why) => self.skip_line(assignment, why),
@@ -113,10 +129,9 @@ impl ServiceImporter<'_> {
     }
 
     pub(super) fn import_credentials(&mut self) {
-        self.mark_handled("Service", "LoadCredential");
         // A later line replaces an earlier one with the same name.
         let mut sources = BTreeMap::new();
-        for assignment in self.unit().loaded.many("Service", "LoadCredential") {
+        for assignment in self.ledger.take_all("Service", "LoadCredential") {
             match self.expand_specifiers(&assignment.value).as_ref().map(|text| text.split_once(':')) {
                 Ok(Some((name, _))) if !credentials::is_valid_name(name) => {
                     self.skip_line(
@@ -167,7 +182,7 @@ impl ServiceImporter<'_> {
             }
         }
         for (key, ours) in [("NoNewPrivileges", "no_new_privileges"), ("PrivateTmp", "private_tmp")] {
-            if self.take_text(key).and_then(|text| values::boolean(&text)) == Some(true) {
+            if self.take_parsed(key, values::boolean) == Some(true) {
                 self.set(ours, "true");
             }
         }
@@ -196,7 +211,7 @@ impl ServiceImporter<'_> {
             self.set("capabilities", list(has));
         }
         if !root && bounding.is_none() && has.is_some() {
-            self.remarks.push(
+            self.ledger.remarks.push(
                 "programs that the service executes cannot gain more capabilities than it has".to_owned(),
             );
         }
@@ -210,7 +225,13 @@ impl ServiceImporter<'_> {
     /// Combines the lines of a capability key as systemd does, or returns `None` if there are none. `all` is
     /// true if the set starts out full.
     fn capability_set(&mut self, key: &str, all: bool) -> Option<Vec<String>> {
-        self.mark_handled("Service", key);
+        for line in self.ledger.take_all("Service", key) {
+            let is_known = |word: &str| CAPABILITIES.iter().any(|name| word.eq_ignore_ascii_case(name));
+            if !line.value.trim_start_matches('~').split_whitespace().all(is_known) {
+                self.skip_line(line, INVALID);
+            }
+        }
+        // An empty line counts too: it clears the set.
         let mut lines = self.unit().loaded.all("Service", key).peekable();
         lines.peek()?;
         let initial: Vec<bool> = vec![all; CAPABILITIES.len()];
@@ -237,10 +258,8 @@ impl ServiceImporter<'_> {
     /// Imports `DynamicUser=` as a fixed user. Trees have no dynamic users, and the service must not run as
     /// root instead.
     fn import_dynamic_user(&mut self) {
-        let Some(dynamic) = self.take("DynamicUser").filter(|a| values::boolean(&a.value) == Some(true))
-        else {
-            return;
-        };
+        let is_dynamic = self.take_parsed("DynamicUser", values::boolean) == Some(true);
+        let Some(dynamic) = self.take("DynamicUser").filter(|_| is_dynamic) else { return };
         let name = match self.unit().loaded.last("Service", "User") {
             Some(user) => user.value.clone(),
             None => {
@@ -259,9 +278,9 @@ impl ServiceImporter<'_> {
     }
 
     pub(super) fn import_sockets(&mut self) {
-        self.mark_handled("Service", "Sockets");
-        let (listen, left, sockets) = socket::listen(self.graph, self.at);
-        self.left.extend(left);
+        let (listen, sockets) = socket::listen(self.graph, self.at, self.members, &mut self.ledger);
+        let graph = self.graph;
+        self.take_parsed_words("Sockets", |name| graph.find(name).filter(|socket| sockets.contains(socket)));
         if !listen.is_empty() {
             let wanted = self.graph.naming(self.at, &["Wants", "Requires", "BindsTo", "Upholds"]);
             let installed = self.unit().loaded.assignments.iter().any(|a| a.section == "Install");

@@ -3,12 +3,14 @@
 use super::super::UNWRITTEN;
 use super::super::command::{self, ImportedCommand, Variables};
 use super::super::socket;
-use super::ServiceImporter;
+use super::{Assignment, ServiceImporter};
 use crate::tree::write::{list, string, table};
+use crate::units::escape;
 use crate::units::native::UP;
 use crate::units::read::graph::Service;
 use crate::units::read::quoting;
 use crate::units::read::values;
+use crate::units::service::without_pipe;
 use crate::values::durations::show;
 use crate::values::quantities::signal_name;
 
@@ -26,7 +28,7 @@ pub const DIRECTORIES: &[(&str, &str, &str)] = &[
     ("ConfigurationDirectory", "/etc", "CONFIGURATION_DIRECTORY"),
 ];
 
-impl ServiceImporter<'_> {
+impl<'s> ServiceImporter<'s> {
     /// Imports the environment. In systemd an environment file overrides `Environment=`, but in a tree it is
     /// the reverse. So if there are files, the `Environment=` values are passed to each command as defaults.
     pub(super) fn import_environment(&mut self) {
@@ -55,7 +57,7 @@ impl ServiceImporter<'_> {
             .iter()
             .find(|(name, _)| PRESET_VARIABLES.contains(&&**name) && !files.is_empty() && !self.generated);
         if let Some((name, _)) = shared {
-            self.remarks
+            self.ledger.remarks
                 .push(format!("in the tree, {name} from `Environment=` overrides the environment files; under systemd the files override it"));
         }
         if !files.is_empty() {
@@ -89,9 +91,8 @@ impl ServiceImporter<'_> {
     }
 
     fn environment_files(&mut self) -> Vec<String> {
-        self.mark_handled("Service", "EnvironmentFile");
         let mut files = Vec::new();
-        for assignment in self.unit().loaded.many("Service", "EnvironmentFile") {
+        for assignment in self.ledger.take_all("Service", "EnvironmentFile") {
             let (path, may_miss) = match assignment.value.strip_prefix('-') {
                 Some(path) => (path, true),
                 None => (&*assignment.value, false),
@@ -105,7 +106,7 @@ impl ServiceImporter<'_> {
                         let remark = format!(
                             "the tree starts the service even if {path} is missing; under systemd the start fails"
                         );
-                        self.remarks.push(remark);
+                        self.ledger.remarks.push(remark);
                     }
                     files.push(format!("-{path}"));
                 }
@@ -117,16 +118,11 @@ impl ServiceImporter<'_> {
 
     /// Returns the variables that `Environment=` assigns, in order.
     fn assigned_variables(&mut self) -> Vec<(String, String)> {
-        self.mark_handled("Service", "Environment");
-        let mut pairs = Vec::new();
-        for (assignment, word) in self.unit().loaded.words("Service", "Environment") {
-            let Ok((name, value)) = quoting::variable(&word) else { continue };
-            match self.expand_specifiers(value) {
-                Ok(_) if self.generated && name.starts_with("WOODWARD_") => {}
-                Ok(value) => pairs.push((name.to_owned(), value)),
-                Err(why) => self.skip_line(assignment, why),
-            }
-        }
+        let mut pairs = self.take_parsed_words("Environment", |text| {
+            let (name, value) = text.split_once('=').filter(|(name, _)| escape::is_variable(name, ""))?;
+            Some((name.to_owned(), value.to_owned()))
+        });
+        pairs.retain(|(name, _)| !self.generated || !name.starts_with("WOODWARD_"));
         pairs
     }
 
@@ -152,13 +148,15 @@ impl ServiceImporter<'_> {
 
     /// Converts the command lines of a key. Those that cannot be converted are reported and skipped.
     pub(super) fn take_commands(&mut self, key: &str) -> Vec<ImportedCommand> {
-        self.mark_handled("Service", key);
         let mut found = Vec::new();
-        for (assignment, line) in self.unit().loaded.commands("Service", key) {
+        let commands = |assignment: &'s Assignment| {
+            quoting::commands(&assignment.value).0.into_iter().map(move |line| (assignment, line))
+        };
+        for (assignment, line) in self.ledger.take_all("Service", key).into_iter().flat_map(commands) {
             match command::import(&self.graph.host, &self.unit().loaded, &line, &self.variables) {
                 Ok(mut command) => {
                     if self.generated {
-                        command.argv = command::strip_env_lookup(&command.argv).to_vec();
+                        command.argv = without_pipe(command::strip_env_lookup(&command.argv)).to_vec();
                     }
                     if let Some(why) = &command.privileges {
                         self.skip_line(assignment, why.clone());
@@ -180,8 +178,13 @@ impl ServiceImporter<'_> {
         } else {
             lines.first().cloned()
         };
-        if start.as_ref().is_some_and(|start| start.may_fail) && service.restarts() {
-            self.remarks
+        if service.kind != "oneshot" && written > 1 {
+            for line in self.unit().loaded.many("Service", "ExecStart") {
+                self.skip_line(line, "only a one-shot can have several commands; the tree runs the first");
+            }
+        }
+        if start.as_ref().is_some_and(|start| start.may_fail) {
+            self.ledger.remarks
                 .push("the tree does not ignore a failure of the command, despite the `-` prefix".to_owned());
         }
         match start.filter(|_| lines.len() == written) {
@@ -189,7 +192,7 @@ impl ServiceImporter<'_> {
             None if written > 0 => self.set("command", UNWRITTEN),
             Some(start) => {
                 let (argv, ready) = command::strip_ready_wrapper(&start.argv);
-                let argv = if self.generated { command::strip_env_lookup(argv) } else { argv };
+                let argv = if self.generated { without_pipe(command::strip_env_lookup(argv)) } else { argv };
                 match command::split_command_on_restart(argv).filter(|_| self.generated) {
                     Some((first, again)) => {
                         self.set("command", list(first));
@@ -199,6 +202,7 @@ impl ServiceImporter<'_> {
                 }
                 ready.iter().for_each(|(key, value)| self.set(key, value.clone()));
             }
+            None if self.unit().loaded.last("Service", "ExecStart").is_some() => self.set("command", UNWRITTEN),
             None => self.set("command", list(["/bin/true"])),
         }
         let mut before = self.take_commands("ExecStartPre");
@@ -207,7 +211,7 @@ impl ServiceImporter<'_> {
                 before.iter().filter_map(command::created_directories).flatten().collect();
             before.retain(|command| command::created_directories(command).is_none());
             if !made.is_empty() {
-                self.left.retain(|left| left.key != "ExecStartPre");
+                self.ledger.left.retain(|left| left.key != "ExecStartPre");
                 self.set("directories", list(&made));
             }
         }
@@ -221,7 +225,7 @@ impl ServiceImporter<'_> {
         if self.generated {
             // Drop the line that records readiness for the supervisor's `initial_start`.
             posts.retain(|command| !command.argv.iter().any(|word| word == UP));
-            self.left.retain(|left| !(left.key == "ExecStartPost" && left.value.contains("/up-$1")));
+            self.ledger.left.retain(|left| !(left.key == "ExecStartPost" && left.value.contains("/up-$1")));
         }
         if self.generated
             && let Some([_, seconds]) =
@@ -240,18 +244,22 @@ impl ServiceImporter<'_> {
                 word.ends_with("--drain") || word.contains("/started-") || word.contains("-abort.service")
             };
             ends.retain(|command| !command.argv.iter().any(|word| ours(word)));
-            self.left.retain(|left| !(left.key == "ExecStopPost" && ours(&left.value)));
+            self.ledger.left.retain(|left| !(left.key == "ExecStopPost" && ours(&left.value)));
         }
         self.set_hooks("after_stop", ends);
         if let Some(stop) = ImportedCommand::sequence(&self.take_commands("ExecStop")) {
             self.set("stop.command", list(&stop.argv));
+            if service.kind == "oneshot" && !self.generated {
+                for line in self.unit().loaded.many("Service", "ExecStop") {
+                    self.skip_line(line, "in a tree, a one-shot that has finished is not stopped, so this command does not run");
+                }
+            }
         }
         self.import_reload(service);
     }
 
     fn import_reload(&mut self, service: &Service) {
         let lines = self.take_commands("ExecReload");
-        let asked = self.take_text("ReloadSignal").and_then(|text| values::signal(&text));
         match (ImportedCommand::sequence(&lines), &lines[..]) {
             (Some(_), [one]) if command::kill_signal(&one.line).is_some() => {
                 let signal = command::kill_signal(&one.line).unwrap_or_default();
@@ -259,6 +267,7 @@ impl ServiceImporter<'_> {
             }
             (Some(reload), _) => self.set("reload.command", list(&reload.argv)),
             (None, _) if service.kind == "notify-reload" => {
+                let asked = self.take_parsed("ReloadSignal", values::signal);
                 self.set("reload.signal", string(&signal_name(asked.unwrap_or(1))));
             }
             (None, _) => {}
