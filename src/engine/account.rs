@@ -231,6 +231,12 @@ impl Account {
             .all(|name| self.members.get(name).is_some_and(|member| member.was_ready || member.terms.retries))
     }
 
+    /// Returns when a child was last allowed to start, or `None` if it has not been started.
+    #[doc(hidden)]
+    pub fn started_at(&self, name: &str) -> Option<Time> {
+        self.members.get(name).map(|member| member.started_at)
+    }
+
     /// Returns how often a child has been restarted since its backoff was last reset.
     pub fn tries(&self, name: &str) -> u32 {
         self.members.get(name).map_or(0, |member| member.tries)

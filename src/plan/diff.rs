@@ -52,6 +52,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         path: _,
         description,
         oneshot,
+        apply_first: _,
         schedule,
         task,
         unit,

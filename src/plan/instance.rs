@@ -34,6 +34,16 @@ pub fn instantiate(template: &WorkerPlan, args: &[(String, String)]) -> Result<W
     Ok(plan)
 }
 
+/// Returns the names of the arguments that a template uses.
+#[cfg(feature = "full")]
+pub(crate) fn argument_names(template: &WorkerPlan) -> BTreeSet<String> {
+    let (mut used, mut missing) = (BTreeSet::new(), BTreeSet::new());
+    for_each_string(&mut template.clone(), &mut |text| {
+        drop(substitute_arguments(text, &[], &mut used, &mut missing))
+    });
+    used
+}
+
 fn substitute_arguments(
     text: &str,
     args: &[(String, String)],

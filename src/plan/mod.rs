@@ -29,6 +29,8 @@ use woodward_engine::spec;
 
 pub use failover::Failover;
 #[cfg(feature = "full")]
+pub(crate) use instance::argument_names;
+#[cfg(feature = "full")]
 pub(crate) use instance::for_each_string;
 pub use instance::instantiate;
 pub use resources::Resources;
@@ -118,6 +120,8 @@ pub struct WorkerPlan {
     pub description: Option<String>,
     /// Whether the service is a one-shot.
     pub oneshot: bool,
+    /// Whether an apply runs this one-shot before it changes anything else.
+    pub apply_first: bool,
     /// When the one-shot runs, if it is a scheduled job.
     pub schedule: Option<Arc<crate::schedule::Schedule>>,
     /// Whether this is a task inside a program that embeds woodward. A task has no process and no command,

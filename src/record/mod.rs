@@ -77,6 +77,8 @@ use kinds::FactKind;
 use last_lines::LineTimes;
 use line_splitter::LineSplitter;
 use logger::Logger;
+#[cfg(feature = "full")]
+pub(crate) use permissions::create_log_file;
 use recent::RecentEvents;
 use ring::Ring;
 use sinks::Sinks;

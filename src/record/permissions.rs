@@ -37,6 +37,21 @@ struct Owner {
     gid: Option<u32>,
 }
 
+/// Creates a service's log file and its directory, for another program to append to.
+#[cfg(feature = "full")]
+pub(crate) fn create_log_file(worker: &WorkerPlan, path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::OpenOptionsExt;
+    let access = LogPermissions::from_plan(worker);
+    access.make_directory(path.parent().unwrap_or(Path::new("")))?;
+    match File::options().append(true).create_new(true).mode(access.creation_mode(None)).open(path) {
+        Ok(file) => access.apply_to_new(&file, None),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        // Opening a FIFO would block, and only a regular file gets an owner and a mode.
+        Err(_) if !path.is_file() => Ok(()),
+        Err(_) => access.apply_to_existing(path, &File::options().append(true).open(path)?),
+    }
+}
+
 impl LogPermissions {
     pub(super) fn from_plan(worker: &WorkerPlan) -> LogPermissions {
         let file = &worker.log_file;

@@ -238,6 +238,7 @@ fn build_plan(
         path,
         description: settings.text("description"),
         oneshot,
+        apply_first: settings.boolean("apply_first"),
         schedule: None,
         task: false,
         command: match &unit {

@@ -38,7 +38,7 @@ pub enum Deviation {
     Inherit,
     /// systemd appends to files and never rotates them.
     LogRotation,
-    /// systemd creates a log file owned by root and readable by all, and writes lines without a prefix.
+    /// Lines are written without a prefix, and the service itself creates a log file in its `directories`.
     LogFile,
     /// journald scales its rate limit with the free disk space, and files have no rate limit.
     LogRate,
@@ -71,6 +71,16 @@ pub enum Deviation {
     TimerRules,
     /// A timer cannot stop the previous run.
     TimerCannotReplace,
+    /// The journal's socket cannot be opened again as `/dev/stdout`, and a configuration file may ask for that.
+    NoDevStdout,
+    /// systemd judges the exit status of a service even if it stopped the service itself.
+    FailedAfterStop,
+    /// systemd does not remember that a temporary one-shot has failed.
+    FailedOneShotRunsAgain,
+    /// woodward passes over a parked child when its restart group restarts, and the units do not.
+    WaitsForParked,
+    /// `units apply` restarts all changed units in one transaction.
+    NoApplyFirst,
 }
 
 /// An occurrence of a deviation at one child of the tree.
@@ -118,6 +128,11 @@ impl Deviation {
         Deviation::NoBeforeKill,
         Deviation::TimerRules,
         Deviation::TimerCannotReplace,
+        Deviation::NoDevStdout,
+        Deviation::FailedAfterStop,
+        Deviation::FailedOneShotRunsAgain,
+        Deviation::WaitsForParked,
+        Deviation::NoApplyFirst,
     ];
 
     /// Returns the name used on the command line and in reports.
@@ -154,6 +169,11 @@ impl Deviation {
             Deviation::NoBeforeKill => "no-before-kill",
             Deviation::TimerRules => "timer-rules",
             Deviation::TimerCannotReplace => "timer-cannot-replace",
+            Deviation::NoDevStdout => "no-dev-stdout",
+            Deviation::FailedAfterStop => "failed-after-stop",
+            Deviation::FailedOneShotRunsAgain => "failed-oneshot-runs-again",
+            Deviation::WaitsForParked => "waits-for-parked",
+            Deviation::NoApplyFirst => "no-apply-first",
         }
     }
 
@@ -198,7 +218,9 @@ impl Deviation {
                 "Standard input and output cannot be inherited. /dev/null and the journal are used instead."
             }
             Deviation::LogRotation => "Log files are not rotated.",
-            Deviation::LogFile => "Log files get systemd's owner and mode, and their lines have no prefix.",
+            Deviation::LogFile => {
+                "Lines in log files have no prefix, and a log file in the service's `directories` belongs to the service."
+            }
             Deviation::LogRate => {
                 "journald allows more lines than `log_rate_limit` when more disk space is free. The limit does not apply to log files."
             }
@@ -232,6 +254,21 @@ impl Deviation {
             Deviation::BackgroundLives => "Processes that a one-shot leaves in the background keep running.",
             Deviation::NoConsole => "The service has no terminal, and stop.input is not typed.",
             Deviation::NoBeforeKill => "No command collects evidence before a hung service is killed.",
+            Deviation::NoDevStdout => {
+                "A program cannot open /dev/stdout or /dev/stderr, unless its command or environment names that path."
+            }
+            Deviation::FailedAfterStop => {
+                "A service that exits with an error status when it is stopped is marked as failed."
+            }
+            Deviation::FailedOneShotRunsAgain => {
+                "A temporary one-shot that has failed runs again when a supervisor above it restarts."
+            }
+            Deviation::WaitsForParked => {
+                "The later siblings of a child that was parked after a failed start stay down, even when their restart group restarts."
+            }
+            Deviation::NoApplyFirst => {
+                "A one-shot with `apply_first` runs after the changed services have stopped, and its failure does not prevent the change."
+            }
         }
     }
 
@@ -264,6 +301,19 @@ impl Deviation {
                 | Deviation::NoConsole
                 | Deviation::NoBeforeKill
                 | Deviation::TimerCannotReplace
+                | Deviation::NoApplyFirst
+        )
+    }
+
+    /// Returns whether the deviation shows only if a program behaves in a way that the tree file does not
+    /// reveal. It is reported, but does not fail `--strict`.
+    pub(crate) fn depends_on_program(self) -> bool {
+        matches!(
+            self,
+            Deviation::NoDevStdout
+                | Deviation::FailedAfterStop
+                | Deviation::FailedOneShotRunsAgain
+                | Deviation::WaitsForParked
         )
     }
 

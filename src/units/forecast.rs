@@ -217,9 +217,14 @@ impl Model {
 
     /// Returns the units that starting this unit pulls in.
     pub fn pulls(&self, name: &str) -> Vec<String> {
+        self.pulls_by_key(name).into_iter().map(|(other, _)| other).collect()
+    }
+
+    /// Like [`Model::pulls`], but also returns the key that pulls each unit in.
+    fn pulls_by_key(&self, name: &str) -> Vec<(String, &'static str)> {
         let Some(unit) = self.units.get(name) else { return Vec::new() };
-        let keys = ["Wants", "Requires", "BindsTo", "Upholds"];
-        keys.iter().flat_map(|key| unit.units(key)).map(|(other, ..)| other).collect()
+        let keys = ["Wants", "Requires", "BindsTo", "Upholds"].into_iter();
+        keys.flat_map(|key| unit.units(key).into_iter().map(move |(other, ..)| (other, key))).collect()
     }
 
     /// Returns the units that systemd restarts, in start order, after this unit's process is killed by a
@@ -378,13 +383,10 @@ fn units_to_start(
         let passing = unit.text("Service", "Type", "") == "oneshot"
             && unit.text("Service", "RemainAfterExit", "no") != "yes"
             && !because.is_requested();
-        for pulled in new.pulls(&name) {
-            let key = if is_new(&pulled) {
-                Because::New
-            } else {
-                Because::Follows { unit: name.clone(), key: "Wants" }
-            };
-            open.push((pulled, key));
+        for (pulled, key) in new.pulls_by_key(&name) {
+            let because =
+                if is_new(&pulled) { Because::New } else { Because::Follows { unit: name.clone(), key } };
+            open.push((pulled, because));
         }
         if !passing {
             found.insert(name, because);

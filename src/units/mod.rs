@@ -143,9 +143,11 @@ fn with_program_path<'p>(plan: &'p Plan, options: &Options) -> Cow<'p, Plan> {
 }
 
 impl Rendering {
-    /// Returns the deviations that were not accepted. `--strict` fails if there are any.
+    /// Returns the deviations that must be accepted and were not. `--strict` fails if there are any.
     pub fn unaccepted<'r>(&'r self, options: &'r Options) -> impl Iterator<Item = &'r Deviates> {
-        self.deviations.iter().filter(|deviates| !options.accepted.contains(&deviates.deviation))
+        let counts =
+            |deviation: Deviation| !options.accepted.contains(&deviation) && !deviation.depends_on_program();
+        self.deviations.iter().filter(move |deviates| counts(deviates.deviation))
     }
 }
 

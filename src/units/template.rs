@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Deviates, Deviation, Line, Rendering, Unit};
-use crate::plan::{WorkerPlan, instantiate};
+use crate::plan::{WorkerPlan, argument_names, instantiate};
 
 /// The placeholder for a template's argument while its unit is written. It is a private-use character, which
 /// normal text does not contain.
@@ -367,30 +367,17 @@ fn expand_instance(text: &str, value: &str) -> String {
 /// Returns the plan of a `simple_one_for_one` worker with a placeholder for each argument. [`fill`] replaces
 /// it later.
 pub fn argument(plan: &WorkerPlan, deviations: &mut Vec<Deviates>) -> WorkerPlan {
-    let mut args: Vec<(String, String)> = Vec::new();
-    // `instantiate` reports only one missing argument at a time.
-    loop {
-        match instantiate(plan, &args) {
-            Ok(instance) => {
-                if args.len() > 1 {
-                    let names: Vec<&str> = args.iter().map(|(name, _)| name.as_str()).collect();
-                    deviations.push(Deviates {
-                        deviation: Deviation::OneArgument,
-                        path: plan.path.clone(),
-                        text: format!("{} would all be set to the instance name", names.join(", ")),
-                    });
-                }
-                return instance;
-            }
-            Err(message) => {
-                let name = message.split('`').nth(1).unwrap_or_default().to_owned();
-                if name.is_empty() || args.iter().any(|(known, _)| *known == name) {
-                    return plan.clone();
-                }
-                args.push((name, ARGUMENT_PLACEHOLDER.to_string()));
-            }
-        }
+    let names: Vec<String> = argument_names(plan).into_iter().collect();
+    if names.len() > 1 {
+        deviations.push(Deviates {
+            deviation: Deviation::OneArgument,
+            path: plan.path.clone(),
+            text: format!("{} would all be set to the instance name", names.join(", ")),
+        });
     }
+    let args: Vec<(String, String)> =
+        names.into_iter().map(|name| (name, ARGUMENT_PLACEHOLDER.to_string())).collect();
+    instantiate(plan, &args).unwrap_or_else(|_| plan.clone())
 }
 
 /// Replaces the argument placeholder with `%I`, the instance name.

@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::report;
-use crate::systemd::{admission, directories, exec};
+use crate::systemd::{admission, directories, exec, log_file, pipe};
 
 /// Convert trees to systemd units and back
 #[derive(clap::Args)]
@@ -48,6 +48,10 @@ enum UnitsCommand {
     Exec(exec::Args),
     #[command(hide = true)]
     Directories(directories::Args),
+    #[command(hide = true)]
+    LogFile(log_file::Args),
+    #[command(hide = true)]
+    Pipe(pipe::Args),
     Check(check::Args),
     Diff(diff::Args),
     Install(install::Args),
@@ -82,6 +86,8 @@ pub fn run(args: Args) -> ExitCode {
         UnitsCommand::Import(args) => import::run(&args),
         UnitsCommand::Exec(args) => exec::run(&args),
         UnitsCommand::Directories(args) => directories::run(&args),
+        UnitsCommand::LogFile(args) => log_file::run(args),
+        UnitsCommand::Pipe(args) => pipe::run(&args),
         UnitsCommand::Check(args) => check::run(&args),
         UnitsCommand::Diff(args) => diff::run(&args),
         UnitsCommand::Install(args) => install::run(&args),

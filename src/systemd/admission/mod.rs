@@ -2,7 +2,7 @@
 //!
 //! | unit line | command | effect |
 //! |---|---|---|
-//! | `ExecCondition=` of a child | `admit` | Exits 0 to start (after any backoff), 1 to skip, 255 to fail. |
+//! | `ExecCondition=` of a child | `admit` | Exits 0 to start (after any backoff and [`waiting`]), 1 to skip, 255 to fail. |
 //! | `ExecStartPost=` | `up` | Records that the unit became ready. |
 //! | `ExecStopPost=` | `failed` | Makes the supervisor give up if a first start failed. |
 //! | `ExecStopPost=` | `ended` | Stops the supervisor or the tree after a final exit. |
@@ -14,6 +14,8 @@
 //! A unit that exceeds its restart limit must end up *failed* without being restarted. systemd allows this in
 //! only one way: the unit is stopped while it is starting, and then reports a failure.
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
+
+mod waiting;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,13 +32,15 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use woodward_engine::Time;
-use woodward_engine::account::{Account, Answer, Look, Terms};
+use woodward_engine::account::{Account, Answer, Look};
 use woodward_engine::spec::Restart;
 
 use crate::os::clock;
 use crate::os::sidecar::Manager;
 use crate::report::{print_stderr, print_stderr_raw};
-use crate::units::native::gate::GAVE_UP;
+use crate::units::native::gate::{Admission, GAVE_UP};
+use crate::units::native::waits::Rule;
+use waiting::Outcome;
 
 /// Tools are called by their absolute paths, because `PATH` here is the service's.
 const SYSTEMCTL: &str = "/usr/bin/systemctl";
@@ -44,8 +48,7 @@ const SYSTEMD_RUN: &str = "/usr/bin/systemd-run";
 /// The files in a supervisor's state directory: its restart budget, and the reason why it gave up.
 const BUDGET_FILE: &str = "account";
 const REASON_FILE: &str = "why";
-/// Exit statuses of `ExecCondition=`: 1 to 254 skip the start, and 255 fails the unit.
-const SKIPPED: u8 = 1;
+/// The exit status with which `ExecCondition=` fails the unit.
 const FAILED: u8 = 255;
 /// The longest wait for the stop that fails a unit. The stop normally arrives much sooner.
 const STOP_WAIT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -67,36 +70,48 @@ pub struct Args {
 pub fn admit(args: &Args) -> ExitCode {
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::from(FAILED) };
     let signals = block_signals();
-    let terms: Terms = match words.join(" ").parse() {
-        Ok(terms) => terms,
+    let Admission { terms, mut waits, skip } = match Admission::parse(words.iter().map(String::as_str)) {
+        Ok(admission) => admission,
         Err(why) => {
             print_stderr(format_args!("cannot admit {unit}: {why}"));
             return ExitCode::from(FAILED);
         }
     };
     let supervisor = Supervisor::from_state_dir(&args.state);
+    let skipped = ExitCode::from(skip);
+    supervisor.forget_waiting(unit);
+    supervisor.start_waiters(unit);
     let Some(mut book) = supervisor.lock_budget() else {
         print_stderr(format_args!("{unit} does not start: {} is down", supervisor.unit));
-        return ExitCode::from(SKIPPED);
+        return skipped;
     };
     if supervisor.take_from_skip_list(unit) {
-        return ExitCode::from(SKIPPED);
+        return skipped;
     }
-    let now = clock::now();
-    let known = book.account.names().any(|name| name == unit);
-    if !known {
+    if book.account.started_at(unit).is_none() {
+        // A unit that has only waited must stay unknown to the budget, so that its next start is its first.
+        drop(book);
+        match supervisor.wait_for_siblings(unit, &waits, signals.as_ref()) {
+            Outcome::Start => {}
+            Outcome::Skip => return skipped,
+            Outcome::Stopped => return ExitCode::SUCCESS,
+        }
+        let Some(mut book) = supervisor.lock_budget() else { return skipped };
+        let now = clock::now();
         let answer = book.account.admit(unit, terms.clone(), now);
         let noted = book.save();
         drop(book);
         if answer == Answer::Skip {
-            return ExitCode::from(SKIPPED);
+            return skipped;
         }
         // While the budget cannot be saved (/run is full), every start looks like the first, so use systemd's
         // restart count.
         let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
         let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
-        return wait_for_backoff(until, restarts, signals.as_ref());
+        wait_for_backoff(until, restarts, signals.as_ref());
+        return ExitCode::SUCCESS;
     }
+    let now = clock::now();
     let retry = terms.limit.as_ref().and_then(|limit| limit.retry_after);
     let most = terms.limit.as_ref().map(|l| (l.intensity, l.period)).or(terms.intensity).unwrap_or_default();
     book.account.agree(unit, terms);
@@ -120,8 +135,17 @@ pub fn admit(args: &Args) -> ExitCode {
     let period = crate::values::durations::show(Duration::from_secs(most.1.into()));
     let many = format!("more than {} restart{} within {period}", most.0, if most.0 == 1 { "" } else { "s" });
     match answer {
-        Answer::Start(at) => wait_for_backoff(at, tries, signals.as_ref()),
-        Answer::Skip => ExitCode::from(SKIPPED),
+        Answer::Start(at) => {
+            wait_for_backoff(at, tries, signals.as_ref());
+            waits.retain(|wait| wait.rule != Rule::First);
+            let is_over = || supervisor.lock_budget().is_none_or(|book| book.account.over);
+            match supervisor.wait_for_siblings(unit, &waits, signals.as_ref()) {
+                Outcome::Start if !waits.is_empty() && is_over() => skipped,
+                Outcome::Start | Outcome::Stopped => ExitCode::SUCCESS,
+                Outcome::Skip => skipped,
+            }
+        }
+        Answer::Skip => skipped,
         Answer::Park => {
             print_stderr(format_args!("{unit} stays down: {many}"));
             supervisor.schedule_retry(unit, retry);
@@ -268,8 +292,13 @@ impl Supervisor {
     /// Returns the parent supervisor, or `None` for the root.
     fn parent(&self) -> Option<Supervisor> {
         let above = self.property_of(&self.unit, "Requisite");
-        let stem = above.split_whitespace().find_map(|name| name.strip_suffix(".service"))?.to_owned();
-        Some(Supervisor::from_state_dir(&self.state_dir.with_file_name(stem.replace('\\', "+"))))
+        above.split_whitespace().find(|name| name.ends_with(".service")).map(|name| self.of_anchor(name))
+    }
+
+    /// Returns the supervisor that another anchor of the same manager represents.
+    fn of_anchor(&self, unit: &str) -> Supervisor {
+        let stem = unit.strip_suffix(".service").unwrap_or(unit);
+        Supervisor::from_state_dir(&self.state_dir.with_file_name(stem.replace('\\', "+")))
     }
 
     /// Locks and reads the restart budget. Returns `None` if the supervisor is down or the file cannot be
@@ -539,8 +568,8 @@ fn block_signals() -> Option<SignalFd> {
     SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC).ok()
 }
 
-/// Sleeps until the time has passed or a signal arrives.
-fn sleep_until_signal(time: Duration, signals: Option<&SignalFd>) {
+/// Sleeps until the time has passed or a signal arrives. Returns whether a signal is pending.
+fn sleep_until_signal(time: Duration, signals: Option<&SignalFd>) -> bool {
     let end = clock::now() + time;
     loop {
         let left = end.since(clock::now());
@@ -548,21 +577,20 @@ fn sleep_until_signal(time: Duration, signals: Option<&SignalFd>) {
         let mut told: Vec<PollFd> =
             signals.iter().map(|signals| PollFd::new(signals.as_fd(), PollFlags::POLLIN)).collect();
         if left.is_zero() || poll(&mut told, most).is_ok_and(|n| n > 0) {
-            return;
+            return !left.is_zero();
         }
     }
 }
 
 /// Waits out the backoff before a restart. Being stopped during the wait is not a failure.
-fn wait_for_backoff(until: Time, tries: u32, signals: Option<&SignalFd>) -> ExitCode {
+fn wait_for_backoff(until: Time, tries: u32, signals: Option<&SignalFd>) {
     let left = until.since(clock::now());
     if left.is_zero() {
-        return ExitCode::SUCCESS;
+        return;
     }
     extend_start_timeout(left, &format!("restart {tries} in {}", crate::values::durations::show(left)));
     sleep_until_signal(left, signals);
     extend_start_timeout(TIMEOUT_MARGIN, "");
-    ExitCode::SUCCESS
 }
 
 /// Waits until the unit is stopped, then returns the status that marks it as failed.

@@ -1,7 +1,7 @@
 //! Finds the deviations of native units that arise from supervision, as opposed to a single service's
 //! settings.
 
-use woodward_engine::spec::{Exhausted, Shutdown, Supervisor};
+use woodward_engine::spec::{Exhausted, Order, Restart, Shutdown, Strategy, Supervisor};
 
 use super::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::{Deviates, Deviation, Options, Scope, escape};
@@ -41,9 +41,13 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
             let text =
                 "systemctl start of a supervisor starts its stopped children, even if it is already running";
             says(Deviation::StartReachesBelow, text.to_owned());
+            let text = "a program can open /dev/stdout or /dev/stderr only if its `command` or `environment` names that path";
+            says(Deviation::NoDevStdout, text.to_owned());
+            let text = "a service that exits with an error when it is stopped is marked as failed, unless that status is in `success_exit_status`";
+            says(Deviation::FailedAfterStop, text.to_owned());
         }
         // `PartOf=` propagates stops as well as restarts.
-        Some(_) => {
+        Some((parent, supervisor)) => {
             let along = layout.unit_names(layout.also_restarts(at));
             if !along.is_empty() && parks_at_own_limit(layout, at) {
                 let text = format!("the crash that parks this service also restarts {along} one last time");
@@ -64,6 +68,20 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
             if can_be_parked(layout, at) {
                 let text = "a parked child starts again when a supervisor above it restarts";
                 says(Deviation::ParkingDoesNotLast, text.to_owned());
+            }
+            // A temporary one-shot that fails is parked too.
+            let is_parked_at_once = layout.nodes[at].has_restart_type(Restart::Temporary)
+                && matches!(layout.nodes[at].kind, NodeKind::Worker(worker) if worker.oneshot);
+            if is_parked_at_once && !can_be_parked(layout, at) {
+                let text =
+                    "this temporary one-shot runs again after a failure when a supervisor above it restarts";
+                says(Deviation::FailedOneShotRunsAgain, text.to_owned());
+            }
+            let is_group = supervisor.order == Order::Listed && supervisor.strategy != Strategy::OneForOne;
+            let is_last = layout.nodes[parent].children.last() == Some(&at);
+            if is_group && !is_last && (is_parked_at_once || can_be_parked(layout, at)) {
+                let text = "if this child is parked after a failed start, its later siblings stay down until it is up";
+                says(Deviation::WaitsForParked, text.to_owned());
             }
         }
     }
@@ -108,7 +126,7 @@ fn of_supervisor(
 }
 
 /// Returns whether a node below the root can be parked.
-fn can_be_parked(layout: &Layout<'_>, at: NodeIndex) -> bool {
+pub(super) fn can_be_parked(layout: &Layout<'_>, at: NodeIndex) -> bool {
     match layout.nodes[at].kind {
         NodeKind::Supervisor(supervisor) => supervisor.exhausted == Exhausted::Park,
         NodeKind::Worker(worker) | NodeKind::Template(worker) => {

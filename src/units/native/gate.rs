@@ -13,13 +13,40 @@
 //! remaining children. Its parent then restarts it and counts the restart, or it stays failed.
 
 use woodward_engine::account::Terms;
-use woodward_engine::spec::{Backoff, Exhausted, InitialStart, Limit, Restart, Strategy, Supervisor};
+use woodward_engine::spec::{Backoff, Exhausted, InitialStart, Limit, Restart, Status, Strategy, Supervisor};
 
 use super::layout::{Layout, Node, NodeIndex, NodeKind};
+use super::waits::{self, Wait};
 use crate::units::{Options, Scope, Section, Unit, escape};
 
 /// The signal that kills an anchor when its supervisor gives up. No other exit uses it.
 pub const GAVE_UP: &str = "SIGUSR1";
+
+/// The exit status with which the admission command skips a start, unless `skip=` specifies another.
+const SKIP: u8 = 1;
+
+/// The arguments of the admission command that follow the unit's name.
+pub(crate) struct Admission {
+    pub terms: Terms,
+    pub waits: Vec<Wait>,
+    /// The exit status that skips the start. systemd would start the service after any status that is in
+    /// its `SuccessExitStatus=`.
+    pub skip: u8,
+}
+
+impl Admission {
+    pub fn parse<'w>(words: impl Iterator<Item = &'w str>) -> Result<Admission, String> {
+        let (mut terms, mut waits, mut skip) = (Vec::new(), Vec::new(), SKIP);
+        for word in words {
+            match (Wait::parse(word), word.strip_prefix("skip=").and_then(|status| status.parse().ok())) {
+                (Some(wait), _) => waits.push(wait),
+                (None, Some(status)) => skip = status,
+                (None, None) => terms.push(word),
+            }
+        }
+        Ok(Admission { terms: terms.join(" ").parse()?, waits, skip })
+    }
+}
 
 /// Adds the admission check to a child's unit.
 pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
@@ -27,9 +54,15 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
     let above = &layout.nodes[parent];
     let rule = "the unit does not start while its supervisor is down, and logs the reason";
     unit.set(Section::Unit, "Requisite", above.unit.clone(), "", rule);
-    let terms = terms(layout, at, supervisor);
-    let command = verb("admit", above, &format!("%n {terms}"), options);
-    let rule = "enforces the supervisor's restart limit (intensity within period) and waits for the backoff";
+    let mut words = vec!["%n".to_owned(), terms(layout, at, supervisor).to_string()];
+    words.extend(waits::of_child(layout, at).iter().map(|wait| escape::word(&wait.to_string())));
+    if let NodeKind::Worker(worker) | NodeKind::Template(worker) = layout.nodes[at].kind {
+        let skip = (SKIP..u8::MAX).find(|code| !worker.ends.success.contains(&Status::Code((*code).into())));
+        words.extend(skip.filter(|skip| *skip != SKIP).map(|skip| format!("skip={skip}")));
+    }
+    words.retain(|word| !word.is_empty());
+    let command = verb("admit", above, &words.join(" "), options);
+    let rule = "enforces the supervisor's restart limit (intensity within period), and waits for the backoff and for siblings that have failed to start";
     unit.set(Section::Service, "ExecCondition", command, "intensity", rule);
     // The admission command uses sd_notify to extend the start timeout and set the status.
     if unit.values(Section::Service, "NotifyAccess").next().is_none() {

@@ -4,12 +4,14 @@
 //! ```text
 //! layout      the flattened tree
 //! order       After=, ….target   start and stop order
+//! waits       ExecCondition=     siblings that have failed to start
 //! strategy    PartOf=            which units restart together
 //! gate        ExecCondition=     intensity, period, exhausted, backoff, limit, retry_after
 //! exits       ExecStopPost=      auto_shutdown, essential
 //! first_start ExecStopPost=      initial_start
 //! supervisor  the anchor         one run of a supervisor
 //! worker      Restart=           restart types and exit statuses
+//! log_files   …:log.service      output.file
 //! timer       ….timer            schedule
 //! ```
 //!
@@ -24,6 +26,7 @@ mod exits;
 mod first_start;
 pub mod gate;
 mod layout;
+mod log_files;
 mod order;
 pub mod spelled;
 mod strategy;
@@ -31,6 +34,7 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 mod timer;
+pub(crate) mod waits;
 mod worker;
 
 pub use first_start::UP;
@@ -76,6 +80,7 @@ fn render_node(
             else {
                 return;
             };
+            let described = &*super::service::with_pipes(described, options);
             if let Some(schedule) = &described.schedule {
                 return timer::render(layout, at, (worker, described, schedule), options, rendering);
             }
@@ -89,13 +94,14 @@ fn render_node(
             super::readiness::relies(&mut unit, described, &layout.unit_names(order::relied_on(layout, at)));
             template::fill(&mut unit);
             let root = &layout.nodes[0].unit;
-            let beside = sockets::units(&mut unit, described, root, options, &mut rendering.deviations);
+            let mut beside = sockets::units(&mut unit, described, root, options, &mut rendering.deviations);
             if let (true, Some(parent)) = (described.lazy, place.parent) {
                 let parent = &layout.nodes[parent].unit;
                 for anchor in rendering.units.iter_mut().filter(|unit| unit.name == *parent) {
                     sockets::want(anchor, &beside);
                 }
             }
+            beside.extend(log_files::unit(&mut unit, described, options));
             (unit, beside)
         }
     };

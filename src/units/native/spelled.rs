@@ -5,13 +5,14 @@
 //! backoff, and so on. This module replaces those calls with such helper units. All other lines keep their
 //! line numbers.
 
-use std::str::FromStr;
-
-use woodward_engine::account::Terms;
 use woodward_engine::spec::Exhausted;
 
 use super::UP;
-use crate::units::escape;
+use super::gate::Admission;
+use crate::units::{escape, manifest};
+
+/// The key in `[X-Woodward]` that marks a file as edited since it was generated.
+pub(crate) const EDITED: &str = "Edited";
 
 /// Returns the rewritten unit followed by its helper units, as `(name, text)` pairs. A unit that woodward did
 /// not generate is returned unchanged.
@@ -36,8 +37,8 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
         let above_path = path.rsplit_once('/').map_or(path, |(above, _)| above);
         lines.push(match verb {
             "admit" => {
-                let terms = words.split_once(' ').map(|(_, terms)| Terms::from_str(terms));
-                let terms = terms.and_then(Result::ok).unwrap_or_default();
+                let words = words.split(' ').skip(1).map(|word| word.trim_matches('"'));
+                let terms = Admission::parse(words).map(|admission| admission.terms).unwrap_or_default();
                 if let Some((most, period)) = terms.intensity {
                     helper(&above, "meter", above_path, helper_service(&format!("{state} {most} {period}")));
                 }
@@ -83,6 +84,9 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
             }
             _ => String::new(),
         });
+    }
+    if !manifest::is_whole(text) {
+        lines.push(format!("[X-Woodward]\n{EDITED}=yes"));
     }
     helpers.insert(0, (name.to_owned(), lines.join("\n") + "\n"));
     helpers

@@ -8,7 +8,7 @@ use std::time::Duration;
 use woodward_engine::spec::{Order, Worker};
 
 use super::layout::{Layout, NodeIndex};
-use super::{common, order, worker};
+use super::{common, log_files, order, worker};
 use crate::plan::WorkerPlan;
 use crate::schedule::{DEFAULT_LATE, Overlap, Schedule, Times};
 use crate::units::{self, Deviates, Deviation, Options, Rendering, Section, Unit, escape};
@@ -74,7 +74,8 @@ pub fn render(
         rendering.deviations.push(Deviates { deviation, path: place.path.clone(), text: text.to_owned() });
     };
     add_timer_lines(schedule, options, &mut timer, &mut deviates);
-    rendering.units.extend([service, timer]);
+    let log_files = log_files::unit(&mut service, plan, options);
+    rendering.units.extend([service, timer].into_iter().chain(log_files));
 }
 
 fn add_timer_lines(

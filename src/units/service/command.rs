@@ -21,8 +21,9 @@ use woodward_engine::spec::{Kind, Shutdown};
 
 use super::Writer;
 use super::streams::redirection;
+use super::without_pipe;
 use crate::plan::container::TIDYING;
-use crate::plan::{KillMode, Reload, Stdin, background};
+use crate::plan::{KillMode, Probe, Reload, Stdin, background};
 use crate::units::{Deviation, Scope, escape, names, readiness};
 use crate::values::quantities::{SIGRTMIN, signal_name};
 
@@ -56,6 +57,17 @@ impl Writer<'_> {
                 &self.without_shell(&self.with_stop_timeout(&plan.command)).unwrap_or_default(),
             );
             self.set("ExecStart", line, "command", "The program and its arguments, unchanged.");
+        }
+        let is_piped = |command: &Vec<String>| without_pipe(command).len() < command.len();
+        let mut commands = std::iter::once(&plan.command).chain(&plan.command_on_restart);
+        if commands.any(is_piped) && !self.probes_log() {
+            let line = escape::command("-", &[&*self.options.program.to_string_lossy(), "ready", "--drain"]);
+            let rule = "Forwards the last output before systemd kills the remaining processes.";
+            self.set("ExecStopPost", line, "output", rule);
+        }
+        if plan.apply_first {
+            let text = "`apply_first` has no effect; the one-shot runs at its position in the start order";
+            self.add_deviation(Deviation::NoApplyFirst, text);
         }
         for hook in &plan.after_ready {
             let line = self.hook_command_line("", hook);
@@ -137,7 +149,7 @@ impl Writer<'_> {
             let text = "with `stop.kill = \"group\"`, processes left after a crash get the stop signal and timeout instead of being killed at once";
             self.add_deviation(Deviation::LeftoversAsked, text);
         }
-        if self.plan.oneshot && background::instead(&self.plan.command).is_some() {
+        if self.plan.oneshot && background::instead(without_pipe(&self.plan.command)).is_some() {
             let text = "`command`: it leaves background processes, which woodward kills and systemd does not";
             self.add_deviation(Deviation::BackgroundLives, text);
         }
@@ -193,14 +205,27 @@ impl Writer<'_> {
         if let Some(time) = self.wrapper_stop_timeout() {
             let asked = Some(self.plan.stop.signal).filter(|number| *number != nix::libc::SIGTERM);
             let asked = asked.map(|number| format!("--stop-signal={}", systemd_signal_name(number)));
-            command.splice(2..2, asked.into_iter().chain([format!("--shutdown={}", escape::time(time))]));
+            let at = command.len() - without_pipe(&command).len() + 2;
+            command.splice(at..at, asked.into_iter().chain([format!("--shutdown={}", escape::time(time))]));
         }
         command
     }
 
     /// Formats the main command, wrapped in `woodward ready` if the readiness probe needs that.
     fn main_command_line(&self, command: &[String]) -> String {
-        self.escape_command(&readiness::wrap(self.plan, self.child, self.options, command))
+        let command = readiness::wrap(self.plan, self.child, self.options, command);
+        match redirection(self.plan).filter(|_| self.probes_log()) {
+            // The probe must see the output before it goes to the file.
+            Some((statement, _)) => {
+                let script = format!("{statement}; exec {}", escape::shell_words(&command));
+                self.escape_command(&[SHELL.to_owned(), "-c".to_owned(), script])
+            }
+            None => self.escape_command(&command),
+        }
+    }
+
+    fn probes_log(&self) -> bool {
+        matches!(self.plan.ready, Some(Probe::Log(_)))
     }
 
     /// Formats a hook's command line. It goes through a shell if systemd cannot express its program or its
@@ -242,7 +267,7 @@ impl Writer<'_> {
             steps.push(format!("exec <>{}; unset RUNTIME_DIRECTORY", self.pipe_file()));
             key = "stdin";
         }
-        if let Some((statement, reason)) = redirection(plan) {
+        if let Some((statement, reason)) = redirection(plan).filter(|_| !self.probes_log()) {
             steps.push(statement);
             key = reason;
         }

@@ -7,6 +7,7 @@
 //! | `identity.rs` | `user` ... `limits`, `working_directory` |
 //! | `environment.rs` | `environment`, `environment_file`, `pass_environment` |
 //! | `streams.rs` | `stdin`, `output`, `stderr`, `log_rate_limit`; journal fields |
+//! | `reopening.rs` | commands that open `/dev/stdout` or `/dev/stderr` |
 //! | `limits.rs` | `memory_max` ... `harden` |
 //!
 //! [`super::native`] writes the supervision lines (`Restart=`, `After=`, ...), and `readiness` writes
@@ -24,6 +25,7 @@ mod command;
 mod environment;
 mod identity;
 mod limits;
+mod reopening;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -32,7 +34,8 @@ use woodward_engine::spec;
 
 use super::{Deviates, Deviation, Options, Scope, Section, Unit, escape, slices};
 use crate::plan::WorkerPlan;
-pub(super) use streams::NO_RATE_LIMIT;
+pub(super) use reopening::{with_pipes, without_pipe};
+pub(super) use streams::{NO_RATE_LIMIT, files_opened_by_systemd};
 
 pub use environment::holds_secrets;
 

@@ -21,6 +21,17 @@ fn log_in_own_directory<'p>(plan: &WorkerPlan, output: &'p Output) -> Option<&'p
     }
 }
 
+/// Returns the log files that systemd opens for the service, each with its ownership and mode.
+pub(in crate::units) fn files_opened_by_systemd(plan: &WorkerPlan) -> Vec<(&PathBuf, &LogFile)> {
+    let errors = plan.error_output.iter().map(|errors| (&errors.output, &errors.log_file));
+    let streams = std::iter::once((&plan.output, &plan.log_file)).chain(errors);
+    let files = streams.filter_map(|(output, access)| match output {
+        Output::File { file, .. } if log_in_own_directory(plan, output).is_none() => Some((file, access)),
+        _ => None,
+    });
+    files.collect()
+}
+
 /// Returns the shell statement that opens the log files that systemd cannot open, and the tree key that makes it necessary.
 pub(super) fn redirection(plan: &WorkerPlan) -> Option<(String, &'static str)> {
     let quoted = |output| Some(escape::shell(&log_in_own_directory(plan, output)?.display().to_string()));
@@ -79,13 +90,22 @@ impl Writer<'_> {
             }
             Output::Null => self.set(directive, "null", key, discarded),
             Output::File { file, max_size, .. } => {
-                if log_in_own_directory(self.plan, output).is_none() {
+                let is_own = log_in_own_directory(self.plan, output).is_some();
+                if !is_own {
                     let file = escape::specifiers(&file.display().to_string());
                     self.set(directive, format!("append:{file}"), file_key, appended);
                 }
-                if *log_file != LogFile::default() {
-                    let text = format!("{}: the file is created with systemd's defaults", file.display());
+                if is_own && *log_file != LogFile::default() {
+                    let text = format!(
+                        "{}: the service creates the file itself, and lines have no prefix",
+                        file.display()
+                    );
                     self.add_deviation(Deviation::LogFile, text);
+                } else if log_file.stamp != LogFile::default().stamp {
+                    self.add_deviation(
+                        Deviation::LogFile,
+                        format!("{}: lines have no prefix", file.display()),
+                    );
                 }
                 if max_size.is_some() {
                     let text = format!("{} is not rotated; use logrotate with copytruncate", file.display());

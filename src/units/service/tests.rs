@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use crate::tree::{self, keys};
 use crate::units::{self, Mode, Options};
 
-/// The keys that do not affect how a unit runs. `apply_first` only orders the steps of `woodward apply`, external
-/// children are refused as native units, and the other keys are resolved when the tree is planned.
-const KEYS_WITHOUT_UNIT_LINES: &[&str] =
-    &["each", "only", "enabled", "apply_first", "lost_timeout", "ready.service"];
+/// The keys that do not affect how a unit runs. External children are refused as native units, and the other
+/// keys are resolved when the tree is planned.
+const KEYS_WITHOUT_UNIT_LINES: &[&str] = &["each", "only", "enabled", "lost_timeout", "ready.service"];
 
 /// A sample use of each key, with any other keys that it needs. Dotted names are keys inside a table.
 const SAMPLES: &[(&str, &str)] = &[
@@ -31,6 +30,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("after", "after = [\"first\"]"),
     ("shutdown", "shutdown = \"7s\""),
     ("runtime_max", "kind = \"oneshot\"\nruntime_max = \"7s\""),
+    ("apply_first", "kind = \"oneshot\"\napply_first = true"),
     ("backoff.immediate", "backoff = { immediate = 7 }"),
     ("backoff.first", "backoff = { first = \"7s\" }"),
     ("backoff.factor", "backoff = { factor = 7 }"),
@@ -189,7 +189,7 @@ fn sample_without(key: &str, own: &str) -> String {
     let written = |k: &str| SAMPLES.iter().find(|(known, _)| *known == k).map(|(_, text)| *text);
     let instead = match key {
         "significant" => "restart = \"transient\"",
-        "runtime_max" => "kind = \"oneshot\"",
+        "runtime_max" | "apply_first" => "kind = \"oneshot\"",
         "after" => "after = []",
         _ if key.starts_with("output.") && key != "output.file" => "output = { file = \"/x.log\" }",
         "stop.input" => "console = true",

@@ -87,7 +87,13 @@ impl Imported {
 impl Left {
     /// Reports something about a unit that is not written in one of its lines.
     fn of_unit(unit: &str, key: &str, why: &str) -> Left {
-        Left { unit: unit.to_owned(), key: key.to_owned(), value: String::new(), place: None, why: why.to_owned() }
+        Left {
+            unit: unit.to_owned(),
+            key: key.to_owned(),
+            value: String::new(),
+            place: None,
+            why: why.to_owned(),
+        }
     }
 
     fn new(unit: &str, assignment: &Assignment, why: impl Into<String>) -> Left {

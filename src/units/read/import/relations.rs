@@ -74,7 +74,12 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
 
 /// Accounts for the requested units that no converter reads: targets, the units that only support generated
 /// ones, and units that a tree cannot represent at all.
-pub fn account_for_other_units(graph: &UnitGraph, members: &[usize], converted: &[usize], imported: &mut Imported) {
+pub fn account_for_other_units(
+    graph: &UnitGraph,
+    members: &[usize],
+    converted: &[usize],
+    imported: &mut Imported,
+) {
     for (at, unit) in graph.units.iter().enumerate() {
         let (name, kind) = (graph.name(at), &*unit.loaded.name.kind);
         let is_read_elsewhere = match kind {

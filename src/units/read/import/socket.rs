@@ -28,7 +28,12 @@ const FILE_KEYS: &[(&str, &str)] =
 
 /// Returns a service's `listen` entries and the indices of its socket units. What is reported about those units
 /// is added to the service's `report`.
-pub fn listen(graph: &UnitGraph, at: usize, members: &[usize], report: &mut Ledger<'_>) -> (Vec<Listen>, Vec<usize>) {
+pub fn listen(
+    graph: &UnitGraph,
+    at: usize,
+    members: &[usize],
+    report: &mut Ledger<'_>,
+) -> (Vec<Listen>, Vec<usize>) {
     let sockets = sockets(graph, at);
     let mut listen = Vec::new();
     for socket in &sockets {
@@ -59,8 +64,12 @@ pub fn service_of(graph: &UnitGraph, socket: usize) -> Option<usize> {
     let stem = loaded.name.full.strip_suffix(".socket").filter(|_| !loaded.masked)?;
     let service = graph.find(&loaded.text("Socket", "Service", &format!("{stem}.service")))?;
     let own = &graph.units[service].loaded;
-    let is_named = graph.edges_from(service, &["Wants", "Requires", "BindsTo", "After"]).any(|e| e.to == Some(socket))
-        || own.words("Service", "Sockets").iter().any(|(_, word)| own.name.expand(&word.text).0 == loaded.name.full);
+    let is_named =
+        graph.edges_from(service, &["Wants", "Requires", "BindsTo", "After"]).any(|e| e.to == Some(socket))
+            || own
+                .words("Service", "Sockets")
+                .iter()
+                .any(|(_, word)| own.name.expand(&word.text).0 == loaded.name.full);
     (graph.units[socket].asked || is_named).then_some(service)
 }
 

@@ -90,7 +90,8 @@ impl Timers {
                     "OnCalendar" => match Calendar::parse(&a.value, None) {
                         Ok(calendar) if calendar.next(0).is_some() => calendars.push(a.value.clone()),
                         unusable => {
-                            ledger.leave(a, unusable.err().unwrap_or_else(|| "it matches no date".to_owned()));
+                            ledger
+                                .leave(a, unusable.err().unwrap_or_else(|| "it matches no date".to_owned()));
                             timers.has_lost_trigger = true;
                         }
                     },
@@ -104,10 +105,13 @@ impl Timers {
                 pairs.push(("late", string("infinity")));
             }
             for key in ["RandomizedDelaySec", "RandomizedOffsetSec"] {
-                let span = ledger.parse("Timer", key, |text| values::span(text).filter(|span| *span != INFINITY));
+                let span =
+                    ledger.parse("Timer", key, |text| values::span(text).filter(|span| *span != INFINITY));
                 pairs.extend(span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))));
                 if span.is_some() && !is_generated {
-                    ledger.remarks.push(format!("{key}= was converted to `spread`, a delay that is fixed for each host"));
+                    ledger.remarks.push(format!(
+                        "{key}= was converted to `spread`, a delay that is fixed for each host"
+                    ));
                 }
             }
             if ledger.parse("Timer", "DeferReactivation", values::boolean) == Some(true) {

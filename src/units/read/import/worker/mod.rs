@@ -154,7 +154,10 @@ impl<'s> ServiceImporter<'s> {
                 self.skip_line(line, INVALID);
             }
             for word in words {
-                match self.expand_specifiers(&word.text).and_then(|text| parse(&text).ok_or(INVALID.to_owned())) {
+                match self
+                    .expand_specifiers(&word.text)
+                    .and_then(|text| parse(&text).ok_or(INVALID.to_owned()))
+                {
                     Ok(parsed) => found.push(parsed),
                     Err(why) => self.skip_line(line, why),
                 }
@@ -199,7 +202,8 @@ impl<'s> ServiceImporter<'s> {
         let found: BTreeSet<String> = found.collect();
         if !found.is_empty() && !self.generated {
             let found: Vec<String> = found.into_iter().collect();
-            self.ledger.remarks
+            self.ledger
+                .remarks
                 .push(format!("{}: each specifier was replaced by its value on this host", found.join(", ")));
         }
     }
@@ -212,7 +216,10 @@ impl<'s> ServiceImporter<'s> {
         let Some(line) = self.unit().loaded.last("Service", "RemainAfterExit") else { return };
         match (remains, service.kind == "oneshot") {
             (Some(true), false) => {
-                self.skip_line(line, "only a service with `kind = \"oneshot\"` counts as done after it exits");
+                self.skip_line(
+                    line,
+                    "only a service with `kind = \"oneshot\"` counts as done after it exits",
+                );
             }
             (Some(false), true) => self.ledger.remark(line, "in a tree, a finished one-shot counts as done"),
             _ => {}
@@ -300,7 +307,10 @@ impl<'s> ServiceImporter<'s> {
         let most = self.take_duration("RestartMaxDelaySec");
         let (factor, max) = match (steps, most) {
             (Some(steps), Some(most))
-                if steps > 0.0 && most > service.delay && !service.delay.is_zero() && self.graph.release.0 >= 254 =>
+                if steps > 0.0
+                    && most > service.delay
+                    && !service.delay.is_zero()
+                    && self.graph.release.0 >= 254 =>
             {
                 ((most.as_secs_f64() / service.delay.as_secs_f64()).powf(1.0 / steps), most)
             }

@@ -57,7 +57,8 @@ impl ServiceImporter<'_> {
         }
         let mut directories = Vec::new();
         for (key, root, _) in DIRECTORIES {
-            for line in self.unit().loaded.many("Service", key).into_iter().filter(|a| a.value.contains(':')) {
+            for line in self.unit().loaded.many("Service", key).into_iter().filter(|a| a.value.contains(':'))
+            {
                 self.skip_line(line, "the directory is created, but not the symbolic link to it");
             }
             directories.extend(
@@ -68,7 +69,9 @@ impl ServiceImporter<'_> {
         }
         if !directories.is_empty() {
             if directories.iter().any(|path| path.starts_with("/run/")) {
-                self.ledger.remarks.push("directories in /run are not removed when the service stops".to_owned());
+                self.ledger
+                    .remarks
+                    .push("directories in /run are not removed when the service stops".to_owned());
             }
             self.set("directories", list(&directories));
         }

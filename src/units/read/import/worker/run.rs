@@ -184,7 +184,8 @@ impl<'s> ServiceImporter<'s> {
             }
         }
         if start.as_ref().is_some_and(|start| start.may_fail) {
-            self.ledger.remarks
+            self.ledger
+                .remarks
                 .push("the tree does not ignore a failure of the command, despite the `-` prefix".to_owned());
         }
         match start.filter(|_| lines.len() == written) {
@@ -202,7 +203,9 @@ impl<'s> ServiceImporter<'s> {
                 }
                 ready.iter().for_each(|(key, value)| self.set(key, value.clone()));
             }
-            None if self.unit().loaded.last("Service", "ExecStart").is_some() => self.set("command", UNWRITTEN),
+            None if self.unit().loaded.last("Service", "ExecStart").is_some() => {
+                self.set("command", UNWRITTEN)
+            }
             None => self.set("command", list(["/bin/true"])),
         }
         let mut before = self.take_commands("ExecStartPre");

@@ -1,0 +1,48 @@
+//! Renders the unit that creates a service's log files before each start.
+//!
+//! systemd opens `StandardOutput=append:` before every command of a service, so the service's own unit cannot
+//! create a missing directory. systemd would also create the file readable by all users.
+
+use super::common;
+use crate::plan::WorkerPlan;
+use crate::units::{Options, Scope, Section, Unit, escape, service, slices, template};
+
+/// Returns the unit that creates the log files of `service`, if it has any, and makes `service` require it.
+pub fn unit(service: &mut Unit, plan: &WorkerPlan, options: &Options) -> Option<Unit> {
+    let files = service::files_opened_by_systemd(plan);
+    if files.is_empty() {
+        return None;
+    }
+    let stem = service.name.strip_suffix(".service")?;
+    let (name, instance) = match stem.strip_suffix('@') {
+        Some(stem) => (format!("{stem}:log@.service"), format!("{stem}:log@%i.service")),
+        None => (format!("{stem}:log.service"), format!("{stem}:log.service")),
+    };
+    let rule = "the log files and their directories are created before each start";
+    service.set(Section::Unit, "Requires", &instance, "output.file", rule);
+    service.set(Section::Unit, "After", instance, "output.file", rule);
+
+    let mut unit = Unit::new(name, plan.path.clone());
+    common::add_description(&mut unit, &format!("{}: log files", plan.path), options);
+    unit.set(Section::Unit, "StartLimitIntervalSec", "0", "", "the unit runs as often as its service starts");
+    unit.set(Section::Service, "Type", "oneshot", "", "the service starts when the files exist");
+    for (file, access) in files {
+        let mut words = vec![options.program.display().to_string(), "units".into(), "log-file".into()];
+        let identity = Some(&plan.identity).filter(|_| options.scope == Scope::System);
+        let flags = [
+            ("user", access.user.clone()),
+            ("group", access.group.clone()),
+            ("mode", access.mode.map(|mode| format!("{mode:04o}"))),
+            ("service-user", identity.and_then(|identity| identity.user.clone())),
+            ("service-group", identity.and_then(|identity| identity.group.clone())),
+        ];
+        words.extend(flags.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?))));
+        words.extend(["--".to_owned(), file.display().to_string()]);
+        let rule = "creates the file with the owner and mode that `woodward run` would give it";
+        unit.set(Section::Service, "ExecStart", escape::command("", &words), "output.file", rule);
+    }
+    let slice = escape::specifiers(&slices::of_worker(&plan.path, options));
+    unit.set(Section::Service, "Slice", slice, "", "the cgroup of the service's supervisor");
+    template::fill(&mut unit);
+    Some(unit)
+}

@@ -1,0 +1,90 @@
+//! Finds the siblings that a child must wait for, beyond what `After=` expresses.
+//!
+//! `After=` waits only until a start has finished, whether or not it has succeeded. `Requires=` would also
+//! propagate stops and restarts. So the admission command gets the siblings as arguments, and waits for them
+//! itself (`systemd::waiting`).
+
+use std::fmt::{self, Display};
+
+use woodward_engine::spec::{Order, Restart, Strategy};
+
+use super::deviations::can_be_parked;
+use super::layout::{Layout, NodeIndex, NodeKind};
+
+/// The condition that a sibling must meet before a child starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rule {
+    /// The sibling is in the child's `after` list, and must be up.
+    After,
+    /// The sibling is earlier in the child's restart group. Its last start must not have failed.
+    Behind,
+    /// The sibling is an earlier supervisor, which must finish starting before the child's first start.
+    First,
+}
+
+/// A sibling's unit and the condition that it must meet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Wait {
+    pub rule: Rule,
+    pub unit: String,
+}
+
+impl Rule {
+    fn name(self) -> &'static str {
+        match self {
+            Rule::After => "after",
+            Rule::Behind => "behind",
+            Rule::First => "first",
+        }
+    }
+}
+
+impl Wait {
+    /// Parses an argument of the admission command. Returns `None` for any other kind of argument.
+    pub fn parse(word: &str) -> Option<Wait> {
+        let (name, unit) = word.split_once('=')?;
+        let rule = [Rule::After, Rule::Behind, Rule::First].into_iter().find(|rule| rule.name() == name)?;
+        Some(Wait { rule, unit: unit.to_owned() })
+    }
+}
+
+impl Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.rule.name(), self.unit)
+    }
+}
+
+/// Returns the siblings that a node waits for. Each of those waits for its own predecessors, so the list is
+/// short.
+pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
+    let node = &layout.nodes[at];
+    let (Some(child), Some((parent, supervisor))) = (node.child, layout.supervisor_of(at)) else {
+        return Vec::new();
+    };
+    let wait = |rule, at: NodeIndex| Wait { rule, unit: layout.nodes[at].unit.clone() };
+    // A lazy service counts as ready once its sockets are open, and a job never holds up a sibling.
+    let can_hold_up = |at: &NodeIndex| !layout.nodes[*at].lazy && !layout.nodes[*at].is_job();
+    if supervisor.order == Order::Dependencies {
+        let is_named =
+            |at: &NodeIndex| layout.nodes[*at].child.is_some_and(|it| child.after.contains(&it.id));
+        let named = layout.predecessors(at).into_iter().filter(can_hold_up).filter(is_named);
+        return named.map(|at| wait(Rule::After, at)).collect();
+    }
+    let is_group = matches!(supervisor.strategy, Strategy::RestForOne | Strategy::OneForAll);
+    let mut waits = Vec::new();
+    for earlier in layout.nodes[parent].children[..node.position].iter().rev().copied().filter(can_hold_up) {
+        let sibling = &layout.nodes[earlier];
+        if is_group {
+            waits.push(wait(Rule::Behind, earlier));
+        } else if matches!(sibling.kind, NodeKind::Supervisor(_)) {
+            waits.push(wait(Rule::First, earlier));
+        }
+        // This sibling takes part in every start, so it has already waited for the ones before it.
+        let always_starts = !is_group || sibling.has_restart_type(Restart::Permanent);
+        if always_starts && !sibling.is_manual() && !can_be_parked(layout, earlier) {
+            break;
+        }
+    }
+    waits.reverse();
+    waits
+}
