@@ -216,6 +216,8 @@ fn dependents_follow_a_failover_group_and_explain_its_moves() {
         let first = node(etcd, "gas01", &group);
         wait_until_on(&first, "gas01");
         let mut second = node(etcd, "gas02", &group);
+        // The nodes share a network namespace, so the second one has removed the address as a leftover of its own.
+        first.wait("the address to be restored", |_| has_address("10.9.0.9"));
         let logs_out = "after_stop = [[\"sh\", \"-c\", \"ip -o addr >>addresses\"]]\n";
         let antenna = host(etcd, "dv01", &format!("{ANTENNA}{logs_out}"));
         let containers = new_containers(&antenna, 0);
