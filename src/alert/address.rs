@@ -1,4 +1,6 @@
-//! The URL of a mail server or webhook.
+//! The URL of a mail server or webhook, and the file with its secret.
+
+use std::path::Path;
 
 use percent_encoding::percent_decode_str;
 use url::Url;
@@ -33,4 +35,12 @@ impl Address {
     pub(super) fn is_loopback(&self) -> bool {
         crate::net::http::is_loopback(&self.host)
     }
+}
+
+/// Reads the first line of a file, so it may block. `what` names the secret in an error.
+pub(super) fn read_secret(file: &Path, what: &str) -> Result<String, String> {
+    let cannot = |why: String| format!("cannot read the {what} in {}: {why}", file.display());
+    let text = crate::settings::file::text(file).map_err(|error| cannot(error.to_string()))?;
+    let line = text.lines().next().filter(|line| !line.is_empty());
+    line.map(str::to_owned).ok_or_else(|| cannot("the first line is empty".to_owned()))
 }

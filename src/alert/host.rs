@@ -14,10 +14,11 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use super::notification::{Notification, one_line};
+use super::notification::{Notification, clip, one_line};
+use super::problems::{Course, OpenProblems, Problem, Severity};
 use super::{Alerter, REPEAT_AFTER};
 use crate::os::clock;
-use crate::record::condition::{self, Condition};
+use crate::record::condition::{self, Condition, Verdict};
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::record::{Record, format, kinds};
@@ -36,6 +37,10 @@ const MAX_EVENTS: usize = 40;
 const MAX_UNREPORTED_AGE: Duration = REPEAT_AFTER.saturating_mul(2);
 /// How long the daemon waits at shutdown for the last message to be delivered.
 const LAST_DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which receivers such as Alertmanager are reminded of the problems that still last.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+/// The longest summary of one event, in bytes. It keeps a whole message small enough for a pipe.
+const MAX_SUMMARY: usize = 500;
 
 /// A task that follows the daemon's events and sends alerts until [`AlertWatcher::finish`] is called.
 pub struct AlertWatcher {
@@ -97,6 +102,9 @@ struct Collector {
     suspects: BTreeMap<String, u64>,
     /// When the conditions of the suspects are read next.
     check_at: Option<Instant>,
+    problems: OpenProblems,
+    /// When the next reminder is sent, if a receiver needs reminders.
+    remind_at: Option<Instant>,
 }
 
 /// An event that is worth reporting.
@@ -109,6 +117,8 @@ struct Alert {
     summary: String,
     /// Whether an operator has to act.
     needs_action: bool,
+    /// The problem that the event starts, or the problems that it ends.
+    problems: Vec<Problem>,
 }
 
 impl Collector {
@@ -139,6 +149,7 @@ impl Collector {
         record: &Record,
         mut ended: tokio::sync::oneshot::Receiver<()>,
     ) {
+        self.remind_at = post.needs_reminders().then(|| Instant::now() + INCIDENT_TIME);
         loop {
             let due = self.due.unwrap_or_else(|| Instant::now() + REPEAT_AFTER);
             tokio::select! {
@@ -152,6 +163,7 @@ impl Collector {
                 _ = &mut ended => break,
                 () = sleep_until(due), if self.due.is_some() => self.send_batch(post),
                 () = sleep_until(self.check_at.unwrap_or(due)), if self.check_at.is_some() => self.check_suspects(),
+                () = sleep_until(self.remind_at.unwrap_or(due)), if self.remind_at.is_some() => self.remind(post),
                 () = post.wait_until_idle(), if self.in_flight_seq.is_some() => {
                     self.in_flight_seq.take().into_iter().for_each(|last| record.set_last_alerted_seq(last));
                 }
@@ -196,22 +208,42 @@ impl Collector {
                 && self.reported_down.insert(path.clone())
             {
                 let summary = format!("{path} has failed. {}", verdict.reason);
-                self.add(Alert {
-                    at,
-                    path,
-                    kind: FactKind::Ended.name().to_owned(),
-                    summary,
-                    needs_action: true,
-                });
+                let problems = vec![self.problems.begin(&FactKind::Ended, &path, &summary, at)];
+                let kind = FactKind::Ended.name().to_owned();
+                self.add(Alert { at, path, kind, summary, needs_action: true, problems });
             }
         }
     }
 
-    fn add(&mut self, event: Alert) {
+    /// Reminds the receivers of the problems that last, and reports those that ended without an event of their own, such
+    /// as a parked service that was stopped or removed.
+    fn remind(&mut self, post: &Alerter) {
+        self.remind_at = Some(Instant::now() + REMINDER_INTERVAL);
+        let conditions = self.runtime.get().filter(|_| self.problems.all().next().is_some());
+        let conditions = conditions.map(Handle::conditions);
+        let mut problems = self.problems.end(|problem| {
+            let is_fine =
+                |verdict: &Verdict| matches!(verdict.condition, Condition::Healthy | Condition::Stopped);
+            problem.severity == Severity::Critical
+                && conditions.as_ref().is_some_and(|all| all.at(&problem.path).is_none_or(is_fine))
+        });
+        // Such a receiver groups alerts itself, so it gets the events that wait for the next batch at once.
+        let pending = self.events.iter().flat_map(|event| &event.problems);
+        problems
+            .extend(pending.filter(|problem| matches!(problem.course, Course::Once | Course::Over)).cloned());
+        problems.extend(self.problems.all().cloned());
+        if !problems.is_empty() {
+            post.remind(problems);
+        }
+    }
+
+    fn add(&mut self, mut event: Alert) {
+        event.summary = clip(&event.summary, MAX_SUMMARY).into_owned();
         self.events.push(event);
         let now = Instant::now();
         let quiet = self.sent.map_or(now, |sent| sent + REPEAT_AFTER);
         self.due.get_or_insert(quiet.max(now + INCIDENT_TIME));
+        self.remind_at = self.remind_at.map(|at| at.min(now + INCIDENT_TIME));
     }
 
     /// Returns the alert for an event, or `None` if it needs none. Also tracks what is down and which health
@@ -253,8 +285,7 @@ impl Collector {
                 (fact.text.clone(), true)
             }
             FactKind::HistoryBack | FactKind::JournalBack | FactKind::KeptAgain => {
-                let lost = fact.kind.replace("_back", "_lost").replace("kept_again", "not_kept");
-                if !self.reported_down.remove(&lost) {
+                if !self.reported_down.remove(&start_of(&fact.kind)) {
                     return None;
                 }
                 (fact.text.clone(), false)
@@ -264,7 +295,19 @@ impl Collector {
             FactKind::OutputBack => (fact.text.clone(), false),
             _ => return None,
         };
-        Some(Alert { at: fact.at, path: path.clone(), kind: fact.kind.clone(), summary, needs_action })
+        let problems = match fact.kind() {
+            kind if needs_action => vec![self.problems.begin(&kind, path, &summary, fact.at)],
+            FactKind::Ready | FactKind::Done => self.problems.end_at(path),
+            _ => self.problems.end(|problem| problem.kind == start_of(&fact.kind)),
+        };
+        Some(Alert {
+            at: fact.at,
+            path: path.clone(),
+            kind: fact.kind.clone(),
+            summary,
+            needs_action,
+            problems,
+        })
     }
 
     fn send_batch(&mut self, post: &Alerter) {
@@ -274,6 +317,11 @@ impl Collector {
         post.send(&build_message(&events, &post.settings.node));
         self.in_flight_seq = Some(self.last_seq);
     }
+}
+
+/// Returns the kind of the write failure that an event of this kind ends.
+fn start_of(kind: &str) -> String {
+    kind.replace("_back", "_lost").replace("kept_again", "not_kept")
 }
 
 /// Builds one message for all the alerts. The first one that needs action provides the subject.
@@ -310,6 +358,7 @@ fn build_message(events: &[Alert], host: &str) -> Notification {
         repeats: false,
         lost: 0,
         fields: json!({ "node": host, "path": first.path, "at": first.at, "events": events.len() }),
+        problems: events.iter().flat_map(|event| event.problems.iter().cloned()).collect(),
     }
 }
 
@@ -389,6 +438,7 @@ mod tests {
             kind: "parked".to_owned(),
             summary: format!("{path} is parked: x\nSubject: y"),
             needs_action,
+            problems: Vec::new(),
         };
         let message = build_message(&[event("t/a", false), event("t/b", true)], "gas01");
         assert_eq!(message.subject, "[woodward gas01] t/b is parked (other events: 1)");

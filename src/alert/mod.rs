@@ -1,4 +1,4 @@
-//! Sends alerts to operators: by email (`sendmail -t` or SMTP) and by webhook (JSON).
+//! Sends alerts to operators: by email (`sendmail -t` or SMTP), by webhook and through a site's own command.
 //!
 //! Sending never blocks. [`Alerter::send`] puts a message into one short queue per channel, and each channel
 //! delivers and retries on its own. Messages that do not fit or cannot be delivered are counted, and the next
@@ -6,49 +6,41 @@
 //!
 //! * [`host`] decides which events on a single host cause an alert. Alerts about a cluster are in
 //!   `cluster::mail`.
-//! * `notification` formats a message.
-//! * `smtp` and `webhook` are the two transports that use the network.
+//! * `notification` is a message, and `problems` tracks which of the reported problems still last.
+//! * `delivery` retries, and `transport` makes one attempt. `smtp` and `webhook` use the network.
 
 mod address;
+mod delivery;
 pub mod host;
 pub(crate) mod notification;
+pub(crate) mod problems;
 #[cfg(feature = "smtp")]
 mod smtp;
+mod transport;
 mod webhook;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::mpsc::{Receiver, Sender, channel};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::sync::mpsc::{Sender, channel};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
-use crate::os::{ExitStatus, Os};
-use crate::runtime::command;
+use crate::os::{Os, clock};
+use crate::settings::WebhookFormat;
 use crate::sync::Locked;
+use delivery::{QUEUE_CAPACITY, deliver};
 use notification::Notification;
+use problems::Problem;
+use transport::{Receipt, Transport};
 use webhook::Webhook;
 
-/// The number of messages that may be queued per channel.
-const QUEUE_CAPACITY: usize = 64;
-/// A delivery attempt fails if it takes longer than this.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The ages at which an undelivered message is retried. It is dropped after the last retry. The schedule
-/// covers the time that a mail server needs to reboot, or an operator to notice the outage.
-const RETRY_AT: [Duration; 6] = [
-    Duration::from_secs(2),
-    Duration::from_secs(17),
-    Duration::from_secs(77),
-    Duration::from_secs(377),
-    Duration::from_secs(1277),
-    Duration::from_secs(3977),
-];
-/// The longest retry delay while several messages are pending, because what blocks one message may not affect
-/// the others.
-const MAX_DELAY_WITH_BACKLOG: Duration = Duration::from_secs(60);
 /// The same alert is not sent twice within this time.
 pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(600);
 
@@ -69,6 +61,16 @@ pub struct Settings {
     pub cluster: String,
     /// The URL of a mail server to use instead of `sendmail`, such as `smtp://host:25`.
     pub smtp: Option<String>,
+    /// The format of the webhook's request body.
+    pub webhook_format: WebhookFormat,
+    /// Additional request headers for the webhook, as `NAME: VALUE` separated by commas.
+    pub webhook_headers: String,
+    /// The file whose first line replaces `{secret}` in the webhook's URL and headers.
+    pub webhook_secret_file: Option<PathBuf>,
+    /// The URL of the webhook's HTTP proxy, or `off`. If empty, the environment names the proxy.
+    pub webhook_proxy: String,
+    /// The command line that is run for each alert. Empty for none.
+    pub command: String,
 }
 
 /// Queues alerts for delivery on all channels. It is cheap to clone. After the last clone is dropped, queued
@@ -93,13 +95,47 @@ struct Channel {
     delivery: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// The mechanism that delivers a notification.
-#[derive(Clone)]
-enum Transport {
-    Sendmail(Os, Arc<Settings>),
-    #[cfg(feature = "smtp")]
-    Smtp(smtp::Server, Arc<Settings>),
-    Webhook(Webhook),
+/// The result of sending a test alert through one channel.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct TestResult {
+    /// The setting that configures the channel: `sendmail`, `smtp`, `webhook` or `alert_command`.
+    pub channel: String,
+    /// Whether the receiver accepted the alert for every recipient.
+    pub accepted: bool,
+    /// The receiver's answer, or why there is none.
+    pub answer: String,
+}
+
+/// Sends test alerts through the channels of a daemon.
+#[derive(Clone, Debug, Default)]
+pub struct Tester {
+    node: String,
+    transports: Vec<Transport>,
+    /// The channels whose settings are invalid.
+    disabled: Vec<TestResult>,
+}
+
+impl Tester {
+    /// Makes one delivery attempt on every channel at the same time, bypassing the queues.
+    pub(crate) async fn run(&self, operator: &str) -> Vec<TestResult> {
+        let notification = Notification::test(&self.node, operator, clock::wall());
+        let start = |transport: &Transport| {
+            let (transport, notification) = (transport.clone(), notification.clone());
+            tokio::spawn(async move { transport.send(&notification, &mut Vec::new()).await })
+        };
+        let attempts: Vec<_> = self.transports.iter().map(start).collect();
+        let mut results = self.disabled.clone();
+        for (transport, attempt) in self.transports.iter().zip(attempts) {
+            let (accepted, answer) = match attempt.await {
+                Ok(Ok(Receipt::Accepted(answer))) => (true, answer),
+                Ok(Ok(Receipt::Partial(answer))) => (false, answer),
+                Ok(Err(error)) => (false, error.to_string()),
+                Err(error) => (false, error.to_string()),
+            };
+            results.push(TestResult { channel: transport.name().to_owned(), accepted, answer });
+        }
+        results
+    }
 }
 
 impl Settings {
@@ -119,7 +155,17 @@ impl Settings {
 
     /// Returns why the webhook cannot be used, if so.
     pub(crate) fn webhook_error(&self) -> Option<String> {
-        Webhook::new(self.webhook.as_ref()?).err().map(|why| format!("cannot use webhook: {why}"))
+        Webhook::new(self.webhook.as_ref()?, self).err().map(|why| format!("cannot use webhook: {why}"))
+    }
+
+    /// Returns why `alert_command` cannot be used, if so.
+    pub(crate) fn command_error(&self) -> Option<String> {
+        self.command_arguments().err()
+    }
+
+    fn command_arguments(&self) -> Result<Vec<String>, String> {
+        shlex::split(&self.command)
+            .ok_or_else(|| "cannot use alert_command: a quote is not closed".to_owned())
     }
 }
 
@@ -129,6 +175,7 @@ impl Alerter {
         if let Some(why) = settings.mail_error().or_else(|| settings.webhook_error()) {
             return Err(why);
         }
+        let command = settings.command_arguments()?;
         let me = Arc::new(Settings { to: rejoin_addresses(&settings.to), ..settings });
         let mut transports = Vec::new();
         match &me.smtp {
@@ -136,10 +183,13 @@ impl Alerter {
             #[cfg(feature = "smtp")]
             Some(url) => transports.push(Transport::Smtp(smtp::Server::new(url, &me)?, me.clone())),
             _ if me.sendmail.is_empty() => {}
-            _ => transports.push(Transport::Sendmail(os, me.clone())),
+            _ => transports.push(Transport::Sendmail(os.clone(), me.clone())),
         }
         if let Some(url) = &me.webhook {
-            transports.push(Transport::Webhook(Webhook::new(url)?));
+            transports.push(Transport::Webhook(Arc::new(Webhook::new(url, &me)?)));
+        }
+        if !command.is_empty() {
+            transports.push(Transport::Command(os, command));
         }
         let in_flight = InFlightCount::default();
         let channels = transports.into_iter().map(|transport| {
@@ -164,6 +214,32 @@ impl Alerter {
                 }
             }
         });
+    }
+
+    /// Returns a tester for these channels, which also reports the `disabled` ones.
+    pub(crate) fn tester(&self, disabled: Vec<TestResult>) -> Tester {
+        let transports = self.channels.iter().map(|channel| channel.transport.clone()).collect();
+        Tester { node: self.settings.node.clone(), transports, disabled }
+    }
+
+    /// Returns whether a receiver needs to be reminded of problems for as long as they last.
+    pub(crate) fn needs_reminders(&self) -> bool {
+        self.channels.iter().any(|channel| channel.transport.needs_reminders())
+    }
+
+    /// Sends the current problems to the receivers that would otherwise let them expire. It makes one attempt,
+    /// because the next reminder follows soon.
+    pub(crate) fn remind(&self, problems: Vec<Problem>) {
+        let fields = json!({ "node": self.settings.node });
+        let reminder = Notification { problems, fields, ..Notification::default() };
+        for channel in self.channels.iter().filter(|channel| channel.transport.needs_reminders()) {
+            let (transport, reminder) = (channel.transport.clone(), reminder.clone());
+            tokio::spawn(async move {
+                if let Err(why) = transport.send(&reminder, &mut Vec::new()).await {
+                    tracing::warn!(way = transport.name(), %why, "cannot renew the alerts that still apply");
+                }
+            });
+        }
     }
 
     /// Returns whether at least one channel is configured.
@@ -229,295 +305,9 @@ fn rejoin_addresses(parts: &[String]) -> Vec<String> {
     whole
 }
 
-/// A message that has not been delivered yet.
-struct Pending {
-    notification: Notification,
-    /// The time of the first delivery attempt.
-    first_attempt: Instant,
-    /// The recipients that already have the message.
-    delivered_to: Vec<String>,
-}
-
-/// Why a message was not delivered.
-enum DeliveryError {
-    /// The server cannot be reached, so other messages would fail too.
-    Unreachable(String),
-    /// The server rejected this message, permanently or temporarily.
-    Refused(String),
-}
-
-/// Delivers notifications in order until the queue is closed. A rejected message does not delay the others.
-async fn deliver(
-    transport: Transport,
-    mut notifications: Receiver<Notification>,
-    lost: Arc<AtomicU64>,
-    underway: InFlightCount,
-) {
-    let mut reported_losses = 0;
-    let mut waiting: Vec<Pending> = Vec::new();
-    let mut is_last = false;
-    loop {
-        if waiting.is_empty() {
-            let Some(notification) = notifications.recv().await else { return };
-            waiting.push(Pending::new(notification));
-        }
-        while waiting.len() < QUEUE_CAPACITY
-            && let Ok(notification) = notifications.try_recv()
-        {
-            waiting.push(Pending::new(notification));
-        }
-        let mut is_unreachable = false;
-        for mut message in std::mem::take(&mut waiting) {
-            if is_unreachable && !is_last {
-                waiting.push(message);
-                continue;
-            }
-            let losses = lost.load(Ordering::Relaxed);
-            message.notification.lost = losses - reported_losses;
-            let tried =
-                timeout(DELIVERY_TIMEOUT, transport.send(&message.notification, &mut message.delivered_to));
-            let why = match tried.await {
-                Ok(Ok(())) => {
-                    reported_losses = losses;
-                    underway.send_modify(|count| *count -= 1);
-                    continue;
-                }
-                Ok(Err(DeliveryError::Refused(why))) => why,
-                Ok(Err(DeliveryError::Unreachable(why))) => {
-                    is_unreachable = true;
-                    why
-                }
-                Err(_) => {
-                    is_unreachable = true;
-                    "timed out".to_owned()
-                }
-            };
-            let (way, subject) = (transport.name(), &message.notification.subject);
-            tracing::warn!(way, subject, why, "cannot deliver a message");
-            // A message that fails during shutdown stays in flight, so that the next daemon sends it again.
-            if is_last {
-                continue;
-            }
-            if message.retry_at().is_none() {
-                underway.send_modify(|count| *count -= 1);
-                lost.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(way, subject, "dropping an alert: the last delivery attempt failed");
-            } else {
-                waiting.push(message);
-            }
-        }
-        let Some(due) = waiting.iter().filter_map(Pending::retry_at).min() else { continue };
-        let soon = Instant::now() + MAX_DELAY_WITH_BACKLOG;
-        loop {
-            let until = if waiting.len() > 1 { due.min(soon) } else { due };
-            if waiting.len() >= QUEUE_CAPACITY {
-                sleep_until(until).await;
-                break;
-            }
-            match timeout_at(until, notifications.recv()).await {
-                Ok(Some(another)) => waiting.push(Pending::new(another)),
-                // The daemon is shutting down and waits for this task, so make only one more attempt.
-                Ok(None) => {
-                    is_last = true;
-                    sleep(RETRY_AT[0]).await;
-                    break;
-                }
-                Err(_) => break,
-            }
-        }
-    }
-}
-
-impl Pending {
-    fn new(notification: Notification) -> Pending {
-        Pending { notification, first_attempt: Instant::now(), delivered_to: Vec::new() }
-    }
-
-    /// Returns the time of the next retry, or `None` if no retries are left.
-    fn retry_at(&self) -> Option<Instant> {
-        let age = self.first_attempt.elapsed();
-        RETRY_AT.iter().find(|at| **at > age).map(|at| self.first_attempt + *at)
-    }
-}
-
-impl std::fmt::Debug for Transport {
-    /// Leaves out the addresses, which may contain passwords.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl Transport {
-    /// Reads the files that a delivery needs, so it may block.
-    fn check_files(&self) -> Result<(), String> {
-        match self {
-            Transport::Sendmail(_, me) => {
-                match me.sendmail.first().filter(|program| program.starts_with('/')) {
-                    Some(program) if !std::path::Path::new(program).exists() => {
-                        Err(format!("{program} does not exist; install a mail program or set smtp"))
-                    }
-                    _ => Ok(()),
-                }
-            }
-            #[cfg(feature = "smtp")]
-            Transport::Smtp(server, _) => server.transport().map(drop),
-            Transport::Webhook(webhook) => webhook.tls().map(drop),
-        }
-    }
-
-    fn name(&self) -> &'static str {
-        match self {
-            Transport::Sendmail(..) => "sendmail",
-            #[cfg(feature = "smtp")]
-            Transport::Smtp(..) => "smtp",
-            Transport::Webhook(..) => "webhook",
-        }
-    }
-
-    /// Makes one delivery attempt. `reached` collects the recipients that a retry can skip.
-    #[cfg_attr(
-        not(feature = "smtp"),
-        allow(unused_variables, reason = "only SMTP delivers to each recipient separately")
-    )]
-    async fn send(
-        &self,
-        notification: &Notification,
-        reached: &mut Vec<String>,
-    ) -> Result<(), DeliveryError> {
-        match self {
-            Transport::Sendmail(os, me) => {
-                let mut command = me.sendmail.clone();
-                command.extend(["-t".to_owned(), "-i".to_owned()]);
-                let text = notification.to_email(&me.to, me.from.as_deref());
-                let ended = command::run(os, "+mail", &command, text.as_bytes(), DELIVERY_TIMEOUT).await;
-                let ended = ended.map_err(DeliveryError::Unreachable)?;
-                if ended.status == ExitStatus::Code(0) {
-                    Ok(())
-                } else {
-                    Err(DeliveryError::Refused(ended.describe()))
-                }
-            }
-            #[cfg(feature = "smtp")]
-            Transport::Smtp(server, me) => smtp::send(server, me, notification, reached).await,
-            Transport::Webhook(webhook) => webhook.post(notification).await,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-
-    /// Starts delivering one message to an unreachable server. Returns the delivery task, its queue, the loss
-    /// counter, and the server's socket, which stays bound so that no other test gets the port.
-    async fn deliver_to_unreachable_server()
-    -> (JoinHandle<()>, Sender<Notification>, Arc<AtomicU64>, tokio::net::TcpSocket) {
-        let silent = tokio::net::TcpSocket::new_v4().expect("a socket");
-        silent.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
-        let url = format!("http://{}/hook", silent.local_addr().expect("its own"));
-        let webhook = Transport::Webhook(Webhook::new(&url).expect("a valid URL"));
-        let (queue, notifications) = channel(QUEUE_CAPACITY);
-        let lost = Arc::<AtomicU64>::default();
-        let delivery = tokio::spawn(deliver(
-            webhook,
-            notifications,
-            lost.clone(),
-            Arc::new(watch::Sender::new(QUEUE_CAPACITY)),
-        ));
-        queue.send(Notification::default()).await.expect("it is taken");
-        (delivery, queue, lost, silent)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_message_is_still_retried_after_a_fifteen_minute_outage() {
-        let (_delivery, _queue, lost, _port) = deliver_to_unreachable_server().await;
-        sleep(Duration::from_secs(15 * 60)).await;
-        assert_eq!(lost.load(Ordering::Relaxed), 0);
-        sleep(Duration::from_secs(2 * 3600)).await;
-        assert_eq!(lost.load(Ordering::Relaxed), 1, "it is given up some time");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_message_is_still_retried_when_another_is_queued_behind_it() {
-        let (_delivery, queue, lost, _port) = deliver_to_unreachable_server().await;
-        sleep(Duration::from_secs(10 * 60)).await;
-        queue.send(Notification::default()).await.expect("it is taken");
-        sleep(Duration::from_secs(30 * 60)).await;
-        assert_eq!(lost.load(Ordering::Relaxed), 0);
-        sleep(Duration::from_secs(2 * 3600)).await;
-        assert_eq!(lost.load(Ordering::Relaxed), 2);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn shutdown_does_not_wait_for_an_unreachable_server() {
-        let (delivery, queue, _, _port) = deliver_to_unreachable_server().await;
-        sleep(Duration::from_secs(10 * 60)).await;
-        drop(queue);
-        // This timeout is longer than one attempt may take, but shorter than the current retry delay.
-        assert!(timeout(2 * DELIVERY_TIMEOUT, delivery).await.is_ok(), "it has given up");
-    }
-
-    /// Starts a webhook server that responds with `answer` to any message containing `bad`, and forwards the
-    /// messages that it accepts.
-    fn webhook_rejecting_bad(answer: &'static str) -> (Transport, std::sync::mpsc::Receiver<String>) {
-        use std::io::{BufRead, BufReader, Read, Write};
-
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let url = format!("http://{}/hook", listener.local_addr().expect("its own"));
-        let (sender, taken) = std::sync::mpsc::channel();
-        std::thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let mut reader = BufReader::new(stream.try_clone().expect("a copy"));
-                let (mut length, mut line) = (0, String::new());
-                while reader.read_line(&mut line).is_ok_and(|count| count > 2) {
-                    let line = std::mem::take(&mut line).to_lowercase();
-                    length = line
-                        .strip_prefix("content-length:")
-                        .map_or(length, |n| n.trim().parse().expect("a number"));
-                }
-                let mut body = vec![0; length];
-                reader.read_exact(&mut body).expect("the body comes");
-                let body = String::from_utf8(body).expect("it is JSON");
-                let status = if body.contains("bad") { answer } else { "200 OK" };
-                // The test may have ended.
-                if status == "200 OK" {
-                    let _ = sender.send(body);
-                }
-                let _ = write!(stream, "HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
-            }
-        });
-        (Transport::Webhook(Webhook::new(&url).expect("a valid URL")), taken)
-    }
-
-    fn with_subject(subject: &str) -> Notification {
-        Notification { subject: subject.to_owned(), fields: json!({}), ..Notification::default() }
-    }
-
-    #[tokio::test]
-    async fn a_rejected_message_does_not_delay_others() {
-        let (webhook, taken) = webhook_rejecting_bad("500 Internal Server Error");
-        let (queue, notifications) = channel(QUEUE_CAPACITY);
-        let underway = Arc::new(watch::Sender::new(3));
-        let delivery = tokio::spawn(deliver(webhook, notifications, Arc::default(), underway.clone()));
-        for subject in ["bad", "good", "better"] {
-            queue.send(with_subject(subject)).await.expect("it is taken");
-        }
-        underway.subscribe().wait_for(|count| *count == 1).await.expect("it goes on");
-        let taken: Vec<String> = taken.try_iter().collect();
-        assert!(taken.len() == 2 && taken[0].contains("good") && taken[1].contains("better"), "{taken:?}");
-        delivery.abort();
-    }
-
-    #[tokio::test]
-    async fn a_webhook_redirect_is_reported_with_the_new_url() {
-        let (webhook, _taken) =
-            webhook_rejecting_bad("308 Permanent Redirect\r\nlocation: https://chat.test/hook");
-        let carried = webhook.send(&with_subject("bad"), &mut Vec::new()).await;
-        let Err(DeliveryError::Refused(why)) = carried else { panic!("it is not delivered") };
-        assert!(why.contains("308") && why.contains("set webhook to \"https://chat.test/hook\""), "{why}");
-    }
 
     #[test]
     fn a_quoted_name_may_contain_a_comma() {

@@ -1,6 +1,11 @@
 //! Formats an alert as an email for operators and as JSON for webhooks.
 
-use serde_json::Value;
+use std::borrow::Cow;
+
+use serde_json::{Value, json};
+
+use super::problems::{Course, Problem, Severity};
+use crate::record::format::rfc3339;
 
 /// One alert message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,9 +23,36 @@ pub(crate) struct Notification {
     pub lost: u64,
     /// Additional JSON fields for the webhook.
     pub fields: Value,
+    /// The problems that have started or ended, oldest first.
+    pub problems: Vec<Problem>,
 }
 
 impl Notification {
+    /// Returns the message of `woodward test-alert`.
+    pub(super) fn test(node: &str, operator: &str, at: u64) -> Notification {
+        let (kind, summary) = ("test".to_owned(), format!("{operator} is testing the alerts of {node}"));
+        let rows = vec![
+            ("What", summary.clone()),
+            ("Do", "No action is needed.".to_owned()),
+            ("When", format!("{} (reported by {node})", rfc3339(at))),
+        ];
+        let (severity, course) = (Severity::Info, Course::Once);
+        Notification {
+            subject: one_line(&format!("[woodward {node}] test alert")),
+            kind: kind.clone(),
+            rows,
+            fields: json!({ "node": node, "path": "", "at": at, "events": 1 }),
+            problems: vec![Problem { kind, path: String::new(), summary, since: at, severity, course }],
+            ..Notification::default()
+        }
+    }
+
+    /// Returns the severity of the worst problem that the message reports as new.
+    pub(super) fn severity(&self) -> Severity {
+        let new = self.problems.iter().filter(|problem| problem.course != Course::Over);
+        new.map(|problem| problem.severity).max().unwrap_or(Severity::Info)
+    }
+
     /// Returns the email with its headers, as `sendmail -t` expects it.
     pub(crate) fn to_email(&self, to: &[String], from: Option<&str>) -> String {
         let mut text =
@@ -34,7 +66,8 @@ impl Notification {
         text + &self.text()
     }
 
-    fn text(&self) -> String {
+    /// Returns the body without the subject.
+    pub(super) fn text(&self) -> String {
         let mut text = String::new();
         for (name, value) in &self.rows {
             text += &format!("{:<6}{}\n", format!("{name}:"), value.trim().replace('\n', "\n      "));
@@ -51,6 +84,7 @@ impl Notification {
         all["kind"] = self.kind.clone().into();
         all["subject"] = self.subject.clone().into();
         all["text"] = format!("{}\n{}", self.subject, self.text()).into();
+        all["severity"] = self.severity().name().into();
         all["lost"] = self.lost.into();
         for (name, value) in
             self.rows.iter().filter(|(name, _)| matches!(*name, "From" | "To" | "Why" | "Do"))
@@ -64,6 +98,15 @@ impl Notification {
 /// Makes text safe for a header: cuts it to 200 characters and replaces control characters.
 pub(crate) fn one_line(text: &str) -> String {
     text.chars().take(200).map(|c| if c.is_control() { '?' } else { c }).collect()
+}
+
+/// Shortens text to at most `limit` bytes, and marks the cut with `...`.
+pub(super) fn clip(text: &str, limit: usize) -> Cow<'_, str> {
+    if text.len() <= limit {
+        return text.into();
+    }
+    let end = (0..=limit.saturating_sub(3)).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    format!("{}...", &text[..end]).into()
 }
 
 /// Formats an address such as `Jörg <ops@site>` for a header. Only the display name is encoded.

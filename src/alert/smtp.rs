@@ -11,18 +11,19 @@ use lettre::transport::smtp::extension::ClientId;
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use tokio::task::spawn_blocking;
 
-use super::address::Address;
-use super::notification::Notification;
-use super::{DeliveryError, Settings};
+use super::Settings;
+use super::address::{Address, read_secret};
+use super::notification::{Notification, one_line};
+use super::transport::{DeliveryError, Receipt};
 use crate::os::clock;
-use crate::settings;
 
 /// A mail server, and how to log in to it.
 #[derive(Clone)]
 pub(super) struct Server {
     host: String,
     port: u16,
-    hello: Option<String>,
+    /// The name that is sent with `EHLO`.
+    hello: String,
     encryption: Encryption,
     login: Option<(String, Password)>,
 }
@@ -89,6 +90,7 @@ impl Server {
                 .map_err(|why| format!("{why}: a mail server needs addresses of the form NAME@HOST"))?;
         }
         let hello = Some(address.url.path().trim_matches('/').to_owned()).filter(|name| !name.is_empty());
+        let hello = hello.unwrap_or_else(|| default_hello(&settings.node));
         Ok(Server { port: address.url.port().unwrap_or(port), host: address.host, hello, encryption, login })
     }
 
@@ -107,9 +109,7 @@ impl Server {
         };
         let mut builder =
             AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&self.host).port(self.port).tls(tls);
-        if let Some(name) = &self.hello {
-            builder = builder.hello_name(ClientId::Domain(name.clone()));
-        }
+        builder = builder.hello_name(ClientId::Domain(self.hello.clone()));
         if let Some((user, password)) = &self.login {
             builder = builder.credentials(Credentials::new(user.clone(), password.read()?));
         }
@@ -137,12 +137,7 @@ impl Password {
     fn read(&self) -> Result<String, String> {
         match self {
             Password::Given(password) => Ok(password.clone()),
-            Password::File(file) => {
-                let cannot = |why: String| format!("cannot read the password in {}: {why}", file.display());
-                let text = settings::file::text(file).map_err(|error| cannot(error.to_string()))?;
-                let line = text.lines().next().filter(|line| !line.is_empty());
-                line.map(str::to_owned).ok_or_else(|| cannot("the first line is empty".to_owned()))
-            }
+            Password::File(file) => read_secret(file, "password"),
         }
     }
 }
@@ -164,6 +159,13 @@ fn default_sender(node: &str) -> String {
     if bare_address(&address).is_ok() { address } else { "woodward@localhost".to_owned() }
 }
 
+/// Returns the name for `EHLO`. Relays refuse a loopback address there, and strict ones also a name without a domain.
+fn default_hello(node: &str) -> String {
+    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+    let is_better = !node.contains('.') && host.contains('.') && !host.starts_with("localhost");
+    default_sender(if is_better { &host } else { node }).replacen("woodward@", "", 1)
+}
+
 /// Sends the email to all recipients that are not in `reached`. If the server rejects it, each recipient is
 /// tried separately, so that an unknown address or a full mailbox does not affect the others.
 pub(super) async fn send(
@@ -171,7 +173,7 @@ pub(super) async fn send(
     me: &Settings,
     notification: &Notification,
     reached: &mut Vec<String>,
-) -> Result<(), DeliveryError> {
+) -> Result<Receipt, DeliveryError> {
     let from = me.from.clone().unwrap_or_else(|| default_sender(&me.node));
     let to: Result<Vec<lettre::Address>, String> = me.to.iter().map(|to| bare_address(to)).collect();
     let mut to = to.map_err(DeliveryError::Refused)?;
@@ -190,23 +192,36 @@ pub(super) async fn send(
         .map_err(|error| DeliveryError::Unreachable(error.to_string()))?
         .map_err(DeliveryError::Unreachable)?;
     let refusal = match transport.send_raw(&envelope(to.clone())?, text.as_bytes()).await {
-        Ok(_) => return Ok(()),
+        Ok(reply) => {
+            let text = reply.message().collect::<Vec<_>>().join(" ");
+            return Ok(Receipt::Accepted(one_line(&format!("{} {text}", reply.code()))));
+        }
         Err(error) if error.is_permanent() || error.is_transient() => error,
         Err(error) => return Err(DeliveryError::Unreachable(server.explain(&error))),
     };
     let mut later = refusal.is_transient().then(|| refusal.to_string());
+    let mut rejected = Vec::new();
     if to.len() > 1 {
         later = None;
         for address in to {
             match transport.send_raw(&envelope(vec![address.clone()])?, text.as_bytes()).await {
                 Ok(_) => reached.push(address.to_string()),
-                Err(why) if why.is_permanent() => tracing::warn!(%address, %why, "cannot deliver a message"),
+                Err(why) if why.is_permanent() => {
+                    tracing::warn!(%address, %why, "cannot deliver a message");
+                    rejected.push(format!("{address}: {why}"));
+                }
                 Err(why) => later = Some(format!("{address}: {why}")),
             }
         }
     }
     match later {
-        None if !reached.is_empty() => Ok(()),
+        None if !reached.is_empty() => {
+            let accepted = format!("accepted for {}", reached.join(", "));
+            Ok(match rejected.is_empty() {
+                true => Receipt::Accepted(accepted),
+                false => Receipt::Partial(format!("{accepted}, but not for {}", rejected.join("; "))),
+            })
+        }
         later => Err(DeliveryError::Refused(later.unwrap_or_else(|| refusal.to_string()))),
     }
 }

@@ -15,7 +15,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["start", "stop", "restart", "reload", "signal", "hold", "release", "set", "attach", "exec"],
     ),
     ("Write and test trees", &["check", "plan", "simulate", "import", "chaos", "replay"]),
-    ("Deploy", &["units", "cluster", "pacemaker"]),
+    ("Deploy", &["units", "cluster", "pacemaker", "test-alert"]),
     ("Advanced", &["settings", "trees", "sweep", "forget", "ready", "guard", "completions", "help"]),
 ];
 
@@ -115,6 +115,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("cluster fence", "Test the fence agents of a node without switching it off", "--test node1"),
     ("cluster audit", "Check the events of two nodes for split brain", "node1.json node2.json"),
     ("pacemaker generate", "Write the Pacemaker configuration for a tree", "shop.toml > shop.crm"),
+    ("test-alert", "Check that alerts reach their receivers", ""),
     ("settings", "Show every setting and where its value comes from", ""),
     ("settings", "Check a value before you use it", "--set history_keep=3"),
     ("trees", "List the tree files that woodward runs by default", ""),

@@ -1,4 +1,4 @@
-//! `woodward metrics`: prints the metrics of all trees in the OpenMetrics format.
+//! `woodward metrics`: prints the metrics of all trees.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -6,13 +6,16 @@ use std::process::ExitCode;
 use crate::control::offline;
 use crate::control::target::{self, Target, warn_about_silent};
 use crate::report::{self, Code, Failure};
-use crate::web::metrics::{self, Told};
+use crate::web::metrics::{self, Format, Told};
 
 /// Print the metrics of all trees for Prometheus
 ///
-/// The format is OpenMetrics. `woodward web` serves the same text at /metrics.
+/// `woodward web` serves the same metrics at /metrics.
 #[derive(clap::Args)]
 pub struct Args {
+    /// The text format; use prometheus for a textfile collector or a Pushgateway
+    #[arg(long, value_enum, default_value_t)]
+    format: Format,
     /// The directory that was given to `run --state`
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
@@ -39,7 +42,7 @@ fn print(args: &Args) -> Result<Code, Failure> {
         Err(failure) => {
             let failed = failed_trees(&[]);
             if failure.code == Code::NoDaemon && !failed.rows.is_empty() {
-                report::print(&metrics::text_with_absent(&Told::default(), &failed));
+                report::print(&metrics::text_with_absent(&Told::default(), &failed, args.format));
             }
             return Err(failure);
         }
@@ -50,6 +53,6 @@ fn print(args: &Args) -> Result<Code, Failure> {
         silent => warn_about_silent(silent.as_ref(), "its metrics are missing"),
     }
     let running: Vec<String> = client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect();
-    report::print(&metrics::text_with_absent(&told, &failed_trees(&running)));
+    report::print(&metrics::text_with_absent(&told, &failed_trees(&running), args.format));
     Ok(Code::Done)
 }

@@ -50,6 +50,7 @@ mod start;
 mod status;
 mod stop;
 mod sweep;
+mod test_alert;
 #[cfg(feature = "top")]
 mod top;
 mod trees;
@@ -130,6 +131,7 @@ enum Verb {
     Chaos(chaos::Args),
     IsUp(is_up::Args),
     Settings(settings::Args),
+    TestAlert(test_alert::Args),
     Trees(trees::Args),
     Upgrade(upgrade::Args),
     Units(units::Args),
@@ -216,6 +218,7 @@ pub fn main() -> ExitCode {
         Verb::Chaos(args) => chaos::run(args),
         Verb::IsUp(args) => is_up::run(args),
         Verb::Settings(args) => settings::run(args),
+        Verb::TestAlert(args) => test_alert::run(args),
         Verb::Trees(args) => trees::run(&args),
         Verb::Upgrade(args) => upgrade::run(args),
         Verb::Units(args) => units::run(args),

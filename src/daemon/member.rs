@@ -129,7 +129,7 @@ fn shared_settings_hash(settings: &Settings) -> String {
     format!("{:x}", fnv1a(alike.bytes()))
 }
 
-/// Returns the settings for email and webhook alerts.
+/// Returns the settings for alerts.
 pub(super) fn alert_settings(settings: &Settings, node: &str) -> mail::Settings {
     let to = settings.mail_to.split(',').map(str::trim).filter(|to| !to.is_empty());
     mail::Settings {
@@ -140,6 +140,11 @@ pub(super) fn alert_settings(settings: &Settings, node: &str) -> mail::Settings 
         node: node.to_owned(),
         cluster: settings.cluster.clone(),
         smtp: Some(settings.smtp.clone()).filter(|server| !server.is_empty()),
+        webhook_format: settings.webhook_format,
+        webhook_headers: settings.webhook_headers.clone(),
+        webhook_secret_file: optional_path(&settings.webhook_secret_file),
+        webhook_proxy: settings.webhook_proxy.clone(),
+        command: settings.alert_command.clone(),
     }
 }
 

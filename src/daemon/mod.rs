@@ -176,10 +176,11 @@ async fn supervise(
         group => group?,
     };
     #[cfg(feature = "full")]
-    let settings = {
+    let (settings, invalid_alert_settings) = {
         let mut settings = settings;
-        refused.extend(alerts::disable_invalid(&mut settings));
-        settings
+        let disabled = alerts::disable_invalid(&mut settings);
+        refused.extend(disabled.iter().cloned());
+        (settings, loaded.ignored().cloned().chain(disabled).collect())
     };
     if !running {
         trees::check_strict_groups(&plans, &settings)?;
@@ -219,7 +220,8 @@ async fn supervise(
         tasks: Tasks::default(),
     };
     #[cfg(feature = "full")]
-    let watch = alerts::watch(&settings, os, &kernel_config.record, member.is_some())?;
+    let (watch, alert_tester) =
+        alerts::watch(&settings, os, &kernel_config.record, member.is_some(), invalid_alert_settings)?;
     let (upgrades, upgrade_requests) = unbounded_channel();
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has opened its event history and its control socket");
     trees_running.set(true);
@@ -241,6 +243,8 @@ async fn supervise(
         cluster: cluster.clone(),
         #[cfg(feature = "full")]
         own_unit: Some(own_unit.clone()),
+        #[cfg(feature = "full")]
+        alert_tester,
     };
     let server = tokio::spawn(serve(handle.clone(), listener, server_config));
     let leave = cluster.map(|cluster| Box::pin(Joined::leave(cluster)));

@@ -1,6 +1,6 @@
 //! A minimal HTTP/1.1 client: one request at a time on a connection, plain or over TLS.
 //!
-//! It has no pool, redirects, proxy support or retries, because only the caller knows whether a request may
+//! It has no pool, redirects or retries, because only the caller knows whether a request may
 //! be repeated. It distinguishes a request that was certainly not sent from one whose outcome is unknown.
 
 use std::fmt;
@@ -41,6 +41,14 @@ impl Place {
     /// Returns whether requests leave this host without TLS.
     pub(crate) fn is_exposed(&self) -> bool {
         !self.secure && !is_loopback(&self.host)
+    }
+
+    /// Returns `HOST:PORT`, with brackets around an IPv6 address.
+    pub(crate) fn authority(&self) -> String {
+        match self.host.contains(':') {
+            true => format!("[{}]:{}", self.host, self.port),
+            false => format!("{}:{}", self.host, self.port),
+        }
     }
 
     /// Parses `http://host[:port][/path]` or `https://...`. A missing scheme means http. A missing port
@@ -97,10 +105,7 @@ impl fmt::Display for Place {
     /// Omits the path, which may contain a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.secure { "https" } else { "http" };
-        match self.host.contains(':') {
-            true => write!(f, "{scheme}://[{}]:{}", self.host, self.port),
-            false => write!(f, "{scheme}://{}:{}", self.host, self.port),
-        }
+        write!(f, "{scheme}://{}", self.authority())
     }
 }
 
@@ -132,7 +137,11 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 impl Connection {
     /// Connects to `address`. `tls` is required if `place` uses https.
     pub async fn to(place: &Place, address: SocketAddr, tls: Option<&Tls>) -> io::Result<Connection> {
-        let stream = TcpStream::connect(address).await?;
+        Connection::over(place, TcpStream::connect(address).await?, tls).await
+    }
+
+    /// Starts HTTP on a stream that leads to `place`, directly or through a proxy.
+    pub(crate) async fn over(place: &Place, stream: TcpStream, tls: Option<&Tls>) -> io::Result<Connection> {
         stream.set_nodelay(true)?;
         // An idle watch would otherwise never notice that its link has been cut.
         crate::os::keepalive::enable(std::os::fd::AsFd::as_fd(&stream))?;
@@ -159,7 +168,8 @@ impl Connection {
         self.sender.ready().await.is_ok()
     }
 
-    /// Sends a POST request with a JSON body, and returns when the response head has arrived.
+    /// Sends a POST request, and returns when the response head has arrived. The content type is JSON unless `headers`
+    /// has a `content-type`.
     pub async fn post(
         &mut self,
         place: &Place,
@@ -168,12 +178,10 @@ impl Connection {
         body: Bytes,
     ) -> Result<Response<Incoming>, Miss> {
         let unsent = |why: String| Miss { sent: false, why };
-        let host = match place.host.contains(':') {
-            true => format!("[{}]:{}", place.host, place.port),
-            false => format!("{}:{}", place.host, place.port),
-        };
-        let mut request =
-            Request::post(path).header(header::HOST, host).header(header::CONTENT_TYPE, "application/json");
+        let mut request = Request::post(path).header(header::HOST, place.authority());
+        if headers.iter().all(|(name, _)| *name != "content-type") {
+            request = request.header(header::CONTENT_TYPE, "application/json");
+        }
         for (name, value) in headers {
             request = request.header(*name, *value);
         }

@@ -132,6 +132,14 @@ impl Limits {
         }
     }
 
+    /// Returns the service's cgroup in the v1 hierarchy of a controller. It exists only if the service has such a limit.
+    pub fn v1_dir(&self, controller: Controller, path: &str) -> Option<PathBuf> {
+        match controller.home() {
+            Home::V1(own) if self.uses_hierarchy(own) => Some(self.dir(own, path)),
+            _ => None,
+        }
+    }
+
     /// Removes the state and the v1 cgroups of a service that no longer exists.
     pub fn forget(&self, path: &str) {
         self.set_unenforced(path, Vec::new());

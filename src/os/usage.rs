@@ -14,6 +14,7 @@ use super::Os;
 use super::cgroup::Group;
 use super::client::Client;
 use super::slots::GenerationState;
+use crate::plan::resources::Controller;
 
 /// The resource usage of one generation. The limits are those of its own cgroup.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -51,6 +52,25 @@ impl Os {
         let group = self.client.group(path, generation);
         let group =
             group.map(|group| read_cgroup_usage(group.directory(), group.limits_dir())).unwrap_or_default();
+        let v1 = |controller, name: &str| {
+            let text = fs::read_to_string(self.client.limits.v1_dir(controller, path)?.join(name)).ok()?;
+            // Without a limit, a v1 file has -1, `max` or a number just below 2^63.
+            text.trim().parse::<u64>().ok().filter(|number| *number < 1 << 62)
+        };
+        let v1_cpus = || {
+            Some(
+                v1(Controller::Cpu, "cpu.cfs_quota_us")? as f64
+                    / v1(Controller::Cpu, "cpu.cfs_period_us")? as f64,
+            )
+        };
+        let group = Usage {
+            cpu_max: group.cpu_max.or_else(v1_cpus),
+            memory: group.memory.or_else(|| v1(Controller::Memory, "memory.usage_in_bytes")),
+            memory_max: group.memory_max.or_else(|| v1(Controller::Memory, "memory.limit_in_bytes")),
+            tasks: group.tasks.or_else(|| v1(Controller::Pids, "pids.current")),
+            tasks_max: group.tasks_max.or_else(|| v1(Controller::Pids, "pids.max")),
+            ..group
+        };
         let time_of =
             |group: &Group| group.all_processes().into_iter().filter_map(cpu_time_with_children).sum();
         let own = |all: u64| self.client.generation_cpu_time(path, generation, all, time_of);

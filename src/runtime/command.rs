@@ -92,6 +92,18 @@ pub(crate) async fn run(
     input: &[u8],
     within: Duration,
 ) -> Result<Completed, String> {
+    run_with(os, name, command, input, Vec::new(), within).await
+}
+
+/// Runs a command like [`run`] does, with additional environment variables.
+pub(crate) async fn run_with(
+    os: &Os,
+    name: &str,
+    command: &[String],
+    input: &[u8],
+    variables: Vec<(&'static str, String)>,
+    within: Duration,
+) -> Result<Completed, String> {
     let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
     let (read, write) = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(|error| cannot(&error))?;
     fcntl(&write, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| cannot(&error))?;
@@ -112,7 +124,7 @@ pub(crate) async fn run(
         sandbox: Default::default(),
         bound: Default::default(),
     };
-    run_program(os, program, Vec::new(), vec![(3, Arc::new(read))], within).await
+    run_program(os, program, variables, vec![(3, Arc::new(read))], within).await
 }
 
 /// Runs a program like [`run`] does, with additional variables and descriptors.

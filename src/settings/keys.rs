@@ -193,11 +193,45 @@ pub const KEYS: &[Key] = &[
         Takes::Text("smtp://HOST:PORT or smtp://USER@HOST:PORT?password_file=FILE; also smtps://"),
         "SMTP server that sends alert emails instead of `sendmail`.",
     ),
+    key("webhook", "", Takes::Urls(1), "URL to which alerts are posted. If empty, no webhook is called."),
     key(
-        "webhook",
+        "webhook_format",
+        "json",
+        Takes::Word(&[
+            "json",
+            "slack",
+            "mattermost",
+            "discord",
+            "teams",
+            "google_chat",
+            "ntfy",
+            "alertmanager",
+        ]),
+        "Kind of receiver that `webhook` is. `json` is woodward's own format.",
+    ),
+    key(
+        "webhook_headers",
         "",
-        Takes::Urls(1),
-        "URL to which alerts are posted as JSON. If empty, no webhook is called.",
+        Takes::Texts("headers of the form NAME: VALUE"),
+        "Additional HTTP headers for `webhook`.",
+    ),
+    key(
+        "webhook_secret_file",
+        "",
+        Takes::File,
+        "File whose first line replaces {secret} in `webhook` and `webhook_headers`.",
+    ),
+    key(
+        "webhook_proxy",
+        "",
+        Takes::Text("http://HOST:PORT or off"),
+        "HTTP proxy for `webhook`, or off. If empty, HTTPS_PROXY, HTTP_PROXY and NO_PROXY apply.",
+    ),
+    key(
+        "alert_command",
+        "",
+        Takes::Text("a command with its arguments"),
+        "Command that is run for each alert, with the alert as JSON on its standard input. If empty, none is run.",
     ),
     key(
         "watchdog_device",
@@ -280,7 +314,8 @@ impl Key {
 
     /// Returns whether only alerts depend on this setting, so that services can run without it.
     pub(super) fn is_for_alerts(&self) -> bool {
-        matches!(self.name, "mail_to" | "mail_from" | "sendmail" | "smtp" | "webhook")
+        matches!(self.name, "mail_to" | "mail_from" | "sendmail" | "smtp" | "alert_command")
+            || self.name.starts_with("webhook")
     }
 
     /// Checks that `text` is a valid value. The error is meant to be printed after `KEY: `.

@@ -93,6 +93,16 @@ pub struct Settings {
     pub smtp: String,
     /// The URL to which alerts are posted. Empty for none.
     pub webhook: keys::Urls,
+    /// The kind of receiver that `webhook` is.
+    pub webhook_format: WebhookFormat,
+    /// Additional headers for `webhook`, as `NAME: VALUE` separated by commas.
+    pub webhook_headers: String,
+    /// The file whose first line replaces `{secret}` in `webhook` and `webhook_headers`. Empty for none.
+    pub webhook_secret_file: PathBuf,
+    /// The HTTP proxy for `webhook`, or `off`. If empty, the environment names the proxy.
+    pub webhook_proxy: String,
+    /// The command that is run for each alert. Empty for none.
+    pub alert_command: String,
     /// The watchdog device that resets this host if services outlive its lease. Empty for none.
     pub watchdog_device: PathBuf,
     /// The address on which the web console listens.
@@ -126,6 +136,24 @@ pub enum Format {
     Text,
     /// One JSON object per line.
     Json,
+}
+
+/// The kind of receiver that a webhook is, which determines the body of its requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the names are the documentation")]
+pub enum WebhookFormat {
+    /// woodward's own JSON object.
+    #[default]
+    Json,
+    Slack,
+    Mattermost,
+    Discord,
+    Teams,
+    GoogleChat,
+    Ntfy,
+    Alertmanager,
 }
 
 /// Whether to write to the systemd journal.
@@ -205,7 +233,7 @@ impl Setting {
     pub(crate) fn masked(self) -> Setting {
         let value = match self.key.as_str() {
             "webhook" => secrets::hide_webhook(&self.value),
-            "smtp" => secrets::hide_login(&self.value),
+            "smtp" | "webhook_proxy" => secrets::hide_login(&self.value),
             // Other settings name the file that holds a secret.
             key if keys::find(key).is_some() => secrets::hide(&[], &self.value),
             unknown => secrets::hide_value(unknown, &self.value),

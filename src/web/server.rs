@@ -194,13 +194,15 @@ async fn logs(
 }
 
 /// Serves the metrics. Without a daemon, the response still succeeds and has `woodward_up 0`.
-async fn serve_metrics(State(console): State<Console>) -> HandlerResult {
+async fn serve_metrics(State(console): State<Console>, headers: HeaderMap) -> HandlerResult {
+    let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    let format = metrics::Format::accepted_by(accept.unwrap_or_default());
     let answers = console.live.answers().await.unwrap_or_default();
     let endpoints = answers.endpoints.clone();
     let told = metrics::read_all(answers).await;
     let answering: Vec<_> = endpoints.into_iter().filter(|endpoint| told.has_answer_from(endpoint)).collect();
     let absent = console.live.absent_trees(&answering, told.all.is_empty() || told.silent.is_some()).await;
-    Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], metrics::text_with_absent(&told, &absent))
+    Ok(([(header::CONTENT_TYPE, format.content_type())], metrics::text_with_absent(&told, &absent, format))
         .into_response())
 }
 

@@ -4,7 +4,8 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-use crate::support::bed::{Bed, program, repository};
+use crate::support::bed::{Bed, free_port, program, repository};
+use crate::support::wait;
 
 /// A tree that gives up at once, so that the alert is sent without delay.
 const TREE: &str = "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = [\"false\"]\n";
@@ -115,6 +116,33 @@ fn an_unusual_webhook_url_is_used_as_written() {
     let port = &servers.ports[1];
     servers.bed.settings(&format!("webhook = \"HTTPS://ops:word@localhost:{port}/a@b/hook?to=x,y#note\"\n"));
     assert_eq!(servers.alert("ca.pem"), "post /a@b/hook?to=x,y Basic b3BzOndvcmQ=\n");
+}
+
+#[test]
+fn an_https_webhook_is_reached_through_a_proxy_that_needs_a_login() {
+    struct Tinyproxy(Child);
+    impl Drop for Tinyproxy {
+        fn drop(&mut self) {
+            self.0.kill().ok();
+            self.0.wait().ok();
+        }
+    }
+
+    let (mut servers, port) = (Servers::start("plain"), free_port());
+    let file =
+        servers.bed.write("proxy.conf", &format!("Port {port}\nListen 127.0.0.1\nBasicAuth ana word\n"));
+    let mut command = Command::new("tinyproxy");
+    let _proxy =
+        Tinyproxy(command.arg("-dc").arg(file).stdout(Stdio::null()).spawn().expect("run make needs"));
+    wait::until("the proxy", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
+    let mut post = |login: &str| {
+        let webhook = format!("webhook = \"https://127.0.0.1:{}/hook\"\n", servers.ports[1]);
+        servers.bed.settings(&format!("{webhook}webhook_proxy = \"http://{login}127.0.0.1:{port}\"\n"));
+        (servers.alert("ca.pem"), servers.bed.output())
+    };
+    assert_eq!(post("ana:word@").0, "post /hook None\n");
+    let (received, log) = post("");
+    assert!(received.is_empty() && log.contains("it responded with 407"), "{received}\n{log}");
 }
 
 #[test]

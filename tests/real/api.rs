@@ -55,7 +55,7 @@ fn routes(bed: &Bed) -> BTreeSet<(String, String)> {
 fn every_endpoint_is_documented_and_matches_its_schema() {
     let mut bed = Bed::new();
     let file = bed.write("site.toml", TREE);
-    bed.run(&[file.as_os_str(), "--set".as_ref(), "chaos=on".as_ref()]);
+    bed.run(&[file.as_os_str(), "--set".as_ref(), "chaos=on".as_ref(), "--set=alert_command=true".as_ref()]);
     bed.wait_until_up();
     let description = OpenApi::read();
     let operations = description.operations();
@@ -89,6 +89,7 @@ fn every_endpoint_is_documented_and_matches_its_schema() {
         "/v1/start?path=web",
         "/v1/signal?path=web&signal=SIGCONT",
         "/v1/chaos?path=mount&fault=kill",
+        "/v1/test-alert",
         "/v1/apply?dry_run=true",
         "/v1/apply",
         "/v1/shutdown",

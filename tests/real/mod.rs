@@ -1,5 +1,6 @@
 //! Tests woodward together with other installed software. These tests need root and `make needs`.
 
+mod alertmanager;
 mod alerts;
 mod api;
 mod console;

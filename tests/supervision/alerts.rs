@@ -16,7 +16,7 @@ const TREE: &str = "id = \"t\"\nintensity = 1\n[[child]]\nid = \"a\"\nbackoff = 
 
 /// Starts a mock server and returns its port and a channel of the received texts. `talk` handles one
 /// connection.
-fn server(talk: impl Fn(TcpStream) -> String + Send + 'static) -> (u16, Receiver<String>) {
+pub(super) fn server(talk: impl Fn(TcpStream) -> String + Send + 'static) -> (u16, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let port = listener.local_addr().expect("it is bound").port();
     let (sender, receiver) = channel();
@@ -35,7 +35,10 @@ fn smtp(stream: TcpStream) -> String {
 }
 
 /// Like [`smtp`], but `answer` can override the reply to a line.
-fn smtp_with_replies(mut stream: TcpStream, answer: impl Fn(&str) -> Option<&'static str>) -> String {
+pub(super) fn smtp_with_replies(
+    mut stream: TcpStream,
+    answer: impl Fn(&str) -> Option<&'static str>,
+) -> String {
     let mut reader = BufReader::new(stream.try_clone().expect("a copy"));
     let mut say = |text: &str| drop(stream.write_all(format!("{text}\r\n").as_bytes()));
     say("220 mail.test");

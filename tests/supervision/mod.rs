@@ -1,5 +1,6 @@
 //! Starting, stopping and restarting real processes. These tests need only sh and Python.
 
+mod alert_channels;
 mod alerts;
 mod apply;
 mod availability;

@@ -71,6 +71,34 @@ fn promtool(args: &[&str]) -> Output {
 }
 
 #[test]
+fn both_formats_can_be_read_by_the_classic_parser() {
+    let bed = Bed::up(TREE);
+    bed.client_ok(&["restart", "second"]);
+    for format in ["prometheus", "openmetrics"] {
+        let text = bed.client_ok(&["metrics", "--format", format]);
+        assert_eq!(text.contains("# TYPE woodward_restarts_total counter"), format == "prometheus");
+        assert_eq!(text.ends_with("# EOF\n"), format == "openmetrics");
+        let file = std::fs::File::open(bed.write("page", &text)).expect("it was written");
+        let checked =
+            Command::new("promtool").args(["check", "metrics"]).stdin(file).output().expect("it runs");
+        // The exit code 3 stands for remarks about style, and 1 for a page that cannot be read.
+        assert!(matches!(checked.status.code(), Some(0 | 3)), "{format}: {checked:?}");
+    }
+    bed.stop();
+}
+
+#[test]
+fn limits_are_reported_with_either_version_of_cgroups() {
+    let bed = Bed::up(&format!("{TREE}memory_max = \"64M\"\n"));
+    let text = bed.client_ok(&["metrics"]);
+    let limit = |path: &str| {
+        value(&text, &format!("woodward_child_memory_limit_bytes{{tree=\"t\",path=\"{path}\"}}"))
+    };
+    assert_eq!((limit("t/first"), limit("t/second")), (None, Some(67_108_864.0)), "{text}");
+    bed.stop();
+}
+
+#[test]
 fn the_example_alerting_rules_pass_their_tests() {
     for args in [["test", "rules", "woodward.test.yml"], ["check", "rules", "woodward.rules.yml"]] {
         let out = promtool(&args);

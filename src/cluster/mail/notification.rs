@@ -6,6 +6,7 @@ use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Fact, Name};
 
 use crate::alert::notification::{Notification, one_line};
+use crate::alert::problems::{Course, Problem, Severity};
 use crate::cluster::messages;
 use crate::record::format as time;
 
@@ -90,6 +91,18 @@ pub(super) fn for_event(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Optio
     // The caller limits the rate of outage alerts itself.
     let repeats = repeats && !matches!(fact, Fact::StoreAway { .. } | Fact::StoreBack);
     let subject = format!("[woodward {cluster}] {what}");
+    let (severity, course) = match fact {
+        Fact::StoreBack => (Severity::Warning, Course::Over),
+        Fact::StoreAway { .. } => (Severity::Warning, Course::Unattended),
+        Fact::Given { to: Some(_), .. } | Fact::TermOver { .. } => (Severity::Warning, Course::Once),
+        _ => (Severity::Critical, Course::Unattended),
+    };
+    let started_by = match fact {
+        Fact::StoreBack => messages::fact(&Fact::StoreAway { left: 0 }).0,
+        _ => kind,
+    };
+    let path = group.clone().unwrap_or_default();
+    let problem = Problem { kind: started_by.to_owned(), path, summary: what, since: at, severity, course };
     let fields = json!({ "cluster": cluster, "node": &**me, "group": group, "at": at });
     Some(Notification {
         subject: one_line(&subject),
@@ -98,6 +111,7 @@ pub(super) fn for_event(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Optio
         repeats,
         lost: 0,
         fields,
+        problems: vec![problem],
     })
 }
 

@@ -24,7 +24,7 @@ pub(super) use super::small::{Body, ConnectInfo, Path, State};
 use super::upgrade::Upgrades;
 use crate::settings::Setting;
 #[cfg(feature = "full")]
-use crate::{cluster, runtime::own_unit::OwnUnit};
+use crate::{alert::Tester, cluster, runtime::own_unit::OwnUnit};
 pub(super) use access::Peer;
 pub(super) use queries::{resolve_one, resolve_one_or_all};
 pub(crate) use response::json_lines_response;
@@ -47,6 +47,9 @@ pub struct ServerConfig {
     /// The systemd unit that is stopped when woodward is shut down, or `None` if it cannot be shut down.
     #[cfg(feature = "full")]
     pub own_unit: Option<OwnUnit>,
+    /// The sender of test alerts. The default has no channels.
+    #[cfg(feature = "full")]
+    pub alert_tester: Tester,
 }
 
 /// The state that all handlers share.
@@ -61,6 +64,8 @@ pub(super) struct ServerState<H> {
     pub(super) cluster: Option<cluster::Handle>,
     #[cfg(feature = "full")]
     pub(super) own_unit: Option<OwnUnit>,
+    #[cfg(feature = "full")]
+    pub(super) alert_tester: Arc<Tester>,
 }
 
 impl<H> ServerState<H> {
@@ -74,6 +79,8 @@ impl<H> ServerState<H> {
             cluster: config.cluster,
             #[cfg(feature = "full")]
             own_unit: config.own_unit,
+            #[cfg(feature = "full")]
+            alert_tester: Arc::new(config.alert_tester),
         }
     }
 

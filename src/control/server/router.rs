@@ -24,7 +24,8 @@ use crate::control::api::DaemonApi;
 use crate::control::bind::SocketFileGuard;
 use crate::control::message::Problem;
 use crate::control::{
-    apply, chaos, cluster, commands, follow, request_size, show, shutdown, stream, upgrade, uptime, usage,
+    apply, chaos, cluster, commands, follow, request_size, show, shutdown, stream, test_alert, upgrade,
+    uptime, usage,
 };
 use crate::report::Code;
 
@@ -65,6 +66,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/exec", post(stream::routes::upgrade::<H>))
         .route("/v1/shutdown", post(shutdown::shut_down::<H>))
         .route("/v1/chaos", get(chaos::processes::<H>).post(chaos::inject::<H>))
+        .route("/v1/test-alert", post(test_alert::send::<H>))
         .route("/v1/cluster", get(cluster::show::<H>))
         .route("/v1/cluster/record", get(cluster::record::<H>))
         .route("/v1/cluster/foresee", get(cluster::preview::<H>))

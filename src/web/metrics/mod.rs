@@ -1,4 +1,4 @@
-//! Exports the status of this host's daemons in the OpenMetrics format.
+//! Exports the status of this host's daemons as OpenMetrics or in the classic Prometheus format.
 //!
 //! No state is kept here. For each scrape, the daemons are queried ([`read`]) and their responses are
 //! formatted ([`text`]). The labels are `tree` and `path`, and a removed child has no series. Counters belong
@@ -26,6 +26,7 @@ use crate::record::condition::{Report, Status};
 use crate::record::format::from_rfc3339;
 use crate::record::tally::Restarted;
 use crate::record::view::{Health, Kind, Row, State};
+pub(crate) use write::Format;
 use write::{MetricType, MetricsWriter};
 
 /// The HTTP content type of the output of [`text`].
@@ -102,12 +103,12 @@ async fn query_optional<T: DeserializeOwned>(endpoint: &Endpoint, uri: &str) -> 
 
 /// Formats the metrics. If no daemon responded, `woodward_up` is 0.
 pub fn text(told: &Told) -> String {
-    text_with_absent(told, &Report::default())
+    text_with_absent(told, &Report::default(), Format::Openmetrics)
 }
 
 /// Like [`text`], and also reports the conditions of the `absent` trees, which no daemon answers for.
-pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report) -> String {
-    let mut page = MetricsWriter::default();
+pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, format: Format) -> String {
+    let mut page = MetricsWriter::new(format);
     page.family("woodward_up", MetricType::Gauge, "1 if at least one daemon responds.");
     page.sample("", &[], u8::from(!all.is_empty()).into());
     page.family(
@@ -117,10 +118,10 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report) -> 
     );
     let missing = silent.as_ref().map_or(0, |silent| silent.error.lines().count());
     page.sample("", &[], missing as f64);
-    page.family("woodward_daemon", MetricType::Info, "Information about the daemon that runs a tree.");
+    page.family("woodward_daemon_info", MetricType::Gauge, "Information about the daemon that runs a tree.");
     for told in all {
         for tree in &told.daemon.trees {
-            page.sample("_info", &[("tree", tree), ("version", &told.daemon.woodward)], 1.0);
+            page.sample("", &[("tree", tree), ("version", &told.daemon.woodward)], 1.0);
         }
     }
     page.family(

@@ -73,3 +73,15 @@ fn without_a_daemon_woodward_up_is_zero() {
          woodward_silent 0\n# EOF\n"
     );
 }
+
+#[cfg(feature = "web")]
+#[test]
+fn the_accept_header_chooses_the_format() {
+    let prometheus_2 = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
+    for accept in ["", "*/*", prometheus_2] {
+        assert_eq!(Format::accepted_by(accept), Format::Openmetrics, "{accept}");
+    }
+    for accept in ["text/plain", "text/plain;version=0.0.4;q=0.7, application/openmetrics-text; q=0.3"] {
+        assert_eq!(Format::accepted_by(accept), Format::Prometheus, "{accept}");
+    }
+}

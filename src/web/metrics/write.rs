@@ -1,13 +1,48 @@
-//! Writes the OpenMetrics 1.0 text format: families of samples, each with its type and help text.
+//! Writes metrics as text: families of samples, each with its type and help text.
 
 use std::fmt::Write;
 
-/// The types of metric families that woodward uses.
+/// A text format for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Format {
+    /// OpenMetrics 1.0
+    #[default]
+    Openmetrics,
+    /// The classic Prometheus text format, version 0.0.4
+    Prometheus,
+}
+
+impl Format {
+    /// Returns the format that an `Accept` header prefers. OpenMetrics wins a tie.
+    #[cfg(feature = "web")]
+    pub(crate) fn accepted_by(accept: &str) -> Format {
+        let quality = |wanted: &str| {
+            let ranges = accept.split(',').map(|range| range.split(';').map(str::trim).collect::<Vec<_>>());
+            let matching = ranges.filter(|parts| parts[0].eq_ignore_ascii_case(wanted));
+            let of = |parts: Vec<&str>| parts.iter().find_map(|part| part.strip_prefix("q=")?.parse().ok());
+            matching.map(|parts| of(parts).unwrap_or(1.0)).fold(0.0, f32::max)
+        };
+        match quality("text/plain") > quality("application/openmetrics-text") {
+            true => Format::Prometheus,
+            false => Format::Openmetrics,
+        }
+    }
+
+    #[cfg(feature = "web")]
+    pub(crate) fn content_type(self) -> &'static str {
+        match self {
+            Format::Openmetrics => super::CONTENT_TYPE,
+            Format::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
+        }
+    }
+}
+
+/// The types of metric families that woodward uses. OpenMetrics' type `info` is not among them, because a parser of the
+/// classic format would drop the whole page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MetricType {
     Gauge,
     Counter,
-    Info,
 }
 
 impl MetricType {
@@ -16,7 +51,6 @@ impl MetricType {
         match self {
             MetricType::Gauge => "",
             MetricType::Counter => "_total",
-            MetricType::Info => "_info",
         }
     }
 }
@@ -24,20 +58,31 @@ impl MetricType {
 /// Builds the metrics text. A family without samples is omitted.
 #[derive(Debug, Default)]
 pub(super) struct MetricsWriter {
+    format: Format,
     text: String,
     name: &'static str,
     head: String,
 }
 
 impl MetricsWriter {
+    pub(super) fn new(format: Format) -> MetricsWriter {
+        MetricsWriter { format, ..MetricsWriter::default() }
+    }
+
     /// Starts a metric family. The following samples belong to it.
     pub(super) fn family(&mut self, name: &'static str, kind: MetricType, about: &str) {
+        let suffix = kind.suffix();
         let kind = match kind {
             MetricType::Gauge => "gauge",
             MetricType::Counter => "counter",
-            MetricType::Info => "info",
         };
         self.name = name;
+        if self.format == Format::Prometheus {
+            // The classic format names a family like its samples, and does not escape quotes in a help text.
+            let about = escaped(about).replace("\\\"", "\"");
+            self.head = format!("# HELP {name}{suffix} {about}\n# TYPE {name}{suffix} {kind}\n");
+            return;
+        }
         self.head = format!("# TYPE {name} {kind}\n");
         // OpenMetrics declares the unit, which is the suffix of the name, on a line of its own.
         if let Some(unit) = ["seconds", "bytes"].into_iter().find(|unit| name.ends_with(unit)) {
@@ -61,7 +106,7 @@ impl MetricsWriter {
 
     /// Returns the finished text.
     pub(super) fn finish(self) -> String {
-        self.text + "# EOF\n"
+        self.text + if self.format == Format::Openmetrics { "# EOF\n" } else { "" }
     }
 }
 

@@ -1,0 +1,156 @@
+//! The mechanisms that deliver an alert. Each makes one attempt and returns the receiver's answer.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::Settings;
+use super::notification::{Notification, one_line};
+#[cfg(feature = "smtp")]
+use super::smtp;
+use super::webhook::Webhook;
+use crate::os::{ExitStatus, Os};
+use crate::runtime::command;
+
+/// A delivery attempt fails if it takes longer than this.
+pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The mechanism that delivers a notification.
+#[derive(Clone)]
+pub(super) enum Transport {
+    Sendmail(Os, Arc<Settings>),
+    #[cfg(feature = "smtp")]
+    Smtp(smtp::Server, Arc<Settings>),
+    Webhook(Arc<Webhook>),
+    /// The program and the arguments of `alert_command`.
+    Command(Os, Vec<String>),
+}
+
+/// The answer of a receiver after which no retry is needed.
+pub(super) enum Receipt {
+    Accepted(String),
+    /// Some recipients were rejected permanently.
+    #[cfg_attr(not(feature = "smtp"), allow(dead_code, reason = "only SMTP reports on each recipient"))]
+    Partial(String),
+}
+
+/// Why a message was not delivered.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DeliveryError {
+    /// The server cannot be reached, so other messages would fail too.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The server rejected this message, permanently or temporarily.
+    #[error("{0}")]
+    Refused(String),
+    /// The server wants no messages for this time.
+    #[error("{0}")]
+    Busy(String, Duration),
+}
+
+impl fmt::Debug for Transport {
+    /// Leaves out the addresses, which may contain passwords.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl Transport {
+    /// Reads the files that a delivery needs, so it may block.
+    pub(super) fn check_files(&self) -> Result<(), String> {
+        let exists = |command: &[String], remedy: &str| match command.first() {
+            Some(program) if program.starts_with('/') && !Path::new(program).exists() => {
+                Err(format!("{program} does not exist{remedy}"))
+            }
+            _ => Ok(()),
+        };
+        match self {
+            Transport::Sendmail(_, me) => exists(&me.sendmail, "; install a mail program or set smtp"),
+            #[cfg(feature = "smtp")]
+            Transport::Smtp(server, _) => server.transport().map(drop),
+            Transport::Webhook(webhook) => webhook.read_files().map(drop),
+            Transport::Command(_, command) => exists(command, ""),
+        }
+    }
+
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Transport::Sendmail(..) => "sendmail",
+            #[cfg(feature = "smtp")]
+            Transport::Smtp(..) => "smtp",
+            Transport::Webhook(..) => "webhook",
+            Transport::Command(..) => "alert_command",
+        }
+    }
+
+    pub(super) fn needs_reminders(&self) -> bool {
+        matches!(self, Transport::Webhook(webhook) if webhook.needs_reminders())
+    }
+
+    /// Makes one delivery attempt. `reached` collects the recipients that a retry can skip.
+    #[cfg_attr(
+        not(feature = "smtp"),
+        allow(unused_variables, reason = "only SMTP delivers to each recipient separately")
+    )]
+    pub(super) async fn send(
+        &self,
+        notification: &Notification,
+        reached: &mut Vec<String>,
+    ) -> Result<Receipt, DeliveryError> {
+        match self {
+            Transport::Sendmail(os, me) => {
+                let mut command = me.sendmail.clone();
+                command.extend(["-t".to_owned(), "-i".to_owned()]);
+                run(os, &command, &notification.to_email(&me.to, me.from.as_deref()), Vec::new()).await
+            }
+            #[cfg(feature = "smtp")]
+            Transport::Smtp(server, me) => in_time(smtp::send(server, me, notification, reached)).await,
+            Transport::Webhook(webhook) => in_time(webhook.post(notification)).await,
+            Transport::Command(os, command) => {
+                run(os, command, &format!("{}\n", notification.to_json()), variables(notification)).await
+            }
+        }
+    }
+}
+
+async fn in_time(
+    attempt: impl Future<Output = Result<Receipt, DeliveryError>>,
+) -> Result<Receipt, DeliveryError> {
+    let late = |_| DeliveryError::Unreachable(format!("timed out after {}s", DELIVERY_TIMEOUT.as_secs()));
+    timeout(DELIVERY_TIMEOUT, attempt).await.map_err(late)?
+}
+
+/// Runs a program that delivers the message on its standard input. It is killed if it takes too long.
+async fn run(
+    os: &Os,
+    arguments: &[String],
+    input: &str,
+    variables: Vec<(&'static str, String)>,
+) -> Result<Receipt, DeliveryError> {
+    // Host alerts, cluster alerts and test alerts can run programs at the same time, and each needs its own name.
+    static RUNS: AtomicU64 = AtomicU64::new(0);
+    let name = format!("+alert-{}", RUNS.fetch_add(1, Ordering::Relaxed));
+    let ended = command::run_with(os, &name, arguments, input.as_bytes(), variables, DELIVERY_TIMEOUT).await;
+    let ended = ended.map_err(DeliveryError::Unreachable)?;
+    match ended.status {
+        ExitStatus::Code(0) => Ok(Receipt::Accepted(ended.describe())),
+        _ => Err(DeliveryError::Refused(ended.describe())),
+    }
+}
+
+/// Returns the environment variables of `alert_command`. Their names do not start with `WOODWARD_`, because a script
+/// may call woodward, which would take them for settings.
+fn variables(notification: &Notification) -> Vec<(&'static str, String)> {
+    let field = |name: &str| notification.fields[name].as_str().map(one_line);
+    vec![
+        ("ALERT_KIND", notification.kind.clone()),
+        ("ALERT_SEVERITY", notification.severity().name().to_owned()),
+        ("ALERT_SUBJECT", notification.subject.clone()),
+        ("ALERT_NODE", field("node").unwrap_or_default()),
+        ("ALERT_PATH", field("path").or_else(|| field("group")).unwrap_or_default()),
+    ]
+}

@@ -1,0 +1,103 @@
+//! Chooses the HTTP proxy for a webhook, and connects through it.
+
+use hyper::Uri;
+use hyper_util::client::proxy::matcher::Matcher;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::super::address::Address;
+use super::super::notification::one_line;
+use super::{basic, connect_to};
+use crate::net::http::{Place, is_loopback};
+
+/// The longest response to `CONNECT` that is read, in bytes.
+const MAX_RESPONSE: usize = 8192;
+
+/// An HTTP proxy.
+pub(super) struct Proxy {
+    host: String,
+    port: u16,
+    /// The value of the `Proxy-Authorization` header.
+    pub(super) authorization: Option<String>,
+}
+
+impl Proxy {
+    /// Returns the proxy that the setting `webhook_proxy` names, or else the one that the environment names.
+    pub(super) fn choose(setting: &str, endpoint: &Place) -> Result<Option<Proxy>, String> {
+        match setting {
+            "off" => Ok(None),
+            "" => Proxy::by_rules(&Matcher::from_env(), endpoint),
+            url => {
+                let address =
+                    Address::parse(url, ["http", "https"]).ok().filter(|it| it.url.scheme() == "http");
+                let address = address.ok_or("webhook_proxy must be http://HOST:PORT or off")?;
+                let login =
+                    address.user.map(|user| format!("{user}:{}", address.password.unwrap_or_default()));
+                let (port, authorization) = (address.url.port().unwrap_or(80), login.as_deref().map(basic));
+                Ok(Some(Proxy { host: address.host, port, authorization }))
+            }
+        }
+    }
+
+    fn by_rules(rules: &Matcher, endpoint: &Place) -> Result<Option<Proxy>, String> {
+        // A site's proxy cannot reach this host's loopback addresses.
+        let target = endpoint.to_string().parse::<Uri>().ok().filter(|_| !is_loopback(&endpoint.host));
+        let Some(proxy) = target.and_then(|target| rules.intercept(&target)) else { return Ok(None) };
+        let uri = proxy.uri();
+        let host = uri.host().filter(|_| uri.scheme_str() == Some("http")).ok_or_else(|| {
+            format!("the proxy {uri} from the environment is not an http:// proxy; set webhook_proxy to one, or to off")
+        })?;
+        let authorization = proxy.basic_auth().and_then(|value| value.to_str().ok()).map(str::to_owned);
+        let host = host.trim_matches(['[', ']']).to_owned();
+        Ok(Some(Proxy { host, port: uri.port_u16().unwrap_or(80), authorization }))
+    }
+
+    /// Connects to the proxy. For an https endpoint, it also opens a tunnel, so that the proxy sees only TLS.
+    pub(super) async fn connect(&self, endpoint: &Place) -> Result<TcpStream, String> {
+        let failed = |why: String| format!("cannot use the proxy {}:{}: {why}", self.host, self.port);
+        let mut stream = connect_to(&self.host, self.port).await.map_err(failed)?;
+        if endpoint.secure {
+            let status = self.open_tunnel(&mut stream, &endpoint.authority()).await;
+            let status = status.map_err(|error| failed(error.to_string()))?;
+            if !status.starts_with('2') {
+                return Err(failed(format!("it responded with {}", one_line(&status))));
+            }
+        }
+        Ok(stream)
+    }
+
+    /// Sends `CONNECT`, and returns the status code with its reason.
+    async fn open_tunnel(&self, stream: &mut TcpStream, target: &str) -> std::io::Result<String> {
+        let login = self.authorization.as_ref().map(|value| format!("Proxy-Authorization: {value}\r\n"));
+        let request =
+            format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{}\r\n", login.unwrap_or_default());
+        stream.write_all(request.as_bytes()).await?;
+        // The response is read byte by byte, because everything after it belongs to TLS.
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") && head.len() < MAX_RESPONSE {
+            head.push(stream.read_u8().await?);
+        }
+        let head = String::from_utf8_lossy(&head);
+        let line = head.lines().next().unwrap_or_default();
+        Ok(line.split_once(' ').map_or(line, |(_, status)| status).to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_environment_names_a_proxy_except_for_loopback_and_exempt_hosts() {
+        let rules = Matcher::builder().https("http://ana:word@proxy.test:3128").no(".site.test").build();
+        let proxy = |url: &str| Proxy::by_rules(&rules, &Place::read(url, None).unwrap()).unwrap();
+        let found = proxy("https://chat.test/hook").expect("a proxy");
+        assert_eq!((found.host.as_str(), found.port), ("proxy.test", 3128));
+        assert_eq!(found.authorization, Some(basic("ana:word")));
+        for direct in ["http://chat.test", "https://chat.site.test", "https://localhost", "https://[::1]"] {
+            assert!(proxy(direct).is_none(), "{direct}");
+        }
+        let socks = Matcher::builder().all("socks5://proxy.test").build();
+        assert!(Proxy::by_rules(&socks, &Place::read("https://chat.test", None).unwrap()).is_err());
+    }
+}

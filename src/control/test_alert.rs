@@ -1,0 +1,21 @@
+//! `POST /v1/test-alert`: sends a test alert through every channel of this daemon.
+
+use axum::extract::{ConnectInfo, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+
+use super::api::DaemonApi;
+use super::message::Problem;
+use super::params::Params;
+use super::server::{Peer, ServerState, json};
+
+/// Responds with one result for each channel, after all of them have answered or timed out.
+pub(super) async fn send<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    params: Params,
+) -> Result<Response, Problem> {
+    let operator = peer.name();
+    params.finish()?;
+    Ok(json(StatusCode::OK, &server.alert_tester.run(&operator).await))
+}
