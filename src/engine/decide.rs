@@ -141,8 +141,11 @@ impl Engine {
         let plain = self.child[c].traits.plain;
         let own = if plain { None } else { self.child[c].worker().and_then(|w| w.limit.clone()) };
         let is_external = own.is_some() && self.is_external(c);
+        let after_long_run = self.follows_long_run(c);
         let node = &mut self.nodes[n];
         let (count, intensity, period) = match &own {
+            // The period of 0 distinguishes this restart from others that are not counted.
+            Some(limit) if after_long_run => (0, limit.intensity, 0),
             _ if is_external => (0, node.sup.intensity, node.sup.period),
             Some(limit) => {
                 let window = &mut self.child[c].extensions().window;
@@ -157,7 +160,13 @@ impl Engine {
             self.handle_limit_exceeded(n, c, own);
             return;
         }
-        let delay = self.next_backoff_delay(c);
+        // With a minimum uptime of zero, only the backoff keeps a crash loop from using a whole CPU.
+        let delay = if after_long_run && self.min_uptime(c) != Some(Duration::ZERO) {
+            self.child[c].past.tries = 0;
+            Duration::ZERO
+        } else {
+            self.next_backoff_delay(c)
+        };
         let (alone, many);
         let group: &[ChildIx] = if self.is_restarted_alone(n) {
             alone = [c];

@@ -45,6 +45,7 @@ mod timers;
 pub mod trace;
 #[doc(hidden)]
 pub mod trial;
+mod uptime;
 pub mod view;
 
 pub use adopt::{Fate, Found, Saved};

@@ -298,10 +298,11 @@ impl Engine {
             return;
         }
         self.trim_operation_after_failure(n, c);
-        if self.child[c].is_temporary() && self.blocks_siblings(c) {
+        let is_final = self.child[c].is_temporary() && self.min_uptime(c).is_none();
+        if is_final && self.blocks_siblings(c) {
             self.set_state(c, ChildStatus::Down);
             self.park(c, None);
-        } else if self.child[c].is_temporary() {
+        } else if is_final {
             let path = self.child[c].path;
             self.handle_final_exit(c);
             self.set_drop_reason(path, Reason::FailedStart);
@@ -370,6 +371,8 @@ impl Engine {
             self.child[c].incident = self.new_incident();
         }
         self.reset_backoff_if_stable(c);
+        let is_short_run = self.has_reached_min_uptime(c) == Some(false);
+        self.clear_count_after_long_run(c);
         self.child[c].at = self.now;
         let past = &mut self.child[c].past;
         (past.exit, past.reason) = (Some(exit), Some(reason));
@@ -401,11 +404,17 @@ impl Engine {
                 }
             }
             ChildStatus::Up { ready: true } => {
-                self.set_state(c, ChildStatus::Ended { reason, early: false });
+                let early = is_short_run && !self.prevents_restart(c, reason, exit);
+                self.set_state(c, ChildStatus::Ended { reason, early });
                 self.post(n, Msg::Exited(c, generation));
             }
             _ => self.handle_exit_before_ready(c, exit, reason, generation),
         }
+    }
+
+    fn prevents_restart(&self, c: ChildIx, reason: Reason, exit: Exit) -> bool {
+        let child = &self.child[c];
+        child.worker().is_some_and(|w| restart::verdict(child.item.restart, reason, exit, Some(&w.ends)) == Verdict::Park)
     }
 
     fn handle_exit_before_ready(&mut self, c: ChildIx, exit: Exit, reason: Reason, generation: Gen) {
@@ -413,9 +422,7 @@ impl Engine {
         let worker = self.child[c].worker();
         let is_done = worker.is_some_and(|w| w.oneshot)
             && matches!(reason, Reason::Normal | Reason::Shutdown | Reason::ShutdownTerm);
-        let prevented = worker.is_some_and(|w| {
-            restart::verdict(self.child[c].item.restart, reason, exit, Some(&w.ends)) == Verdict::Park
-        });
+        let prevented = self.prevents_restart(c, reason, exit);
         if is_done {
             self.record_fact(c, What::Done);
             self.finish_without_process(c, Reply::Ok, false);

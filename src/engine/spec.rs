@@ -401,10 +401,13 @@ pub struct Limit {
     pub exhausted: Exhausted,
     /// A parked child is tried again after this time.
     pub retry_after: Option<Duration>,
+    /// With a time, only failed starts are counted, and a run that was ready for less than this time is a failed start. Failed
+    /// starts are then retried whatever the restart type, and a longer run clears the count.
+    pub min_uptime: Option<Duration>,
 }
 
 impl Limit {
     /// The limit that marks an external worker. No real limit has a period of 0.
     const UNCOUNTED: Limit =
-        Limit { intensity: u32::MAX, period: 0, exhausted: Exhausted::Park, retry_after: None };
+        Limit { intensity: u32::MAX, period: 0, exhausted: Exhausted::Park, retry_after: None, min_uptime: None };
 }

@@ -27,6 +27,7 @@ impl Engine {
 
     /// Asks a child to stop and sets its stop timeout, or kills it at once under `brutal_kill`.
     pub(crate) fn request_stop_because(&mut self, c: ChildIx, why: Stop) {
+        self.clear_count_after_long_run(c);
         if why == Stop::Asked {
             self.child[c].incident = self.current_incident;
         }

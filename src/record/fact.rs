@@ -224,7 +224,9 @@ fn exhausted_name(then: Exhausted) -> &'static str {
 /// Describes a restart decision in one clause. `along` names the siblings that also restart.
 pub(super) fn restart_clause(line: &FactLine, along: &str) -> String {
     let count = line.number("count").unwrap_or(0);
-    let account = if count == 0 && line.flag("own_limit") {
+    let account = if line.number("period") == Some(0) {
+        "it ran for at least `min_uptime`, so the restart does not count toward the limit".to_owned()
+    } else if count == 0 && line.flag("own_limit") {
         "an external child does not count toward the limit on restarts".to_owned()
     } else if count == 0 {
         let by = line.word("by").map(|_| format!(" {}", line.by_whom())).unwrap_or_default();

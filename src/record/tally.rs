@@ -111,7 +111,7 @@ impl Tally {
             }
             FactKind::DraggedAlong => Restarted::Sibling,
             FactKind::RestartedByApply => Restarted::Apply,
-            _ if fact.number("count") == Some(0) => Restarted::Manual,
+            _ if fact.number("count") == Some(0) && fact.number("period") != Some(0) => Restarted::Manual,
             _ => entry.last_exit.unwrap_or(Restarted::Exit),
         };
         *entry.counts.restarts.entry(why).or_default() += 1;

@@ -271,7 +271,7 @@ pub const WORKER: &[Key] = &[
         "command",
         Kind::Command,
         "",
-        "The program and its arguments: a list, or a string that is split into words with shell quoting. No shell is run.",
+        "The program and its arguments: a list, or a string that is split into words with shell quoting. No shell is run. { split = \"...\" } splits the string after its variables are substituted.",
     ),
     key(
         "apply_first",
@@ -601,6 +601,12 @@ pub const LIMIT: &[Key] = &[
         "What happens when the service exceeds this limit.",
     ),
     key("retry_after", Kind::Duration, "", "How long to wait before retrying the parked service."),
+    key(
+        "min_uptime",
+        Kind::Duration,
+        "",
+        "Count only failed starts, and treat a run shorter than this as one. Failed starts are retried whatever the restart type. A longer run clears the count.",
+    ),
 ];
 
 /// The keys of one element of `listen`.

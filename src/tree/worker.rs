@@ -443,6 +443,7 @@ fn limit(table: &DecodedTable, otp: bool) -> spec::Limit {
             _ => spec::Exhausted::Park,
         },
         retry_after: table.duration("retry_after"),
+        min_uptime: table.duration("min_uptime"),
     }
 }
 

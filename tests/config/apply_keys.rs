@@ -156,7 +156,7 @@ supervisor | template | children | | strategy = "simple_one_for_one"; template =
 /// Values for `KEY` in the rows with `*`, which stand for all other keys of their table.
 const VALUES: &str = r#"
 immediate = 9; first = "9s"; factor = 9; max = "9s"; jitter = "9%"; reset_after = "9s"; intensity = 9; period = "9s"
-exhausted = "escalate"; retry_after = "9s"; max_size = "9M"; keep = 9; user = "nobody"; group = 1; mode = "0600"; stamp = "time"
+exhausted = "escalate"; retry_after = "9s"; min_uptime = "9s"; max_size = "9M"; keep = 9; user = "nobody"; group = 1; mode = "0600"; stamp = "time"
 notify = true; fd = 9; tcp = "127.0.0.1:9"; unix = "x"; http = "http://127.0.0.1:9/"; exec = "true"; log = "x"; file = "x"
 corbaloc = "corbaloc::127.0.0.1:9/x"; within = "9s"; settle = "9s"; class = "critical"; every = "9s"; timeout = "2s"; misses = 9
 start_after = "9s"; shutdown = "9s"; command = "true"; signal = "SIGUSR1"; name = "other"; backlog = 9; lazy = true

@@ -14,6 +14,8 @@ mod play;
 mod reload;
 #[path = "rules/steps.rs"]
 mod steps;
+#[path = "rules/uptime.rs"]
+mod uptime;
 
 use play::{ScriptRunner, check};
 

@@ -286,6 +286,9 @@ fn worker_keys(worker: &Worker) -> String {
         if let Some(after) = limit.retry_after {
             let _ = write!(keys, ",{}", after.as_millis());
         }
+        if let Some(least) = limit.min_uptime {
+            let _ = write!(keys, " min_uptime={}", least.as_millis());
+        }
     }
     let ends = &worker.ends;
     for (name, list) in [("success", &ends.success), ("prevent", &ends.prevent), ("force", &ends.force)] {

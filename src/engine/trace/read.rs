@@ -298,6 +298,7 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
             period: parse_number(period)?,
             exhausted: value_of(EXHAUSTED, exhausted)?,
             retry_after: after.first().map(|ms| parse_number(ms)).transpose()?.map(Duration::from_millis),
+            min_uptime: keys.time("min_uptime")?,
         }),
         _ => return Err("limit must have the form intensity,period,exhausted[,retry_after]".into()),
     };

@@ -53,6 +53,14 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
             .to_owned();
         return Err(Error::Impossible { path: node.path.clone(), text });
     }
+    let has_min_uptime = |kind: &NodeKind<'_>| match kind {
+        NodeKind::Worker(worker) | NodeKind::Template(worker) => worker.limit.as_ref().is_some_and(|limit| limit.min_uptime.is_some()),
+        _ => false,
+    };
+    if let Some(node) = layout.nodes.iter().find(|node| has_min_uptime(&node.kind)) {
+        let text = "it has `limit.min_uptime`, and systemd cannot treat a short run as a failed start; the modes auto and supervised can".to_owned();
+        return Err(Error::Impossible { path: node.path.clone(), text });
+    }
     let mut rendering = Rendering::default();
     for at in 0..layout.nodes.len() {
         render_node(plan, options, &layout, at, &mut rendering);

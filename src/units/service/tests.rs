@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use crate::tree::{self, keys};
 use crate::units::{self, Mode, Options};
 
-/// The keys that do not affect how a unit runs. External children are refused as native units, and the other
-/// keys are resolved when the tree is planned.
-const KEYS_WITHOUT_UNIT_LINES: &[&str] = &["each", "only", "enabled", "lost_timeout", "ready.service"];
+/// The keys that do not affect how a unit runs. External children and `limit.min_uptime` are refused as native units,
+/// and the other keys are resolved when the tree is planned.
+const KEYS_WITHOUT_UNIT_LINES: &[&str] =
+    &["each", "only", "enabled", "lost_timeout", "ready.service", "limit.min_uptime"];
 
 /// A sample use of each key, with any other keys that it needs. Dotted names are keys inside a table.
 const SAMPLES: &[(&str, &str)] = &[

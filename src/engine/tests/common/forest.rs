@@ -122,6 +122,7 @@ pub fn random_child(
                     period: 1 + random.below(10) as u32,
                     exhausted: random.pick(&[Exhausted::Park, Exhausted::Escalate]),
                     retry_after: random.chance(50).then(|| ms(random, 3000)),
+                    min_uptime: random.chance(40).then(|| ms(random, 1000)),
                 }),
                 ends: Ends {
                     success: Vec::new(),
