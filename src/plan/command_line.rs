@@ -31,6 +31,32 @@ pub fn split(command: &str) -> Result<Vec<Argument>, NeedsShell> {
     Ok(splitter.words)
 }
 
+/// Splits a text in which only whitespace, quotes and backslashes are special, as Python's `shlex.split` does. Returns `None` if
+/// the text ends within quotes or after a backslash.
+pub(crate) fn split_plain(text: &str) -> Option<Vec<String>> {
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut chars = text.chars();
+    while let Some(c) = chars.next() {
+        if quote.is_none() && matches!(c, ' ' | '\t' | '\r' | '\n') {
+            words.extend(word.take());
+            continue;
+        }
+        let word = word.get_or_insert_default();
+        match (quote, c) {
+            (None, '\'' | '"') => quote = Some(c),
+            _ if quote == Some(c) => quote = None,
+            (None, '\\') => word.push(chars.next()?),
+            (Some('"'), '\\') => match chars.next()? {
+                escaped @ ('"' | '\\') => word.push(escaped),
+                other => word.extend(['\\', other]),
+            },
+            _ => word.push(c),
+        }
+    }
+    words.extend(word);
+    quote.is_none().then_some(words)
+}
+
 /// Returns the offset just past the `${...}` that starts at `at`, or `None` if it is never closed.
 pub fn end_of_variable(text: &str, at: usize) -> Option<usize> {
     let mut depth = 0;

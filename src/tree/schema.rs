@@ -105,8 +105,9 @@ fn kind_schema(kind: Kind) -> Value {
         Kind::Rlimit => any(vec![json!({ "type": "integer", "minimum": 0 }), text()]),
         Kind::Choice(words) => any(vec![json!({ "enum": words }), variable()]),
         Kind::Strings => any(vec![strings(), variable()]),
-        Kind::Paths | Kind::Command => any(vec![text(), strings()]),
-        Kind::Commands => any(vec![text(), strings(), json!({ "type": "array", "items": strings() })]),
+        Kind::Paths => any(vec![text(), strings()]),
+        Kind::Command => any(vec![text(), strings(), split()]),
+        Kind::Commands => any(vec![text(), strings(), split(), json!({ "type": "array", "items": strings() })]),
         Kind::Environment => json!({ "type": "object", "additionalProperties": text() }),
         Kind::Vars => {
             let value =
@@ -129,4 +130,9 @@ fn kind_schema(kind: Kind) -> Value {
         Kind::Defaults => json!({ "$ref": "#/definitions/defaults" }),
         Kind::Template => json!({ "$ref": "#/definitions/template" }),
     }
+}
+
+/// Returns the schema of a command that is split after its variables are substituted.
+fn split() -> Value {
+    json!({ "type": "object", "properties": { "split": { "type": "string" } }, "required": ["split"], "additionalProperties": false })
 }

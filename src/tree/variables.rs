@@ -598,7 +598,11 @@ impl Datum {
     pub fn boolean(&self) -> Option<bool> {
         match self {
             Datum::Boolean(boolean) => Some(*boolean),
-            Datum::Text(text) => text.parse().ok(),
+            Datum::Text(text) => match &*text.to_ascii_lowercase() {
+                "true" | "yes" | "on" | "1" => Some(true),
+                "false" | "no" | "off" | "0" => Some(false),
+                _ => None,
+            },
             _ => None,
         }
     }
