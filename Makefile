@@ -1,6 +1,6 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean
+.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean
 
 help:
 	@echo "Build and install"
@@ -23,6 +23,7 @@ help:
 	@echo "  make units           regenerate units/generated from the trees in supervisors"
 	@echo "Long runs"
 	@echo "  make operator-proof  random commands and crashes on random trees (SEED=1 COUNT=2000)"
+	@echo "  make import-proof    compare imported random files with supervisord and honcho (SEED=1 FILES=100; root)"
 	@echo "  make failover-proof  random faults on three hosts, checked for split brain (SEED=1 FOR=1h; root)"
 	@echo "  make site-proof      faults, updates and upgrades on a site of ten hosts (SEED=1 FROM=older program; root)"
 	@echo "  make sites           the example sites at full size, with measurements (root, 30 minutes)"
@@ -188,6 +189,10 @@ check: lint-rust
 COUNT ?= 2000
 operator-proof: build
 	tests/operator/run target/release/woodward --seed $(SEED) --count $(COUNT)
+
+FILES ?= 100
+import-proof:
+	IMPORTS_SEED=$(SEED) IMPORTS_FILES=$(FILES) cargo test --package woodward --test main real::imports:: -- --nocapture
 
 programs: lint
 	cargo test --package woodward-engine --package woodward-keeper --no-run

@@ -343,7 +343,8 @@ impl RowBuilder {
                 // A restart that counts toward the limit follows an exit, which has already set the reason.
                 let reason = match fact.word("with") {
                     Some(with) => Some(format!("restarted with {}", format::leaf(with))),
-                    None => (fact.number("count") == Some(0) && fact.number("period") != Some(0)).then(|| by("restarted")),
+                    None => (fact.number("count") == Some(0) && fact.number("period") != Some(0))
+                        .then(|| by("restarted")),
                 };
                 if let Some(reason) = reason {
                     (row.reason, self.incident) = (Some(reason), fact.incident);

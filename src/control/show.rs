@@ -159,7 +159,9 @@ impl<'a> ChildPlan<'a> {
                         limit.intensity,
                         exhausted_name(limit.exhausted)
                     );
-                    let counts = limit.min_uptime.map(|time| format!("; counts only runs shorter than {}", span(time)));
+                    let counts = limit
+                        .min_uptime
+                        .map(|time| format!("; counts only runs shorter than {}", span(time)));
                     say("limit", text + &counts.unwrap_or_default());
                 }
                 if let Some(probe) = self.worker.and_then(|worker| worker.ready.as_ref()) {

@@ -372,7 +372,8 @@ fn parse_backoff(text: &str) -> Option<Backoff> {
 fn parse_limit(text: &str) -> Option<Limit> {
     let mut words = text.split(',');
     let (intensity, period) = parse_intensity(words.next()?)?;
-    let mut limit = Limit { intensity, period, exhausted: Exhausted::Escalate, retry_after: None, min_uptime: None };
+    let mut limit =
+        Limit { intensity, period, exhausted: Exhausted::Escalate, retry_after: None, min_uptime: None };
     for word in words {
         match word {
             "park" => limit.exhausted = Exhausted::Park,

@@ -414,7 +414,9 @@ impl Engine {
 
     fn prevents_restart(&self, c: ChildIx, reason: Reason, exit: Exit) -> bool {
         let child = &self.child[c];
-        child.worker().is_some_and(|w| restart::verdict(child.item.restart, reason, exit, Some(&w.ends)) == Verdict::Park)
+        child.worker().is_some_and(|w| {
+            restart::verdict(child.item.restart, reason, exit, Some(&w.ends)) == Verdict::Park
+        })
     }
 
     fn handle_exit_before_ready(&mut self, c: ChildIx, exit: Exit, reason: Reason, generation: Gen) {

@@ -408,6 +408,11 @@ pub struct Limit {
 
 impl Limit {
     /// The limit that marks an external worker. No real limit has a period of 0.
-    const UNCOUNTED: Limit =
-        Limit { intensity: u32::MAX, period: 0, exhausted: Exhausted::Park, retry_after: None, min_uptime: None };
+    const UNCOUNTED: Limit = Limit {
+        intensity: u32::MAX,
+        period: 0,
+        exhausted: Exhausted::Park,
+        retry_after: None,
+        min_uptime: None,
+    };
 }

@@ -61,6 +61,12 @@ pub(crate) fn import(asked: &Asked, owner: Owner) -> Result<Imported, Vec<String
     root.set("defaults.stop", "{ kill = \"group\" }");
     let mut variables = BTreeMap::from([("PATH", "/usr/bin:/bin"), ("SHELL", "/bin/sh")]);
     let mut ids = UniqueIds::default();
+    // The assignments that no job has used yet, by name.
+    let mut unused = BTreeMap::new();
+    let note_unused = |out: &mut Imported, name: &str, place: &String| {
+        let why = "no job uses this value, because a variable applies only to the jobs below it".to_owned();
+        out.notes.push(Remark { place: place.clone(), what: super::abbreviate(name), why });
+    };
     for line in &lines {
         match line {
             Line::Variable { place, name, value } => {
@@ -71,9 +77,13 @@ pub(crate) fn import(asked: &Asked, owner: Owner) -> Result<Imported, Vec<String
                     out.left.push(Remark { place: place.clone(), what, why: why.to_owned() });
                 }
                 variables.insert(*name, *value);
+                if let Some(earlier) = unused.insert(*name, place) {
+                    note_unused(&mut out, name, earlier);
+                }
             }
             Line::Job(entry) => match convert(asked, entry, &owner, &variables, &mut ids, &mut out) {
                 Ok(node) => {
+                    unused.clear();
                     totals.add_service(&node).map_err(too_much)?;
                     root.children.push(node);
                 }
@@ -81,6 +91,7 @@ pub(crate) fn import(asked: &Asked, owner: Owner) -> Result<Imported, Vec<String
             },
         }
     }
+    unused.into_iter().for_each(|(name, place)| note_unused(&mut out, name, place));
     if root.children.is_empty() && wrong.is_empty() {
         wrong.push(format!("{shown}: the file has no jobs"));
     }
@@ -153,7 +164,7 @@ fn guess_owner(asked: &Asked, lines: &[Line<'_>], out: &mut Imported) -> Owner {
     }
 }
 
-fn home_of(user: &str) -> Option<String> {
+pub(super) fn home_of(user: &str) -> Option<String> {
     Some(nix::unistd::User::from_name(user).ok()??.dir.to_string_lossy().into_owned())
 }
 

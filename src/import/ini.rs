@@ -19,6 +19,8 @@ pub struct Section {
     pub file: usize,
     /// The section's values, by lower-case key.
     pub keys: BTreeMap<String, IniValue>,
+    /// The keys and values that a later line has replaced.
+    pub replaced: Vec<(String, IniValue)>,
 }
 
 /// The value of a key and its position.
@@ -82,7 +84,8 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, er
             };
             let name = name.trim().to_lowercase();
             let entry = IniValue { value: value.trim().to_owned(), location: place, file };
-            sections[section].keys.insert(name.clone(), entry);
+            let earlier = sections[section].keys.insert(name.clone(), entry);
+            sections[section].replaced.extend(earlier.map(|earlier| (name.clone(), earlier)));
             key = Some(name);
         } else {
             errors.push(format!("{place}: this line comes before the first section"));

@@ -40,6 +40,8 @@ pub struct Imported {
     pub notes: Vec<Remark>,
     /// The environment files that the tree reads.
     pub reads: Vec<PathBuf>,
+    /// The environment variables that the tree needs when it runs, and that are not set now.
+    pub unset: Vec<String>,
 }
 
 /// A comment on one line of the input.
@@ -121,7 +123,9 @@ fn variable(name: &str) -> String {
 
 /// Returns the text of a tree file, with the placeholders replaced by variables.
 fn render_tree(root: &Node) -> String {
-    root.to_toml().replace(VARIABLE_OPEN, "${").replace(VARIABLE_CLOSE, "}")
+    // `$${` is an escape, so a dollar sign in front of a variable is written as the default of a variable without a name.
+    let text = root.to_toml().replace(&format!("${VARIABLE_OPEN}"), "${env.:-$}${");
+    text.replace(VARIABLE_OPEN, "${").replace(VARIABLE_CLOSE, "}")
 }
 
 /// Returns the tree file comment for an item that was not imported. It names the source file without its

@@ -14,6 +14,10 @@ use super::{Asked, Imported, Remark, dotenv};
 use crate::input::limits::CHILDREN;
 use crate::tree::write::{Node, id, list, string, table};
 
+/// The keywords and built-in commands of shells, which do not name a program.
+const SHELL_WORDS: &str = "! # . : [[ { alias builtin case cd command eval exec exit export for hash if read readonly set shift source \
+                           time times trap type ulimit umask unset until wait while";
+
 /// The options that correspond to foreman's flags.
 #[derive(Clone, Debug, Default)]
 pub struct Foreman {
@@ -32,6 +36,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     let (mut out, mut wrong) = (Imported::default(), Vec::new());
     let too_much = |exceeded| vec![format!("{shown}: {exceeded}")];
     let mut types: Vec<(String, &str)> = Vec::new();
+    let mut latest = BTreeMap::new();
     for (number, line) in text.lines().enumerate() {
         let place = format!("{shown}:{}", number + 1);
         if line.trim().is_empty() || line.trim_start().starts_with('#') {
@@ -44,6 +49,10 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
         match line.split_once(':').map(|(name, command)| (name, command.trim())) {
             Some((name, command)) if named(name) && !command.is_empty() => {
                 types.push((name.to_owned(), command));
+                if let Some((place, line)) = latest.insert(name, (place, line)) {
+                    let why = "a later line with the same name replaces this one, as in foreman".into();
+                    out.notes.push(Remark { place, what: super::abbreviate(line), why });
+                }
             }
             _ => out.left.push(Remark {
                 place,
@@ -70,6 +79,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     root.comments
         .extend(out.left.iter().map(|left| super::skipped_comment(&left.place, &left.what, &left.why)));
     let variables = import_env_files(asked, foreman, &mut root, &mut out, &mut wrong);
+    root.set("order", string("dependencies"));
     root.set("defaults.working_directory", string(&asked.path_in_tree(&directory)));
     root.set("defaults.stop", "{ kill = \"group\" }");
     let formation = parse_formation(&foreman.formation, &types).unwrap_or_else(|why| {
@@ -79,11 +89,27 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     let mut totals = Totals::default();
     totals.add_children(formation.values().map(|count| *count as usize).sum()).map_err(too_much)?;
     let first = variables.get("PORT").or_else(|| asked.environment.get("PORT"));
-    let first = foreman.port.or_else(|| first?.trim().parse().ok()).unwrap_or(5000);
+    let first = match (foreman.port, first.map(|port| port.trim()).filter(|port| !port.is_empty())) {
+        (Some(port), _) => port,
+        (None, None) => 5000,
+        (None, Some(port)) => port.parse().unwrap_or_else(|_| {
+            wrong.push(format!(
+                "{shown}: PORT={} is not a port number; choose one with --port",
+                super::abbreviate(port)
+            ));
+            5000
+        }),
+    };
     if u16::try_from(first).is_err() {
         wrong.push(format!("{shown}: the first port, {first}, is above 65535; choose another with --port"));
         return Err(wrong);
     }
+    let instance = |name: &str, number: u32| {
+        id(&if formation.get(name) == Some(&1) { name.to_owned() } else { format!("{name}.{number}") })
+    };
+    let releases: Vec<String> = (1..=formation.get("release").copied().unwrap_or(0))
+        .map(|number| instance("release", number))
+        .collect();
     for (at, (name, command)) in types.iter().enumerate() {
         let count = formation.get(name).copied().unwrap_or(0);
         if count == 0 {
@@ -94,13 +120,14 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             });
         }
         for number in 1..=count {
-            let one = if count == 1 { name.clone() } else { format!("{name}.{number}") };
-            let mut node = Node { id: id(&one), ..Node::default() };
+            let mut node = Node { id: instance(name, number), ..Node::default() };
             node.set("command", list(command_arguments(command)));
             if name == "release" {
                 node.set("kind", string("oneshot"));
-                let why = "imported as a one-shot, because Heroku runs this command once per release";
+                let why = "imported as a one-shot, because Heroku runs this command once per release, before the other processes";
                 out.notes.push(Remark { place: shown.clone(), what: name.clone(), why: why.into() });
+            } else {
+                node.after.clone_from(&releases);
             }
             let port = first + 100 * at as u32 + number - 1;
             node.set(
@@ -114,6 +141,8 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     if root.children.is_empty() && wrong.is_empty() {
         wrong.push(format!("{shown}: --formation gives every process type 0 instances"));
     }
+    let why = "foreman stops all processes when one exits; the tree restarts that process".into();
+    out.notes.push(Remark { place: shown, what: String::new(), why });
     if wrong.is_empty() { Ok(Imported { text: super::render_tree(&root), ..out }) } else { Err(wrong) }
 }
 
@@ -137,7 +166,20 @@ fn import_env_files(
         match super::text::read(file) {
             Ok(text) => {
                 plain &= dotenv::is_plain(&text);
-                all.extend(dotenv::read_for_foreman(&text));
+                for (number, line) in text.lines().enumerate() {
+                    let pairs = dotenv::read_for_foreman(line);
+                    if pairs.is_empty() && !line.trim().is_empty() && !line.trim_start().starts_with('#') {
+                        if let Err(exceeded) = CHILDREN.check(out.notes.len()) {
+                            wrong.push(format!("{}: {exceeded}", file.display()));
+                            break;
+                        }
+                        // The line is not quoted, because it may be part of a secret.
+                        let why = "this line is not of the form NAME=VALUE, so foreman ignores it too".into();
+                        let place = format!("{}:{}", file.display(), number + 1);
+                        out.notes.push(Remark { place, what: String::new(), why });
+                    }
+                    all.extend(pairs);
+                }
             }
             Err(why) => wrong.push(why),
         }
@@ -181,14 +223,13 @@ fn parse_formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<Stri
 /// Returns the arguments for a command, wrapped in `sh -c` if it needs a shell.
 fn command_arguments(command: &str) -> Vec<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || " _./:@,+=-".contains(c);
-    let assigns = command.split(' ').next().is_some_and(|word| word.contains('='));
-    if command.chars().all(plain) && !assigns {
+    let first = command.split_whitespace().next().unwrap_or_default();
+    let begins_with_program = !first.contains('=') && !SHELL_WORDS.split(' ').any(|word| word == first);
+    if command.chars().all(plain) && begins_with_program {
         return command.split_whitespace().map(str::to_owned).collect();
     }
-    // `exec` cannot be used with a compound command or with a leading assignment.
-    let one = !assigns
-        && !command.contains(['|', '&', ';', '<', '>', '(', '`', '\n'])
-        && !command.starts_with("exec ");
+    // `exec` cannot be used with a compound command.
+    let one = begins_with_program && !command.contains(['|', '&', ';', '<', '>', '(', '`', '\n']);
     let script = if one { format!("exec {command}") } else { command.to_owned() };
     vec!["sh".to_owned(), "-c".to_owned(), script]
 }
@@ -201,6 +242,8 @@ mod tests {
     fn a_command_goes_through_a_shell_only_if_it_needs_one() {
         assert_eq!(command_arguments("bin/rails  server -p 3000"), ["bin/rails", "server", "-p", "3000"]);
         assert_eq!(command_arguments("puma -p $PORT"), ["sh", "-c", "exec puma -p $PORT"]);
+        assert_eq!(command_arguments("exec puma"), ["sh", "-c", "exec puma"]);
+        assert_eq!(command_arguments("eval $START"), ["sh", "-c", "eval $START"]);
         assert_eq!(command_arguments("A=1 puma"), ["sh", "-c", "A=1 puma"]);
         assert_eq!(command_arguments("cd x && puma"), ["sh", "-c", "cd x && puma"]);
     }

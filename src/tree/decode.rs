@@ -470,7 +470,11 @@ impl Decoder<'_, '_> {
         let words = match &value.data {
             Data::List(list) => self.vars.expand_list(list, self.context)?,
             Data::Text(text) => self.split(value.span, text)?,
-            _ => match value.table().filter(|table| table.entries.len() == 1).and_then(|table| table.text("split")) {
+            _ => match value
+                .table()
+                .filter(|table| table.entries.len() == 1)
+                .and_then(|table| table.text("split"))
+            {
                 Some(text) => self.split_after_substitution(value, text)?,
                 None => return self.wrong_type("a command: a string or a list of strings", ""),
             },
@@ -535,11 +539,16 @@ impl Decoder<'_, '_> {
     /// Decodes `{ split = "..." }`, in which a variable can supply any number of arguments.
     fn split_after_substitution(&mut self, value: &Value, text: &str) -> Option<Vec<String>> {
         if self.context.mode == Mode::Template && text.contains("${arg.") {
-            return self.invalid("cannot split the arguments of an instance", "write the command as a string or a list");
+            return self.invalid(
+                "cannot split the arguments of an instance",
+                "write the command as a string or a list",
+            );
         }
         let span = value.table()?.get("split")?.span;
         let line = self.vars.expand_to_string(span, text, self.context)?;
-        command_line::split_plain(&line).or_else(|| self.invalid("has an unclosed quote or a final backslash after its variables are substituted", ""))
+        command_line::split_plain(&line).or_else(|| {
+            self.invalid("has an unclosed quote or a final backslash after its variables are substituted", "")
+        })
     }
 
     /// Returns a hint on how to rewrite a command that needs a shell because of `piece`.

@@ -107,7 +107,9 @@ fn kind_schema(kind: Kind) -> Value {
         Kind::Strings => any(vec![strings(), variable()]),
         Kind::Paths => any(vec![text(), strings()]),
         Kind::Command => any(vec![text(), strings(), split()]),
-        Kind::Commands => any(vec![text(), strings(), split(), json!({ "type": "array", "items": strings() })]),
+        Kind::Commands => {
+            any(vec![text(), strings(), split(), json!({ "type": "array", "items": strings() })])
+        }
         Kind::Environment => json!({ "type": "object", "additionalProperties": text() }),
         Kind::Vars => {
             let value =

@@ -4,6 +4,7 @@ mod apply_keys;
 mod empty_variables;
 mod hints;
 mod import;
+mod import_lines;
 mod limits;
 mod manual;
 mod moving_in;

@@ -56,7 +56,7 @@ fn a_supervisord_conf_becomes_a_tree_that_runs() {
             "environment = { SITE = \"north, 1\" }",
             "stop = { signal = \"SIGINT\", kill = \"group\" }",
             "shutdown = \"3s\"",
-            "output = { file = \"${dir}/web.log\", max_size = \"1M\", keep = 2 }",
+            "output = { file = \"${dir}/web.log\", max_size = \"1M\", keep = 2, mode = \"0644\" }",
             "success_exit_status = [3]",
             "left: [eventlistener:mail] (site.conf:",
         ],
@@ -66,8 +66,18 @@ fn a_supervisord_conf_becomes_a_tree_that_runs() {
     let rows = bed.status();
     let paths: Vec<&str> =
         rows.iter().filter_map(|row| row["path"].as_str()).filter(|path| !path.ends_with("later")).collect();
-    let expected =
-        ["site", "site/back", "site/back/db", "site/web", "site/job", "site/job/job_00", "site/job/job_01"];
+    let expected = [
+        "site",
+        "site/priority-5",
+        "site/priority-5/back",
+        "site/priority-5/back/db",
+        "site/priority-20",
+        "site/priority-20/web",
+        "site/priority-999",
+        "site/priority-999/job",
+        "site/priority-999/job/job_00",
+        "site/priority-999/job/job_01",
+    ];
     assert_eq!(paths, expected, "by priority");
     let home = std::env::var("HOME").unwrap_or_default();
     bed.wait("the words of web", |bed| bed.read("web") == format!("north, 1 80 {home} 100%\n"));

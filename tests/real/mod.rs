@@ -5,5 +5,6 @@ mod alerts;
 mod api;
 mod console;
 mod deploy;
+mod imports;
 mod top;
 mod vm;

@@ -144,7 +144,7 @@ fn an_imported_supervisord_program_keeps_its_two_logs() {
     let read = |name: &str| run.bed.read(name);
     assert_eq!([read("a.out"), read("a.err")], ["a-out\n", "a-err\n"]);
     assert!(
-        read("out").ends_with(": b-out\n") && read("err").contains(": b-err\n"),
+        read("out") == "b-out\n" && read("err").lines().any(|line| line == "b-err"),
         "{}{}",
         read("out"),
         read("err")

@@ -186,7 +186,9 @@ fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<(), 
     }
     let mut seen = Files::of(place, &imported.text).seen();
     seen.go_on(disk.seen());
-    let options = tree::Options { files: Files::as_seen(seen), ..tree::Options::of_this_process() };
+    let mut options = tree::Options { files: Files::as_seen(seen), ..tree::Options::of_this_process() };
+    // The report names these variables. The stand-in is valid as a switch, a number, a user and a path.
+    options.environment.extend(imported.unset.iter().map(|name| (name.clone(), "1".to_owned())));
     let Err(mut diagnostics) = tree::load(place, &options) else { return Ok(()) };
     diagnostics.retain(|diagnostic| diagnostic.severity == Severity::Error);
     let lines: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();

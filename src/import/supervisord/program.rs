@@ -2,128 +2,114 @@
 
 use std::collections::BTreeMap;
 
-use super::super::ini::{IniValue, Section};
-use super::{Importer, ProcessContext, parse_bool, restart_limit};
-use crate::tree::write::{Node, list, string, table};
+use super::values::{Names, environment_variables, parse_bool, parse_umask};
+use super::{DEFAULT_PRIORITY, Importer, Ranked};
+use crate::import::ini::{IniValue, Section};
+use crate::import::{NO_AUTOSTART_NOTE, disable_autostart};
+use crate::plan::command_line::split_plain;
+use crate::tree::write::{Node, id, list, string, table};
 use crate::values::quantities;
 
-/// The keys that a program section may have.
-const PROGRAM_KEYS: &[&str] = &[
-    "autorestart",
-    "autostart",
-    "command",
-    "directory",
-    "environment",
-    "exitcodes",
-    "killasgroup",
-    "numprocs",
-    "numprocs_start",
-    "priority",
-    "process_name",
-    "redirect_stderr",
-    "startretries",
-    "startsecs",
-    "stderr_capture_maxbytes",
-    "stderr_events_enabled",
-    "stderr_logfile",
-    "stderr_logfile_backups",
-    "stderr_logfile_maxbytes",
-    "stderr_syslog",
-    "stdout_capture_maxbytes",
-    "stdout_events_enabled",
-    "stdout_logfile",
-    "stdout_logfile_backups",
-    "stdout_logfile_maxbytes",
-    "stdout_syslog",
-    "stopasgroup",
-    "stopsignal",
-    "stopwaitsecs",
-    "serverurl",
-    "umask",
-    "user",
-];
-
-/// Where supervisord writes one output stream of a program.
-#[derive(Clone, Debug, PartialEq)]
-enum LogTarget {
-    /// A log file that supervisord chooses.
-    Auto,
-    Nowhere,
-    Syslog,
-    /// The standard output of supervisord itself, or its terminal.
-    Stdout,
-    /// The standard error of supervisord itself.
-    Stderr,
-    File(String),
+/// The values of `startretries` and `startsecs`.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Retries {
+    count: i64,
+    seconds: i64,
 }
 
-impl Importer<'_> {
-    /// Converts a program section, and returns each of its processes with its priority.
-    pub(super) fn convert_program(&mut self, section: &Section, group: &str) -> Vec<(i64, Node)> {
+impl Retries {
+    pub const DEFAULT: Retries = Retries { count: 3, seconds: 1 };
+
+    /// Returns the value of `limit`. supervisord has no period, so a long one is used; a good run clears the count anyway.
+    pub fn limit(self) -> String {
+        format!("{{ intensity = {}, period = \"1d\", min_uptime = \"{}s\" }}", self.count, self.seconds)
+    }
+
+    /// Returns the value of `backoff`. supervisord waits one second longer before each retry. These delays are the same for up
+    /// to three retries, and add up to at least as much for up to fifty.
+    pub fn backoff(self) -> String {
+        let (immediate, max, reset) = match self.seconds {
+            // Every run is a good run, and supervisord restarts the program about once a second.
+            0 => (1, 1, "1s"),
+            _ => (0, self.count.clamp(1, 30), "1d"),
+        };
+        format!(
+            "{{ immediate = {immediate}, first = \"1s\", max = \"{max}s\", jitter = \"0%\", reset_after = \"{reset}\" }}"
+        )
+    }
+}
+
+impl<'a> Importer<'a> {
+    /// Converts a program section, and returns its processes.
+    pub(super) fn convert_program(&mut self, section: &'a Section, group: &str) -> Vec<Ranked> {
         let name = section.name.split_once(':').map_or("", |(_, name)| name.trim());
-        let count = self.number(section, "numprocs", 1).max(0);
+        let names =
+            Names { program: Some(name.to_owned()), group: Some(group.to_owned()), ..Names::default() };
+        let count = self.number(section, "numprocs", &names, 1);
+        if count <= 0 {
+            self.note_section(section, "this program has no processes, so it is not in the tree");
+            return Vec::new();
+        }
         if let Err(exceeded) = self.totals.add_children(usize::try_from(count).unwrap_or(usize::MAX)) {
             self.error(&section.location, exceeded);
             return Vec::new();
         }
-        let first = self.number(section, "numprocs_start", 0);
-        let priority = self.number(section, "priority", 999);
-        let Some(command) = section.keys.get("command").cloned() else {
+        let first = self.number(section, "numprocs_start", &names, 0);
+        let priority = self.number(section, "priority", &names, DEFAULT_PRIORITY);
+        let Some(command) = self.take(section, "command") else {
             self.error(&section.location, format!("[{}] has no command", section.name));
             return Vec::new();
         };
-        let named = section.keys.get("process_name").cloned();
-        let named = named.unwrap_or(IniValue { value: "%(program_name)s".to_owned(), ..IniValue::default() });
-        if count > 1 && !named.value.contains("%(process_num)") {
-            let place = if named.location.is_empty() { &section.location } else { &named.location };
+        let named = self.take(section, "process_name");
+        if count > 1 && !named.is_some_and(|named| named.value.contains("%(process_num)")) {
+            let place = named.map_or(&section.location, |named| &named.location);
             self.error(place, "process_name needs %(process_num)s, because numprocs is more than 1");
             return Vec::new();
         }
         let mut common = Node::default();
-        self.convert_common_keys(section, &mut common);
+        self.convert_restarts(section, &names, &mut common);
+        self.convert_stop(section, &names, &mut common);
+        self.convert_identity(section, &names, &mut common);
+        self.excuse(
+            section,
+            "serverurl",
+            "SUPERVISOR_SERVER_URL is not set, because woodward does not serve supervisord's API",
+        );
+        self.excuse(
+            section,
+            "stdout_events_enabled stderr_events_enabled",
+            "no effect, because event listeners are not imported",
+        );
         let mut processes = Vec::new();
         for number in first..first.saturating_add(count) {
-            let mut names = ProcessContext {
-                program: Some(name.to_owned()),
-                group: Some(group.to_owned()),
-                number: Some(number),
-                count: Some(count),
-                environment: BTreeMap::new(),
-            };
-            if let Some(entry) = section.keys.get("environment") {
-                names.environment = self.parse_environment(entry, &names);
+            let mut names = Names { number: Some(number), count: Some(count), ..names.clone() };
+            if let Some(entry) = self.take(section, "environment") {
+                let text = self.expand_for_run(entry, &names);
+                names.environment = self.parse_environment(entry, &text);
             }
-            let mut node = Node { id: self.expand(&named, &names), ..Node::default() };
-            if number == first {
-                node.comments.clone_from(&common.comments);
+            let process = named
+                .and_then(|entry| self.expand_now("process_name", entry, &names))
+                .unwrap_or_else(|| name.to_owned());
+            if id(&process) != process {
+                self.note(
+                    &section.location,
+                    &process,
+                    &format!("this is not a valid id, so the service is named {}", id(&process)),
+                );
             }
-            let words = self.expand_with(&command, &names, true);
-            match shlex::split(&words) {
-                Some(words) if !words.is_empty() => node.set("command", list(words)),
-                Some(_) if !self.errors.is_empty() => {}
-                Some(_) => self.error(&command.location, "command is empty"),
-                None => self.error(&command.location, "command: a quote is never closed"),
-            }
-            if !names.environment.is_empty() {
-                let pairs = names.environment.iter().map(|(name, value)| (name, string(value)));
-                node.set("environment", table(pairs));
-            }
-            if let Some(entry) = section.keys.get("directory") {
-                let directory = self.expand(entry, &names);
+            let mut node = Node { id: process.clone(), ..Node::default() };
+            self.convert_command(command, &names, &mut node);
+            node.set("environment", self.environment_of(&process, group, &names));
+            if let Some(entry) = self.take(section, "directory") {
+                let directory = self.expand_for_run(entry, &names);
                 node.set("working_directory", string(&self.resolve_path(entry, &directory)));
             }
-            let before = self.out.left.len();
             self.convert_output(section, &names, &mut node);
-            if number != first {
-                // These items were already reported for the first process.
-                self.out.left.truncate(before);
-                node.comments.clear();
-            }
             node.lines.extend(common.lines.iter().cloned());
             if let Err(exceeded) = self.totals.add_service(&node) {
                 self.error(&section.location, exceeded);
             }
-            processes.push((priority, node));
+            processes.push(((priority, process), node));
             if !self.errors.is_empty() {
                 break;
             }
@@ -131,48 +117,81 @@ impl Importer<'_> {
         processes
     }
 
-    /// Converts the keys that are the same for all processes of a program.
-    fn convert_common_keys(&mut self, section: &Section, node: &mut Node) {
-        self.report_unknown_keys(section, PROGRAM_KEYS, node);
-        if !self.flag(section, "autostart", true) {
-            super::super::disable_autostart(node);
-            let place = section.keys["autostart"].location.clone();
-            self.note(&place, &section.name, super::super::NO_AUTOSTART_NOTE);
+    fn convert_command(&mut self, command: &IniValue, names: &Names, node: &mut Node) {
+        let errors = self.errors.len();
+        let line = self.expand_for_run(command, names);
+        match split_plain(&line) {
+            _ if self.errors.len() > errors => {}
+            // supervisord splits the line after it has inserted the values, so one variable can supply several arguments or none.
+            _ if environment_variables(&line).next().is_some() => {
+                node.set("command", table([("split", string(&line))]))
+            }
+            Some(words) if words.is_empty() => self.error(&command.location, "command is empty"),
+            Some(words) => node.set("command", list(words)),
+            None => self.error(
+                &command.location,
+                "command: a quote is never closed, or the line ends with a backslash",
+            ),
         }
-        let codes = self.parse_value(section, "exitcodes", vec![0], |text| {
-            text.split(',')
-                .map(|code| code.trim().parse().ok().filter(|code| (0..=255).contains(code)))
-                .collect()
+    }
+
+    /// Returns the `environment` of a process, with the variables that supervisord adds unless the file sets them.
+    fn environment_of(&self, process: &str, group: &str, names: &Names) -> String {
+        let mut all =
+            BTreeMap::from([("SUPERVISOR_PROCESS_NAME", process), ("SUPERVISOR_GROUP_NAME", group)]);
+        all.retain(|name, _| !self.daemon.environment.contains_key(*name));
+        all.extend(names.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        table(all.into_iter().map(|(name, value)| (name, string(value))))
+    }
+
+    fn convert_restarts(&mut self, section: &'a Section, names: &Names, node: &mut Node) {
+        if let Some(switch) = self.whole_variable(section, "autostart", names) {
+            node.set("autostart", string(&switch));
+        } else if !self.flag(section, "autostart", names, true) {
+            disable_autostart(node);
+            self.note(&section.location, &section.name, NO_AUTOSTART_NOTE);
+        }
+        let codes: Vec<u8> = self.parse(section, "exitcodes", names, vec![0], |text| match text {
+            "" => Some(Vec::new()),
+            text => text.split(',').map(|code| code.trim().parse().ok()).collect(),
         });
-        let again =
-            self.parse_value(section, "autorestart", None, |text| match text.to_lowercase().as_str() {
+        let always =
+            self.parse(section, "autorestart", names, None, |text| match text.to_lowercase().as_str() {
                 "unexpected" => Some(None),
                 text => parse_bool(text).map(Some),
             });
-        match again {
+        match always {
             Some(true) => {}
             Some(false) => node.set("restart", string("temporary")),
-            None => {
-                node.set("restart", string("transient"));
-                let calm: Vec<String> = codes.iter().filter(|code| **code != 0).map(i32::to_string).collect();
-                if !calm.is_empty() {
-                    node.set("success_exit_status", format!("[{}]", calm.join(", ")));
-                }
-                if !codes.contains(&0) {
-                    node.set("restart_force_exit_status", "[0]");
-                }
-            }
+            None => node.set("restart", string("transient")),
         }
-        let (retries, seconds) =
-            (self.number(section, "startretries", 3), self.number(section, "startsecs", 1));
-        if (retries, seconds) != (3, 1) {
-            node.set("limit", restart_limit(retries, seconds));
+        let normal: Vec<String> = codes.iter().filter(|code| **code != 0).map(u8::to_string).collect();
+        if !normal.is_empty() {
+            node.set("success_exit_status", format!("[{}]", normal.join(", ")));
         }
-        let wait = self.number(section, "stopwaitsecs", 10);
-        if wait != 10 {
-            node.set("shutdown", string(&format!("{wait}s")));
+        if always.is_none() && !codes.contains(&0) {
+            node.set("restart_force_exit_status", "[0]");
         }
-        let signal = self.parse_value(section, "stopsignal", "SIGTERM".to_owned(), |text| {
+        let retries = Retries {
+            count: self.number(section, "startretries", names, Retries::DEFAULT.count).clamp(0, 1_000_000),
+            seconds: self.number(section, "startsecs", names, Retries::DEFAULT.seconds).max(0),
+        };
+        if retries != Retries::DEFAULT {
+            node.set("limit", retries.limit());
+        }
+        if retries.backoff() != Retries::DEFAULT.backoff() {
+            node.set("backoff", retries.backoff());
+        }
+    }
+
+    fn convert_stop(&mut self, section: &'a Section, names: &Names, node: &mut Node) {
+        let seconds = self.whole_variable(section, "stopwaitsecs", names);
+        let seconds =
+            seconds.unwrap_or_else(|| self.number(section, "stopwaitsecs", names, 10).max(0).to_string());
+        if seconds != "10" {
+            node.set("shutdown", string(&format!("{seconds}s")));
+        }
+        let signal = self.parse(section, "stopsignal", names, "SIGTERM".to_owned(), |text| {
             let number = text.parse::<i32>().ok();
             let name = number.map(quantities::signal_name).unwrap_or_else(|| {
                 let name = text.to_uppercase();
@@ -180,122 +199,41 @@ impl Importer<'_> {
             });
             quantities::signal(&name).is_ok().then_some(name)
         });
-        let group = self.flag(section, "stopasgroup", false);
-        self.flag(section, "killasgroup", group);
         let mut stop = Vec::new();
         if signal != "SIGTERM" {
             stop.push(("signal", string(&signal)));
         }
-        if group {
-            stop.push(("kill", string("group")));
+        let signals_all = self.flag(section, "stopasgroup", names, false);
+        if self.flag(section, "killasgroup", names, signals_all) {
+            stop.push(("kill", string(if signals_all { "group" } else { "mixed" })));
+            let why = "with this key, woodward kills a program's remaining processes whenever its main process exits; supervisord leaves them running";
+            self.note_once(&section.location, if signals_all { "stopasgroup" } else { "killasgroup" }, why);
+        } else if signals_all {
+            self.error(&section.location, "stopasgroup=true cannot be combined with killasgroup=false");
         }
         if !stop.is_empty() {
             node.set("stop", table(stop));
         }
-        for key in ["user", "umask"] {
-            if let Some(entry) = section.keys.get(key) {
-                let value = self.expand(entry, &ProcessContext::default());
-                node.set(key, string(&value));
-            }
+    }
+
+    fn convert_identity(&mut self, section: &'a Section, names: &Names, node: &mut Node) {
+        if let Some(entry) = self.take(section, "user") {
+            let user = self.expand_for_run(entry, names);
+            node.set("user", string(&user));
+            self.note_login_variables(entry);
         }
-        // These keys have no effect unless there is an event listener.
-        if self.sections.iter().any(|section| section.name.starts_with("eventlistener:")) {
-            for key in ["stdout_events_enabled", "stderr_events_enabled"] {
-                if self.flag(section, key, false) {
-                    let place = section.keys[key].location.clone();
-                    let why = "woodward does not turn output lines into events; use `woodward logs --follow --json`";
-                    self.skip(node, &place, key, why);
-                }
-            }
-            for key in ["stdout_capture_maxbytes", "stderr_capture_maxbytes"] {
-                if let Some(entry) = section.keys.get(key).filter(|entry| entry.value.trim() != "0").cloned()
-                {
-                    self.skip(
-                        node,
-                        &entry.location,
-                        key,
-                        "woodward does not support supervisord's capture mode",
-                    );
-                }
-            }
+        let umask = self.whole_variable(section, "umask", names).or_else(|| {
+            self.parse(section, "umask", names, None, |text| {
+                parse_umask(text).map(|mask| Some(format!("{mask:03o}")))
+            })
+        });
+        if let Some(umask) = umask {
+            node.set("umask", string(&umask));
         }
     }
 
-    fn log_target(&mut self, section: &Section, stream: &str, names: &ProcessContext) -> LogTarget {
-        if self.flag(section, &format!("{stream}_syslog"), false) {
-            return LogTarget::Syslog;
-        }
-        let Some(entry) = section.keys.get(&format!("{stream}_logfile")) else { return LogTarget::Auto };
-        let file = self.expand(entry, names);
-        match &*file.to_lowercase() {
-            "auto" => LogTarget::Auto,
-            "none" | "off" | "/dev/null" => LogTarget::Nowhere,
-            "syslog" => LogTarget::Syslog,
-            "/dev/stdout" | "/dev/fd/1" | "/proc/1/fd/1" | "/proc/self/fd/1" | "/dev/tty" => {
-                LogTarget::Stdout
-            }
-            "/dev/stderr" | "/dev/fd/2" | "/proc/1/fd/2" | "/proc/self/fd/2" => LogTarget::Stderr,
-            _ => LogTarget::File(self.resolve_path(entry, &file)),
-        }
+    pub(super) fn note_login_variables(&mut self, user: &IniValue) {
+        let why = "with this key, woodward sets HOME, USER, LOGNAME and SHELL for that user, unless `environment` sets them; supervisord passes on its own";
+        self.note_once(&user.location, "user", why);
     }
-
-    /// Sets `output`, and `stderr` if standard error goes elsewhere.
-    fn convert_output(&mut self, section: &Section, names: &ProcessContext, node: &mut Node) {
-        let output = self.log_target(section, "stdout", names);
-        let redirected = self.flag(section, "redirect_stderr", false);
-        let errors = if redirected { output.clone() } else { self.log_target(section, "stderr", names) };
-        if output != LogTarget::Auto {
-            self.set_destination(section, ("stdout", "output"), &output, node);
-        }
-        if errors != output {
-            self.set_destination(section, ("stderr", "stderr"), &errors, node);
-        }
-    }
-
-    /// Sets the tree key `key` to the destination of supervisord's `stream`.
-    fn set_destination(
-        &mut self,
-        section: &Section,
-        (stream, key): (&str, &str),
-        target: &LogTarget,
-        node: &mut Node,
-    ) {
-        match target {
-            LogTarget::Auto => node.set(key, string("auto")),
-            LogTarget::Nowhere => node.set(key, string("null")),
-            LogTarget::Syslog => node.set(key, string("journal")),
-            LogTarget::Stdout | LogTarget::Stderr => {
-                node.set(key, string("inherit"));
-                if (*target == LogTarget::Stderr) != (stream == "stderr") {
-                    let name = format!("{stream}_logfile");
-                    let (entry, why) = (
-                        &section.keys[&name],
-                        format!("this stream goes to woodward's own {stream} instead"),
-                    );
-                    self.skip(node, &entry.location, &format!("{name}={}", entry.value), &why);
-                }
-            }
-            LogTarget::File(file) => {
-                let size =
-                    self.parse_value(section, &format!("{stream}_logfile_maxbytes"), 50 << 20, parse_size);
-                let keep = self.number(section, &format!("{stream}_logfile_backups"), 10);
-                let mut output = vec![("file", string(file))];
-                if size > 0 {
-                    output.push(("max_size", string(&quantities::show_size(size))));
-                    output.push(("keep", keep.clamp(0, 1000).to_string()));
-                }
-                node.set(key, table(output));
-            }
-        }
-    }
-}
-
-/// Parses a size such as `50MB`, `512KB`, `1GB` or a number of bytes.
-fn parse_size(text: &str) -> Option<u64> {
-    let upper = text.to_uppercase();
-    let (digits, shift) = [("KB", 10), ("MB", 20), ("GB", 30)]
-        .into_iter()
-        .find_map(|(unit, shift)| upper.strip_suffix(unit).map(|digits| (digits, shift)))
-        .unwrap_or((&upper, 0));
-    digits.trim().parse::<u64>().ok()?.checked_mul(1 << shift)
 }

@@ -54,7 +54,9 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
         return Err(Error::Impossible { path: node.path.clone(), text });
     }
     let has_min_uptime = |kind: &NodeKind<'_>| match kind {
-        NodeKind::Worker(worker) | NodeKind::Template(worker) => worker.limit.as_ref().is_some_and(|limit| limit.min_uptime.is_some()),
+        NodeKind::Worker(worker) | NodeKind::Template(worker) => {
+            worker.limit.as_ref().is_some_and(|limit| limit.min_uptime.is_some())
+        }
         _ => false,
     };
     if let Some(node) = layout.nodes.iter().find(|node| has_min_uptime(&node.kind)) {

@@ -1,0 +1,132 @@
+//! Converts the `[supervisord]` section into the defaults of the tree.
+
+use std::collections::BTreeMap;
+
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
+
+use super::Importer;
+use super::program::Retries;
+use super::values::{Names, parse_umask};
+use crate::import::ini::Section;
+use crate::tree::write::{Node, string, table};
+
+const DEFAULT_UMASK: u32 = 0o022;
+
+/// The keys that affect only supervisord itself.
+const OWN_KEYS: &str = "logfile logfile_maxbytes logfile_backups loglevel pidfile silent identifier";
+
+/// The properties of the supervisord process that matter for its programs.
+#[derive(Default)]
+pub(super) struct Inherited {
+    pub environment: BTreeMap<String, String>,
+    /// The working directory, if the file determines it.
+    pub directory: Option<String>,
+    /// The user, unless that is root.
+    pub user: Option<String>,
+    umask: Option<u32>,
+}
+
+impl Inherited {
+    /// Returns the mode with which supervisord creates log files.
+    pub fn log_mode(&self) -> u32 {
+        0o666 & !self.umask.unwrap_or(DEFAULT_UMASK)
+    }
+}
+
+impl<'a> Importer<'a> {
+    pub(super) fn convert_daemon_settings(&mut self, root: &mut Node) {
+        // supervisord gives each program a pipe as its input, and by default signals only the main process.
+        root.set("defaults.stdin", string("open"));
+        root.set("defaults.stop", "{ kill = \"process\" }");
+        root.set("defaults.shutdown", string("10s"));
+        root.set("defaults.limit", Retries::DEFAULT.limit());
+        root.set("defaults.backoff", Retries::DEFAULT.backoff());
+        if let Some(section) = self.source.section("supervisord") {
+            self.convert_process_attributes(section, root);
+            self.convert_limits(section, root);
+            self.convert_own_settings(section);
+        }
+        let mut environment = BTreeMap::from([("SUPERVISOR_ENABLED", "1")]);
+        environment
+            .extend(self.daemon.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        root.lines.insert(
+            0,
+            (
+                "environment".to_owned(),
+                table(environment.into_iter().map(|(name, value)| (name, string(value)))),
+            ),
+        );
+    }
+
+    fn convert_process_attributes(&mut self, section: &'a Section, root: &mut Node) {
+        let names = &Names::default();
+        if let Some(entry) = self.take(section, "user") {
+            let user = self.expand_for_run(entry, names);
+            if user != "root" && user != "0" {
+                root.set("defaults.user", string(&user));
+                self.note_login_variables(entry);
+                self.daemon.user = Some(user);
+            }
+        }
+        if self.flag(section, "nodaemon", names, false) {
+            self.excuse(
+                section,
+                "directory umask",
+                "no effect, because supervisord applies these only when it becomes a daemon",
+            );
+        } else {
+            let umask = self.parse(section, "umask", names, DEFAULT_UMASK, parse_umask);
+            root.set("defaults.umask", string(&format!("{umask:03o}")));
+            self.daemon.umask = Some(umask);
+            if let Some(entry) = self.take(section, "directory") {
+                let directory = self.expand_for_run(entry, names);
+                let directory = self.resolve_path_with_home(entry, &directory);
+                root.set("defaults.working_directory", string(&directory));
+                self.daemon.directory = Some(directory);
+            }
+        }
+        if let Some(entry) = self.take(section, "environment") {
+            // supervisord expands this value twice.
+            let text = self.expand_for_run(entry, names).replace("%%", "%");
+            self.daemon.environment = self.parse_environment(entry, &text);
+        }
+    }
+
+    fn convert_limits(&mut self, section: &'a Section, root: &mut Node) {
+        let mut limits = Vec::new();
+        for (key, name, resource) in
+            [("minfds", "nofile", Resource::RLIMIT_NOFILE), ("minprocs", "nproc", Resource::RLIMIT_NPROC)]
+        {
+            match raised_limit(resource, self.number(section, key, &Names::default(), 0)) {
+                Some(limit) => limits.push((name, string(&limit))),
+                None => self.note_key(section, key, "not needed, because this host's limit is high enough"),
+            }
+        }
+        if !limits.is_empty() {
+            root.set("defaults.limits", table(limits));
+        }
+    }
+
+    fn convert_own_settings(&mut self, section: &'a Section) {
+        self.excuse(section, OWN_KEYS, "not needed, because this concerns only supervisord itself");
+        self.excuse(
+            section,
+            "childlogdir nocleanup",
+            "output without a log file goes to woodward's own log; read it with `woodward logs`",
+        );
+        if self.flag(section, "strip_ansi", &Names::default(), false) {
+            self.skip_key(section, "strip_ansi", "woodward does not remove escape sequences from log files");
+        }
+    }
+}
+
+/// Returns a `soft:hard` limit that raises a resource limit to `least`, or `None` if it is already high
+/// enough. supervisord never lowers a limit, so the current hard limit is kept unless it is too low.
+fn raised_limit(resource: Resource, least: i64) -> Option<String> {
+    let least = u64::try_from(least).ok()?;
+    let (soft, hard) = getrlimit(resource).ok()?;
+    // The current shell may allow more open files than a process started by init gets.
+    let soft = if resource == Resource::RLIMIT_NOFILE { soft.min(1024) } else { soft };
+    let hard = if hard == RLIM_INFINITY { "infinity".to_owned() } else { hard.max(least).to_string() };
+    (soft < least).then(|| format!("{least}:{hard}"))
+}

@@ -1,0 +1,143 @@
+//! Converts the destinations of a program's standard output and standard error.
+
+use super::Importer;
+use super::values::{Names, is_one_variable, parse_size};
+use crate::import::ini::Section;
+use crate::import::{VARIABLE_OPEN, variable};
+use crate::tree::write::{Node, string, table};
+use crate::values::quantities;
+
+/// Where supervisord writes one output stream of a program.
+#[derive(Clone, Debug, PartialEq)]
+enum Target {
+    /// A log file that supervisord chooses.
+    Auto,
+    Nowhere,
+    Syslog,
+    /// The stream of supervisord itself with this name, `stdout` or `stderr`.
+    Own(&'static str),
+    File(String),
+}
+
+impl Target {
+    fn named(file: &str) -> Target {
+        match &*file.to_lowercase() {
+            "auto" => Target::Auto,
+            "none" | "off" | "/dev/null" | "" => Target::Nowhere,
+            "syslog" => Target::Syslog,
+            "/dev/stdout" | "/dev/fd/1" | "/proc/1/fd/1" | "/proc/self/fd/1" => Target::Own("stdout"),
+            "/dev/stderr" | "/dev/fd/2" | "/proc/1/fd/2" | "/proc/self/fd/2" => Target::Own("stderr"),
+            _ => Target::File(file.to_owned()),
+        }
+    }
+}
+
+impl<'a> Importer<'a> {
+    /// Sets `output`, and `stderr` if standard error goes elsewhere.
+    pub(super) fn convert_output(&mut self, section: &'a Section, names: &Names, node: &mut Node) {
+        let output = self.target(section, "stdout", names);
+        let destination = self.destination(section, "stdout", &output, names);
+        if output != Target::Auto {
+            node.set("output", destination);
+        }
+        if self.flag(section, "redirect_stderr", names, false) {
+            let keys = "stderr_logfile stderr_logfile_maxbytes stderr_logfile_backups stderr_syslog stderr_capture_maxbytes";
+            self.excuse(section, keys, "no effect, because redirect_stderr is set");
+            return;
+        }
+        let errors = self.target(section, "stderr", names);
+        if errors == output && matches!(errors, Target::File(_)) {
+            let why = "both streams go to one file, which is rotated as specified for standard output";
+            self.excuse(section, "stderr_logfile_maxbytes stderr_logfile_backups", why);
+            return;
+        }
+        let destination = self.destination(section, "stderr", &errors, names);
+        if errors != output {
+            node.set("stderr", destination);
+        }
+    }
+
+    fn target(&mut self, section: &'a Section, stream: &str, names: &Names) -> Target {
+        let capture = format!("{stream}_capture_maxbytes");
+        if self.parse(section, &capture, names, 0, parse_size) > 0 {
+            self.note_key(
+                section,
+                &capture,
+                "woodward has no capture mode, so text between capture tags is logged like other output",
+            );
+        }
+        let file = self.log_file(section, &format!("{stream}_logfile"), names);
+        let syslog = format!("{stream}_syslog");
+        match (self.flag(section, &syslog, names, false), file) {
+            (true, Target::Auto | Target::Nowhere | Target::Syslog) => Target::Syslog,
+            (true, file) => {
+                self.skip_key(section, &syslog, "a stream has one destination, so it goes only to its log file; for the journal instead, use \"journal\"");
+                file
+            }
+            (false, file) => file,
+        }
+    }
+
+    fn log_file(&mut self, section: &'a Section, key: &str, names: &Names) -> Target {
+        let Some(entry) = self.take(section, key) else { return Target::Auto };
+        let mut file = self.expand(entry, names);
+        if file.starts_with(VARIABLE_OPEN) && !file.starts_with(&variable("dir")) {
+            // Only an absolute path can be left to the run, because the other values need different keys.
+            let is_path =
+                |now: String| now.starts_with('/') && matches!(Target::named(&now), Target::File(_));
+            if !self.substitute(&file).is_none_or(is_path) {
+                file = self.expand_now(key, entry, names).unwrap_or_default();
+            } else if is_one_variable(&file) {
+                self.note(
+                    &entry.location,
+                    &format!("{key}={}", entry.value),
+                    "when the tree runs, this variable must be the absolute path of a file",
+                );
+            }
+        }
+        self.note_unset(entry, &file);
+        // supervisord expands this value twice.
+        match Target::named(&file.replace("%%", "%")) {
+            Target::File(file) => Target::File(self.resolve_path_with_home(entry, &file)),
+            other => other,
+        }
+    }
+
+    /// Returns the value of `output` or `stderr` that sends `stream` to `target`.
+    fn destination(&mut self, section: &'a Section, stream: &str, target: &Target, names: &Names) -> String {
+        let (size_key, keep_key) =
+            (format!("{stream}_logfile_maxbytes"), format!("{stream}_logfile_backups"));
+        let size = self.parse(section, &size_key, names, 50 << 20, parse_size);
+        let is_rotated = size > 0
+            && matches!(target, Target::File(file) if !file.starts_with("/dev/") || file.starts_with("/dev/shm/"));
+        let why = "no effect, because the stream does not go to a log file that is rotated";
+        if !is_rotated {
+            self.excuse(section, &keep_key, why);
+        }
+        if !is_rotated && size > 0 {
+            self.note_key(section, &size_key, why);
+        }
+        match target {
+            Target::Auto => string("auto"),
+            Target::Nowhere => string("null"),
+            Target::Syslog => string("journal"),
+            Target::Own(own) if *own == stream => string("raw"),
+            // No keyword crosses the streams, so woodward opens the device as supervisord does.
+            Target::Own(own) => table([("file", string(&format!("/dev/{own}")))]),
+            Target::File(file) => {
+                let mut keys = vec![("file", string(file))];
+                if is_rotated {
+                    keys.push(("max_size", string(&quantities::show_size(size))));
+                    let keep = self.number(section, &keep_key, names, 10);
+                    if keep > 1000 {
+                        self.note_key(section, &keep_key, "woodward keeps at most 1000 rotated files");
+                    }
+                    keys.push(("keep", keep.clamp(0, 1000).to_string()));
+                }
+                keys.push(("mode", string(&format!("{:04o}", self.daemon.log_mode()))));
+                keys.extend(self.daemon.user.as_ref().map(|user| ("user", string(user))));
+                table(keys)
+            }
+        }
+    }
+}
