@@ -50,6 +50,9 @@ pub struct Args {
     /// Show what would change, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Refuse unless the apply does exactly what the dry run that printed this digest showed
+    #[arg(long, value_name = "DIGEST", value_delimiter = ',')]
+    expect: Vec<String>,
     /// Set a variable of the tree
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
     vars: Vec<(String, String)>,
@@ -86,12 +89,18 @@ fn apply(args: &Args) -> Result<Code, Failure> {
     let timeout = args.timeout.timeout.map(|timeout| if args.rollback { backstop(timeout) } else { timeout });
     let wait = WaitMonitor::start("apply", &Timeout { timeout });
     let client = args.target.client()?;
-    let uri = uri(args, args.dry_run);
     // With several trees, each forecast is headed by the name of its tree.
     let several_trees = args.file.is_none()
         && client.endpoints().iter().map(|endpoint| endpoint.daemon.trees.len()).sum::<usize>() > 1;
     let output = Output { json: args.json, wait: !args.no_wait, several_trees };
-    send_and_follow(&client, target_daemons(&client, args)?, &uri, &output, &wait)
+    let daemons = target_daemons(&client, args)?;
+    if !args.expect.is_empty() && daemons.len() > 1 {
+        // No daemon should change if another one would refuse.
+        for &endpoint in &daemons {
+            client.stream(&Method::POST, vec![(endpoint, expecting(args, true))], |_| Ok(()))?;
+        }
+    }
+    send_and_follow(&client, daemons, &expecting(args, args.dry_run), &output, &wait)
 }
 
 /// Options for printing the progress of an apply.
@@ -185,6 +194,13 @@ pub(super) fn send_and_follow(
             wait::print(&if output.json { format!("{json}\n") } else { text });
             Ok(())
         });
+        if let Some(digest) = forecasts
+            .last()
+            .and_then(|last| last.digest.as_ref())
+            .filter(|_| !output.json && uri.starts_with("/v1/apply"))
+        {
+            wait::print(&format!("to apply exactly this, add --expect {digest}\n"));
+        }
         for (tree, succeeded) in running.iter().filter(|_| !output.json) {
             let forecast = forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
             wait::print(&style.for_locale(&final_summary(client, endpoint, tree, forecast)));
@@ -331,7 +347,15 @@ fn daemons_with_undo<'c>(
     }
 }
 
-/// Builds the request URI.
+/// Builds the request URI, with the digests that the apply must match.
+fn expecting(args: &Args, dry_run: bool) -> String {
+    match args.expect.as_slice() {
+        [] => uri(args, dry_run),
+        digests => format!("{}&expect={}", uri(args, dry_run), encode(&digests.join(","))),
+    }
+}
+
+/// Builds the request URI without `expect`.
 fn uri(args: &Args, dry_run: bool) -> String {
     let mut uri = format!("/v1/apply?dry_run={dry_run}&no_wait={}", args.no_wait);
     if let Some(text) = &args.message {
@@ -455,7 +479,7 @@ mod tests {
             path("acs/held", What::Stay, None, &[("command", Effect::Restart)]),
             path("acs/new", What::Start, None, &[]),
         ];
-        let shown = format_forecast(&Forecast { tree: "acs".to_owned(), paths });
+        let shown = format_forecast(&Forecast { tree: "acs".to_owned(), paths, digest: None });
         let expected = "stay 2
   acs  intensity (acs.toml:12)
   acs/held  command (acs.toml:12) at the next start: not restarted now

@@ -9,7 +9,10 @@ use crate::ui::style::WIDTH;
 /// The headings of `woodward --help`, each with its commands.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run", &["run", "apply", "shutdown", "upgrade"]),
-    ("Inspect", &["status", "why", "logs", "events", "top", "web", "availability", "metrics", "is-up"]),
+    (
+        "Inspect",
+        &["status", "why", "incidents", "logs", "events", "top", "web", "availability", "metrics", "is-up"],
+    ),
     (
         "Control",
         &["start", "stop", "restart", "reload", "signal", "hold", "release", "set", "attach", "exec"],
@@ -30,6 +33,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("run", "Run it in the background, and return when all services are ready", "-d shop.toml"),
     ("run", "Be the init of a container that runs one command", "-- nginx -g 'daemon off;'"),
     ("apply", "Show what an edited file would change", "shop.toml --dry-run"),
+    ("apply", "Apply exactly what that dry run showed, or fail", "shop.toml --expect 9c1185a5c5e9fc54"),
     ("apply", "Apply it, and roll back if a service fails to start", "shop.toml --rollback"),
     ("apply", "Return to the previous configuration", "--undo"),
     ("apply", "Copy a file to a group of hosts, check it on all, then apply it", "shop.toml -H shops"),
@@ -47,6 +51,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("logs", "Search the last hour of two services", "web db --since 1h --grep error"),
     ("events", "Show the starts, exits and restarts of the last 12 hours", "web --since 12h"),
     ("events", "Follow all events as JSON lines", "-f --json"),
+    ("incidents", "Show what happened last night", "--since 22:00 --until 07:00"),
+    ("incidents", "Show the incidents that affected a service in the last week", "web --since 7d"),
     ("top", "Watch and control all services in the terminal", ""),
     ("web", "Serve the web console on 127.0.0.1:8470", ""),
     ("web", "Add an account that can start and stop services", "--add-user ana --role operator"),

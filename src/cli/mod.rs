@@ -28,6 +28,7 @@ mod hints;
 mod hold;
 mod hosts;
 mod import;
+mod incidents;
 mod is_up;
 mod logs;
 mod manual;
@@ -123,6 +124,7 @@ enum Verb {
     Exec(exec::Args),
     Logs(logs::Args),
     Events(events::Args),
+    Incidents(incidents::Args),
     Availability(availability::Args),
     #[cfg(feature = "web")]
     Web(Box<web::Args>),
@@ -210,6 +212,7 @@ pub fn main() -> ExitCode {
         Verb::Exec(args) => exec::run(args),
         Verb::Logs(args) => logs::run(args),
         Verb::Events(args) => events::run(args),
+        Verb::Incidents(args) => incidents::run(args),
         Verb::Availability(args) => availability::run(args),
         #[cfg(feature = "web")]
         Verb::Web(args) => web::run(*args),

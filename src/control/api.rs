@@ -292,7 +292,7 @@ impl DaemonApi for Handle {
 
     #[cfg(feature = "full")]
     async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
-        Ok(vec![self.remove_tree(tree, dry, who).await?])
+        self.remove_tree(tree, dry, &[], who).await
     }
 
     #[cfg(feature = "full")]

@@ -25,6 +25,8 @@
 //! | `GET /v1/availability?path=&since=` | The availability figures of each path |
 //! | `GET /v1/stretches?path=&since=` | The intervals in which a path was up, down or down on purpose, with reasons |
 //! | `GET /v1/strips?path=&since=` | A coarse timeline for each path |
+//! | `GET /v1/incidents?path=A,B&since=&until=&n=` | The failures and commands of a time range, with their consequences |
+//! | `GET /v1/impact?path=` | The services that a stop or a restart would interrupt |
 //! | `GET /v1/usage?path=` | Each child's resource usage, restarts by reason and time to readiness |
 //! | `GET /v1/chaos` | The processes of every generation (requires the `chaos` setting) |
 //! | `POST /v1/chaos?path=&fault=&time=&pick=` | Injects one fault (requires the `chaos` setting) |
@@ -34,7 +36,7 @@
 //! | `GET /v1/cluster/foresee?dead=A,B` | Where the failover groups would go if these nodes failed |
 //! | `GET /v1/cluster/fence` | The result of testing a node's fence agents, without switching its power |
 //! | `POST /v1/cluster/move`, `drain`, `undrain`, `maintenance`, `forgive`, `stop`, `start`, `confirm` `?group=&node=…` | Responds once the command is stored in the cluster state |
-//! | `POST /v1/apply?file=&undo=&remove=&rollback=&dry_run=` | JSON lines: the forecast, events as they happen, then the outcomes |
+//! | `POST /v1/apply?file=&undo=&remove=&rollback=&dry_run=&expect=` | JSON lines: the forecast, events as they happen, then the outcomes |
 //! | `POST /v1/set?path=&set.KEY=&save=` | Like `apply`, for the resource limits of a running service |
 //! | `POST /v1/upgrade` | Switches the daemon and the keeper to a new binary |
 //! | `POST /v1/signal`, `reload` `?path=…` | Sends a signal to a service, or makes it reload its configuration |
@@ -54,6 +56,10 @@ pub mod cluster;
 mod commands;
 mod container;
 mod follow;
+#[cfg(feature = "full")]
+pub(crate) mod impact;
+#[cfg(feature = "full")]
+mod incidents;
 pub mod message;
 pub(crate) mod offline;
 mod params;

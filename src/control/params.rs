@@ -52,6 +52,25 @@ impl Params {
         }
     }
 
+    /// Removes a comma-separated list, each of whose items must be valid. Unlike in [`Params::parsed`], an empty value is an
+    /// error, so that a precondition is not dropped because a script's variable was empty.
+    #[cfg(feature = "full")]
+    pub(super) fn take_list(
+        &mut self,
+        name: &str,
+        wanted: &str,
+        is_valid: fn(&str) -> bool,
+    ) -> Result<Vec<String>, Problem> {
+        let Some(at) = self.0.iter().position(|(n, _)| n == name) else { return Ok(Vec::new()) };
+        let (_, value) = self.0.remove(at);
+        match value.split(',').all(is_valid) {
+            true => Ok(value.split(',').map(str::to_owned).collect()),
+            false => {
+                Err(Problem::with_code(Code::Usage, format!("cannot read {name}={value}: expected {wanted}")))
+            }
+        }
+    }
+
     /// Removes a boolean parameter. It is true if given without a value, and false if missing.
     pub(super) fn flag(&mut self, name: &str) -> Result<bool, Problem> {
         let Some(at) = self.0.iter().position(|(n, _)| n == name) else { return Ok(false) };

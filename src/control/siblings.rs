@@ -8,20 +8,27 @@ use crate::plan::Plan;
 /// Returns the full paths of the siblings that a crash of `path` also restarts, in start order. Temporary
 /// siblings are omitted, because they are only stopped.
 pub(super) fn restarted_together(plan: Option<&Plan>, path: &str) -> Vec<String> {
-    siblings(plan, path, Supervisor::restart_group)
+    siblings(plan, path, false, Supervisor::restart_group)
+}
+
+/// Returns the full paths of the temporary siblings that a restart of `path` stops for good.
+#[cfg(feature = "full")]
+pub(super) fn stopped_by_restart(plan: Option<&Plan>, path: &str) -> Vec<String> {
+    siblings(plan, path, true, Supervisor::restart_group)
 }
 
 /// Returns the full paths of the siblings that depend on `path` through `after`, directly or not. They keep
 /// running when it is stopped manually.
 pub(super) fn unaffected_dependents(plan: Option<&Plan>, path: &str) -> Vec<String> {
-    siblings(plan, path, |supervisor, at| dependents(at, &after(supervisor.list())))
+    siblings(plan, path, false, |supervisor, at| dependents(at, &after(supervisor.list())))
 }
 
-/// Returns the paths of the siblings of `path` at the indexes that `which` returns. The result is empty for a
-/// root, an instance, or a path that is not in the plan.
+/// Returns the paths of the siblings of `path` at the indexes that `which` returns, either the `temporary`
+/// ones or the others. The result is empty for a root, an instance, or a path that is not in the plan.
 fn siblings(
     plan: Option<&Plan>,
     path: &str,
+    temporary: bool,
     which: impl Fn(&Supervisor, usize) -> Vec<usize>,
 ) -> Vec<String> {
     let found = || {
@@ -30,7 +37,9 @@ fn siblings(
         let Children::List(children) = &supervisor.children else { return None };
         let at = children.iter().position(|child| *child.id == *id)?;
         let others = which(supervisor, at).into_iter().filter(|&other| other != at);
-        let others = others.map(|other| &children[other]).filter(|child| child.restart != Restart::Temporary);
+        let others = others
+            .map(|other| &children[other])
+            .filter(|child| (child.restart == Restart::Temporary) == temporary);
         Some(others.map(|child| format!("{parent}/{}", child.id)).collect())
     };
     found().unwrap_or_default()

@@ -5,7 +5,7 @@
 use serde_json::Value;
 
 /// The JSON fields that hold a full path or a list of full paths.
-const PATH_FIELDS: [&str; 11] = [
+const PATH_FIELDS: [&str; 16] = [
     "path",
     "paths",
     "tree",
@@ -15,6 +15,11 @@ const PATH_FIELDS: [&str; 11] = [
     "with",
     "goes_along",
     "stays_up",
+    "affected",
+    "down",
+    "siblings",
+    "restarts",
+    "stops",
     "after",
     "waits_for",
 ];

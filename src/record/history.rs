@@ -84,7 +84,7 @@ pub(super) fn for_each_event(path: &Path, mut each: impl FnMut(FactLine, &[u8]))
 ///
 /// All are opened before any is read, because reading may last until the next rotation. If a rotation happens
 /// while they are being opened, one may have been missed, so they are opened again.
-fn open_all(path: &Path) -> io::Result<Vec<File>> {
+pub(super) fn open_all(path: &Path) -> io::Result<Vec<File>> {
     let places = || (files(path), std::fs::metadata(path).map(|file| (file.dev(), file.ino())).ok());
     loop {
         let (before, mut found) = (places(), Vec::new());
@@ -139,17 +139,20 @@ fn frame(into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn decode(line: &[u8]) -> Option<(FactLine, &[u8])> {
+    let fact = verified(line)?;
+    Some((serde_json::from_slice(fact).ok()?, fact))
+}
+
+/// Returns the JSON of the event in a line, if its checksum is right.
+pub(super) fn verified(line: &[u8]) -> Option<&[u8]> {
     let rest = line.strip_prefix(FRAMING.0.as_bytes())?;
     let (sum, rest) = rest.split_at_checked(CHECKSUM_DIGITS)?;
     let fact = rest.strip_prefix(FRAMING.1.as_bytes())?.strip_suffix(b"}")?;
     let sum = u32::from_str_radix(std::str::from_utf8(sum).ok()?, 16).ok()?;
-    if sum != crc32(fact) {
-        return None;
-    }
-    Some((serde_json::from_slice(fact).ok()?, fact))
+    (sum == crc32(fact)).then_some(fact)
 }
 
-fn history_file(directory: &Path) -> PathBuf {
+pub(super) fn history_file(directory: &Path) -> PathBuf {
     directory.join("history.jsonl")
 }
 

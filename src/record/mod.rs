@@ -30,6 +30,8 @@ pub use format as words;
 mod diagnostics;
 mod event_store;
 pub mod history;
+#[cfg(feature = "full")]
+pub(crate) mod incidents;
 mod journal;
 pub mod kinds;
 mod last_lines;

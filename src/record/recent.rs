@@ -99,7 +99,7 @@ fn alerted_file(run: &Path) -> PathBuf {
     run.join("facts.told")
 }
 
-fn events_file(run: &Path) -> PathBuf {
+pub(super) fn events_file(run: &Path) -> PathBuf {
     run.join("facts")
 }
 

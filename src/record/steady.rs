@@ -7,7 +7,7 @@ use super::fact::FactLine;
 use super::kinds::FactKind;
 
 /// The event field with the size of the jump in milliseconds. It is negative if the clock was set back.
-const JUMP_FIELD: &str = "by_ms";
+pub(super) const JUMP_FIELD: &str = "by_ms";
 
 /// Returns the event that reports a clock jump of `by` milliseconds.
 pub fn clock_set(at: u64, by: i64) -> FactLine {

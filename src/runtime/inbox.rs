@@ -83,7 +83,13 @@ pub(super) enum ApplyStep {
     /// Kills such a one-shot.
     Kill(Gen),
     /// Takes a tree out of the stored configuration.
-    Remove { tree: String, dry: bool, who: Who, answer: oneshot::Sender<Result<Forecast, Refused>> },
+    Remove {
+        tree: String,
+        dry: bool,
+        expected: Option<String>,
+        who: Who,
+        answer: oneshot::Sender<Result<Forecast, Refused>>,
+    },
     /// Forgets a removed tree. The answer is `false` if it has not stopped.
     Forget { tree: String, answer: oneshot::Sender<bool> },
     /// Lists the paths of a tree that an apply has started and that have not come up.

@@ -7,6 +7,8 @@ pub mod cluster;
 pub mod detail;
 #[cfg(feature = "full")]
 pub mod diff;
+#[cfg(feature = "full")]
+pub(crate) mod incidents;
 pub mod page;
 #[cfg(feature = "full")]
 pub mod plan;

@@ -118,7 +118,10 @@ fn a_changed_command_restarts_the_service_and_its_restart_group() {
     assert_eq!(along.expect("t/c")["with"], "t/b");
     assert!(bed.client_ok(&["why", "t/b"]).contains("restarted by apply: command changed"));
     let text = bed.client_ok(&["apply", "tree.toml", "--dry-run"]);
-    assert_eq!(text, "stay 3\nrestart 0\nstart 0\nstop 0\n");
+    assert!(
+        text.starts_with("stay 3\nrestart 0\nstart 0\nstop 0\nto apply exactly this, add --expect "),
+        "{text}"
+    );
     bed.stop();
 }
 

@@ -3,6 +3,7 @@
 mod alert_channels;
 mod alerts;
 mod apply;
+mod apply_expected;
 mod availability;
 mod bad_input;
 mod chaos;
@@ -14,6 +15,7 @@ mod evidence;
 mod exec;
 mod external;
 mod health;
+mod incidents;
 mod many;
 pub mod notify;
 mod operator;

@@ -18,6 +18,14 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         return Err(Failure::new(Code::Config, format!("cannot read {}: {why}", source.display()))
             .hint("with -H, FILE is a file or a directory on this machine"));
     }
+    if source.is_some() && site.invocation.has("expect") {
+        return Err(Failure::usage(
+            "cannot use --expect with both -H and FILE: a dry run that copies files has no digest",
+        )
+        .hint(
+            "install the files on the hosts first, and then run both the dry run and the apply without FILE",
+        ));
+    }
     let hosts = site.survey(&site.query(&[])).await?;
     let mut change = Change::new(site, &hosts);
     let mut checks = Vec::new();

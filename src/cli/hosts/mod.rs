@@ -26,7 +26,7 @@ use invocation::Invocation;
 use site::Site;
 
 /// The commands that only read.
-const QUERIES: [&str; 5] = ["status", "is-up", "logs", "events", "why"];
+const QUERIES: [&str; 6] = ["status", "is-up", "logs", "events", "why", "incidents"];
 /// The commands that change something, host by host.
 const CHANGES: [&str; 10] =
     ["start", "stop", "restart", "reload", "signal", "hold", "release", "apply", "upgrade", "shutdown"];
@@ -127,6 +127,7 @@ fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {
             "is-up" => is_up::run(&site).await,
             "logs" | "events" => output::merge(&site).await,
             "why" => output::explain(&site).await,
+            "incidents" => output::incidents(&site).await,
             "apply" => apply::run(&site).await,
             _ => plan::run(&site).await,
         }

@@ -1,4 +1,4 @@
-//! `logs`, `events` and `why` with `-H`: prints the output of several hosts together.
+//! `logs`, `events`, `why` and `incidents` with `-H`: prints the output of several hosts together.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -15,7 +15,10 @@ use crate::hosts::protocol::Request;
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::printable;
+use crate::record::incidents::{DEFAULT_COUNT, Incidents};
 use crate::report::{self, Code, Failure};
+use crate::ui::incidents;
+use crate::ui::style::Style;
 
 /// With `--follow`, the lines that arrive within this time are sorted together.
 const BATCH_TIME: Duration = Duration::from_millis(100);
@@ -42,20 +45,24 @@ async fn start(
     all
 }
 
-/// Runs the command on the hosts, and returns each host's output and problem.
-async fn collect(site: &Site, hosts: &[Surveyed]) -> Vec<(String, (String, Option<Problem>))> {
+/// Runs `invocation` on the hosts, and returns each host's output and problem.
+async fn collect(
+    site: &Site,
+    hosts: &[Surveyed],
+    invocation: &Invocation,
+) -> Vec<(String, (String, Option<Problem>))> {
     let finish = |(host, running): (String, Result<Running, Problem>)| async move {
         match running {
             Ok(running) => (host, running.finish().await),
             Err(problem) => (host, (String::new(), Some(problem))),
         }
     };
-    concurrently(start(site, hosts, &site.invocation).await.into_iter().map(finish)).await
+    concurrently(start(site, hosts, invocation).await.into_iter().map(finish)).await
 }
 
 /// Prints the output of each host under its name.
 pub(super) async fn pages(site: &Site, hosts: &[Surveyed]) -> Code {
-    let all = collect(site, hosts).await;
+    let all = collect(site, hosts, &site.invocation).await;
     for (number, (host, (text, problem))) in all.iter().enumerate() {
         let is_only_host = site.is_single && all.len() == 1 && site.hosts[0] == *host;
         if !(text.is_empty() || is_only_host || site.invocation.has("svg")) {
@@ -80,7 +87,7 @@ pub(super) async fn explain(site: &Site) -> Result<Code, Failure> {
     if !site.json {
         return Ok(pages(site, &hosts).await);
     }
-    let all = collect(site, &hosts).await;
+    let all = collect(site, &hosts, &site.invocation).await;
     let object = |(host, (text, problem)): &(String, (String, Option<Problem>))| {
         let explanations = match serde_json::from_str(text) {
             Ok(Value::Array(several)) => several,
@@ -89,6 +96,41 @@ pub(super) async fn explain(site: &Site) -> Result<Code, Failure> {
         json!({"host": host, "why": explanations, "problem": problem})
     };
     report::print(&format!("{:#}\n", all.iter().map(object).collect::<Value>()));
+    Ok(exit_code(all.iter().filter_map(|(_, (_, problem))| problem.as_ref())))
+}
+
+/// Runs `incidents`, and prints the incidents of all hosts in the order in which they began.
+pub(super) async fn incidents(site: &Site) -> Result<Code, Failure> {
+    let hosts = site.survey(&site.query(&site.invocation.arguments)).await?;
+    let all = collect(site, &hosts, &site.invocation.clone().with("json", None)).await;
+    let (mut objects, mut lists) = (Vec::new(), Vec::new());
+    for (host, (text, problem)) in &all {
+        let mut found = serde_json::from_str::<Incidents>(text).ok();
+        if site.json {
+            let list = found.unwrap_or_default();
+            objects.push(json!({"host": host, "incidents": list.incidents, "left_out": list.left_out, "problem": problem}));
+            continue;
+        }
+        for incident in found.iter_mut().flat_map(|found| &mut found.incidents) {
+            // The host is named once, in the first line of each incident.
+            let renamed =
+                if incident.path.is_empty() { host.clone() } else { format!("{host}:{}", incident.path) };
+            for step in incident.escalations.iter_mut().filter(|step| step.path == incident.path) {
+                step.path.clone_from(&renamed);
+            }
+            incident.path = renamed;
+        }
+        lists.extend(found);
+        if let Some(problem) = problem {
+            site::report(site, host, problem);
+        }
+    }
+    let count = site.invocation.values("count").next().and_then(|count| count.parse().ok());
+    if site.json {
+        report::print(&format!("{:#}\n", Value::from(objects)));
+    } else if let Some(merged) = lists.into_iter().reduce(Incidents::merge) {
+        report::print(&incidents::page(&merged.limited(count.unwrap_or(DEFAULT_COUNT)), Style::for_stdout()));
+    }
     Ok(exit_code(all.iter().filter_map(|(_, (_, problem))| problem.as_ref())))
 }
 

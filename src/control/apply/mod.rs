@@ -49,7 +49,7 @@ enum Request {
     Unset(Option<PathBuf>, Vec<String>),
 }
 
-/// `POST /v1/apply?file=&var.NAME=&save=&unset.NAME=&undo=&remove=&rollback=&timeout=&dry_run=&no_wait=`.
+/// `POST /v1/apply?file=&var.NAME=&save=&unset.NAME=&undo=&remove=&rollback=&timeout=&dry_run=&expect=&no_wait=`.
 pub(super) async fn apply<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -133,6 +133,7 @@ async fn respond<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let (dry, wait) = (params.flag("dry_run")?, !params.flag("no_wait")?);
     let timeout = params.parsed("timeout", "a duration such as 30s", |text| duration(text).ok())?;
+    let expect = params.take_list("expect", "a digest of 16 hexadecimal digits from a dry run", is_digest)?;
     let who = peer.requester(&mut params);
     params.finish()?;
     if rollback && !wait {
@@ -146,8 +147,19 @@ async fn respond<H: DaemonApi>(
     let facts = daemon.follow_facts();
     let includes_unfinished = !matches!(request, Request::Change(Wanted::Set(_)) | Request::Remove(_));
     let (accept, began) = (Some(accept), Instant::now());
-    let run =
-        ApplyTask { daemon, who, facts, sender, accept, dry, wait, includes_unfinished, timeout, began };
+    let run = ApplyTask {
+        daemon,
+        who,
+        facts,
+        sender,
+        accept,
+        dry,
+        expect,
+        wait,
+        includes_unfinished,
+        timeout,
+        began,
+    };
     tokio::spawn(run.serve(request, rollback));
     accepted.await.unwrap_or_else(|_| Err(problem_for_refusal(&Refused::Closed)))?;
     Ok(response)
@@ -162,6 +174,8 @@ struct ApplyTask<H> {
     /// Sends the result that determines the HTTP status. It is `None` once the first line has been sent.
     accept: Option<oneshot::Sender<Result<(), Problem>>>,
     dry: bool,
+    /// The digests of which the apply must have one, if there are any.
+    expect: Vec<String>,
     wait: bool,
     /// Whether to also wait for services that an earlier apply started and that have not come up.
     includes_unfinished: bool,
@@ -271,16 +285,26 @@ impl<H: DaemonApi> ApplyTask<H> {
     /// Hands the request to the daemon, and reports on the one-shots that run first. Returns `None` if it was refused.
     async fn submit(&mut self, request: Request) -> Option<Vec<Reload>> {
         let (daemon, dry, who) = (self.daemon.clone(), self.dry, self.who.clone());
+        let expect = self.expect.clone();
         let mut submitted = Box::pin(async move {
+            let runtime = || daemon.runtime().ok_or(Refused::Closed);
             match request {
+                Request::Change(wanted) if !expect.is_empty() => {
+                    runtime()?.change_as_previewed(wanted, dry, &expect, who).await
+                }
+                Request::Save(file, vars) if !expect.is_empty() => {
+                    runtime()?.change_as_previewed(Wanted::File(file, vars), dry, &expect, who).await
+                }
+                Request::Remove(tree) if !expect.is_empty() => {
+                    runtime()?.remove_tree(tree, dry, &expect, who).await
+                }
                 // `DaemonApi` is released, and its implementers expect files in `apply`, not in `change`.
                 Request::Change(Wanted::File(file, vars)) | Request::Save(file, vars) => {
                     daemon.apply(file, vars, dry, who).await
                 }
-                Request::Unset(file, names) => match daemon.runtime() {
-                    Some(runtime) => runtime.unset_variables(file.as_deref(), &names, dry, who).await,
-                    None => Err(Refused::Closed),
-                },
+                Request::Unset(file, names) => {
+                    runtime()?.unset_variables(file.as_deref(), &names, dry, &expect, who).await
+                }
                 Request::Change(wanted) => daemon.change(wanted, dry, who).await,
                 Request::Remove(tree) => daemon.remove_tree(tree, dry, who).await,
             }
@@ -473,6 +497,10 @@ impl<H: DaemonApi> ApplyTask<H> {
     }
 }
 
+fn is_digest(text: &str) -> bool {
+    text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
 fn problem_for_saving(failure: crate::report::Failure) -> Problem {
     Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) }
 }
@@ -492,6 +520,8 @@ fn problem_for_refusal(refused: &Refused) -> Problem {
         }
         Refused::Hook { .. } => Problem::with_code(Code::Failed, error)
             .hint("fix the cause and apply again; there is nothing to undo"),
+        Refused::Outdated { .. } => Problem::with_code(Code::Failed, error)
+            .hint("repeat the dry run, check what it shows, and apply with its digest"),
         Refused::NothingBefore => Problem::with_code(Code::Usage, error)
             .hint("to change the configuration, edit the tree file and run woodward apply"),
         Refused::NotSet { path, .. } => {

@@ -24,8 +24,8 @@ use crate::control::api::DaemonApi;
 use crate::control::bind::SocketFileGuard;
 use crate::control::message::Problem;
 use crate::control::{
-    apply, chaos, cluster, commands, follow, request_size, show, shutdown, stream, test_alert, upgrade,
-    uptime, usage,
+    apply, chaos, cluster, commands, follow, impact, incidents, request_size, show, shutdown, stream,
+    test_alert, upgrade, uptime, usage,
 };
 use crate::report::Code;
 
@@ -55,6 +55,8 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/availability", get(uptime::availability::<H>))
         .route("/v1/stretches", get(uptime::stretches::<H>))
         .route("/v1/strips", get(uptime::strips::<H>))
+        .route("/v1/incidents", get(incidents::list::<H>))
+        .route("/v1/impact", get(impact::impact::<H>))
         .route("/v1/usage", get(usage::usage::<H>))
         .route("/v1/events", get(follow::events::<H>))
         .route("/v1/logs", get(follow::logs::<H>))

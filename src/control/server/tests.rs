@@ -183,7 +183,7 @@ impl DaemonApi for FakeDaemon {
             self.facts.send(Arc::new(fact)).unwrap();
             let (answer, done) = tokio::sync::oneshot::channel();
             answer.send(Reply::Ok).unwrap();
-            Reload { forecast: Forecast { tree, paths: Vec::new() }, done: Some(done) }
+            Reload { forecast: Forecast { tree, paths: Vec::new(), digest: None }, done: Some(done) }
         };
         Ok(self.heads().into_iter().map(reload).collect())
     }

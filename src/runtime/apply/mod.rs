@@ -9,6 +9,7 @@
 //! dispatcher sees it. The dispatcher then saves a copy ([`super::applied`]) and hands the plan to the
 //! engine.
 
+pub(super) mod digest;
 mod proposal;
 mod result;
 
@@ -68,13 +69,24 @@ impl Handle {
 
     /// Like [`Handle::apply`], but for any kind of change.
     pub async fn change(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
+        self.change_as_previewed(wanted, dry, &[], who).await
+    }
+
+    /// Like [`Handle::change`], but refuses unless the change has one of the digests in `expect`, if there are any.
+    pub(crate) async fn change_as_previewed(
+        &self,
+        wanted: Wanted,
+        dry: bool,
+        expect: &[String],
+        who: Who,
+    ) -> Result<Vec<Reload>, Refused> {
         if !dry && matches!(wanted, Wanted::File(..)) {
             // logrotate and operators send SIGHUP to make woodward reopen its log files.
             self.record().look_at_files();
         }
         // Applies must not overlap, because each one is compared with the running plans.
         let _turn = self.apply_lock.lock().await;
-        self.change_locked(Change::Wanted(wanted), dry, who).await
+        self.change_locked(Change::Wanted(wanted), dry, expect, who).await
     }
 
     /// Replaces the variables of trees, without picking up edits of their files.
@@ -84,10 +96,11 @@ impl Handle {
         sources: Vec<super::applied::Source>,
         purpose: Purpose,
         dry: bool,
+        expect: &[String],
         who: Who,
     ) -> Result<Vec<Reload>, Refused> {
         let _turn = self.apply_lock.lock().await;
-        self.change_locked(Change::Variables(sources, purpose), dry, who).await
+        self.change_locked(Change::Variables(sources, purpose), dry, expect, who).await
     }
 
     /// Undoes the last apply, provided that it changed one of these trees.
@@ -100,7 +113,7 @@ impl Handle {
                 trees.join(", ")
             )));
         }
-        self.change_locked(Change::Wanted(Wanted::Before), false, who).await
+        self.change_locked(Change::Wanted(Wanted::Before), false, &[], who).await
     }
 
     /// Returns the paths of a tree that an apply has started and that have not come up.
@@ -113,20 +126,63 @@ impl Handle {
 
     /// Stops a tree and removes it from the daemon.
     #[cfg(feature = "full")]
-    pub(crate) async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Reload, Refused> {
+    pub(crate) async fn remove_tree(
+        &self,
+        tree: String,
+        dry: bool,
+        expect: &[String],
+        who: Who,
+    ) -> Result<Vec<Reload>, Refused> {
         let _turn = self.apply_lock.lock().await;
         let applied = self.applied.load_full();
         if source_of(&applied, &tree).is_none() || applied.sources().len() == 1 {
             let why = "it is already being removed, or it is the only remaining tree";
             return Err(Refused::Broken(format!("cannot remove {tree}: {why}")));
         }
-        self.remove_tree_locked(tree, dry, who).await
+        let mut removal = [(tree, None)];
+        self.require_digest(expect, &mut removal, &mut [], &who).await?;
+        let [(tree, expected)] = removal;
+        let mut reloads = vec![self.remove_tree_locked(tree, dry, expected, who).await?];
+        if dry {
+            digest::publish(&mut reloads);
+        }
+        Ok(reloads)
+    }
+
+    /// Previews the removals and proposals of a request, and refuses unless they have one of the digests in `expect`. Each
+    /// tree is given its own digest, which the dispatcher checks again when it makes the change.
+    async fn require_digest(
+        &self,
+        expect: &[String],
+        removals: &mut [(String, Option<String>)],
+        proposals: &mut [Proposal],
+        who: &Who,
+    ) -> Result<(), Refused> {
+        if expect.is_empty() {
+            return Ok(());
+        }
+        let mut digests = Vec::new();
+        for (tree, expected) in removals {
+            *expected = self.remove_tree_locked(tree.clone(), true, None, who.clone()).await?.forecast.digest;
+            digests.extend(expected.clone());
+        }
+        for proposal in proposals {
+            proposal.expected = self.preview(proposal, who).await?.digest;
+            digests.extend(proposal.expected.clone());
+        }
+        digest::check_request(&digests, expect)
     }
 
     /// Removes a tree. The caller holds the apply lock.
-    async fn remove_tree_locked(&self, tree: String, dry: bool, who: Who) -> Result<Reload, Refused> {
+    async fn remove_tree_locked(
+        &self,
+        tree: String,
+        dry: bool,
+        expected: Option<String>,
+        who: Who,
+    ) -> Result<Reload, Refused> {
         let (answer, answered) = oneshot::channel();
-        let step = ApplyStep::Remove { tree: tree.clone(), dry, who: who.clone(), answer };
+        let step = ApplyStep::Remove { tree: tree.clone(), dry, expected, who: who.clone(), answer };
         self.inbox.post(Input::ApplyStep(Box::new(step)));
         let forecast = answered.await.map_err(|_| Refused::Closed)??;
         if dry {
@@ -151,7 +207,13 @@ impl Handle {
     }
 
     /// Reads, validates and applies a change. The caller holds the apply lock.
-    async fn change_locked(&self, change: Change, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
+    async fn change_locked(
+        &self,
+        change: Change,
+        dry: bool,
+        expect: &[String],
+        who: Who,
+    ) -> Result<Vec<Reload>, Refused> {
         self.apply_started.notify_one();
         let is_undo = matches!(change, Change::Wanted(Wanted::Before));
         let skips_hooks = matches!(change, Change::Variables(_, Purpose::Set));
@@ -183,21 +245,34 @@ impl Handle {
             }
         }
         self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
+        // Undoing the addition of a tree removes it.
+        let is_kept = |id: &String| !is_undo || proposals.iter().any(|proposal| proposal.source.id == *id);
+        let ids = earlier.sources().iter().map(|source| source.id.clone());
+        let mut removals: Vec<_> = ids.filter(|id| !is_kept(id)).map(|id| (id, None)).collect();
+        self.require_digest(expect, &mut removals, &mut proposals, &who).await?;
         if !dry && save.is_none() && !skips_hooks {
             self.run_before_apply_hooks(&proposals, &who).await?;
             for proposal in &mut proposals {
                 proposal.already_run = self.apply_first(proposal, &who).await?;
             }
+            if removals.len() + proposals.len() > 1 {
+                // The commands may have run for minutes, and no tree should change if a later one would be refused.
+                self.require_digest(expect, &mut removals, &mut proposals, &who).await?;
+            }
         }
         let running = self.plans();
         let mut changed = false;
-        let mut reloads = Vec::new();
-        // Undoing the addition of a tree removes it.
-        for source in earlier.sources().iter().filter(|_| is_undo) {
-            if !proposals.iter().any(|proposal| proposal.source.id == source.id) {
-                reloads.push(self.remove_tree_locked(source.id.clone(), dry, who.clone()).await?);
-                changed = true;
-            }
+        let mut reloads: Vec<Reload> = Vec::new();
+        let after = |refused: Refused, done: &[Reload]| match refused {
+            Refused::Outdated { .. } if !dry => Refused::Outdated {
+                applied: done.iter().map(|reload| reload.forecast.tree.clone()).collect(),
+            },
+            other => other,
+        };
+        for (tree, expected) in removals {
+            let removed = self.remove_tree_locked(tree, dry, expected, who.clone()).await;
+            reloads.push(removed.map_err(|refused| after(refused, &reloads))?);
+            changed = true;
         }
         for proposal in proposals {
             // The first tree of an undo restores the saved files of all trees, so the undo state must be
@@ -213,13 +288,17 @@ impl Handle {
             let (old_keys, new_keys) = (proposal.written_before.clone(), proposal.written.clone());
             let (answer, answered) = oneshot::channel();
             self.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
-            let (mut forecast, done) = answered.await.map_err(|_| Refused::Closed)??;
+            let response = answered.await.map_err(|_| Refused::Closed)?;
+            let (mut forecast, done) = response.map_err(|refused| after(refused, &reloads))?;
             // The keys of a large tree are compared in a thread, so that the dispatcher is not held up.
             let explained = tokio::task::spawn_blocking(move || {
                 old_keys.inspect(|old_keys| values::explain(&mut forecast, old_keys, &new_keys));
                 forecast
             });
             reloads.push(Reload { forecast: explained.await.map_err(|_| Refused::Closed)?, done });
+        }
+        if dry {
+            digest::publish(&mut reloads);
         }
         self.finish_failover(&running).await;
         if let Some(path) = save {

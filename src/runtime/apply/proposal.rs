@@ -27,6 +27,8 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) tree_change: TreeChange,
     /// One-shots with `apply_first` that the engine is not to run.
     pub(in crate::runtime) already_run: Vec<String>,
+    /// The digest that this tree must have when it is applied.
+    pub(in crate::runtime) expected: Option<String>,
 }
 
 /// Why a tree was read.
@@ -64,6 +66,7 @@ impl Proposal {
             purpose,
             tree_change: TreeChange::Unchanged,
             already_run: Vec::new(),
+            expected: None,
         }
     }
 

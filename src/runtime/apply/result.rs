@@ -48,6 +48,15 @@ pub enum Refused {
         /// How the command or one-shot failed.
         why: String,
     },
+    /// The apply would not do what the client's preview showed.
+    #[error(
+        "cannot apply: the preview is out of date, because the files or the running tree have changed; {}",
+        describe_applied(applied)
+    )]
+    Outdated {
+        /// The trees that had already been applied, each as previewed.
+        applied: Vec<String>,
+    },
     /// There is no earlier configuration to restore.
     #[error("cannot undo: nothing was applied that could be undone")]
     NothingBefore,
@@ -64,6 +73,13 @@ pub enum Refused {
     NotKept(#[from] std::io::Error),
 }
 
+fn describe_applied(trees: &[String]) -> String {
+    match trees {
+        [] => "nothing was changed".to_owned(),
+        _ => format!("only these trees were applied: {}", trees.join(", ")),
+    }
+}
+
 /// A preview of an apply: what happens to each child of a tree.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Forecast {
@@ -71,6 +87,9 @@ pub struct Forecast {
     pub tree: String,
     /// Every path of the tree, with removed paths last.
     pub paths: Vec<PathForecast>,
+    /// In a dry run, the digest that an apply can be required to match. All trees of a request have the same one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
 }
 
 impl Forecast {

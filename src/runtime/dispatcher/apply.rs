@@ -10,8 +10,9 @@ use woodward_engine::view::State;
 use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, Verb, spec};
 
 use super::super::Who;
+use super::super::applied::Source;
 use super::super::apply::{
-    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, TreeChange, What,
+    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, TreeChange, What, digest,
 };
 use super::super::groups::Happening;
 use super::super::running_plan::{RunningPlan, WorkerRef};
@@ -47,7 +48,9 @@ impl Dispatcher {
     }
 
     fn try_to_apply(&mut self, proposal: Proposal, dry: bool, who: Who) -> ApplyResponse {
-        let Proposal { plan, source, options, overrides, purpose, tree_change, already_run, .. } = proposal;
+        let Proposal {
+            plan, source, options, overrides, purpose, tree_change, already_run, expected, ..
+        } = proposal;
         let id = plan.tree.id.to_string();
         let is_new = !self.configuration.plans.load().iter().any(|plan| *plan.tree.id == *id);
         if is_new && self.trees.shutdown != ShutdownState::NotRequested {
@@ -82,7 +85,10 @@ impl Dispatcher {
                 )));
             }
         };
-        let forecast = self.forecast(&id, &plan, &instances, prospects);
+        let mut forecast = self.forecast(&id, &plan, &instances, prospects);
+        // The digest is checked in the same turn as the change is made, so nothing can come between them.
+        forecast.digest =
+            digest::check_tree(expected.as_deref(), dry, || self.digest(&forecast, Some((&*plan, &source))))?;
         if dry {
             return Ok((forecast, None));
         }
@@ -125,6 +131,15 @@ impl Dispatcher {
         let done = self.switch_to_plan(renewal, instances, &forecast);
         self.engine.expect_trials(Vec::new());
         Ok((forecast, Some(done)))
+    }
+
+    /// Returns the digest of replacing the running tree with `new`, or of removing it.
+    pub(super) fn digest(&self, forecast: &Forecast, new: Option<(&Plan, &Source)>) -> String {
+        let (plans, applied) = (self.configuration.plans.load(), self.configuration.applied.load());
+        let version =
+            plans.iter().find(|plan| *plan.tree.id == *forecast.tree).map(|plan| plan.header().version);
+        let source = applied.sources().iter().find(|source| source.id == forecast.tree);
+        digest::of_tree(forecast, version.zip(source), new)
     }
 
     /// Switches to the new plan and hands it to the engine. Returns a receiver for the engine's reply.
@@ -331,7 +346,7 @@ impl Dispatcher {
                 in_turn: prospect.in_turn,
             }
         });
-        Forecast { tree: id.to_owned(), paths: paths.collect() }
+        Forecast { tree: id.to_owned(), paths: paths.collect(), digest: None }
     }
 }
 

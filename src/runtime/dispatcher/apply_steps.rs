@@ -8,7 +8,7 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::{Exit, Gen, Incident};
 
 use super::super::Who;
-use super::super::apply::{Forecast, Refused};
+use super::super::apply::{Forecast, Refused, digest};
 use super::super::inbox::ApplyStep;
 use super::super::worker::{Child, WorkerEvent, WorkerState};
 use super::{Dispatcher, ShutdownState};
@@ -35,8 +35,8 @@ impl Dispatcher {
                 }
             }
             ApplyStep::Kill(generation) => self.kill_first(generation),
-            ApplyStep::Remove { tree, dry, who, answer } => {
-                drop(answer.send(self.remove_tree(&tree, dry, &who)))
+            ApplyStep::Remove { tree, dry, expected, who, answer } => {
+                drop(answer.send(self.remove_tree(&tree, dry, expected.as_deref(), &who)))
             }
             ApplyStep::Forget { tree, answer } => {
                 let _ = answer.send(self.forget_tree(&tree));
@@ -100,7 +100,13 @@ impl Dispatcher {
 
     /// Removes a tree from the saved configuration. If the daemon dies now, the next one stops what is left
     /// of the tree.
-    fn remove_tree(&mut self, id: &str, dry: bool, who: &Who) -> Result<Forecast, Refused> {
+    fn remove_tree(
+        &mut self,
+        id: &str,
+        dry: bool,
+        expected: Option<&str>,
+        who: &Who,
+    ) -> Result<Forecast, Refused> {
         if self.is_group(id) {
             let why =
                 "it has [failover]\nhint: to remove a failover group, restart woodward without its tree file";
@@ -114,7 +120,8 @@ impl Dispatcher {
             .find(|plan| *plan.tree.id == *id)
             .map(|plan| plan.header());
         let plan = plan.ok_or(Refused::Closed)?;
-        let forecast = self.forecast(id, &plan, &[], self.engine.foresee_removal(id));
+        let mut forecast = self.forecast(id, &plan, &[], self.engine.foresee_removal(id));
+        forecast.digest = digest::check_tree(expected, dry, || self.digest(&forecast, None))?;
         if !dry {
             let mut applied = (*self.configuration.applied.load_full()).clone();
             applied.save_for_undo(id);

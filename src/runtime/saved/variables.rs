@@ -66,7 +66,8 @@ impl Handle {
             let vars = overlay(&kept, variables(decisions.iter()));
             if vars != source.vars {
                 let who = Who { by: "the cluster".to_owned(), text: Some("saved variables".to_owned()) };
-                let applied = self.rebind(vec![Source { vars, ..source }], Purpose::Set, false, who).await;
+                let applied =
+                    self.rebind(vec![Source { vars, ..source }], Purpose::Set, false, &[], who).await;
                 applied.map_err(|refused| format!("cannot use its saved variables: {refused}"))?;
             }
         }
@@ -110,6 +111,7 @@ impl Handle {
         file: Option<&Path>,
         names: &[String],
         dry: bool,
+        expect: &[String],
         who: Who,
     ) -> Result<Vec<Reload>, Refused> {
         let cannot = |why: String| Refused::Broken(format!("cannot unset {}: {why}", names.join(", ")));
@@ -138,7 +140,7 @@ impl Handle {
         if let Some(name) = unknown.first() {
             return Err(cannot(format!("{name} was not set with --var; nothing was changed")));
         }
-        let reloads = self.rebind(sources, Purpose::Files, dry, who.clone()).await?;
+        let reloads = self.rebind(sources, Purpose::Files, dry, expect, who.clone()).await?;
         for (tree, keys) in
             removals.into_iter().filter(|(_, keys)| !dry && !keys.is_empty()).collect::<Vec<_>>()
         {

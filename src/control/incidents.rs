@@ -1,0 +1,38 @@
+//! `GET /v1/incidents`: lists the incidents of a time range. They are computed from the history, on a separate thread.
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+
+use super::api::DaemonApi;
+use super::message::Problem;
+use super::params::Params;
+use super::server::{ServerState, json, resolve_one};
+use crate::os::clock;
+use crate::record::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, MAX_COUNT, Query};
+use crate::report::Code;
+
+/// `GET /v1/incidents?path=A,B&since=&until=&n=`. The times are in milliseconds since the Unix epoch.
+pub(super) async fn list<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let asked = params.take("path").unwrap_or_default();
+    let mut time = |name| params.parsed(name, "milliseconds since 1970", |text| text.parse::<u64>().ok());
+    let (since, until) = (time("since")?, time("until")?);
+    let is_allowed = |count: &usize| *count <= MAX_COUNT;
+    let count = params
+        .parsed("n", &format!("a number up to {MAX_COUNT}"), |text| text.parse().ok().filter(is_allowed))?;
+    params.finish()?;
+    let since = since.unwrap_or_else(|| until.unwrap_or_else(clock::wall).saturating_sub(DEFAULT_RANGE));
+    if until.is_some_and(|until| until < since) {
+        return Err(Problem::with_code(Code::Usage, "cannot list incidents: `since` is later than `until`"));
+    }
+    let paths = asked.split(',').filter(|path| !path.is_empty());
+    let paths = paths.map(|path| resolve_one(&server.daemon, path)).collect::<Result<_, _>>()?;
+    let query = Query { paths, since, until, count: count.unwrap_or(DEFAULT_COUNT) };
+    let cannot = |why: String| Problem::with_code(Code::Failed, format!("cannot list incidents: {why}"));
+    let runtime = server.daemon.runtime().ok_or_else(|| cannot("this daemon keeps no events".to_owned()))?;
+    let found = incidents::of_daemon(runtime.record(), server.daemon.view(), query).await;
+    Ok(json(StatusCode::OK, &found.map_err(|error| cannot(format!("cannot read the history: {error}")))?))
+}
