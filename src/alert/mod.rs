@@ -128,6 +128,7 @@ impl Tester {
         for (transport, attempt) in self.transports.iter().zip(attempts) {
             let (accepted, answer) = match attempt.await {
                 Ok(Ok(Receipt::Accepted(answer))) => (true, answer),
+                #[cfg(feature = "smtp")]
                 Ok(Ok(Receipt::Partial(answer))) => (false, answer),
                 Ok(Err(error)) => (false, error.to_string()),
                 Err(error) => (false, error.to_string()),

@@ -34,7 +34,7 @@ pub(super) enum Transport {
 pub(super) enum Receipt {
     Accepted(String),
     /// Some recipients were rejected permanently.
-    #[cfg_attr(not(feature = "smtp"), allow(dead_code, reason = "only SMTP reports on each recipient"))]
+    #[cfg(feature = "smtp")]
     Partial(String),
 }
 
