@@ -1,6 +1,6 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean
+.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean
 
 help:
 	@echo "Build and install"
@@ -24,6 +24,7 @@ help:
 	@echo "Long runs"
 	@echo "  make operator-proof  random commands and crashes on random trees (SEED=1 COUNT=2000)"
 	@echo "  make import-proof    compare imported random files with supervisord and honcho (SEED=1 FILES=100; root)"
+	@echo "  make engine-proof    simulate random faults in clusters, in virtual time (SEED=1 COUNT=2000)"
 	@echo "  make failover-proof  random faults on three hosts, checked for split brain (SEED=1 FOR=1h; root)"
 	@echo "  make site-proof      faults, updates and upgrades on a site of ten hosts (SEED=1 FROM=older program; root)"
 	@echo "  make sites           the example sites at full size, with measurements (root, 30 minutes)"
@@ -193,6 +194,9 @@ operator-proof: build
 FILES ?= 100
 import-proof:
 	IMPORTS_SEED=$(SEED) IMPORTS_FILES=$(FILES) cargo test --package woodward --test main real::imports:: -- --nocapture
+
+engine-proof:
+	WOODWARD_SEED=$(SEED) WOODWARD_WORLDS=$(COUNT) cargo test --package woodward-engine --test cluster_sim
 
 programs: lint
 	cargo test --package woodward-engine --package woodward-keeper --no-run

@@ -261,6 +261,8 @@ fn invariants_name_tests_that_exist() {
     assert!(named.len() > 10, "the invariants name only {} tests", named.len());
     let functions: HashSet<&str> =
         all.split("fn ").filter_map(|rest| Some(rest.split_once('(')?.0)).collect();
-    let missing: Vec<&str> = named.into_iter().filter(|test| !functions.contains(test)).collect();
+    let exists =
+        |test: &str| functions.contains(test) || root().join("tests/beds/vm/checks").join(test).exists();
+    let missing: Vec<&str> = named.into_iter().filter(|test| !exists(test)).collect();
     assert_eq!(missing, [] as [&str; 0], "the page names tests that do not exist");
 }

@@ -17,7 +17,7 @@
 //! * A drained node becomes empty.
 //!
 //! ```text
-//! cargo test -p woodward-engine --test cluster_sim                        250 seeds of each kind
+//! cargo test -p woodward-engine --test cluster_sim                        60 seeds of each kind
 //! WOODWARD_WORLDS=20000 WOODWARD_SEED=1000 cargo test ...                 more seeds, from another start
 //! WOODWARD_TRACE=1234 cargo test ... NAME -- --nocapture                  trace one seed of the test NAME
 //! ```
@@ -113,7 +113,7 @@ fn check(name: &str, mix: FaultMix) {
         return;
     }
     let (first, worlds) =
-        (env_number("WOODWARD_SEED").unwrap_or(1), env_number("WOODWARD_WORLDS").unwrap_or(250));
+        (env_number("WOODWARD_SEED").unwrap_or(1), env_number("WOODWARD_WORLDS").unwrap_or(60));
     let (mut moves, mut failed) = (0, Vec::new());
     for seed in first..first + worlds {
         let plan = Plan::new(seed, mix);
