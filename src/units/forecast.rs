@@ -464,6 +464,13 @@ mod tests {
     }
 
     #[test]
+    fn a_start_names_the_key_that_pulls_a_unit_in() {
+        let model = model("a: Requires=b.service|ExecStart=a\n b: |ExecStart=b");
+        let found = units_to_start(&model, &model, &set(""), &set("a"));
+        assert_eq!(found["b.service"], Because::Follows { unit: "a.service".to_owned(), key: "Requires" });
+    }
+
+    #[test]
     fn nothing_propagates_through_an_inactive_unit() {
         let model = model("a: |\n b: PartOf=a.service|\n c: PartOf=b.service|");
         let found = model.restarted(&set("a"), &set("a c"));

@@ -15,8 +15,8 @@ pub fn unit(service: &mut Unit, plan: &WorkerPlan, options: &Options) -> Option<
     }
     let stem = service.name.strip_suffix(".service")?;
     let (name, instance) = match stem.strip_suffix('@') {
-        Some(stem) => (format!("{stem}:log@.service"), format!("{stem}:log@%i.service")),
-        None => (format!("{stem}:log.service"), format!("{stem}:log.service")),
+        Some(stem) => (format!("{stem}.log@.service"), format!("{stem}.log@%i.service")),
+        None => (format!("{stem}.log.service"), format!("{stem}.log.service")),
     };
     let rule = "the log files and their directories are created before each start";
     service.set(Section::Unit, "Requires", &instance, "output.file", rule);

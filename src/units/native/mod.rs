@@ -11,7 +11,7 @@
 //! first_start ExecStopPost=      initial_start
 //! supervisor  the anchor         one run of a supervisor
 //! worker      Restart=           restart types and exit statuses
-//! log_files   …:log.service      output.file
+//! log_files   ….log.service      output.file
 //! timer       ….timer            schedule
 //! ```
 //!

@@ -88,6 +88,11 @@ pub fn account_for_other_units(
             "timer" | "path" => true,
             _ => false,
         };
+        // The lines of a template count in each of its instances.
+        let has_instance = || graph.units.iter().any(|other| other.loaded.name.template().as_deref() == Some(name));
+        if unit.loaded.name.is_template() && has_instance() {
+            continue;
+        }
         if is_read_elsewhere || !(unit.asked || members.contains(&at)) {
             continue;
         }

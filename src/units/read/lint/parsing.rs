@@ -179,8 +179,9 @@ fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
             let message = format!("no instance name follows the @, so systemd reads this as {}", edge.name);
             findings.report(&NO_INSTANCE, at, graph.at(edge, message));
         }
+        // A specifier may get its value only in an instance or on the target host.
         if let Some((assignment, range)) = &edge.at
-            && !edge.name.contains('%')
+            && assignment.value.get(range.clone()).is_some_and(|text| !text.contains('%'))
             && !is_unit_name(&edge.name)
         {
             let message = format!("systemd ignores {}={}: that is not a unit name", edge.key, edge.name);
