@@ -249,3 +249,17 @@ fn an_array_of_antennas_is_one_package() {
     host.sh("dpkg -P woodward-tree-acs 2>&1");
     assert_eq!(host.sh("pgrep -lx 'omniNames|omniEvents|miniContainer' || true"), "");
 }
+
+#[test]
+fn an_rpm_of_a_tree_requires_only_the_programs_that_packages_provide() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let tree = directory.path().join("site.toml");
+    let child = "command = \"/opt/site/server\"\nbefore_start = \"/usr/bin/sleep 1\"";
+    std::fs::write(&tree, format!("id = \"site\"\n[[child]]\nid = \"a\"\n{child}\n")).expect("written");
+    let script = "\"$0\" units package --rpm site.toml && rpm --query --package --requires ./*.rpm";
+    let out = Command::new("sh").args(["-c", script]).arg(program()).current_dir(&directory).output();
+    let out = out.expect("sh starts");
+    let required = String::from_utf8_lossy(&out.stdout);
+    assert!(required.contains("/usr/bin/sleep") && !required.contains("/opt/site"), "{}", text(&out));
+    assert!(text(&out).contains("no package provides /opt/site/server"), "{}", text(&out));
+}

@@ -18,7 +18,7 @@ use crate::support::bed::repository;
 use crate::support::random::Random;
 use crate::systemd::units::random_tree;
 
-fn options() -> Options {
+pub fn options() -> Options {
     Options {
         mode: Mode::Native,
         release: Release::default(),

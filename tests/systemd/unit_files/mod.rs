@@ -1,6 +1,7 @@
 //! Tests of reading, linting and importing unit files.
 
 mod back;
+mod consumed;
 mod fates;
 
 use std::fs;
@@ -106,7 +107,7 @@ fn a_deployment_becomes_a_tree_that_can_be_run() {
     let mut left: Vec<&str> = imported.left.iter().map(|left| &*left.key).collect();
     left.sort_unstable();
     left.dedup();
-    assert_eq!(left, ["After", "OOMPolicy", "OnFailure", "Slice", "SyslogIdentifier"]);
+    assert_eq!(left, ["After", "OOMPolicy", "OnFailure", "Slice", "SyslogIdentifier", "Wants"]);
     let plan = back::plan_of(&imported.text);
     assert_eq!(plan.workers.len(), 8);
 }

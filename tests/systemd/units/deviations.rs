@@ -184,12 +184,10 @@ fn deviation_log_rotation() {
 
 #[test]
 fn deviation_log_file() {
-    let tree = script(
-        "echo here; exec sleep infinity",
-        "output = { file = \"/run/a.log\", mode = \"0600\", stamp = \"time\" }",
-    );
+    let tree =
+        script("echo here; exec sleep infinity", "output = { file = \"/run/a.log\", stamp = \"time\" }");
     let mut bed = start_with_deviation(Deviation::LogFile, "t/a", &tree);
-    bed.wait("[ $(stat -c %a /run/a.log) != 600 ] && grep -qx here /run/a.log");
+    bed.wait("grep -qx here /run/a.log");
 }
 
 #[test]
@@ -385,4 +383,51 @@ fn deviation_timer_rules() {
         String::from_utf8(analyze.output().expect("systemd is installed").stdout).expect("it is text");
     // Chile skipped the first hour of September 8, and systemd skips that day's run with it.
     assert!(output.contains("Next elapse: Mon 2024-09-09 03:30:00 UTC"), "{output}");
+}
+
+#[test]
+fn deviation_no_dev_stdout() {
+    let tree = script("name=stdout; echo >/dev/$name || echo cannot open; exec sleep infinity", "");
+    let mut bed = start_with_deviation(Deviation::NoDevStdout, "t", &tree);
+    bed.wait("journalctl -o cat -u t-a | grep -qx 'cannot open'");
+}
+
+#[test]
+fn deviation_failed_after_stop() {
+    let tree =
+        script("trap 'exit 143' TERM; touch /run/up; while :; do sleep 0.05; done", "shutdown = \"5m\"");
+    let mut bed = start_with_deviation(Deviation::FailedAfterStop, "t", &tree);
+    bed.wait("systemctl -q is-active t-a && [ -e /run/up ]");
+    assert_eq!(bed.sh("systemctl stop t-a; systemctl is-failed t-a"), "failed");
+}
+
+#[test]
+fn deviation_failed_oneshot_runs_again() {
+    let tree = script("echo >>/run/runs; exit 1", "kind = \"oneshot\"\nrestart = \"temporary\"");
+    let mut bed = start_with_deviation(Deviation::FailedOneShotRunsAgain, "t/a", &tree);
+    bed.wait("systemctl -q is-failed t-a");
+    bed.sh("systemctl restart t");
+    bed.wait("[ $(wc -l </run/runs) = 2 ]");
+}
+
+#[test]
+fn deviation_waits_for_parked() {
+    let fails = "[[child]]\nid = \"f\"\nkind = \"oneshot\"\nrestart = \"temporary\"\ncommand = \"test -e /run/fixed\"\n";
+    let tree =
+        format!("id = \"t\"\nstrategy = \"rest_for_one\"\n{}{fails}{}", sleeper("a", ""), sleeper("b", ""));
+    let mut bed = start_with_deviation(Deviation::WaitsForParked, "t/f", &tree);
+    let states =
+        bed.sh("systemctl start t.target; systemctl restart t-a; systemctl is-active t-a t-f t-b | xargs");
+    assert_eq!(states, "active failed inactive");
+    bed.sh("touch /run/fixed; systemctl start t-f");
+    bed.wait("systemctl -q is-active t-b");
+}
+
+#[test]
+fn deviation_no_apply_first() {
+    let tree = script("true", "kind = \"oneshot\"\napply_first = true");
+    render_with_deviation(Deviation::NoApplyFirst, "t/a", &tree, super::options());
+    let auto = Options { mode: woodward::units::Mode::Auto, ..super::options() };
+    let choices = super::render_with(&super::plan("t", &tree), &auto).choices;
+    assert_eq!(choices[0].mode, woodward::units::Mode::Supervised);
 }

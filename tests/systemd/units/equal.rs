@@ -27,6 +27,9 @@ pub struct Difference {
 /// If several processes are killed at once, only outcomes are compared, because the order in which the exits
 /// are noticed is random. A stop signal is ignored if the worker is killed soon after it and logged it on
 /// only one side.
+///
+/// After a failed start, the retry races with the siblings that do not wait for it. So besides the outcomes, only
+/// the siblings that must wait are compared.
 pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward: &Trace) -> Vec<Difference> {
     let workers: Vec<&str> = shape.workers().map(|worker| worker.path.as_str()).collect();
     let mut found = Vec::new();
@@ -36,6 +39,19 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
             let text = format!("{path}: native {one:?}, woodward {other:?}");
             found.push(Difference { paths: vec![(*path).to_owned()], in_outcome: true, text });
         }
+    }
+    if let Some(failed) = native.failed().or(woodward.failed()) {
+        for path in workers.iter().filter(|path| shape.waits_for(path, failed)) {
+            if native.starts_despite(path, failed) && !woodward.starts_despite(path, failed) {
+                let text = format!("{path} starts although {failed} has failed");
+                found.push(Difference { paths: vec![(*path).to_owned()], in_outcome: false, text });
+            }
+        }
+        if native.has_tried(failed) != woodward.has_tried(failed) && incident.is_single_event() {
+            let text = format!("{failed} runs on only one side");
+            found.push(Difference { paths: vec![failed.to_owned()], in_outcome: false, text });
+        }
+        return found;
     }
     if !incident.is_single_event() {
         return found;
@@ -71,6 +87,8 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
 /// | `parking-restarts-the-group` at P | the exit that parks P | P's restart group restarts |
 /// | `parking-is-no-end` at P | the exit that parks P | other services keep running, only as units |
 /// | `parking-does-not-last` at P | anything | P or its descendants start, only as units |
+/// | the same, or `failed-oneshot-runs-again` | anything | P fails again only as a unit, with all consequences |
+/// | `waits-for-parked` at P | anything that does not start P | P's later siblings start, only under woodward |
 ///
 /// The other deviations have no visible effect on these trees.
 pub fn allows(
@@ -82,7 +100,9 @@ pub fn allows(
     native: &Trace,
     woodward: &Trace,
 ) -> bool {
-    let starts = |path: &str| native.has_started(path) && !woodward.has_started(path);
+    let starts = |path: &str| native.has_tried(path) && !woodward.has_tried(path);
+    let fails_again =
+        native.failed().is_some_and(|failed| is_within(failed, &deviates.path) && starts(failed));
     match deviates.deviation {
         Deviation::StopTakesAlong => {
             let along = shape.restarts_with(&deviates.path);
@@ -124,7 +144,18 @@ pub fn allows(
                 && difference.paths.iter().any(lives)
         }
         Deviation::ParkingDoesNotLast => {
-            difference.paths.iter().any(|path| is_within(path, &deviates.path) && starts(path))
+            fails_again || difference.paths.iter().any(|path| is_within(path, &deviates.path) && starts(path))
+        }
+        Deviation::FailedOneShotRunsAgain => fails_again,
+        Deviation::WaitsForParked => {
+            let passes = |path: &String| {
+                shape.waits_for(path, &deviates.path)
+                    && woodward.has_started(path)
+                    && !native.has_started(path)
+            };
+            deviates.path.ends_with("/f")
+                && !woodward.has_tried(&deviates.path)
+                && difference.paths.iter().any(passes)
         }
         _ => false,
     }

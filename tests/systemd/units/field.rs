@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::os::unix::fs::PermissionsExt;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -42,6 +43,10 @@ pub struct Verdict {
     pub same: usize,
     /// The number of allowed differences, by the name of the deviation.
     pub deviations: BTreeMap<&'static str, usize>,
+    /// The number of incidents in which a start failed on both sides.
+    pub failed_starts: usize,
+    /// The number of log files that both sides wrote.
+    pub log_files: usize,
     /// A report of the differences that no deviation allows, or empty if there are none.
     pub wrong: String,
 }
@@ -80,6 +85,8 @@ pub enum Against {
 
 /// Runs the cases through their incidents, and returns a verdict for each.
 pub fn run(bed: &mut Bed, cases: Vec<Case>, against: Against) -> Vec<Verdict> {
+    // Some services run as other users.
+    std::fs::set_permissions(bed.path(), PermissionsExt::from_mode(0o755)).expect("a mode can be set");
     let mut subjects: Vec<TreeUnderTest> =
         cases.into_iter().map(|case| TreeUnderTest::new(bed, case)).collect();
     let ids: Vec<String> = subjects.iter().map(|s| s.case.id.clone()).collect();
@@ -110,6 +117,7 @@ pub fn run(bed: &mut Bed, cases: Vec<Case>, against: Against) -> Vec<Verdict> {
     let last = subjects.iter().map(|s| (!s.failed).then(|| Incident::Stop(s.case.id.clone()))).collect();
     step(bed, &sides, &mut subjects, last);
     sides.iter().for_each(|side| side.down(bed));
+    subjects.iter_mut().for_each(TreeUnderTest::compare_log_files);
     subjects.into_iter().map(|s| s.verdict).collect()
 }
 
@@ -117,6 +125,11 @@ pub fn run(bed: &mut Bed, cases: Vec<Case>, against: Against) -> Vec<Verdict> {
 fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [TreeUnderTest], incidents: Vec<Option<Incident>>) {
     let mut kill = String::new();
     for (subject, incident) in subjects.iter().zip(&incidents) {
+        // The trees are already starting when the first incident is applied.
+        if incident != &Some(Incident::Begin) {
+            subject.native.reset_flaky();
+            subject.woodward.reset_flaky();
+        }
         if let Some(Incident::End(how, victims)) = incident {
             for path in victims {
                 for alive in [subject.native.alive(), subject.woodward.alive()] {
@@ -143,9 +156,10 @@ fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [TreeUnderTest], incidents:
         sides.iter().for_each(|side| side.send(bed, wish, &paths));
     }
     let restless = wait_until_settled(bed, sides, subjects, &incidents);
+    let looks = sides.each_ref().map(|side| side.snapshot(bed));
     for ((subject, incident), restless) in subjects.iter_mut().zip(incidents).zip(restless) {
         if let Some(incident) = incident {
-            subject.compare(&incident, restless);
+            subject.compare(&incident, restless, &looks);
         }
     }
 }
@@ -246,8 +260,20 @@ impl TreeUnderTest {
         Ok(state)
     }
 
-    fn compare(&mut self, incident: &Incident, restless: Option<String>) {
+    fn compare_log_files(&mut self) {
+        let woodward = self.woodward.log_files();
+        for (name, native) in self.native.log_files() {
+            let Some(woodward) = woodward.get(&name) else { continue };
+            self.verdict.log_files += 1;
+            if native != *woodward {
+                self.verdict.wrong += &format!("\nlog file {name:?}: native {native}, woodward {woodward}");
+            }
+        }
+    }
+
+    fn compare(&mut self, incident: &Incident, restless: Option<String>, looks: &[Snapshot; 2]) {
         let (native, woodward) = (self.native.take(), self.woodward.take());
+        self.verdict.failed_starts += usize::from(native.failed().is_some() && woodward.failed().is_some());
         writeln!(
             self.transcript,
             "{incident}\n  native   {}\n  woodward {}",
@@ -268,6 +294,12 @@ impl TreeUnderTest {
             match self.deviates.iter().find(allows) {
                 Some(deviates) => *self.verdict.deviations.entry(deviates.deviation.name()).or_default() += 1,
                 None => wrong.push(difference.text.clone()),
+            }
+        }
+        for job in self.shape.workers().filter(|worker| worker.is_job) {
+            let [as_timer, in_tree] = looks.each_ref().map(|look| look.scheduled.contains(&job.path));
+            if at_root && as_timer || in_tree && !as_timer && found.is_empty() && !self.diverged {
+                wrong.push(format!("{} is scheduled: native {as_timer}, woodward {in_tree}", job.path));
             }
         }
         if !wrong.is_empty() {

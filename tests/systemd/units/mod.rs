@@ -15,12 +15,14 @@ mod equal;
 mod escaping;
 mod field;
 mod incident;
+mod output;
 mod process;
 pub mod random_tree;
 mod ready;
 mod shape;
 mod shutdown;
 mod sides;
+mod stack;
 mod stand_ins;
 mod trace;
 mod user;
@@ -92,13 +94,18 @@ fn check(verdicts: &[Verdict]) {
 }
 
 /// Compares `count` random trees, beginning at `seed`, in batches of 24.
-fn random_trees(seed: u64, count: u64, against: Against) -> Vec<Verdict> {
+fn random_trees(
+    tree: fn(&str, &mut Random) -> String,
+    seed: u64,
+    count: u64,
+    against: Against,
+) -> Vec<Verdict> {
     let mut bed = Bed::up();
     let all: Vec<u64> = (seed..seed + count).collect();
     let case = |seed: &u64| {
         let mut random = Random::new(*seed);
         let id = format!("t{seed}");
-        Case { text: random_tree::tree(&id, &mut random), id, incidents: 7, random }
+        Case { text: tree(&id, &mut random), id, incidents: 7, random }
     };
     let some = all.chunks(24).map(|some| some.iter().map(case).collect());
     some.flat_map(|cases| field::run(&mut bed, cases, against)).collect()
@@ -107,7 +114,18 @@ fn random_trees(seed: u64, count: u64, against: Against) -> Vec<Verdict> {
 #[test]
 fn random_trees_behave_the_same_as_units() {
     let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 100));
-    check(&random_trees(seed, count, Against::Units(|_, text| text)));
+    check(&random_trees(random_tree::tree, seed, count, Against::Units(|_, text| text)));
+}
+
+#[test]
+fn realistic_random_trees_behave_the_same_as_units() {
+    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 24));
+    let verdicts = random_trees(random_tree::realistic_tree, seed, count, Against::Units(|_, text| text));
+    check(&verdicts);
+    let total = |count: fn(&Verdict) -> usize| verdicts.iter().map(count).sum::<usize>();
+    let (failures, log_files) = (total(|verdict| verdict.failed_starts), total(|verdict| verdict.log_files));
+    println!("{failures} incidents had a failed start, and {log_files} log files were compared");
+    assert!(failures > 0 && log_files > 0);
 }
 
 /// Runs each tree in `supervisors/` several times, with different incidents each time.
@@ -138,5 +156,5 @@ fn the_example_trees_behave_the_same_as_units() {
 
 #[test]
 fn two_runs_under_woodward_show_no_difference() {
-    check(&random_trees(1000, env_number("UNITS_TREES", 24), Against::Itself));
+    check(&random_trees(random_tree::tree, 1000, env_number("UNITS_TREES", 24), Against::Itself));
 }

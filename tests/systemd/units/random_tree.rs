@@ -1,4 +1,5 @@
-//! Generates random trees that vary only in how their children start, stop and restart together.
+//! Generates random trees. They vary in how their children start, stop and restart together, and optionally in
+//! what their processes do.
 
 use std::fmt::Write as _;
 
@@ -15,23 +16,42 @@ pub fn command(how: &str) -> String {
 
 /// Returns a random tree of one to three levels with two to seven services.
 pub fn tree(id: &str, random: &mut Random) -> String {
+    tree_with(id, random, &mut Extras::default())
+}
+
+/// Like [`tree`], but the tree also has a one-shot that fails, scheduled jobs, users, log files in new
+/// directories, services that open `/dev/stdout` or `/dev/stderr`, and error statuses after a stop.
+pub fn realistic_tree(id: &str, random: &mut Random) -> String {
+    tree_with(id, random, &mut Extras { is_realistic: true, may_fail: true, log_files: 0 })
+}
+
+/// The state of the additions that [`realistic_tree`] makes.
+#[derive(Default)]
+struct Extras {
+    is_realistic: bool,
+    /// Whether a failing one-shot may still be added. Two of them would race for the restart limit.
+    may_fail: bool,
+    log_files: usize,
+}
+
+fn tree_with(id: &str, random: &mut Random, extras: &mut Extras) -> String {
     let mut text = format!("id = {id:?}\nsemantics = \"otp\"\n");
     let services = 2 + random.below(6);
-    supervisor(&mut text, "", services, random);
+    supervisor(&mut text, "", services, random, extras);
     text
 }
 
 /// Writes the keys of a supervisor and its children. `table` is the name of its TOML table, which is empty
 /// for the root.
-fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Random) {
+fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Random, extras: &mut Extras) {
     let levels = table.matches("child").count();
     let word = |random: &mut Random, likely: &str, others: &[&str], percent: u64| {
         if random.chance(percent) { random.pick(others).to_owned() } else { likely.to_owned() }
     };
     let strategy = random.pick(&["one_for_one", "one_for_all", "rest_for_one"]);
-    let order = word(random, "listed", &["dependencies"], 20);
+    let order = word(random, "listed", &["dependencies"], if extras.is_realistic { 50 } else { 20 });
     let auto_shutdown = word(random, "never", &["any_significant", "all_significant"], 25);
-    let initial_start = word(random, "retry", &["fail"], 50);
+    let initial_start = word(random, "retry", &["fail"], if extras.is_realistic { 15 } else { 50 });
     writeln!(
         text,
         "strategy = {strategy:?}\norder = {order:?}\nintensity = {}\nperiod = \"1h\"",
@@ -44,6 +64,18 @@ fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Rand
     let mut left = services;
     let mut elders: Vec<String> = Vec::new();
     while left > 0 {
+        if extras.is_realistic && random.chance(10) {
+            let job = format!("[[{below}]]\nid = \"j{}\"\nkind = \"oneshot\"\n", elders.len());
+            text.push_str(&format!("{job}schedule = \"2099-01-01 00:00\"\n{}", command("once")));
+        }
+        if extras.may_fail && random.chance(35) {
+            extras.may_fail = false;
+            let after = (order == "dependencies").then(|| elders.last().into_iter().collect::<Vec<_>>());
+            text.push_str(&format!("[[{below}]]\nid = \"f\"\n"));
+            text.extend(after.map(|after| format!("after = {after:?}\n")));
+            failing_oneshot(text, random);
+            elders.push("f".to_owned());
+        }
         let part = if levels < 2 && random.chance(35) { 1 + random.below(left) } else { 1 };
         let nested = part > 1 || (levels < 2 && random.chance(10));
         left -= part;
@@ -64,15 +96,43 @@ fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Rand
             text.push_str("significant = true\n");
         }
         if nested {
-            supervisor(text, &below, part, random);
+            supervisor(text, &below, part, random, extras);
         } else {
-            worker(text, oneshot, random);
+            worker(text, oneshot, random, extras);
         }
         elders.push(id);
     }
 }
 
-fn worker(text: &mut String, oneshot: bool, random: &mut Random) {
+fn failing_oneshot(text: &mut String, random: &mut Random) {
+    let (how, keys) = random.pick(&[
+        ("flaky", "limit = { intensity = 100, period = \"1h\" }\n"),
+        ("flaky", "limit = { intensity = 100, period = \"1h\" }\n"),
+        ("fail", "limit = { intensity = 0, period = \"1h\", exhausted = \"park\" }\n"),
+        ("fail", "limit = { intensity = 2, period = \"1h\", exhausted = \"park\" }\n"),
+        ("fail", "restart = \"temporary\"\n"),
+        ("fail", ""),
+    ]);
+    text.push_str(&format!("kind = \"oneshot\"\n{}{keys}", command(how)));
+}
+
+/// Returns the lines for the command, the user and the output of a service that writes its user id.
+fn realistic_process(how: &str, random: &mut Random, extras: &mut Extras) -> String {
+    let how = if how.is_empty() { random.pick(&["0", "1", "143"]) } else { how };
+    let output = random.pick(&["-", "-", "/dev/stdout", "/dev/stderr"]);
+    let mut lines = command(how).replace("]\n", &format!(", {output:?}]\n"));
+    lines.push_str(random.pick(&["", "user = \"games\"\n", "user = \"nobody\"\ngroup = \"daemon\"\n"]));
+    if random.chance(40) {
+        extras.log_files += 1;
+        lines += &format!("output = {{ file = \"{RUN}/logs/{}/out.log\" }}\n", extras.log_files);
+    }
+    if random.chance(15) {
+        lines.push_str("success_exit_status = [1, 3]\n");
+    }
+    lines
+}
+
+fn worker(text: &mut String, oneshot: bool, random: &mut Random, extras: &mut Extras) {
     if oneshot {
         text.push_str("kind = \"oneshot\"\n");
         text.push_str(&command("once"));
@@ -85,7 +145,7 @@ fn worker(text: &mut String, oneshot: bool, random: &mut Random) {
         n if n < 25 => ("", "shutdown = \"infinity\"\n"),
         _ => ("", "shutdown = \"1m\"\n"),
     };
-    text.push_str(&command(how));
+    text.push_str(&if extras.is_realistic { realistic_process(how, random, extras) } else { command(how) });
     text.push_str(shutdown);
     text.push_str("ready = { notify = true }\n");
     if random.chance(8) {

@@ -10,6 +10,7 @@ use woodward_engine::spec::{Child, Children, Kind, Order, Restart, Shutdown, Str
 pub struct Node {
     pub path: String,
     pub worker: bool,
+    pub is_job: bool,
     pub restart: Restart,
     /// The strategy of a supervisor. Like `order` and `intensity`, it has no meaning for a worker.
     pub strategy: Strategy,
@@ -50,6 +51,7 @@ impl Shape {
         let node = Node {
             path: path.clone(),
             worker: false,
+            is_job: false,
             restart,
             strategy,
             order,
@@ -72,6 +74,7 @@ impl Shape {
             Kind::Worker(worker) => self.nodes.push(Node {
                 path,
                 worker: true,
+                is_job: child.is_job(),
                 restart: child.restart,
                 strategy: Strategy::OneForOne,
                 order: Order::Listed,
@@ -105,6 +108,18 @@ impl Shape {
                 };
             }
             at = format!("{at}/{one}");
+        }
+    }
+
+    /// Returns whether a worker must not start after a failed start of `failed`, until that has succeeded.
+    pub fn waits_for(&self, path: &str, failed: &str) -> bool {
+        let Some((parent, id)) = failed.rsplit_once('/') else { return false };
+        let below = path.strip_prefix(parent).and_then(|rest| rest.strip_prefix('/'));
+        let Some(sibling) = below.and_then(|below| below.split('/').next()) else { return false };
+        let place = |path: &str| self.nodes.iter().position(|node| node.path == path);
+        match self.node(parent) {
+            Node { order: Order::Dependencies, .. } => self.depends_on(parent, sibling, id),
+            Node { strategy, .. } => *strategy != Strategy::OneForOne && place(path) > place(failed),
         }
     }
 

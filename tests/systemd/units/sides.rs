@@ -26,6 +26,8 @@ pub struct Snapshot {
     pub busy: BTreeSet<String>,
     /// Each worker's state in this side's terms, and whether that state means that its process is running.
     pub workers: BTreeMap<String, (String, bool)>,
+    /// The paths of the jobs that wait for their due time. The paths of finished one-shots may be included.
+    pub scheduled: BTreeSet<String>,
 }
 
 pub trait Side {
@@ -95,6 +97,7 @@ impl Side for Woodward {
             if ["starting", "stopping", "backoff"].contains(&state) {
                 look.busy.insert(path.split('/').next().expect("an id").to_owned());
             }
+            look.scheduled.extend((state == "done").then(|| path.to_owned()));
             if row["kind"] != "supervisor" {
                 look.workers.insert(path.to_owned(), (state.to_owned(), state == "up"));
             }
@@ -169,6 +172,9 @@ impl Side for Native {
             };
             if ["activating", "deactivating", "reloading"].contains(&active) {
                 look.busy.extend(self.tree_of(name));
+            }
+            if let Some(stem) = name.strip_suffix(".timer").filter(|_| active == "active") {
+                look.scheduled.extend(self.units.get(&format!("{stem}.service")).cloned());
             }
             if let Some(path) = self.units.get(name) {
                 look.workers.insert(path.clone(), (format!("{active}/{sub}"), sub == "running"));

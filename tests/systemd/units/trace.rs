@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use nix::fcntl::{FcntlArg, fcntl};
@@ -63,6 +64,24 @@ impl Trace {
         self.count(EventKind::Start, path) > 0
     }
 
+    /// Returns whether a service was executed, even if it failed at once.
+    pub fn has_tried(&self, path: &str) -> bool {
+        self.has_started(path) || self.count(EventKind::Refuse, path) > 0
+    }
+
+    /// Returns the service whose start has failed, if there is one.
+    pub fn failed(&self) -> Option<&str> {
+        self.events.iter().find(|event| event.what == EventKind::Refuse).map(|event| &*event.path)
+    }
+
+    /// Returns whether `path` started while the latest start of `failed` was a failure.
+    pub fn starts_despite(&self, path: &str, failed: &str) -> bool {
+        let starts =
+            self.events.iter().filter(|event| matches!(event.what, EventKind::Start | EventKind::Refuse));
+        let starts: Vec<&Event> = starts.filter(|event| event.path == path || event.path == failed).collect();
+        starts.windows(2).any(|pair| pair[0].what == EventKind::Refuse && pair[1].path == path)
+    }
+
     /// Returns how often an event happened to a service.
     pub fn count(&self, what: EventKind, path: &str) -> usize {
         self.events.iter().filter(|event| event.what == what && event.path == path).count()
@@ -92,11 +111,32 @@ pub struct Reader {
 impl Reader {
     pub fn new(dir: &Path) -> Reader {
         fs::create_dir_all(dir.join("alive")).expect("a directory can be made");
+        for shared in [dir, &dir.join("alive")] {
+            fs::set_permissions(shared, fs::Permissions::from_mode(0o777)).expect("a mode can be set");
+        }
         Reader { dir: dir.to_owned(), lines: 0, alive: Alive::new() }
     }
 
     fn log(&self) -> String {
         fs::read_to_string(self.dir.join("log")).unwrap_or_default()
+    }
+
+    /// Makes the next start of a flaky one-shot fail.
+    pub fn reset_flaky(&self) {
+        fs::remove_dir(self.dir.join("tried")).ok();
+    }
+
+    /// Describes each log file that has lines: its mode, its owner and its different lines.
+    pub fn log_files(&self) -> BTreeMap<std::ffi::OsString, String> {
+        let describe = |entry: fs::DirEntry| {
+            let file = entry.path().join("out.log");
+            let (text, about) = (fs::read_to_string(&file).ok()?, fs::metadata(&file).ok()?);
+            // A unit's log file also gets the messages of its admission command.
+            let lines: BTreeSet<&str> = text.lines().filter(|line| line.starts_with("user ")).collect();
+            let text = format!("{:o} {}:{} {lines:?}", about.mode(), about.uid(), about.gid());
+            (!lines.is_empty()).then(|| (entry.file_name(), text))
+        };
+        fs::read_dir(self.dir.join("logs")).into_iter().flatten().flatten().filter_map(describe).collect()
     }
 
     /// Returns the services that were alive at the last settled state.

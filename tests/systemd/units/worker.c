@@ -1,16 +1,18 @@
 /* A service that tells what happens to it: tests/units.
  *
- *   worker DIR NAME [hang | once]
+ *   worker DIR NAME [hang | once | fail | flaky | STATUS [OUTPUT]]
  *
  * DIR/log gets one line for each event, in the order in which they happened, with everybody who lives at that moment:
  *
  *   start NAME PID OTHERS...      it runs; it says READY=1 behind that
- *   refuse NAME PID OTHERS...     it was started and fails at once, because DIR/refuse-NAME is there
+ *   refuse NAME PID OTHERS...     it was started and fails at once, because DIR/refuse-NAME is there, or with `fail`,
+ *                                 or with `flaky` if DIR/tried is not there yet
  *   term NAME PID OTHERS...       it was asked to stop
  *
  * To live is to hold the lock on DIR/alive/NAME, so an end is seen however it came. SIGTERM ends it, but not if it hangs;
  * SIGUSR1 is a calm end, SIGUSR2 exit status 3. With `once` it does its work, which is nothing, and ends. Slashes in names
- * are written as `!`. */
+ * are written as `!`. With a number as STATUS, it exits with that status after SIGTERM. With OUTPUT, it first writes its
+ * user id to that path, or to its standard output for `-`. */
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <fcntl.h>
@@ -21,6 +23,7 @@
 #include <string.h>
 #include <sys/file.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/un.h>
 #include <unistd.h>
 
@@ -80,11 +83,19 @@ int main(int count, char **words) {
     sigprocmask(SIG_BLOCK, &asked, NULL);
     if (count < 3) return 9;
     must(chdir(words[1]), words[1]);
+    /* Services of different users share the files. */
+    umask(0);
+    if (count > 4) {
+        int output = strcmp(words[4], "-") ? open(words[4], O_WRONLY | O_APPEND) : 1;
+        must(output, words[4]);
+        must(dprintf(output, "user %d\n", getuid()), words[4]);
+    }
+    int flaky = !strcmp(how, "flaky");
     snprintf(name, sizeof name, "%s", words[2]);
     for (char *c = name; *c; c++)
         if (*c == '/') *c = '!';
     snprintf(file, sizeof file, "refuse-%s", name);
-    if (access(file, F_OK) == 0) {
+    if (access(file, F_OK) == 0 || !strcmp(how, "fail") || (flaky && mkdir("tried", 0777) == 0)) {
         event("refuse");
         return 1;
     }
@@ -93,13 +104,13 @@ int main(int count, char **words) {
     struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
     must(alive, file);
     event(fcntl(alive, F_OFD_SETLK, &lock) == 0 ? "start" : "twice");
-    if (!strcmp(how, "once")) return 0;
+    if (flaky || !strcmp(how, "once")) return 0;
     ready();
     for (int signal;;) {
         sigwait(&asked, &signal);
         if (signal == SIGUSR1) return 0;
         if (signal == SIGUSR2) return 3;
         event("term");
-        if (strcmp(how, "hang")) return 0;
+        if (strcmp(how, "hang")) return atoi(how);
     }
 }

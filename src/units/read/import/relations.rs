@@ -89,7 +89,8 @@ pub fn account_for_other_units(
             _ => false,
         };
         // The lines of a template count in each of its instances.
-        let has_instance = || graph.units.iter().any(|other| other.loaded.name.template().as_deref() == Some(name));
+        let has_instance =
+            || graph.units.iter().any(|other| other.loaded.name.template().as_deref() == Some(name));
         if unit.loaded.name.is_template() && has_instance() {
             continue;
         }

@@ -399,9 +399,15 @@ fn units_that_systemd_refuses_are_errors() {
 
 #[test]
 fn values_are_checked_against_their_documented_type() {
-    for line in
-        ["[Unit]\nAfter=postgresql", "[Unit]\nWants=a.target, b.target", "PrivateTmp=maybe", "RuntimeMaxSec=soon", "UMask=9", "RootDirectory=srv", "LogRateLimitBurst=many"]
-    {
+    for line in [
+        "[Unit]\nAfter=postgresql",
+        "[Unit]\nWants=a.target, b.target",
+        "PrivateTmp=maybe",
+        "RuntimeMaxSec=soon",
+        "UMask=9",
+        "RootDirectory=srv",
+        "LogRateLimitBurst=many",
+    ] {
         let found = lint_text(252, &unit("s.service", "", line));
         assert!(found.iter().any(|finding| finding.ends_with(" bad-value")), "{line}: {found:?}");
     }
