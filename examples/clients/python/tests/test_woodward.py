@@ -171,6 +171,51 @@ def test_events_and_logs_are_iterators(site: Tree) -> None:
         assert facts.dropped == 0
 
 
+IDLE = 'id = "site"\n[[child]]\nid = "a"\ncommand = "sleep 1000"\n'
+
+
+def test_a_follower_fails_at_an_upgrade_and_ends_with_its_tree(woodward_tree: MakeTree) -> None:
+    site = woodward_tree(IDLE)
+    with site.events(follow=True) as events, site.logs(follow=True) as lines:
+        program = os.environ.get("WOODWARD_PROGRAM", "woodward")
+        subprocess.run([program, "upgrade", "--socket", site.directory / "sock"], check=True)
+        for stream in (events, lines):
+            with pytest.raises(woodward.Error, match="cannot keep following") as raised:
+                list(stream)
+            assert raised.value.code == 75
+    with site.events(follow=True) as events:
+        site.close()
+        assert "tree_ended" in [event.kind for event in events]
+
+
+def test_closing_a_stream_wakes_its_reader(woodward_tree: MakeTree) -> None:
+    site = woodward_tree(IDLE)
+    stream = site.logs(follow=True)
+    results: list[list[woodward.Line]] = []
+    reader = Thread(target=lambda: results.append(list(stream)), daemon=True)
+    reader.start()
+    while reader.is_alive() and sys._current_frames()[reader.ident or 0].f_code.co_name != "read":
+        reader.join(0.01)
+    stream.close()
+    reader.join(site.within)
+    assert results == [[]]
+
+    async def main() -> None:
+        lines = await woodward.AsyncClient(site.directory / "sock").logs(follow=True)
+        asyncio.get_running_loop().call_soon(lines.close)
+        assert [line async for line in lines] == []
+
+    asyncio.run(asyncio.wait_for(main(), site.within))
+
+
+def test_a_tree_can_be_given_as_a_path_in_a_string(woodward_tree: MakeTree, tmp_path: Path) -> None:
+    file = tmp_path / "mode=night.toml"
+    file.write_text(IDLE)
+    assert woodward_tree(str(file)).status("a")[0].state == "up"
+    with pytest.raises(woodward.Error, match="missing.toml"):
+        woodward_tree(str(tmp_path / "missing.toml"))
+
+
 def test_the_same_with_asyncio(site: Tree) -> None:
     async def main() -> None:
         client = woodward.AsyncClient(site.directory / "sock")

@@ -26,6 +26,7 @@ from .model import (
     PathForecast,
     Row,
     Services,
+    State,
     Step,
     Why,
 )
@@ -49,6 +50,7 @@ __all__ = [
     "PathForecast",
     "Row",
     "Services",
+    "State",
     "Step",
     "Stream",
     "Why",

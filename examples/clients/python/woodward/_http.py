@@ -10,6 +10,7 @@ import asyncio
 import json
 import socket
 from collections.abc import Awaitable, Coroutine, Mapping
+from contextlib import suppress
 from typing import Any, Callable, Optional, Protocol, TypeVar, Union
 from urllib.parse import quote, urlencode
 
@@ -54,6 +55,9 @@ class _Plain:
         return self._stream.recv(65536)
 
     def close(self) -> None:
+        # Closing alone does not wake a thread that is blocked in `recv`. The call fails if the socket is closed already.
+        with suppress(OSError):
+            self._stream.shutdown(socket.SHUT_RDWR)
         self._stream.close()
 
 

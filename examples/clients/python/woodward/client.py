@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime, timedelta
 from types import TracebackType
 from typing import Any, Generic, TypeVar, Union
@@ -192,7 +193,11 @@ class AsyncClient:
 
 
 class Stream(Generic[T]):
-    """What there is and, if it is followed, what comes: an iterator, and a context that closes it."""
+    """An iterator over events or log lines, and a context manager that closes it.
+
+    A followed stream ends when it is closed, or when the daemon exits after the stream has reported the end of all its trees.
+    If the daemon closes the connection in any other case, such as an upgrade, the iterator raises `Error` with code 75.
+    """
 
     def __init__(self, source: _Source[T]) -> None:
         self._source = source
@@ -212,7 +217,7 @@ class Stream(Generic[T]):
         return item
 
     def close(self) -> None:
-        """No more is wanted."""
+        """Closes the stream. A thread that is waiting for the next item wakes up, and its loop ends."""
         self._source.close()
 
     def __enter__(self) -> Stream[T]:
@@ -225,7 +230,7 @@ class Stream(Generic[T]):
 
 
 class AsyncStream(Generic[T]):
-    """What there is and, if it is followed, what comes: an asynchronous iterator, and a context that closes it."""
+    """The same as `Stream`, for asyncio."""
 
     def __init__(self, source: _Source[T]) -> None:
         self._source = source
@@ -245,7 +250,7 @@ class AsyncStream(Generic[T]):
         return item
 
     def close(self) -> None:
-        """No more is wanted."""
+        """Closes the stream. A task that is waiting for the next item wakes up, and its loop ends."""
         self._source.close()
 
     async def __aenter__(self) -> AsyncStream[T]:
@@ -258,30 +263,48 @@ class AsyncStream(Generic[T]):
 
 
 class _Source(Generic[T]):
-    """The items of one or more answers, one after the other."""
+    """The items of a stream: those that have been read already, and then those of a followed response."""
 
-    def __init__(self, kind: type[T], ready: list[T], followed: Answer | None) -> None:
+    def __init__(self, kind: type[T], ready: list[T], followed: Answer | None, trees: int = 0) -> None:
         self._kind, self._ready, self._followed = kind, ready[::-1], followed
+        # A followed stream is complete only if it has reported the end of this many trees.
+        self._trees = trees
+        self._ended_trees: set[str] = set()
         self.dropped = 0
 
     async def next(self) -> T | None:
-        if self._ready:
+        with suppress(IndexError):
             return self._ready.pop()
-        while self._followed is not None:
-            said = await self._followed.line()
+        # Another thread or task may close the stream at any time, which resets `_followed`.
+        while (followed := self._followed) is not None:
+            try:
+                said = await followed.line()
+            except Error:
+                if self._followed is not None:
+                    raise
+                break
+            if self._followed is None:
+                break
             if said is None:
                 self.close()
+                if not 0 < self._trees <= len(self._ended_trees):
+                    what = "events" if self._kind is Fact else "logs"
+                    hint = "follow them again when the daemon is back; it may have been upgraded, stopped or killed"
+                    raise Error(f"cannot keep following the {what}: the daemon closed the connection", hint, TRY_AGAIN)
             elif "dropped" in said:
                 self.dropped += int(said["dropped"])
             else:
+                if said.get("kind") == "tree_ended":
+                    self._ended_trees.add(said["path"])
+                elif said.get("kind") == "started":
+                    self._ended_trees.discard(said["path"].split("/")[0])
                 return read(self._kind, said)
         return None
 
     def close(self) -> None:
-        self._ready = []
-        if self._followed is not None:
-            self._followed.close()
-            self._followed = None
+        followed, self._followed, self._ready = self._followed, None, []
+        if followed is not None:
+            followed.close()
 
 
 class _Core:
@@ -470,9 +493,10 @@ class _Core:
             raise Error("cannot follow several daemons at once", "pass a path, or the socket of one daemon", WRONG_USE)
         (socket, full) = asked[0]
         given: dict[str, Value] = {**query, "path": full, "follow": True}
+        trees = 1 if full else len((await self._get(socket, "/v1"))["trees"])
         answer = await _http.ask(self._connect, socket, "GET", address, given, _PATIENCE)
         answer.timeout = None
-        return _Source(kind, [], answer)
+        return _Source(kind, [], answer, trees)
 
 
 def _raise(outcome: Mapping[str, Any]) -> None:

@@ -3,9 +3,12 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, is_dataclass
 from datetime import datetime, timedelta, timezone
-from typing import Any, Optional, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, Optional, TypeVar, Union, get_args, get_origin, get_type_hints
 
 T = TypeVar("T")
+
+State = Literal["waiting", "starting", "up", "backoff", "stopping", "stopped", "done", "parked"]
+"""The state of a child."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
@@ -80,8 +83,7 @@ class Row:
     path: str
     kind: str
     """`supervisor`, `service`, `oneshot`, `unit` or `task`."""
-    state: str
-    """`waiting`, `starting`, `up`, `backoff`, `stopping`, `stopped`, `done` or `parked`."""
+    state: State
     since: datetime
     pid: Optional[int] = None
     generation: int = 0

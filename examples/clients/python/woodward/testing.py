@@ -24,21 +24,28 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
+from typing import Callable
 
-from .client import Client
+from .client import Client, FilePath
 from .errors import NO_DAEMON, TRY_AGAIN, Error
-from .model import Row
+from .model import Row, State
+
+
+def _is_text(tree: str) -> bool:
+    """Returns whether a string is the text of a tree file, as opposed to the path of one."""
+    return "\n" in tree or ("=" in tree and not tree.endswith(".toml") and not os.path.isfile(tree))
 
 
 class Tree(Client):
     """A daemon in a directory of its own, with everything that a client can do. It is up when it is there.
 
-    `tree` is the text of a tree file, or the path of one; `variables` are those of the tree. No settings of this host hold.
+    `tree` is the text of a tree file, or the path of one as a string or a path object. `variables` sets variables of the tree.
+    The settings of this host do not apply.
     """
 
     def __init__(
         self,
-        tree: str | Path,
+        tree: FilePath,
         *,
         variables: Mapping[str, str] | None = None,
         environment: Mapping[str, str] | None = None,
@@ -49,11 +56,11 @@ class Tree(Client):
         """What is kept of the run, until it has ended."""
         self.within = within
         """Seconds that anything may take."""
-        if isinstance(tree, str):
+        if isinstance(tree, str) and _is_text(tree):
             self.file = self.directory / "tree.toml"
             self.file.write_text(tree, encoding="utf-8")
         else:
-            self.file = tree.absolute()
+            self.file = Path(tree).absolute()
         socket = self.directory / "sock"
         super().__init__(socket)
         self._program = program or os.environ.get("WOODWARD_PROGRAM") or "woodward"
@@ -97,7 +104,7 @@ class Tree(Client):
                 raise self._late(f"{path or 'everything'} to be up")
             time.sleep(0.02)
 
-    def wait(self, path: str, state: str = "up", *, restarts: int = 0) -> Row:
+    def wait(self, path: str, state: State = "up", *, restarts: int = 0) -> Row:
         """Returns when the child is in this state and was restarted at least so often."""
         end = time.monotonic() + self.within
         while True:
@@ -154,3 +161,7 @@ class Tree(Client):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+TreeFactory = Callable[..., Tree]
+"""The type of the pytest fixture `woodward_tree`."""
