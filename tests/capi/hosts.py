@@ -102,6 +102,9 @@ class Hosts(unittest.TestCase):
         events = [json.loads(line[len(label) :]) for line in self.output.splitlines() if line.startswith(label)]
         return [event for event in events if kind in (None, event["kind"])]
 
+    def starts(self) -> list[dict[str, Any]]:
+        return [event for event in self.events("started") if event["path"] == "site/camera"]
+
     def file(self, name: str) -> list[str]:
         return (self.directory / name).read_text().split()
 
@@ -176,8 +179,8 @@ class Hosts(unittest.TestCase):
     def test_services_stop_when_a_host_that_has_forked_dies(self) -> None:
         self.tree('command = "sleep 1000"')
         host = self.start_host("fork")
-        self.read_until(host, "child cannot use the host in a forked child", '"started"')
-        service = os.pidfd_open(self.events("started")[-1]["fields"]["pid"])
+        self.read_until(host, "child cannot use the host in a forked child", '"pid"')
+        service = os.pidfd_open(self.starts()[0]["fields"]["pid"])
         self.addCleanup(os.close, service)
         self.kill_host(host)
         self.assertTrue(select.select([service], [], [], TIMEOUT)[0], "the service is still running")
@@ -185,13 +188,13 @@ class Hosts(unittest.TestCase):
     def test_the_next_program_takes_over_from_a_host_that_has_forked(self) -> None:
         self.tree('command = "sleep 1000"')
         first = self.start_host("outlive")
-        self.read_until(first, "child ", '"started"')
+        self.read_until(first, "child ", '"pid"')
         keeper = int(self.file("state/keeper.pid")[0])
         self.kill_host(first)
         try:
             second = self.start_host("outlive")
             self.read_until(second, "child ", '"adopted"')
-            self.assertEqual(self.events("started"), [])
+            self.assertEqual(self.starts(), [])
         finally:
             os.kill(keeper, signal.SIGKILL)
         self.read_until(second, f"end {LOST} -1 ")
@@ -210,19 +213,19 @@ class Hosts(unittest.TestCase):
             self.assert_end(GAVE_UP, text="site")
 
     def test_cpp_failures_keep_their_cause(self) -> None:
-        variables = 'intensity = 0\n[vars]\nCHECK = "@none"'
+        variables = 'intensity = 0\n[vars]\ncheck = "@none"'
         self.tree('kind = "task"', variables, "work")
         for mode, cause in (("exit", "called pthread_exit"), ("nested", "cannot read the encoder: no answer on ttyS0")):
             self.run_host(BUILD / "control", mode)
             self.assert_event(cause)
             self.assertRegex(self.output, f"(?m)^threw .*{cause}")
             self.assertIn("shutter closed", self.errors)
-        self.tree('kind = "task"\nhealth = { exec = "${CHECK}", every = "100ms", misses = 1 }', variables, "work")
+        self.tree('kind = "task"\nhealth = { exec = "${check}", every = "100ms", misses = 1 }', variables, "work")
         self.run_host(BUILD / "control", "check")
         self.assert_event("the sensor is at 20 C")
 
     def test_a_task_can_stop_the_tree(self) -> None:
-        self.tree('kind = "task"', '[vars]\nCHECK = ""', "work")
+        self.tree('kind = "task"', '[vars]\ncheck = ""', "work")
         self.run_host(BUILD / "control", "stop")
         self.assertIn(f"end {STOPPED} tree_ended site: stopped on request", self.output)
         self.assertIn("an event listener failed: the log is full", self.errors)
@@ -236,16 +239,16 @@ class Hosts(unittest.TestCase):
         self.assert_end(GAVE_UP)
 
     def test_variables_events_and_the_history(self) -> None:
-        self.tree('command = ["sh", "-c", "exit ${CODE}"]\nessential = true\nrestart = "temporary"', '[vars]\nCODE = "1"')
+        self.tree('command = ["sh", "-c", "exit ${code}"]\nessential = true\nrestart = "temporary"', '[vars]\ncode = "1"')
         for code in (5, 6):
-            self.run_host(BUILD / "shared", "history", f"CODE={code}")
+            self.run_host(BUILD / "shared", "history", f"code={code}")
             self.assert_end(ESSENTIAL, code, f"exit {code}")
             numbers = [event["seq"] for event in self.events()]
             self.assertEqual(numbers, list(range(numbers[0], numbers[-1] + 1)))
-            self.assertEqual((len(self.events("started")), len(self.events("tree_ended"))), (1, 1))
+            self.assertEqual((len(self.starts()), len(self.events("tree_ended"))), (1, 1))
         self.assertEqual([event["fields"]["exit_code"] for event in self.events("tree_ended", "past ")], [5, 6])
-        self.run_host(BUILD / "shared", "run", "CODE", status=3)
-        self.assertIn('cannot set the variable "CODE": expected NAME=VALUE', self.output)
+        self.run_host(BUILD / "shared", "run", "code", status=3)
+        self.assertIn('cannot set the variable "code": expected NAME=VALUE', self.output)
 
     def test_what_only_the_program_can_run_is_refused(self) -> None:
         for child, root, what in (

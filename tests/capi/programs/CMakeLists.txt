@@ -16,6 +16,11 @@ add_executable(shared host.c)
 target_link_libraries(shared woodward::woodward device pthread)
 add_executable(static host.c)
 target_link_libraries(static woodward::static device)
+# gold links the large debug archive in less than half the time. tests/clients/host covers the default linker.
+find_program(GOLD ld.gold)
+if(GOLD)
+  target_link_options(static PRIVATE -fuse-ld=gold -s)
+endif()
 
 add_library(plugin MODULE host.c)
 target_compile_definitions(plugin PRIVATE main=plugin_main)

@@ -12,7 +12,7 @@ int main(int, char **arguments) {
   const std::string mode = arguments[1];
   std::string result;
   try {
-    woodward::Host host("site.toml", {{"CHECK", "@cooled"}});
+    woodward::Host host("site.toml", {{"check", "@cooled"}});
     host.on_event([](const woodward::Event &event) { std::cout << "event " << event.json << std::endl; });
     host.on_event([](const woodward::Event &event) {
       if (event.kind == "tree_ended") throw std::runtime_error("the log is full");

@@ -53,7 +53,7 @@ int main(int count, char **arguments) {
     if (fork() == 0) {
       woodward_host_restart(host, "site/camera", text, sizeof text);
       woodward_host_free(host);
-      printf("child %s\n", text);
+      dprintf(1, "child %s\n", text);
       /* The child keeps its copy of the channel until the test closes the standard input. */
       _exit(getchar() != EOF);
     }
