@@ -16,11 +16,16 @@ pub struct Variable {
     pub same_in_woodward: bool,
 }
 
-/// Parses a file as Compose does, and returns its variables in order. `$NAME` can refer to `environment` and
-/// to earlier lines.
-pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Variable>, String> {
+/// Parses a file as Compose does, and returns its variables in order. `$NAME` refers to `environment`, or else
+/// to an earlier line, or else to the `earlier` files.
+pub fn read_after(
+    text: &str,
+    environment: &BTreeMap<String, String>,
+    earlier: &BTreeMap<String, String>,
+) -> Result<Vec<Variable>, String> {
     let mut all: Vec<Variable> = Vec::new();
-    let (mut known, mut expanded) = (environment.clone(), 0);
+    let (mut known, mut expanded) = (earlier.clone(), 0);
+    known.extend(environment.clone());
     let mut lines = text.lines().enumerate();
     while let Some((number, line)) = lines.next() {
         let line = line.trim_start();
@@ -37,7 +42,7 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
                 None => continue,
             },
         };
-        let has_colon = line[name.len()..].starts_with(':');
+        let has_equals = line[name.len()..].starts_with('=');
         let name = name.trim();
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
             return Err(wrong("no variable name before `=`"));
@@ -70,8 +75,10 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
         };
         // The value is kept twice.
         EXPANDED_SIZE.add(&mut expanded, 2 * value.len()).map_err(|exceeded| wrong(&exceeded.to_string()))?;
-        known.insert(name.to_owned(), value.clone());
-        all.push(Variable { name: name.to_owned(), value, same_in_woodward: is_same && !has_colon });
+        if !environment.contains_key(name) {
+            known.insert(name.to_owned(), value.clone());
+        }
+        all.push(Variable { name: name.to_owned(), value, same_in_woodward: is_same && has_equals });
     }
     // The last assignment to a name wins.
     let mut names = BTreeSet::new();
@@ -185,7 +192,7 @@ mod tests {
     fn values_are_parsed_like_in_compose() {
         let environment = BTreeMap::from([("HOME".to_owned(), "/home/ana".to_owned())]);
         let check = |text: &str, value: &str, is_same_here: bool| {
-            let all = read(text, &environment).expect("readable");
+            let all = read_after(text, &environment, &BTreeMap::new()).expect("readable");
             let last = all.last().expect("a variable");
             assert_eq!((&*last.value, last.same_in_woodward), (value, is_same_here), "{text}");
         };
@@ -200,7 +207,7 @@ mod tests {
         check("F=\"one\ntwo\"\n", "one\ntwo", true);
         check("G: yes\n", "yes", false);
         check("A=1\nB=1\nA=2\n", "2", true);
-        assert!(read("A=\"x", &environment).is_err_and(|why| why.contains("line 1: a quote")));
+        assert!(read_after("A=\"x", &environment, &BTreeMap::new()).is_err_and(|why| why.contains("line 1: a quote")));
     }
 
     #[test]

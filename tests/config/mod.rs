@@ -1,6 +1,7 @@
 //! Tree files, settings and importers. These tests need only sh and Python.
 
 mod apply_keys;
+mod compose;
 mod empty_variables;
 mod hints;
 mod import;

@@ -158,7 +158,7 @@ fn a_compose_file_becomes_a_tree_that_runs() {
     assert_contains_all(
         &output,
         &[
-            "compose.yaml:27: build: ",
+            "compose.yaml:27: services.old.build: ",
             "docker build -t shop-old -f ",
             "profiles debug",
             "1 item was not imported",

@@ -2,369 +2,217 @@
 //! image runs as a foreground container under `docker` or `podman`. A service without an image runs its
 //! command on the host.
 //!
-//! | in Compose | in the tree |
-//! |---|---|
-//! | Service names are host names on the project's network. | The same. A one-shot creates the networks first. |
-//! | `depends_on` has `service_healthy`. | The dependency's health check is also its readiness probe. |
-//! | An unhealthy container keeps running. | It is restarted. |
-//! | `restart` retries forever, up to a minute apart. | Parked after ten restarts in ten minutes, retried after a minute. |
+//! [`load`] merges the files into one document. The other modules consume the values that they convert, and
+//! whatever remains is reported as not imported; see [`yaml`].
 
 mod container;
+mod environment;
+mod load;
 mod merge;
+mod mounts;
+mod networks;
+mod report;
 mod service;
+mod words;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use super::size::Totals;
-use super::{Asked, Imported, Remark, UniqueIds, abbreviate, dotenv, interpolation};
-use crate::input::limits::{ERRORS, NESTING};
+use super::{Asked, Imported, UniqueIds};
 use crate::tree::write::{Node, id, list, string};
-use yaml::{Node as Yaml, Value};
+use load::Loaded;
+use report::Report;
+use service::{Condition, Service};
+use yaml::Node as Yaml;
 
-/// The file names that Compose finds by default, each with the override file that it merges automatically.
-const OVERRIDES: &[(&str, &str)] = &[
-    ("compose.yaml", "compose.override.yaml"),
-    ("compose.yml", "compose.override.yml"),
-    ("docker-compose.yml", "docker-compose.override.yml"),
-    ("docker-compose.yaml", "docker-compose.override.yaml"),
-];
+/// The ID of the one-shot that creates the networks.
+const NETWORKS: &str = "networks";
+/// The ID of the one-shot that creates or checks the volumes that have options.
+const VOLUMES: &str = "volumes";
 
 /// The state of the import of one Compose project.
 struct Project<'a> {
     request: &'a Asked,
     /// The container runtime: `docker` or `podman`.
     runtime: &'a str,
-    /// The file name to show in messages.
-    file_name: String,
-    name: String,
+    loaded: &'a Loaded,
     directory: PathBuf,
-    /// The variables from `.env`.
-    dotenv: BTreeMap<String, String>,
-    document: Yaml,
+    /// The definitions at the top level, by section and name.
+    definitions: BTreeMap<(&'a str, &'a str), &'a Yaml>,
+    /// The networks, volumes, secrets and configs that services refer to.
+    referenced: BTreeSet<(&'a str, &'a str)>,
+    /// The shell command that prepares each network and volume, by the ID of its one-shot and its name.
+    setup: BTreeMap<(&'static str, String), String>,
     /// The child ID of each service.
-    child_ids: BTreeMap<String, String>,
-    /// The services that others wait for with `service_healthy`.
-    awaited_healthy: BTreeSet<String>,
-    /// The services that others wait for with `service_completed_successfully`.
-    awaited_completed: BTreeSet<String>,
-    out: Imported,
-    errors: Vec<String>,
-    totals: Totals,
+    child_ids: BTreeMap<&'a str, String>,
+    /// The services that others wait for, each with the condition.
+    awaited: BTreeSet<(&'a str, Condition)>,
+    /// The additional host names that `links` gives to each service.
+    link_aliases: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    report: Report,
 }
 
-/// Converts a Compose file into a tree, or returns all errors. `engine` is the container runtime to use.
+/// Converts a Compose file into a tree, or returns all errors. `runtime` is the container runtime to use.
 pub fn import(request: &Asked, runtime: &str) -> Result<Imported, Vec<String>> {
-    let directory = request.directory();
+    let mut report = Report::default();
+    let loaded = load::load(request, &mut report);
+    if !report.errors.is_empty() {
+        return Err(report.errors);
+    }
+    let mut definitions = BTreeMap::new();
+    for section in merge::SECTIONS {
+        let all = loaded.document.get(section).into_iter().flat_map(Yaml::pairs);
+        definitions.extend(all.map(|(name, definition)| ((section, name), definition)));
+    }
     let mut project = Project {
         request,
         runtime,
-        file_name: request.file.display().to_string(),
-        name: String::new(),
-        directory,
-        dotenv: BTreeMap::new(),
-        document: Yaml::default(),
+        loaded: &loaded,
+        directory: request.directory(),
+        definitions,
+        referenced: BTreeSet::new(),
+        setup: BTreeMap::new(),
         child_ids: BTreeMap::new(),
-        awaited_healthy: BTreeSet::new(),
-        awaited_completed: BTreeSet::new(),
-        out: Imported::default(),
-        errors: Vec::new(),
-        totals: Totals::default(),
+        awaited: BTreeSet::new(),
+        link_aliases: BTreeMap::new(),
+        report,
     };
-    project.load();
-    if !project.errors.is_empty() {
-        return Err(project.errors);
-    }
     let root = project.build_root();
-    match project.errors.is_empty() {
-        true => Ok(Imported { text: super::render_tree(&root), ..project.out }),
-        false => Err(project.errors),
+    match project.report.errors.is_empty() {
+        true => Ok(Imported { text: super::render_tree(&root), ..project.report.out }),
+        false => Err(project.report.errors),
     }
 }
 
-impl Project<'_> {
-    fn location(&self, line: u64) -> String {
-        if line == 0 { self.file_name.clone() } else { format!("{}:{line}", self.file_name) }
-    }
-
-    fn note(&mut self, line: u64, what: &str, why: &str) {
-        let given = Remark { place: self.location(line), what: abbreviate(what), why: why.to_owned() };
-        if !self.out.notes.contains(&given) {
-            self.out.notes.push(given);
-        }
-    }
-
-    /// Records an item that is not imported, both in the result and as a comment on `node`.
-    fn skip(&mut self, node: &mut Node, line: u64, what: &str, why: &str) {
-        let (what, place) = (abbreviate(what), self.location(line));
-        node.comments.push(super::skipped_comment(&place, &what, why));
-        self.out.left.push(Remark { place, what, why: why.to_owned() });
-    }
-
-    fn error(&mut self, line: u64, why: impl std::fmt::Display) {
-        self.errors.push(format!("{}: {why}", self.location(line)));
-    }
-
-    fn load(&mut self) {
-        let file = self.request.file.clone();
-        let Some(mut top) = self.read_yaml(&file) else { return };
-        let beside = |name: &str| {
-            OVERRIDES.iter().find(|(own, _)| *own == name).map(|(_, other)| self.directory.join(other))
-        };
-        let over =
-            file.file_name().and_then(|name| beside(&name.to_string_lossy())).filter(|over| over.is_file());
-        if let Some(over) = over
-            && let Some(more) = self.read_yaml(&over)
-        {
-            merge::overlay_onto(&mut top, more);
-            self.note(
-                0,
-                &over.display().to_string(),
-                "this override file was merged into the main file, as Compose does",
-            );
-        }
-        self.resolve_all_extends(&mut top);
-        let known = self.interpolation_variables();
-        let (mut missing, mut wrong) = (Vec::new(), Vec::new());
-        top.for_each_text(&mut |line, text| {
-            if self.totals.add_text(0).is_err() || ERRORS.check(wrong.len()).is_err() {
-                return;
-            }
-            let mut names = Vec::new();
-            match interpolation::interpolate(text, &known, &mut names) {
-                Ok(filled) => *text = filled,
-                Err(why) => wrong.push((line, why)),
-            }
-            wrong.extend(self.totals.add_text(text.len()).err().map(|exceeded| (line, exceeded.into())));
-            missing.extend(names.into_iter().map(|name| (line, name)));
-        });
-        wrong.into_iter().for_each(|(line, why)| self.error(line, why));
-        missing.into_iter().for_each(|(line, name)| {
-            self.note(
-                line,
-                &format!("${name}"),
-                "this variable is not set, so it was replaced by an empty string",
-            )
-        });
-        let folder =
-            self.directory.file_name().map(|name| name.to_string_lossy().to_lowercase()).unwrap_or_default();
-        let name =
-            top.get("name").and_then(Yaml::text).or(known.get("COMPOSE_PROJECT_NAME").map(String::as_str));
-        self.name = name.map_or(folder, str::to_owned);
-        self.name.retain(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-        self.document = top;
-    }
-
-    fn read_yaml(&mut self, path: &Path) -> Option<Yaml> {
-        let text = self.totals.read(path).and_then(|text| {
-            yaml::read(&text).map_err(|why| format!("cannot read {}: {why}", path.display()))
-        });
-        text.map_err(|why| self.errors.push(why)).ok()
-    }
-
-    /// Returns the variables that `${NAME}` can refer to. The environment takes precedence over `.env`.
-    fn interpolation_variables(&mut self) -> BTreeMap<String, String> {
-        let file = self.directory.join(".env");
-        if file.is_file() {
-            let read = super::text::read(&file).and_then(|text| {
-                dotenv::read(&text, &self.request.environment)
-                    .map_err(|why| format!("cannot read {}: {why}", file.display()))
-            });
-            match read {
-                Ok(all) => self.dotenv.extend(all.into_iter().map(|one| (one.name, one.value))),
-                Err(why) => self.errors.push(why),
-            }
-        }
-        let mut known = self.dotenv.clone();
-        known.extend(self.request.environment.clone());
-        known
-    }
-
-    /// Resolves the `extends` key of every service.
-    fn resolve_all_extends(&mut self, top: &mut Yaml) {
-        let before = top.clone();
-        let Value::Map(pairs) = &mut top.value else { return };
-        let Some((_, services)) = pairs.iter_mut().find(|(name, _)| name == "services") else { return };
-        let Value::Map(services) = &mut services.value else { return };
-        let directory = self.directory.clone();
-        services.iter_mut().for_each(|(_, service)| self.resolve_extends(service, &before, &directory, 1));
-    }
-
-    /// Merges `service` over the service that it extends, recursively. The service is defined in `file`,
-    /// which is in `directory`.
-    fn resolve_extends(&mut self, service: &mut Yaml, file: &Yaml, directory: &Path, depth: usize) {
-        let Some(extends) = merge::take(service, "extends").filter(|_| self.errors.is_empty()) else {
-            return;
-        };
-        if let Err(exceeded) = NESTING.check(depth) {
-            return self.error(extends.line, format!("extends: {exceeded}; does the service extend itself?"));
-        }
-        let name = extends.text().or_else(|| extends.get("service").and_then(Yaml::text)).unwrap_or_default();
-        let path = extends.get("file").and_then(Yaml::text).map(|path| directory.join(path));
-        let other = path.as_ref().map(|path| self.read_yaml(path).unwrap_or_default());
-        let file = other.as_ref().unwrap_or(file);
-        let directory = path.as_ref().and_then(|path| path.parent()).unwrap_or(directory);
-        let Some(mut base) = file.get("services").and_then(|services| services.get(name)).cloned() else {
-            return self.error(extends.line, format!("extends {name}: no such service"));
-        };
-        if let Err(exceeded) = self.totals.add_text(base.size()) {
-            return self.error(extends.line, exceeded);
-        }
-        self.resolve_extends(&mut base, file, directory, depth + 1);
-        if directory != self.directory {
-            merge::rebase_paths(directory, &mut base);
-        }
-        merge::overlay_onto(&mut base, std::mem::take(service));
-        *service = base;
-    }
-
+impl<'a> Project<'a> {
     fn build_root(&mut self) -> Node {
-        let name = self.request.id.clone().unwrap_or_else(|| self.name.clone());
-        let mut root = Node { id: id(&name), ..Node::default() };
+        let Loaded { document, name, .. } = self.loaded;
+        let mut root = Node { id: id(self.request.id.as_ref().unwrap_or(name)), ..Node::default() };
         root.comments = vec![
             "Generated from a compose file by `woodward import compose`. Lines that begin with \"left:\" were not imported.".to_owned(),
         ];
+        root.comments.extend(self.report.comments());
         root.set("order", string("dependencies"));
         root.set("defaults.shutdown", string("10s"));
         root.set("defaults.limit", "{ intensity = 10, period = \"10m\", retry_after = \"1m\" }");
-        self.report_top_level_keys(&mut root);
-        let services = self.document.get("services").cloned().unwrap_or_default();
-        if services.pairs().is_empty() {
-            self.error(services.line, "the file has no services");
+        // The name was read while loading, and Compose ignores the version.
+        document.text_of("name");
+        document.text_of("version");
+        let services = document.get("services").into_iter().flat_map(Yaml::pairs);
+        let services: Vec<Service<'a>> = services.map(|(name, yaml)| Service::new(name, yaml)).collect();
+        if services.is_empty() {
+            self.report.error(yaml::Place::default(), "the file has no services");
             return root;
         }
-        let containers = services.pairs().iter().map(|(_, service)| service::replicas(service) as usize);
-        if let Err(exceeded) = self.totals.add_children(containers.sum()) {
-            self.error(services.line, exceeded);
+        let containers = services.iter().map(|service| service.replicas() as usize).sum();
+        if let Err(exceeded) = self.report.totals.add_children(containers) {
+            self.report.error(services[0].yaml.place, exceeded);
             return root;
         }
-        let networks = self.networks_oneshot(&services);
         let mut ids = UniqueIds::default();
-        if let Some(node) = &networks {
-            ids.allocate(&node.id);
-        }
-        for (name, service) in services.pairs() {
-            self.child_ids.insert(name.clone(), ids.allocate(name));
-            for (other, condition) in service::dependencies(service) {
-                match condition {
-                    "service_healthy" => drop(self.awaited_healthy.insert(other.to_owned())),
-                    "service_completed_successfully" => drop(self.awaited_completed.insert(other.to_owned())),
-                    _ => {}
-                }
+        ids.allocate(NETWORKS);
+        ids.allocate(VOLUMES);
+        for service in &services {
+            self.child_ids.insert(service.name, ids.allocate(service.name));
+            self.awaited.extend(service.dependencies());
+            for (other, alias) in service.links().into_iter().filter(|(other, alias)| other != alias) {
+                self.link_aliases.entry(other).or_default().insert(alias);
             }
         }
-        let makes_networks = networks.is_some();
-        root.children.extend(networks);
-        for (name, service) in services.pairs() {
-            let children = self.convert_service(name, service, makes_networks);
-            root.children.extend(children);
-            if self.totals.add_text(0).is_err() {
+        let mut children = Vec::new();
+        for service in &services {
+            children.extend(self.convert_service(service));
+            if self.report.totals.add_text(0).is_err() {
                 break;
             }
         }
+        root.children.extend([NETWORKS, VOLUMES].into_iter().filter_map(|id| self.setup_oneshot(id)));
+        root.children.extend(children);
+        for (&(section, name), definition) in &self.definitions {
+            if section != "services" && !self.referenced.contains(&(section, name)) {
+                definition.consume();
+                let why = "no service uses it, so it is not created, as in Compose";
+                self.report.note(definition.place, &format!("{section}.{name}"), why);
+            }
+        }
+        self.report.leave_unconsumed(document, "");
+        root.comments.extend(self.report.comments());
         root
     }
 
-    /// Reports the top-level keys that are not imported.
-    fn report_top_level_keys(&mut self, root: &mut Node) {
-        for (key, value) in self.document.pairs().to_vec() {
-            match &*key {
-                "version" | "name" | "services" | "networks" | "volumes" | "secrets" | "configs" => {}
-                key if key.starts_with("x-") => {}
-                "include" => self.skip(
-                    root,
-                    value.line,
-                    "include",
-                    "included files are not followed; import each one as a separate tree",
-                ),
-                _ => self.skip(root, value.line, &key, "this is not a known top-level key of a Compose file"),
-            }
-        }
+    fn is_podman(&self) -> bool {
+        self.runtime == "podman"
+    }
+
+    fn service(&self, name: &'a str) -> Option<Service<'a>> {
+        self.definitions.get(&("services", name)).copied().map(|yaml| Service::new(name, yaml))
+    }
+
+    /// Returns the definition of a network, volume, secret or config that a service refers to.
+    fn refer_to(&mut self, section: &'a str, name: &'a str) -> Option<&'a Yaml> {
+        self.referenced.insert((section, name));
+        self.definitions.get(&(section, name)).copied()
     }
 
     /// Returns the name that the container runtime uses for a network or volume, and whether it is external.
-    fn runtime_name(&self, kind: &str, name: &str) -> (String, bool) {
-        let given = self.document.get(kind).and_then(|all| all.get(name));
-        let external = given.and_then(|given| given.get("external"));
-        let is_external = external.is_some_and(|external| external.text() != Some("false"));
-        let own = given
-            .and_then(|given| given.get("name"))
-            .or_else(|| external.and_then(|external| external.get("name")));
-        let own = own.and_then(Yaml::text).map(str::to_owned);
-        (
-            own.unwrap_or_else(
-                || if is_external { name.to_owned() } else { format!("{}_{name}", self.name) },
-            ),
-            is_external,
-        )
+    fn runtime_name(&self, name: &str, definition: Option<&Yaml>) -> (String, bool) {
+        let old_name = definition.and_then(|definition| definition.get("external")?.text_of("name"));
+        let is_external =
+            old_name.is_some() || definition.and_then(|definition| definition.boolean_of("external")) == Some(true);
+        let name = match definition.and_then(|definition| definition.text_of("name")).or(old_name) {
+            Some(own) => own.to_owned(),
+            None if is_external => name.to_owned(),
+            None => format!("{}_{name}", self.loaded.name),
+        };
+        (name, is_external)
     }
 
-    /// Returns a one-shot that creates the containers' networks, or `None` if there are none to create.
-    fn networks_oneshot(&mut self, services: &Yaml) -> Option<Node> {
-        let mut made: Vec<(String, String)> = Vec::new();
-        let mut node = Node { id: "networks".to_owned(), ..Node::default() };
-        for (_, service) in services.pairs().iter().filter(|(_, service)| container::is_container(service)) {
-            for name in container::networks(service) {
-                let (real, is_external) = self.runtime_name("networks", name);
-                if !is_external && !made.iter().any(|(known, _)| *known == real) {
-                    let flags = self.network_flags(name, &mut node);
-                    made.push((real, flags));
-                }
-            }
-        }
-        if made.is_empty() {
-            return None;
-        }
-        let engine = self.runtime;
-        let lines = made.iter().map(|(name, flags)| {
-            let name = shell_word(name);
-            format!(
-                "{engine} network inspect {name} >/dev/null 2>&1 || {engine} network create{flags} {name}"
-            )
-        });
+    /// Adds a command to the one-shot `id` that creates a network or volume unless it exists.
+    fn create_unless_exists(&mut self, id: &'static str, name: &str, options: &[String]) {
+        let (runtime, kind, quoted) = (self.runtime, id.trim_end_matches('s'), shell_word(name));
+        let options: String = options.iter().map(|option| format!(" {}", shell_word(option))).collect();
+        let command =
+            format!("{runtime} {kind} inspect {quoted} >/dev/null 2>&1 || {runtime} {kind} create{options} {quoted}");
+        self.setup.insert((id, name.to_owned()), command);
+    }
+
+    fn setup_oneshot(&self, id: &str) -> Option<Node> {
+        let lines = self.setup.iter().filter(|((owner, _), _)| *owner == id);
+        let lines: Vec<&str> = lines.map(|(_, line)| line.as_str()).collect();
+        let mut node = Node { id: id.to_owned(), ..Node::default() };
         node.set("kind", string("oneshot"));
-        node.set("command", list(["sh", "-ec", &lines.collect::<Vec<_>>().join("\n")]));
+        node.set("command", list(["sh", "-ec", &lines.join("\n")]));
         node.set("stop", "{ kill = \"group\" }");
-        Some(node)
+        (!lines.is_empty()).then_some(node)
     }
 
-    /// Converts the definition of a network into flags for `network create`.
-    fn network_flags(&mut self, name: &str, node: &mut Node) -> String {
-        let given = self
-            .document
-            .get("networks")
-            .and_then(|networks| networks.get(name))
-            .cloned()
-            .unwrap_or_default();
-        let mut flags = String::new();
-        for (key, value) in given.pairs() {
-            match (&**key, value.text()) {
-                ("name" | "external", _) | ("attachable", _) => {}
-                ("driver", Some(driver)) => flags += &format!(" --driver {}", shell_word(driver)),
-                ("internal", Some("true")) => flags += " --internal",
-                ("internal" | "enable_ipv6", Some("false")) => {}
-                ("enable_ipv6", Some("true")) => flags += " --ipv6",
-                ("ipam", None) => {
-                    let Some(Value::List(all)) = value.get("config").map(|config| config.value.clone())
-                    else {
-                        continue;
-                    };
-                    for (flag, key) in
-                        [("subnet", "subnet"), ("gateway", "gateway"), ("ip-range", "ip_range")]
-                    {
-                        let texts = all.iter().filter_map(|one| one.get(key)?.text());
-                        texts.for_each(|text| flags += &format!(" --{flag} {}", shell_word(text)));
-                    }
-                }
-                _ => {
-                    let why =
-                        "this option is not supported; create the network manually and set `external: true`";
-                    self.skip(node, value.line, &format!("networks.{name}.{key}"), why);
-                }
-            }
+    /// Resolves a host path as Compose does.
+    fn host_file(&self, path: &str) -> PathBuf {
+        let home = self.request.environment.get("HOME").map_or("/root", String::as_str);
+        match path.strip_prefix('~') {
+            Some(rest) => PathBuf::from(format!("{home}{rest}")),
+            None => self.directory.join(path),
         }
-        flags
+    }
+
+    /// Resolves a host path as Compose does, and formats it for the tree file.
+    fn host_path(&self, path: &str) -> String {
+        self.request.path_in_tree(&self.host_file(path))
+    }
+}
+
+/// Appends a flag and its value, unless the value is empty.
+fn add_flag(options: &mut Vec<String>, flag: &str, value: &str) {
+    if !value.is_empty() {
+        options.extend([flag.to_owned(), value.to_owned()]);
+    }
+}
+
+/// Appends `flag` with `NAME=value` for each entry of the mapping for `key`.
+fn add_assignments(options: &mut Vec<String>, flag: &str, mapping: &Yaml, key: &str) {
+    for (name, value) in mapping.assignments_of(key) {
+        add_flag(options, flag, &format!("{name}={}", value.unwrap_or_default()));
     }
 }
 
@@ -412,7 +260,7 @@ mod tests {
             .iter()
             .filter_map(|word| word.as_str())
             .collect();
-        assert_eq!(options, ["--network-alias", "web", "--init=true", "--hostname", "www"]);
+        assert_eq!(options, ["--network-alias", "web", "--hostname", "www", "--init=true"]);
     }
 
     #[test]

@@ -1,198 +1,384 @@
-//! Parses YAML, keeping the line number of every value and the order of the keys.
+//! Parses YAML as Compose does, and tracks which values the import has consumed.
+//!
+//! Every accessor marks what it returns. [`Node::unconsumed`] lists the rest, so a key that no code reads is reported without
+//! appearing in any list of known keys.
 
-use std::fmt;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::Spanned;
+use granit_parser::{Event, Parser, ScalarStyle};
 
 use crate::input::limits::{Exceeded, TOTAL_FILE_SIZE, YAML_NESTING, YAML_NODES};
 
-/// A YAML value and its line number.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Node {
-    /// The line number in the file, or 0 if the value does not come from a file.
-    pub line: u64,
-    /// The value.
-    pub value: Value,
+/// A position in one of the files of a project.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Place {
+    /// The index of the file, in the order of reading.
+    pub file: usize,
+    /// The line number, or 0 for the whole file.
+    pub line: usize,
 }
 
-/// A YAML value. Numbers and booleans are kept as text.
+/// How a value is merged over an earlier one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Tag {
+    #[default]
+    Merge,
+    /// `!override`: it replaces the earlier value.
+    Override,
+    /// `!reset`: it removes the earlier value.
+    Reset,
+}
+
+/// How much of a value the import has consumed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Use {
+    #[default]
+    Unknown,
+    /// The key is known. A scalar or the entries of a collection have yet to be consumed.
+    Reached,
+    Consumed,
+}
+
+/// A YAML value and its position.
+#[derive(Clone, Debug, Default)]
+pub struct Node {
+    pub place: Place,
+    pub tag: Tag,
+    pub value: Value,
+    used: Cell<Use>,
+}
+
+/// A YAML value. Numbers and booleans are kept as the text that Compose makes of them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Value {
-    /// An empty value or `null`.
     #[default]
     Null,
-    /// A string, number or boolean.
     Text(String),
-    /// A list.
     List(Vec<Node>),
-    /// A mapping.
     Map(Vec<(String, Node)>),
 }
 
-/// Parses a document, expanding its aliases and merge keys.
-pub fn read(text: &str) -> Result<Node, String> {
-    // The parser's own limits on aliases and merge keys would refuse a large file whose services share one anchor.
-    let options = serde_saphyr::options! {
-        budget: serde_saphyr::budget! {
-            max_nodes: YAML_NODES.max,
-            max_events: 4 * YAML_NODES.max,
-            max_aliases: YAML_NODES.max,
-            max_anchors: YAML_NODES.max,
-            max_merge_keys: YAML_NODES.max,
-            enforce_alias_anchor_ratio: false,
-            max_depth: YAML_NESTING.max,
-            max_total_scalar_bytes: TOTAL_FILE_SIZE.max,
-        },
-    };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
-        // Inside an alias, the parser reports its limits only as text.
-        let limits = [
-            ("budget breached: Depth", YAML_NESTING),
-            ("recursion limit exceeded", YAML_NESTING),
-            ("budget breached: Nodes", YAML_NODES),
-            ("alias replay limit exceeded", YAML_NODES),
-            ("budget breached: ScalarBytes", TOTAL_FILE_SIZE),
-        ];
-        let (text, bare) = (error.to_string(), error.without_snippet().to_string());
-        match limits.iter().find(|(message, _)| bare.contains(message)) {
-            Some((_, limit)) => Exceeded(*limit).into(),
-            None => text.trim_start_matches("error: ").to_owned(),
-        }
-    })
+impl PartialEq for Node {
+    fn eq(&self, other: &Node) -> bool {
+        self.value == other.value
+    }
 }
 
 impl Node {
+    pub fn new(place: Place, value: Value) -> Node {
+        Node { place, value, ..Node::default() }
+    }
+
     /// Returns roughly how many bytes a copy takes.
     pub fn size(&self) -> usize {
-        size_of::<Node>()
-            + match &self.value {
-                Value::Null => 0,
-                Value::Text(text) => text.len(),
-                Value::List(list) => list.iter().map(Node::size).sum(),
-                Value::Map(pairs) => pairs.iter().map(|(key, node)| key.len() + node.size()).sum(),
-            }
+        let Extent { nodes, bytes, .. } = self.extent();
+        nodes * size_of::<Node>() + bytes
     }
 
-    /// Returns the value for `key`, if this is a mapping that has it.
-    pub fn get(&self, key: &str) -> Option<&Node> {
-        self.pairs().iter().find(|(name, _)| name == key).map(|(_, value)| value)
+    fn extent(&self) -> Extent {
+        let mut all = Extent { nodes: 1, bytes: self.peek_text().map_or(0, str::len), depth: 0 };
+        for (key, node) in self.children() {
+            let inner = node.extent();
+            all.nodes += inner.nodes + usize::from(key.is_some());
+            all.bytes += inner.bytes + key.map_or(0, str::len);
+            all.depth = all.depth.max(inner.depth + 1);
+        }
+        all
     }
 
-    /// Returns the entries of a mapping, or an empty slice for any other value.
-    pub fn pairs(&self) -> &[(String, Node)] {
+    fn children(&self) -> impl Iterator<Item = (Option<&str>, &Node)> {
+        let items: &[Node] = if let Value::List(items) = &self.value { items } else { &[] };
+        let pairs = self.peek_pairs().iter().map(|(key, node)| (Some(key.as_str()), node));
+        pairs.chain(items.iter().map(|node| (None, node)))
+    }
+
+    fn reach(&self) -> &Node {
+        self.used.set(self.used.get().max(Use::Reached));
+        self
+    }
+
+    /// Marks the whole value as dealt with.
+    pub fn consume(&self) {
+        self.used.set(Use::Consumed);
+    }
+
+    /// Returns the value for `key` without marking it.
+    pub fn peek(&self, key: &str) -> Option<&Node> {
+        self.peek_pairs().iter().find(|(name, _)| name == key).map(|(_, value)| value)
+    }
+
+    /// Returns the entries of a mapping without marking them.
+    pub fn peek_pairs(&self) -> &[(String, Node)] {
         if let Value::Map(pairs) = &self.value { pairs } else { &[] }
     }
 
-    /// Returns the text of a scalar.
-    pub fn text(&self) -> Option<&str> {
+    /// Returns the text of a scalar without consuming it.
+    pub fn peek_text(&self) -> Option<&str> {
         if let Value::Text(text) = &self.value { Some(text) } else { None }
     }
 
-    /// Returns the scalars in a list. A single scalar counts as a list of one item.
-    pub fn texts(&self) -> Vec<&str> {
-        match &self.value {
-            Value::Text(text) => vec![text],
-            Value::List(list) => list.iter().filter_map(Node::text).collect(),
-            _ => Vec::new(),
-        }
+    /// Returns the value for `key`, unless it is missing or null.
+    pub fn get(&self, key: &str) -> Option<&Node> {
+        self.peek(key).map(Node::reach).filter(|node| node.value != Value::Null)
     }
 
-    /// Returns the pairs of a `NAME: value` mapping or a `- NAME=value` list. The value is `None` for a name
-    /// on its own.
-    pub fn assignments(&self) -> Vec<(&str, Option<&str>)> {
-        match &self.value {
-            Value::Map(pairs) => pairs.iter().map(|(name, value)| (&**name, value.text())).collect(),
-            _ => {
-                let texts = self.texts().into_iter();
-                texts
-                    .map(|text| {
-                        text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)))
-                    })
-                    .collect()
+    /// Returns the entries of a mapping whose keys are the user's own names.
+    pub fn pairs(&self) -> impl Iterator<Item = (&str, &Node)> {
+        self.peek_pairs().iter().map(|(name, node)| (name.as_str(), node.reach()))
+    }
+
+    /// Returns the items of a list. A single scalar counts as a list of one item.
+    pub fn items(&self) -> impl Iterator<Item = &Node> {
+        let items = match &self.value {
+            Value::List(items) => items.as_slice(),
+            Value::Text(_) => std::slice::from_ref(self),
+            Value::Null | Value::Map(_) => &[],
+        };
+        items.iter().map(Node::reach)
+    }
+
+    /// Consumes a scalar.
+    pub fn text(&self) -> Option<&str> {
+        self.peek_text().inspect(|_| self.consume())
+    }
+
+    /// Consumes the scalar for `key`. Like Compose, it treats an empty one, such as an unset variable, as missing.
+    pub fn text_of(&self, key: &str) -> Option<&str> {
+        self.get(key)?.text().filter(|text| !text.is_empty())
+    }
+
+    /// Consumes the scalars in the list for `key`.
+    pub fn texts_of(&self, key: &str) -> Vec<&str> {
+        self.get(key).into_iter().flat_map(Node::items).filter_map(Node::text).collect()
+    }
+
+    /// Consumes the scalar for `key` if `parse` accepts it. Any other value is left to be reported.
+    pub fn parse_of<'a, T>(&'a self, key: &str, parse: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
+        let node = self.get(key)?;
+        let text = node.peek_text()?;
+        if text.is_empty() {
+            node.consume();
+            return None;
+        }
+        parse(text).inspect(|_| node.consume())
+    }
+
+    /// Consumes the boolean for `key`.
+    pub fn boolean_of(&self, key: &str) -> Option<bool> {
+        self.parse_of(key, |text| match &*text.to_ascii_lowercase() {
+            "true" | "yes" | "y" | "on" => Some(true),
+            "false" | "no" | "n" | "off" => Some(false),
+            _ => None,
+        })
+    }
+
+    /// Consumes the `NAME: value` mapping for `key`. The value is `None` for a name on its own.
+    pub fn assignments_of(&self, key: &str) -> Vec<(&str, Option<&str>)> {
+        self.get(key).into_iter().flat_map(Node::pairs).map(|(name, node)| (name, node.text())).collect()
+    }
+
+    /// Returns the path and position of everything below this value that has not been consumed, and consumes it. Extension keys
+    /// (`x-...`) have no meaning in Compose and are not listed.
+    pub fn unconsumed(&self, path: &str) -> Vec<(String, Place)> {
+        let mut found = Vec::new();
+        self.reach().collect_unconsumed(path, &mut found);
+        self.consume();
+        found
+    }
+
+    fn collect_unconsumed(&self, path: &str, found: &mut Vec<(String, Place)>) {
+        match (self.used.get(), &self.value) {
+            (Use::Consumed, _) => {}
+            (Use::Unknown, _) | (_, Value::Text(_)) => found.push((path.to_owned(), self.place)),
+            (Use::Reached, _) => {
+                for (index, (key, node)) in self.children().enumerate() {
+                    let path = match key {
+                        Some(key) if key.starts_with("x-") && node.used.get() == Use::Unknown => continue,
+                        Some(key) if path.is_empty() => key.to_owned(),
+                        Some(key) => format!("{path}.{key}"),
+                        None => format!("{path}[{index}]"),
+                    };
+                    node.collect_unconsumed(&path, found);
+                }
             }
         }
     }
 
-    /// Calls `change` with the line number and text of every scalar, recursively.
-    pub fn for_each_text(&mut self, change: &mut dyn FnMut(u64, &mut String)) {
+    /// Returns the entries of a mapping for editing.
+    pub fn pairs_mut(&mut self) -> &mut [(String, Node)] {
+        if let Value::Map(pairs) = &mut self.value { pairs } else { &mut [] }
+    }
+
+    /// Returns the items of a list for editing.
+    pub fn items_mut(&mut self) -> &mut [Node] {
+        if let Value::List(items) = &mut self.value { items } else { &mut [] }
+    }
+
+    /// Returns the value for `key` for editing.
+    pub fn get_mut(&mut self, key: &str) -> Option<&mut Node> {
+        self.pairs_mut().iter_mut().find(|(name, _)| name == key).map(|(_, value)| value)
+    }
+
+    /// Removes a key from a mapping and returns its value.
+    pub fn take(&mut self, key: &str) -> Option<Node> {
+        let Value::Map(pairs) = &mut self.value else { return None };
+        let at = pairs.iter().position(|(name, _)| name == key)?;
+        Some(pairs.remove(at).1)
+    }
+
+    /// Calls `change` with the position and text of every scalar, recursively.
+    pub fn for_each_text(&mut self, change: &mut dyn FnMut(Place, &mut String)) {
         match &mut self.value {
             Value::Null => {}
-            Value::Text(text) => change(self.line, text),
+            Value::Text(text) => change(self.place, text),
             Value::List(list) => list.iter_mut().for_each(|node| node.for_each_text(change)),
             Value::Map(pairs) => pairs.iter_mut().for_each(|(_, node)| node.for_each_text(change)),
         }
     }
 }
 
-impl<'de> Deserialize<'de> for Node {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Node, D::Error> {
-        let Spanned { value, referenced, .. } = Spanned::<Value>::deserialize(deserializer)?;
-        Ok(Node { line: referenced.line(), value })
+#[derive(Clone, Copy, Default)]
+struct Extent {
+    nodes: usize,
+    bytes: usize,
+    depth: usize,
+}
+
+impl Extent {
+    fn add(&mut self, more: Extent) -> Result<(), Exceeded> {
+        YAML_NODES.add(&mut self.nodes, more.nodes)?;
+        TOTAL_FILE_SIZE.add(&mut self.bytes, more.bytes)
     }
 }
 
-impl<'de> Deserialize<'de> for Value {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(ValueVisitor)
+/// Parses the documents of file number `file`, expanding their aliases and merge keys.
+pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
+    let mut documents = Vec::new();
+    // Each open collection has its anchor, and its entries so far. Keys and values alternate in a mapping.
+    let mut open: Vec<(Node, usize, Vec<Node>)> = Vec::new();
+    let mut anchors: BTreeMap<usize, Node> = BTreeMap::new();
+    let (mut expanded, mut anchored) = (Extent::default(), Extent::default());
+    for event in Parser::new_from_str(text) {
+        let (event, span) = event.map_err(|error| match error.info() {
+            why if why.contains("recursion limit") => Exceeded(YAML_NESTING).into(),
+            why => format!("line {}: {why}", error.marker().line()),
+        })?;
+        let place = Place { file, line: span.start.line() };
+        let tagged = |value: Value, tag: Option<&granit_parser::Tag>| {
+            let tag = match tag.map(|tag| (tag.handle(), tag.suffix())) {
+                Some(("!", "override")) => Tag::Override,
+                Some(("!", "reset")) => Tag::Reset,
+                Some(("!", name)) if !name.is_empty() => {
+                    return Err(format!("line {}: the tag !{name} is not known", place.line));
+                }
+                _ => Tag::Merge,
+            };
+            Ok(Node { tag, ..Node::new(place, value) })
+        };
+        let is_list = matches!(event, Event::SequenceStart { .. });
+        let (node, anchor) = match event {
+            Event::Scalar { value, style, anchor_id, tag, .. } => {
+                let is_key = open.last().is_some_and(|(node, _, entries)| {
+                    matches!(node.value, Value::Map(_)) && entries.len().is_multiple_of(2)
+                });
+                let is_text = is_key
+                    || !matches!(style, ScalarStyle::Plain { .. })
+                    || tag.as_ref().is_some_and(|tag| tag.suffix() == "str");
+                let value = if is_text { Value::Text(value.into_owned()) } else { resolve(&value) };
+                let node = tagged(value, tag.as_deref())?;
+                expanded.add(node.extent())?;
+                (node, anchor_id)
+            }
+            Event::Alias { anchor_id, .. } => {
+                let node = anchors.get(&anchor_id);
+                let node = node.ok_or_else(|| format!("line {}: an anchor contains itself", place.line))?;
+                let extent = node.extent();
+                YAML_NESTING.check(open.len() + extent.depth)?;
+                expanded.add(extent)?;
+                (node.clone(), 0)
+            }
+            Event::SequenceStart { anchor_id, tag, .. } | Event::MappingStart { anchor_id, tag, .. } => {
+                let value = if is_list { Value::List(Vec::new()) } else { Value::Map(Vec::new()) };
+                let node = tagged(value, tag.as_deref())?;
+                expanded.add(node.extent())?;
+                open.push((node, anchor_id, Vec::new()));
+                YAML_NESTING.check(open.len())?;
+                continue;
+            }
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
+                let Some((mut node, anchor, entries)) = open.pop() else { continue };
+                node.value = match node.value {
+                    Value::List(_) => Value::List(entries),
+                    _ => Value::Map(mapping(entries)?),
+                };
+                (node, anchor)
+            }
+            _ => continue,
+        };
+        if anchor != 0 {
+            anchored.add(node.extent())?;
+            anchors.insert(anchor, node.clone());
+        }
+        open.last_mut().map_or(&mut documents, |(_, _, entries)| entries).push(node);
     }
+    Ok(documents)
 }
 
-struct ValueVisitor;
-
-impl<'de> Visitor<'de> for ValueVisitor {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a YAML value")
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(ValueVisitor)
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(Value::Text(value.to_string()))
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(Value::Text(value.to_string()))
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(Value::Text(value.to_string()))
-    }
-
-    fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
-        Ok(Value::Text(value.to_string()))
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(Value::Text(value.to_owned()))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {
-        let mut all = Vec::new();
-        while let Some(node) = list.next_element()? {
-            all.push(node);
+/// Pairs alternating keys and values. The keys that are written out take precedence over those from `<<`.
+fn mapping(entries: Vec<Node>) -> Result<Vec<(String, Node)>, String> {
+    let (mut pairs, mut merged, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut entries = entries.into_iter();
+    while let (Some(key), Some(mut node)) = (entries.next(), entries.next()) {
+        let wrong = |why: &str| format!("line {}: {why}", key.place.line);
+        let name = key.peek_text().ok_or_else(|| wrong("a key must be a string"))?;
+        if name == "<<" {
+            let sources = if let Value::List(sources) = node.value { sources } else { vec![node] };
+            for source in sources {
+                let Value::Map(more) = source.value else {
+                    return Err(wrong("`<<` expects a mapping or a list of mappings"));
+                };
+                merged.extend(more);
+            }
+        } else if names.insert(name.to_owned()) {
+            node.place = key.place;
+            pairs.push((name.to_owned(), node));
+        } else {
+            return Err(wrong(&format!("the key {name} appears twice")));
         }
-        Ok(Value::List(all))
     }
+    merged.retain(|(name, _)| names.insert(name.clone()));
+    merged.append(&mut pairs);
+    Ok(merged)
+}
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let mut all = Vec::new();
-        while let Some((key, node)) = map.next_entry::<Value, Node>()? {
-            let key = if let Value::Text(key) = key { key } else { String::new() };
-            all.push((key, node));
-        }
-        Ok(Value::Map(all))
+/// Interprets an unquoted scalar. Compose keeps `yes` and `off` as they are, but rewrites `010` as `8` and `1.50` as `1.5`.
+fn resolve(text: &str) -> Value {
+    Value::Text(match text {
+        "" | "~" | "null" | "Null" | "NULL" => return Value::Null,
+        "True" | "TRUE" | "False" | "FALSE" => text.to_ascii_lowercase(),
+        _ => number(text).unwrap_or_else(|| text.to_owned()),
+    })
+}
+
+/// Formats a YAML number as Go does.
+fn number(text: &str) -> Option<String> {
+    if !text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) {
+        return None;
     }
+    let plain = text.replace('_', "").to_ascii_lowercase();
+    let digits = plain.strip_prefix(['+', '-']).unwrap_or(&plain);
+    let prefixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)];
+    let prefixed = prefixes.iter().find_map(|(prefix, radix)| Some((digits.strip_prefix(*prefix)?, *radix)));
+    let (digits, radix) = prefixed.unwrap_or((digits, 10));
+    if let (Ok(integer), false) = (u64::from_str_radix(digits, radix), digits.starts_with('+')) {
+        return Some(format!("{}{integer}", if plain.starts_with('-') && integer > 0 { "-" } else { "" }));
+    }
+    let float = plain.parse::<f64>().ok().filter(|float| float.is_finite())?;
+    let scientific = format!("{float:e}");
+    let (mantissa, exponent) = scientific.split_once('e')?;
+    Some(match exponent.parse::<i32>().ok()? {
+        -4..6 => float.to_string(),
+        exponent => format!("{mantissa}e{exponent:+03}"),
+    })
 }
