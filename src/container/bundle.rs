@@ -148,8 +148,9 @@ fn configure(
             "--oom-score-adj" => spec["process"]["oomScoreAdj"] = json!(number()?),
             "--workdir" => spec["process"]["cwd"] = json!(value),
             "--security-opt" => spec["process"]["noNewPrivileges"] = json!(true),
-            "--cap-drop" => capabilities.clear(),
-            "--cap-add" => capabilities.push(value.to_owned()),
+            "--cap-drop" if value.eq_ignore_ascii_case("all") => capabilities.clear(),
+            "--cap-drop" => capabilities.retain(|name| *name != capability(value)),
+            "--cap-add" => capabilities.push(capability(value)),
             "--read-only" => spec["root"]["readonly"] = json!(true),
             "--memory" => spec["linux"]["resources"]["memory"]["limit"] = json!(number()?),
             "--memory-reservation" => spec["linux"]["resources"]["memory"]["reservation"] = json!(number()?),
@@ -175,6 +176,11 @@ fn configure(
     remove(&mut spec["process"]["capabilities"], "inheritable");
     spec["process"]["args"] = words.collect();
     Ok(())
+}
+
+/// Returns the name of a capability as an OCI spec writes it.
+fn capability(name: &str) -> String {
+    format!("CAP_{}", name.to_ascii_uppercase().trim_start_matches("CAP_"))
 }
 
 fn push(list: &mut Value, value: Value) {
@@ -216,6 +222,7 @@ mod tests {
         );
         check("--volume=/a:/b:ro", "/mounts/0/options", json!(["rbind", "ro"]));
         check("--cap-drop=all --cap-add=CAP_KILL", "/process/capabilities/bounding", json!(["CAP_KILL"]));
+        check("--cap-drop=chown", "/process/capabilities/bounding", json!(DEFAULT_CAPABILITIES[1..]));
         check("--umask=0022", "/process/user/umask", json!(18));
         check("--cpu-quota=5000", "/linux/resources/cpu", json!({ "quota": 5000, "period": 100_000 }));
         let refused = configure(&mut json!({}), ["--device=/dev/fuse".to_owned()].into_iter(), |_| None);

@@ -11,13 +11,16 @@
 //!
 //! * podman: its monitor, `conmon`, which exits with the container's status after cleaning up.
 //! * crun and runc: the container's first process.
-//! * docker: its client, which keeps running and represents the first process.
+//! * docker, and podman with `--tty`: the client, which keeps running and represents the first process.
 //!
 //! All of these run in a cgroup below the service's, so they die when this process is killed. The runtime's
 //! state on disk is removed by `contain --end`, which is the last command run for the child.
 #![allow(clippy::disallowed_methods, reason = "the container runtime is a child of this wrapper process")]
 
 mod bundle;
+mod memory;
+mod networks;
+mod terminal;
 mod volumes;
 
 use std::collections::VecDeque;
@@ -26,7 +29,7 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitCode, Output, Stdio};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use nix::errno::Errno;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
@@ -35,13 +38,15 @@ use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
 use tokio::sync::mpsc;
 
+use crate::os::container::{announce, find_by_id, name_wrapper};
 use crate::os::sidecar::{self, Manager, Process, Running, Side};
 use crate::plan::Plan;
-use crate::plan::container::{Engine, LIMIT, Root, SPEAKS, name_of, own_words};
+use crate::plan::container::{Engine, LIMIT, MAX_PIDS, Root, SPEAKS, name_of, own_words};
 use crate::plan::resources::{Controller, Home};
 use crate::report::{Code, Failure, print_stderr};
 use crate::systemd::attend::{UnitExit, exit_by_signal};
 use crate::values::quantities;
+use volumes::RunArguments;
 
 /// The time between two queries of the container runtime.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -58,9 +63,6 @@ const MAX_ATTEMPTS: u32 = 20;
 const EXIT_NOT_STARTED: u8 = 125;
 /// The container label that identifies the service that owns the container.
 const OWNER_LABEL: &str = "woodward";
-/// The highest limit on processes that Linux accepts. It stands for "unlimited": runc 1.4 reads 0 as one process, and podman 4
-/// turns -1 into 0.
-const MAX_PIDS: u32 = if cfg!(target_pointer_width = "64") { 1 << 22 } else { 1 << 15 };
 
 /// Run a container as a child of a tree
 #[derive(clap::Args)]
@@ -110,7 +112,9 @@ pub fn run(args: Args) -> ExitCode {
         return Failure::usage("cannot identify the container: neither --name nor WOODWARD_PATH is set")
             .report();
     };
-    let container = Container { engine: args.engine, name };
+    let has_tty =
+        !args.exec && RunArguments::parse(&args.words[own_words(&args.words)..]).is_on("--tty", "-t");
+    let container = Container { engine: args.engine, name, has_tty };
     if args.exec {
         let is_starting = match args.engine {
             Engine::Docker => args.early && !container.is_running(),
@@ -171,9 +175,16 @@ pub fn run(args: Args) -> ExitCode {
 struct Container {
     engine: Engine,
     name: String,
+    /// Whether the container has a terminal (`--tty`).
+    has_tty: bool,
 }
 
 impl Container {
+    /// Returns whether the runtime's client runs for as long as the container. podman passes on the output of a terminal only then.
+    fn stays_attached(&self) -> bool {
+        self.engine == Engine::Docker || self.has_tty
+    }
+
     /// Returns the runtime command that consists of `words` and the container's name.
     fn runtime_command(&self, words: &[&str]) -> Vec<String> {
         let own = self.runtime_program().into_iter().chain(words.iter().copied().map(str::to_owned));
@@ -219,6 +230,21 @@ impl Container {
         words: &[String],
         deadline: Option<(Signal, Duration)>,
     ) -> Result<UnitExit, Failure> {
+        name_wrapper();
+        let started = SystemTime::now();
+        let exit = self.start_and_wait(words, deadline).await?;
+        let has_failed = matches!(exit, UnitExit::Code(_) | UnitExit::Signal(libc::SIGKILL));
+        if self.engine == Engine::Docker && has_failed && self.has_oom_event(started).await {
+            memory::report();
+        }
+        Ok(exit)
+    }
+
+    async fn start_and_wait(
+        &self,
+        words: &[String],
+        deadline: Option<(Signal, Duration)>,
+    ) -> Result<UnitExit, Failure> {
         let failed = |what: &str, error: std::io::Error| {
             Failure::new(Code::TryAgain, format!("cannot {what}: {error}"))
         };
@@ -234,13 +260,17 @@ impl Container {
         let command =
             self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?;
         let command = with_sockets(command);
+        if self.has_tty && RunArguments::parse(&words[own_words(&words)..]).is_on("--interactive", "-i") {
+            terminal::relay_input().map_err(|e| failed("create a terminal", e))?;
+        }
         let mut again = true;
         let process = loop {
             let mut engine = Running::like_this_one(&command).map_err(|why| self.failure("start", &why))?;
             let started = self.wait_for_start(&mut engine, &mut signals, &mut early).await?;
+            networks::release_name_server();
             match started {
-                // The docker client exits only when the container has, so the container has already finished.
-                StartOutcome::RuntimeExited if self.engine == Engine::Docker => return Ok(UnitExit::Success),
+                // An attached client exits only when the container has, so the container has already finished.
+                StartOutcome::RuntimeExited if self.stays_attached() => return Ok(UnitExit::Success),
                 StartOutcome::RuntimeExited => break self.inherited_process().await,
                 StartOutcome::Attached => {
                     let pid = engine.pid();
@@ -278,6 +308,11 @@ impl Container {
                 }
             }
         };
+        // docker's container is found by `signal_target`.
+        let first = Some(self.guess_first_process(process)).filter(|_| self.engine != Engine::Docker);
+        let killed = memory::watch(first.unwrap_or(0), first.and_then(|first| announce(Some(first))));
+        tokio::pin!(killed);
+        let mut is_watching = true;
         if let Some(manager) = Manager::find().filter(|_| !notifies_readiness(&words)) {
             manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
         }
@@ -287,6 +322,13 @@ impl Container {
         let mut known = None;
         loop {
             tokio::select! {
+                biased;
+                was_killed = &mut killed, if is_watching => {
+                    is_watching = false;
+                    if was_killed {
+                        memory::report();
+                    }
+                }
                 () = ended.ended() => break,
                 answer = &mut told, if known.is_none() => known = Some(answer),
                 Some(mut signal) = next_signal(&mut early, &mut signals) => {
@@ -300,7 +342,12 @@ impl Container {
                     }
                     // A PID of 0 means that the process exited before it was found. It may also have exited
                     // just now, so errors are ignored.
-                    if first > 0 {
+                    if self.engine == Engine::Docker && self.has_tty {
+                        // The client does not always forward signals to a container with a terminal.
+                        let signal = format!("--signal={}", signal as i32);
+                        let command = self.runtime_command(&["kill", &signal]);
+                        let _ = tokio::time::timeout(RUNTIME_TIMEOUT, sidecar::asked(&command)).await;
+                    } else if first > 0 {
                         let _ = kill(Pid::from_raw(first), signal);
                         if ends && is_frozen(first) {
                             self.unpause().await;
@@ -356,14 +403,19 @@ impl Container {
         if self.engine.is_runtime() {
             return (process, Signal::SIGTERM);
         }
-        let asked =
-            self.runtime_command(&["container", "inspect", "--format={{.State.Pid}} {{.Config.StopSignal}}"]);
-        let said = sidecar::asked(&asked).await.unwrap_or_default();
-        let (first, stop) = said.trim().split_once(' ').unwrap_or_default();
+        let format = "--format={{.State.Pid}} {{.Id}} {{.Config.StopSignal}}";
+        let said = sidecar::asked(&self.runtime_command(&["container", "inspect", format]))
+            .await
+            .unwrap_or_default();
+        let mut fields = said.split_whitespace();
+        let [first, id, stop] = [(); 3].map(|()| fields.next().unwrap_or_default());
+        if self.engine == Engine::Docker {
+            announce(find_by_id(id, first.parse().unwrap_or(0)));
+        }
         let first = first.parse().ok().filter(|_| self.engine == Engine::Podman);
         (
             first.unwrap_or_else(|| self.guess_first_process(process)),
-            parse_signal(stop.trim()).unwrap_or(Signal::SIGTERM),
+            parse_signal(stop).unwrap_or(Signal::SIGTERM),
         )
     }
 
@@ -379,7 +431,10 @@ impl Container {
     /// Guesses the container's first process when the runtime does not report it.
     fn guess_first_process(&self, process: i32) -> i32 {
         match self.engine {
-            Engine::Podman => sidecar::children(process).first().copied().unwrap_or(0),
+            Engine::Podman => {
+                let monitor = self.monitor_pid().unwrap_or(process);
+                sidecar::children(monitor).first().copied().unwrap_or(0)
+            }
             _ => process,
         }
     }
@@ -395,7 +450,7 @@ impl Container {
         let pid = Pid::from_raw(engine.pid());
         let running = async {
             let asked = self.runtime_command(&["container", "inspect", "--format={{.State.Running}}"]);
-            while self.engine != Engine::Docker
+            while !self.stays_attached()
                 || !sidecar::asked(&asked).await.is_ok_and(|said| said.trim() == "true")
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -540,22 +595,29 @@ impl Container {
         let speaks = notifies_readiness(words);
         let (own, words) = words.split_at(own_words(words));
         let limits = own.iter().filter_map(|word| word.strip_prefix(LIMIT));
-        let limits = limits.filter(|limit| self.engine == Engine::Docker || uses_cgroup_v1(limit));
+        let limits = limits.filter(|limit| self.engine.enforces(controller_of(limit)));
         let mut own: Vec<String> = limits.map(|limit| format!("--{limit}")).collect();
         if speaks || std::env::var_os("WATCHDOG_USEC").is_some() {
             own.extend(notify_socket_options());
         }
         own.push(format!("--label={OWNER_LABEL}={}", owner_id(group)));
+        let given = RunArguments::parse(words);
         let words = words.iter().cloned();
         if self.engine.is_runtime() {
             return bundle::create(self.engine, &self.name, group, own.into_iter().chain(words));
         }
         own.extend(["--rm".to_owned(), format!("--name={}", self.name)]);
-        own.extend(ulimit_options(self.engine));
+        let is_given = |option: &String| {
+            given.values("--ulimit").any(|limit| limit.split('=').next() == option.split('=').nth(1))
+        };
+        own.extend(ulimit_options(self.engine).into_iter().filter(|option| !is_given(option)));
         if self.engine == Engine::Podman {
+            let output = match self.has_tty {
+                true => ["--sig-proxy=true", "--log-driver=none"],
+                false => ["--detach", "--log-driver=passthrough"],
+            };
             own.extend(
-                ["--detach", "--log-driver=passthrough", "--sdnotify=ignore", "--cgroups=no-conmon"]
-                    .map(str::to_owned),
+                output.into_iter().chain(["--sdnotify=ignore", "--cgroups=no-conmon"]).map(str::to_owned),
             );
             own.extend(group.map(|group| format!("--cgroup-parent={group}")));
             if !own.iter().any(|word| word.starts_with("--pids-limit=")) {
@@ -565,7 +627,13 @@ impl Container {
                 own.push(format!("--pids-limit={}", if can_limit { MAX_PIDS } else { 0 }));
             }
         }
-        Ok(self.runtime_program().into_iter().chain(["run".to_owned()]).chain(own).chain(words).collect())
+        own.extend(words);
+        if self.engine == Engine::Docker
+            && let Some(command) = networks::connect_then_start(&self.name, &own)
+        {
+            return Ok(command);
+        }
+        Ok(self.runtime_program().into_iter().chain(["run".to_owned()]).chain(own).collect())
     }
 }
 
@@ -733,15 +801,13 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
     said
 }
 
-/// Returns whether the limit's controller is on cgroup v1. In that case the service's cgroup does not apply
-/// the limit to the container.
-fn uses_cgroup_v1(limit: &str) -> bool {
-    let controller = match limit.split(['-', '=']).next() {
+/// Returns the cgroup controller that enforces a limit, given as the runtime's option.
+fn controller_of(limit: &str) -> Controller {
+    match limit.split(['-', '=']).next() {
         Some("memory") => Controller::Memory,
         Some("cpu") => Controller::Cpu,
         _ => Controller::Pids,
-    };
-    matches!(controller.home(), Home::V1(_))
+    }
 }
 
 /// Returns the runtime options that make the notify socket and the watchdog interval available inside the
@@ -821,7 +887,7 @@ mod tests {
     #[tokio::test]
     async fn a_stop_during_an_oci_start_is_not_treated_as_a_failure() {
         for engine in [Engine::Crun, Engine::Runc] {
-            let container = Container { engine, name: "t.web".to_owned() };
+            let container = Container { engine, name: "t.web".to_owned(), has_tty: false };
             // This process ignores SIGTERM.
             let command = ["sh", "-c", "trap '' TERM; while :; do sleep 1; done"].map(str::to_owned);
             let mut running = Running::like_this_one(&command).unwrap();

@@ -5,10 +5,11 @@
 //! container and the mount point, so the next container finds the data. Runtimes never remove a named volume with its container.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::{Container, with_retries};
-use crate::os::sidecar;
-use crate::plan::container::Engine;
+use crate::os::sidecar::{self, Manager};
+use crate::plan::container::{Engine, PULL_NOTICE_INTERVAL, PULLING};
 use crate::report::print_stderr;
 
 /// The long options of `podman run` and `docker run` that take no value.
@@ -65,12 +66,13 @@ impl Container {
     pub(crate) async fn with_named_volumes(&self, arguments: &[String]) -> Result<Vec<String>, String> {
         let mut run = RunArguments::parse(arguments);
         let mut mounted = run.name_anonymous_volumes(&self.name);
-        let is_disabled = run.last("--image-volume").is_some_and(|mode| matches!(mode, "ignore" | "tmpfs"));
-        let image = run.rest.first().filter(|_| run.last("--rootfs").is_none() && !is_disabled);
-        let declared = match image {
+        let mut declared = match run.rest.first().filter(|_| run.last("--rootfs").is_none()) {
             Some(image) => self.image_volumes(image, &run).await?,
             None => BTreeSet::new(),
         };
+        if run.last("--image-volume").is_some_and(|mode| matches!(mode, "ignore" | "tmpfs")) {
+            declared.clear();
+        }
         for other in run.values("--volumes-from").filter(|_| !declared.is_empty()) {
             let other = other.split(':').next().unwrap_or(other);
             let format = "--format={{range .Mounts}}{{println .Destination}}{{end}}";
@@ -96,11 +98,12 @@ impl Container {
             Ok(answer) if !matches!(policy, "always" | "newer") => answer,
             local if policy == "never" => local?,
             local => {
-                print_stderr(format_args!("pulling the image {image}"));
+                print_stderr(format_args!("{PULLING}{image}"));
                 let options = run.options.iter().filter(|option| PULL_OPTIONS.contains(&&*option.name));
                 let options: Vec<String> = options.map(RunOption::argument).collect();
                 let pull = ["pull", "--quiet"].into_iter().chain(options.iter().map(String::as_str));
-                match self.query(&pull.chain([image]).collect::<Vec<_>>()).await {
+                let pull: Vec<&str> = pull.chain([image]).collect();
+                match announcing_pull(image, self.query(&pull)).await {
                     // podman prints the ID, which is the only way to refer to an image that came from an archive.
                     Ok(id) if self.engine == Engine::Podman => {
                         inspect(id.lines().last().unwrap_or(image)).await?
@@ -138,6 +141,23 @@ impl Container {
     }
 }
 
+/// Waits for a pull, and keeps the service manager from counting it toward the start timeout.
+async fn announcing_pull<T>(image: &str, pull: impl Future<Output = T>) -> T {
+    /// The time that systemd is to allow after each message. woodward allows the service's `ready.within` instead.
+    const EXTENSION: Duration = Duration::from_secs(60);
+    let Some(manager) = Manager::find() else { return pull.await };
+    let notice = format!("STATUS={PULLING}{image}\nEXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros());
+    tokio::pin!(pull);
+    // Errors are ignored, because a lost message can only shorten the time for the start.
+    loop {
+        let _ = manager.tell(&notice);
+        if let Ok(result) = tokio::time::timeout(PULL_NOTICE_INTERVAL, &mut pull).await {
+            let _ = manager.tell(&format!("{notice}\nSTATUS="));
+            return result;
+        }
+    }
+}
+
 fn is_unknown_image(error: &str) -> bool {
     let error = error.to_lowercase();
     ["no such image", "image not known", "failed to find image", "unsupported transport"]
@@ -146,7 +166,7 @@ fn is_unknown_image(error: &str) -> bool {
 }
 
 /// The arguments of `podman run` or `docker run`.
-struct RunArguments {
+pub(super) struct RunArguments {
     options: Vec<RunOption>,
     /// The image and the command.
     rest: Vec<String>,
@@ -175,7 +195,7 @@ impl RunOption {
 }
 
 impl RunArguments {
-    fn parse(arguments: &[String]) -> RunArguments {
+    pub(super) fn parse(arguments: &[String]) -> RunArguments {
         let mut options = Vec::new();
         let mut arguments = arguments.iter().map(String::as_str).peekable();
         while let Some(argument) = arguments.next_if(|argument| argument.starts_with('-')) {
@@ -207,7 +227,7 @@ impl RunArguments {
         RunArguments { options, rest: arguments.map(str::to_owned).collect() }
     }
 
-    fn arguments(&self) -> Vec<String> {
+    pub(super) fn arguments(&self) -> Vec<String> {
         let options = self.options.iter().flat_map(|option| match &option.value {
             Some(value) if option.is_separate => vec![option.name.clone(), value.clone()],
             _ => vec![option.argument()],
@@ -215,13 +235,28 @@ impl RunArguments {
         options.chain(self.rest.iter().cloned()).collect()
     }
 
-    fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+    pub(super) fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
         let named = self.options.iter().filter(move |option| option.name == name);
         named.map(|option| option.value.as_deref().unwrap_or_default())
     }
 
     fn last(&self, name: &'static str) -> Option<&str> {
         self.values(name).last()
+    }
+
+    /// Returns whether a switch is on, given its long and its short name.
+    pub(super) fn is_on(&self, long: &str, short: &str) -> bool {
+        let last = self.options.iter().rfind(|option| option.name == long || option.name == short);
+        last.is_some_and(|option| !matches!(option.value.as_deref(), Some("false" | "0")))
+    }
+
+    /// Removes the options with one of these names except the first, and returns their values.
+    pub(super) fn remove_all_but_first(&mut self, names: &[&str]) -> Vec<String> {
+        let mut is_first = true;
+        let later = self
+            .options
+            .extract_if(.., |option| names.contains(&&*option.name) && !std::mem::take(&mut is_first));
+        later.filter_map(|option| option.value).collect()
     }
 
     /// Names the anonymous volumes among the options, and returns the mount points of all options.

@@ -119,6 +119,14 @@ impl Engine {
         }
     }
 
+    /// Returns the time that a generation has to become ready, or `None` if there is no limit. For a one-shot, this includes its
+    /// `runtime_max`.
+    #[doc(hidden)]
+    pub fn ready_timeout(&self, generation: crate::Gen) -> Option<Duration> {
+        let worker = self.child[*self.generations.get(&generation)?].worker()?;
+        worker.ready.within.into_iter().chain(worker.runtime_max).min()
+    }
+
     /// Moves the stop timeout of a generation or, if it has been `killed`, the time at which it counts as stuck.
     /// The embedder calls this when it delays the signal to collect evidence.
     #[doc(hidden)]

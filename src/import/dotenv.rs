@@ -207,7 +207,10 @@ mod tests {
         check("F=\"one\ntwo\"\n", "one\ntwo", true);
         check("G: yes\n", "yes", false);
         check("A=1\nB=1\nA=2\n", "2", true);
-        assert!(read_after("A=\"x", &environment, &BTreeMap::new()).is_err_and(|why| why.contains("line 1: a quote")));
+        assert!(
+            read_after("A=\"x", &environment, &BTreeMap::new())
+                .is_err_and(|why| why.contains("line 1: a quote"))
+        );
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod cgroup_cache;
 mod client;
 pub mod clock;
 mod compat;
+pub(crate) mod container;
 pub(crate) mod core_dump;
 pub(crate) mod credentials;
 #[cfg(feature = "full")]

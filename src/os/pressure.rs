@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::client::Client;
+use super::container::{Wrapped, wrapped_by};
 use super::{Os, clock};
 
 /// The window of the kernel's `avg10` averages.
@@ -62,6 +63,15 @@ impl Os {
 
     /// Returns the current memory use of a generation, if it can be determined. `pid` is its main process.
     pub fn memory(&self, path: &str, generation: u64, pid: i32) -> Option<Memory> {
+        match wrapped_by(pid) {
+            Wrapped::Starting => return None,
+            Wrapped::Running(container) => {
+                if let Some(bytes) = container.memory() {
+                    return Some(Memory::Group(bytes));
+                }
+            }
+            Wrapped::Nothing => {}
+        }
         let current = self.client.group(path, generation).and_then(|group| {
             fs::read_to_string(group.limits_dir().join("memory.current")).ok()?.trim().parse().ok()
         });

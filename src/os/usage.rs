@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 use super::Os;
 use super::cgroup::Group;
 use super::client::Client;
+use super::container::{ContainerProcess, Wrapped, wrapped_by};
 use super::slots::GenerationState;
+use crate::plan::container::MAX_PIDS;
 use crate::plan::resources::Controller;
 
 /// The resource usage of one generation. The limits are those of its own cgroup.
@@ -49,6 +51,17 @@ pub struct Waited {
 impl Os {
     /// Returns the current resource usage of a generation. `pid` is its main process.
     pub fn usage(&self, path: &str, generation: u64, pid: i32) -> Usage {
+        match wrapped_by(pid) {
+            Wrapped::Nothing => self.usage_of_service(path, generation, pid),
+            // The runtime's own work would make the CPU time go back once the container runs.
+            Wrapped::Starting => Usage::default(),
+            Wrapped::Running(container) => {
+                container_usage(&container, self.usage_of_service(path, generation, pid))
+            }
+        }
+    }
+
+    fn usage_of_service(&self, path: &str, generation: u64, pid: i32) -> Usage {
         let group = self.client.group(path, generation);
         let group =
             group.map(|group| read_cgroup_usage(group.directory(), group.limits_dir())).unwrap_or_default();
@@ -157,6 +170,35 @@ fn read_cgroup_usage(dir: &Path, limits_dir: &Path) -> Usage {
         tasks: number("pids.current"),
         tasks_max: number("pids.max"),
         pressure,
+    }
+}
+
+/// Reads the usage of a container from its own cgroups. The values that they lack are those of the `service`.
+fn container_usage(container: &ContainerProcess, service: Usage) -> Usage {
+    /// cgroup v1 shows a number close to this one if there is no memory limit.
+    const UNLIMITED: u64 = 1 << 62;
+    let cpu_us = container.cgroup("cpuacct").and_then(|cgroup| {
+        let text = cgroup.read("cpuacct.usage", "cpu.stat")?;
+        let nanoseconds = || text.trim().parse::<u64>().ok();
+        field(&text, "usage_usec").map_or_else(|| Some(nanoseconds()? / 1000), |time| time.parse().ok())
+    });
+    let cpu_max = container.cgroup("cpu").and_then(|cgroup| {
+        let text = cgroup.read("cpu.cfs_quota_us", "cpu.max")?;
+        quota(&text)
+            .or_else(|| quota(&format!("{} {}", text.trim(), cgroup.number("cpu.cfs_period_us", "")?)))
+    });
+    let memory_max =
+        container.cgroup("memory").and_then(|cgroup| cgroup.number("memory.limit_in_bytes", "memory.max"));
+    let pids = container.cgroup("pids");
+    let tasks = |file: &str| pids.as_ref()?.number(file, file);
+    Usage {
+        cpu_us: cpu_us.or(service.cpu_us),
+        cpu_max: cpu_max.filter(|cpus| *cpus > 0.0).or(service.cpu_max),
+        memory: container.memory().or(service.memory),
+        memory_max: memory_max.filter(|max| *max < UNLIMITED).or(service.memory_max),
+        tasks: tasks("pids.current").or(service.tasks),
+        tasks_max: tasks("pids.max").filter(|max| *max < u64::from(MAX_PIDS)),
+        pressure: service.pressure,
     }
 }
 

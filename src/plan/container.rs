@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::resources::{Controller, Home};
 use super::sandbox::CAPABILITIES;
 use super::{Check, Identity, Probe, Reload, Resources, Sandbox, Stdin, WorkerPlan};
 use crate::values::encoding;
@@ -27,6 +28,17 @@ pub const SPEAKS: &str = "--speaks";
 /// The minimum time allowed for removing a container from its runtime, however short `shutdown` is. An
 /// interrupted removal would leave a dead container behind.
 pub const TIDYING: Duration = Duration::from_secs(10);
+/// The highest limit on processes that Linux accepts. It stands for "unlimited": runc 1.4 reads 0 as one process, and podman 4
+/// turns -1 into 0.
+pub(crate) const MAX_PIDS: u32 = if cfg!(target_pointer_width = "64") { 1 << 22 } else { 1 << 15 };
+/// The beginning of the status that the wrapper sends while it pulls an image.
+pub(crate) const PULLING: &str = "pulling the image ";
+/// The time between two such messages.
+pub(crate) const PULL_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
+/// The `BUSERROR` with which the wrapper reports that the OOM killer has killed a process of the container.
+pub(crate) const OUT_OF_MEMORY: &str = "woodward.OutOfMemory";
+/// The processes and threads that a service may have in addition to `tasks_max`, for the wrapper and the container runtime.
+const RUNTIME_TASKS: u64 = 512;
 
 /// A container runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +148,50 @@ pub fn is_engines(name: &str) -> bool {
     NAMES.contains(&name) || PREFIXES.iter().any(|beginning| name.starts_with(beginning))
 }
 
+impl Engine {
+    /// Returns whether this runtime is given the limits of a controller. The service's cgroup enforces the others.
+    pub(crate) fn enforces(self, controller: Controller) -> bool {
+        match controller.home() {
+            _ if self == Engine::Docker => true,
+            Home::V1(_) => true,
+            // The threads of the runtime must not count toward the limit.
+            Home::V2 => controller == Controller::Pids,
+            Home::Nowhere => false,
+        }
+    }
+}
+
+impl WorkerPlan {
+    /// Returns the limits for the service's own cgroup. With docker, it contains only the client and needs none.
+    pub(crate) fn cgroup_limits(&self) -> Resources {
+        match &self.container {
+            None => self.resources.clone(),
+            Some(container) if container.engine == Engine::Docker => Resources::default(),
+            Some(_) => {
+                let with_runtime = |max: u64| max.saturating_add(RUNTIME_TASKS).min(u64::from(MAX_PIDS));
+                Resources { tasks_max: self.resources.tasks_max.map(with_runtime), ..self.resources.clone() }
+            }
+        }
+    }
+}
+
 impl Container {
+    /// Returns the TCP port in the container to which `ports` forwards the port of `address`, which has the form `host:port`.
+    pub(crate) fn port_behind(&self, address: &str) -> Option<u16> {
+        let port: u16 = address.rsplit(':').next()?.parse().ok()?;
+        let range = |text: &str| {
+            let (first, last) = text.split_once('-').unwrap_or((text, text));
+            Some((first.parse::<u16>().ok()?, last.parse::<u16>().ok()?))
+        };
+        self.ports.iter().find_map(|mapping| {
+            let mut parts = mapping.trim_end_matches("/tcp").rsplit(':');
+            let (inside, outside) = (range(parts.next()?)?, range(parts.next()?)?);
+            (outside.0..=outside.1)
+                .contains(&port)
+                .then(|| inside.0.saturating_add(port - outside.0).min(inside.1))
+        })
+    }
+
     /// Turns the plan of the service inside the container into the plan of its wrapper process.
     ///
     /// Probes, the reload command and the stop command run inside the container. The hooks (`before_start`,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use woodward_engine::spec;
 
-use super::container::{Engine, differ_in_limits};
+use super::container::differ_in_limits;
 use super::external::External;
 use super::resources::{Home, LIMITS, Resources};
 use super::{Check, Health, Identity, Plan, Sandbox, WorkerPlan};
@@ -166,9 +166,10 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     record(*reload != new.reload, "reload", Now);
     for limit in LIMITS.iter() {
         let differs = resources.text(limit.key) != new.resources.text(limit.key);
-        let by_engine = [container, &new.container].into_iter().flatten().any(|container| {
-            container.engine == Engine::Docker || matches!(limit.controller.home(), Home::V1(_))
-        });
+        let by_engine = [container, &new.container]
+            .into_iter()
+            .flatten()
+            .any(|container| container.engine.enforces(limit.controller));
         record(
             differs,
             limit.key,

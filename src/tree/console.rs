@@ -54,7 +54,10 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         }
     }
     let Some(span) = settings.span("console").filter(|_| has_console) else { return };
-    for key in ["unit", "container"].into_iter().filter(|key| own.has(key)) {
+    for key in ["unit", "container"]
+        .into_iter()
+        .filter(|key| settings.text(key).is_some() || settings.table(key).is_some())
+    {
         refuse(span, &format!("`console` does not apply to a service with `{key}`"), "remove `console`");
     }
     for entry in ["stdin", "stderr"].into_iter().filter_map(|key| own.entry(key)) {

@@ -11,7 +11,7 @@ use super::advice::{lacks, lacks_program};
 use super::decoded::{DecodedTable, TypedValue};
 use super::environment::{self, EnvSource, Environment};
 use super::expand::Reader;
-use super::value::Table;
+use super::value::{Table, Value};
 use super::variables::Variables;
 use crate::diagnostic::Report;
 use crate::diagnostic::source::Span;
@@ -24,6 +24,17 @@ use crate::plan::programs::{self, DEFAULT_PATH};
 const NOT_FOR_DOCKER: &[&str] = &["umask", "nice", "listen"];
 /// The `container` keys that crun and runc do not support.
 const NOT_FOR_OCI_RUNTIMES: &[&str] = &["ports", "options"];
+
+/// Removes `container` from the `defaults` of a service that does not run in a container. A default without `image` or `rootfs`
+/// only completes the table of a service that has one. `own` is the service's table without inherited keys.
+pub fn drop_unused_default(defaults: &mut Table, own: &Table) {
+    let Some(default) = defaults.get("container").and_then(Value::table) else { return };
+    let is_command = !own.has("unit") && !matches!(own.text("kind"), Some("task" | "external"));
+    let applies = own.has("container") || (is_command && (default.has("image") || default.has("rootfs")));
+    if !applies {
+        defaults.entries.retain(|entry| entry.key != "container");
+    }
+}
 
 /// Returns the service's container and the environment of its runtime, or `None` if there is no complete
 /// `container` table. `own` is woodward's environment.
@@ -238,7 +249,7 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     }
     if let (Some(max), Some(span)) = (plan.resources.memory_max, settings.span("memory_max"))
         && max < RUNTIME_MEMORY
-        && !container.engine.is_runtime()
+        && container.engine == Engine::Podman
     {
         report.warning(
             span,

@@ -291,12 +291,6 @@ pub const WORKER: &[Key] = &[
         "",
         "An existing systemd service to supervise instead of a command. The unit must have Restart=no.",
     ),
-    key(
-        "container",
-        Kind::Table(&[CONTAINER]),
-        "",
-        "Run the service in a container. The command, if given, runs inside it.",
-    ),
     key("environment", Kind::Environment, "", "Environment variables of the service."),
     key(
         "environment_file",
@@ -321,6 +315,12 @@ pub const WORKER: &[Key] = &[
 
 /// The keys that control how a service runs. `[defaults]` allows exactly these.
 pub const INHERITED: &[Key] = &[
+    key(
+        "container",
+        Kind::Table(&[CONTAINER]),
+        "",
+        "Run the service in a container. The command, if given, runs inside it.",
+    ),
     key("restart", Kind::Choice(RESTART), "permanent", "Restart type: which exits cause a restart."),
     key(
         "shutdown",

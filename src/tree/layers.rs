@@ -87,6 +87,7 @@ pub fn merge(base: &mut Table, over: Table) {
                 match entry.key.as_str() {
                     "ready" | "health" => replace_probe(below, &over),
                     "reload" => replace_alternative(below, &over, ["signal", "command"]),
+                    "container" => replace_alternative(below, &over, ["image", "rootfs"]),
                     _ => {}
                 }
                 merge(below, over);

@@ -52,6 +52,7 @@ pub fn worker(
         // The default probes describe services on this host.
         merged.entries.retain(|entry| !matches!(&*entry.key, "ready" | "health"));
     }
+    contained::drop_unused_default(&mut merged, own);
     let own = &rules::without_supervisor_keys(own);
     layers::merge(&mut merged, own.clone());
 

@@ -87,7 +87,10 @@ fn pointers(value: &Value, pointer: String) -> Vec<String> {
 }
 
 /// Edits the sample at each position where `edit` returns true, and fails unless `is_noticed` accepts the result of the import.
-fn edit_everywhere(edit: impl Fn(&mut Value) -> bool, is_noticed: impl Fn(&Imported, &Imported) -> bool) -> usize {
+fn edit_everywhere(
+    edit: impl Fn(&mut Value) -> bool,
+    is_noticed: impl Fn(&Imported, &Imported) -> bool,
+) -> usize {
     let (bed, sample) = (project(), serde_json::from_str::<Value>(SAMPLE).expect("it is JSON"));
     let (mut count, mut silent) = (0, Vec::new());
     for runtime in ["docker", "podman"] {
@@ -97,7 +100,8 @@ fn edit_everywhere(edit: impl Fn(&mut Value) -> bool, is_noticed: impl Fn(&Impor
             let mut edited = sample.clone();
             if edit(edited.pointer_mut(&pointer).expect("it was found")) {
                 count += 1;
-                if import(&bed, &edited.to_string(), runtime).is_ok_and(|after| !is_noticed(&before, &after)) {
+                if import(&bed, &edited.to_string(), runtime).is_ok_and(|after| !is_noticed(&before, &after))
+                {
                     silent.push(format!("{runtime} {pointer}"));
                 }
             }
@@ -117,7 +121,9 @@ fn an_unknown_key_is_reported_at_every_position() {
         }
         scalar => !std::mem::replace(scalar, json!({ "zzz": "zzz" })).is_object(),
     };
-    let is_reported = |before: &Imported, after: &Imported| !after.left.is_empty() || after.notes.len() > before.notes.len();
+    let is_reported = |before: &Imported, after: &Imported| {
+        !after.left.is_empty() || after.notes.len() > before.notes.len()
+    };
     assert!(edit_everywhere(add, is_reported) > 400);
 }
 
@@ -127,7 +133,9 @@ fn every_value_has_an_effect_on_the_tree_or_the_report() {
         *value = match &*value {
             Value::Bool(on) => json!(!on),
             Value::Number(number) => json!(number.as_u64().unwrap_or(0) + 1),
-            Value::String(text) if text.starts_with(|c: char| c.is_ascii_digit()) => json!(format!("1{text}")),
+            Value::String(text) if text.starts_with(|c: char| c.is_ascii_digit()) => {
+                json!(format!("1{text}"))
+            }
             Value::String(text) => json!(format!("{text}z")),
             _ => return false,
         };
@@ -142,10 +150,12 @@ fn a_remark_names_the_file_that_contains_the_key() {
     bed.write("base.yaml", "services:\n  base:\n    image: a\n\n    in_base: 1\n");
     bed.write("compose.override.yml", "services:\n  web:\n    in_override: {a: 1}\n");
     bed.write("more/compose.yaml", "\n\n\nservices:\n  extra: {image: a, deploy: {included: 1}}\n");
-    let main = "include: [more/compose.yaml]\nservices:\n  web:\n    extends: {file: base.yaml, service: base}\n";
+    let main =
+        "include: [more/compose.yaml]\nservices:\n  web:\n    extends: {file: base.yaml, service: base}\n";
     let left = import(&bed, main, "docker").expect("it is valid").left;
     let directory = format!("{}/", bed.path().display());
-    let left: Vec<String> = left.iter().map(|item| format!("{} {}", item.place.replace(&directory, ""), item.what)).collect();
+    let left: Vec<String> =
+        left.iter().map(|item| format!("{} {}", item.place.replace(&directory, ""), item.what)).collect();
     let expected = [
         "base.yaml:5 services.web.in_base",
         "compose.override.yml:3 services.web.in_override",
@@ -173,5 +183,8 @@ fn a_failed_health_check_cannot_stop_a_service_for_good() {
     };
     assert!(service("always").text.contains("\nhealth = "));
     let temporary = service("no");
-    assert!(!temporary.text.contains("\nhealth = ") && temporary.notes[0].what == "services.a.healthcheck", "{temporary:?}");
+    assert!(
+        !temporary.text.contains("\nhealth = ") && temporary.notes[0].what == "services.a.healthcheck",
+        "{temporary:?}"
+    );
 }

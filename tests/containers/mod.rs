@@ -1,4 +1,7 @@
 //! Containers as services, under real container runtimes. These tests need root and `make needs`.
 
+mod compose;
+mod engines;
+mod host;
 mod podman;
 mod volumes;

@@ -114,7 +114,7 @@ fn stdout_of(command: &mut Command) -> String {
     String::from_utf8_lossy(&stdout).into_owned()
 }
 
-fn children(pid: i32) -> Vec<i32> {
+pub(super) fn children(pid: i32) -> Vec<i32> {
     let text = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     text.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
 }

@@ -2,10 +2,9 @@
 //! Engine.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
 
-use crate::support::bed::{Bed, kill, repository};
+use super::host::Host;
+use crate::support::bed::kill;
 
 /// Each start adds a mark to a file in each of four volumes, and prints the files. The image declares `/image` and `/bound`.
 const TREE: &str = r#"
@@ -26,67 +25,11 @@ mounts  = ["${dir}/bound:/bound"]
 options = ["-v", "/option", "--mount=type=volume,dst=/mount"]
 "#;
 
-/// A test directory with a container runtime of its own.
-struct Host {
-    runtime: &'static str,
-    environment: Vec<(&'static str, String)>,
-    /// The process of `tests/beds/docker/run`, which exits when its standard input is closed.
-    dockerd: Option<Child>,
-    bed: Bed,
-}
-
 impl Host {
-    fn podman() -> Host {
-        let bed = Bed::new();
-        let environment = super::podman::private_storage(&bed);
-        Host { runtime: "podman", environment, dockerd: None, bed }.with_image()
-    }
-
-    fn docker() -> Host {
-        let bed = Bed::new();
-        let mut dockerd = Command::new(repository("tests/beds/docker/run"))
-            .arg(bed.path())
-            .args(["sh", "-c", "echo ready; exec cat"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the script runs");
-        let mut line = String::new();
-        BufReader::new(dockerd.stdout.take().expect("it is piped")).read_line(&mut line).expect("a line");
-        let (client, directory) = (repository("target/beds/docker/usr/bin"), bed.path().display());
-        let environment = vec![
-            ("PATH", format!("{}:{}", client.display(), std::env::var("PATH").unwrap_or_default())),
-            ("DOCKER_HOST", format!("unix://{directory}/docker.sock")),
-            ("DOCKER_CONFIG", format!("{directory}/client")),
-        ];
-        let host = Host { runtime: "docker", environment, dockerd: Some(dockerd), bed };
-        assert_eq!(line, "ready\n", "the Docker Engine did not start");
-        host.with_image()
-    }
-
-    fn with_image(self) -> Host {
-        self.sh("mkdir -p bound root/bin && cp /bin/busybox root/bin && for name in sh cat sleep; do ln -s busybox root/bin/$name; done
-            tar -C root -c . | $RUNTIME import -c 'VOLUME /image/' -c 'VOLUME /bound' - localhost/store");
+    fn with_store(self) -> Host {
+        self.sh("mkdir bound; tar -C root -c . | $RUNTIME import -c 'VOLUME /image/' -c 'VOLUME /bound' - localhost/store");
         self.bed.write("tree.toml", &TREE.replace("ENGINE", self.runtime));
         self
-    }
-
-    /// Runs a script that must succeed, and returns its output.
-    fn sh(&self, script: &str) -> String {
-        let mut command = Command::new("sh");
-        command.args(["-ec", script]).envs(self.environment.clone()).env("RUNTIME", self.runtime);
-        let output = command.current_dir(self.bed.path()).output().expect("sh runs");
-        assert!(output.status.success(), "{script}: {output:?}");
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    }
-
-    fn run(&mut self) {
-        self.bed.run_with(&["tree.toml"], |command| command.envs(self.environment.clone()));
-    }
-
-    fn shut_down(&mut self) {
-        kill(self.bed.keeper_pid(), libc::SIGTERM);
-        assert!(self.bed.wait_for_exit().success(), "{}", self.bed.output());
     }
 
     /// Waits for a start that finds the marks of `kept - 1` earlier starts in its volumes, and those of all starts on the host.
@@ -96,16 +39,6 @@ impl Host {
         let output = self.bed.output();
         assert!(output.contains(&format!("marks: {kept} {kept} {kept} {all}.\n")), "{output}");
         self.bed.wait_until_up();
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        match &mut self.dockerd {
-            // Waiting closes its standard input.
-            Some(dockerd) => drop(dockerd.wait()),
-            None => super::podman::remove_containers(&self.bed),
-        }
     }
 }
 
@@ -152,17 +85,17 @@ fn data_survives(mut host: Host) {
 
 #[test]
 fn data_survives_under_podman() {
-    data_survives(Host::podman());
+    data_survives(Host::podman().with_store());
 }
 
 #[test]
 fn data_survives_under_docker() {
-    data_survives(Host::docker());
+    data_survives(Host::docker().with_store());
 }
 
 #[test]
 fn an_image_that_is_pulled_gets_named_volumes_and_no_limit_of_zero_processes() {
-    let mut host = Host::podman();
+    let mut host = Host::podman().with_store();
     host.sh(
         "podman save --quiet --format oci-archive -o store.tar localhost/store; podman rmi localhost/store",
     );

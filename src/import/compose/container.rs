@@ -47,8 +47,12 @@ const LIST_FLAGS: &[(&str, &str)] = &[
 ];
 
 /// The keys that map names to values, each with its `docker run` flag.
-const MAPPING_FLAGS: &[(&str, &str)] =
-    &[("annotations", "--annotation"), ("labels", "--label"), ("storage_opt", "--storage-opt"), ("sysctls", "--sysctl")];
+const MAPPING_FLAGS: &[(&str, &str)] = &[
+    ("annotations", "--annotation"),
+    ("labels", "--label"),
+    ("storage_opt", "--storage-opt"),
+    ("sysctls", "--sysctl"),
+];
 
 /// The boolean keys, each with its `docker run` flag.
 const BOOLEAN_FLAGS: &[(&str, &str)] = &[
@@ -114,10 +118,13 @@ impl<'a> Project<'a> {
             node.set("command", list(words));
         }
         let name = self.container_name(service, number);
-        let mut pairs = vec![("image", string(&image)), ("engine", string(self.runtime)), ("name", string(&name))];
+        let mut pairs =
+            vec![("image", string(&image)), ("engine", string(self.runtime)), ("name", string(&name))];
         pairs.extend(run.network.map(|network| ("network", string(&network))));
         let lists = [("mounts", run.mounts), ("ports", run.ports), ("options", run.options)];
-        pairs.extend(lists.into_iter().filter(|(_, texts)| !texts.is_empty()).map(|(key, texts)| (key, list(texts))));
+        pairs.extend(
+            lists.into_iter().filter(|(_, texts)| !texts.is_empty()).map(|(key, texts)| (key, list(texts))),
+        );
         node.set("container", table(pairs));
     }
 
@@ -152,7 +159,8 @@ impl<'a> Project<'a> {
             add_flag(options, "--security-opt", &option);
         }
         for entry in yaml.texts_of("extra_hosts") {
-            let (host, address) = entry.split_once('=').or_else(|| entry.split_once(':')).unwrap_or((entry, ""));
+            let (host, address) =
+                entry.split_once('=').or_else(|| entry.split_once(':')).unwrap_or((entry, ""));
             add_flag(options, "--add-host", &format!("{host}:{}", address.trim_matches(['[', ']'])));
         }
         for device in yaml.get("devices").into_iter().flat_map(Yaml::items) {
@@ -161,7 +169,11 @@ impl<'a> Project<'a> {
                 let target = device.text_of("target").unwrap_or(source);
                 Some(format!("{source}:{target}:{}", device.text_of("permissions").unwrap_or("rwm")))
             };
-            add_flag(options, "--device", &device.text().map(str::to_owned).or_else(long).unwrap_or_default());
+            add_flag(
+                options,
+                "--device",
+                &device.text().map(str::to_owned).or_else(long).unwrap_or_default(),
+            );
         }
         let policy = yaml.parse_of("pull_policy", |policy| match policy {
             "always" | "never" | "missing" => Some(policy),
@@ -178,8 +190,14 @@ impl<'a> Project<'a> {
     fn add_resources(&mut self, service: &Service<'a>, options: &mut Vec<String>) {
         let yaml = service.yaml;
         for (name, limit) in yaml.get("ulimits").into_iter().flat_map(Yaml::pairs) {
-            let both = || format!("{}:{}", limit.text_of("soft").unwrap_or("0"), limit.text_of("hard").unwrap_or("0"));
-            add_flag(options, "--ulimit", &format!("{name}={}", limit.text().map_or_else(both, str::to_owned)));
+            let both = || {
+                format!("{}:{}", limit.text_of("soft").unwrap_or("0"), limit.text_of("hard").unwrap_or("0"))
+            };
+            add_flag(
+                options,
+                "--ulimit",
+                &format!("{name}={}", limit.text().map_or_else(both, str::to_owned)),
+            );
         }
         let Some(resources) = yaml.get("deploy").and_then(|deploy| deploy.get("resources")) else { return };
         for (part, key, flag) in [
@@ -188,7 +206,11 @@ impl<'a> Project<'a> {
             ("limits", "pids", "--pids-limit"),
             ("reservations", "memory", "--memory-reservation"),
         ] {
-            add_flag(options, flag, resources.get(part).and_then(|part| part.text_of(key)).unwrap_or_default());
+            add_flag(
+                options,
+                flag,
+                resources.get(part).and_then(|part| part.text_of(key)).unwrap_or_default(),
+            );
         }
         if let Some(reservations) = resources.get("reservations") {
             let path = format!("{}.deploy.resources.reservations", service.path);
@@ -207,7 +229,11 @@ impl<'a> Project<'a> {
         }
         add_flag(&mut words, "--target", build.text_of("target").unwrap_or_default());
         for (name, value) in build.assignments_of("args") {
-            add_flag(&mut words, "--build-arg", &value.map_or(name.to_owned(), |value| format!("{name}={value}")));
+            add_flag(
+                &mut words,
+                "--build-arg",
+                &value.map_or(name.to_owned(), |value| format!("{name}={value}")),
+            );
         }
         words.push(if merge::is_url(context) { context.to_owned() } else { directory.display().to_string() });
         let words: Vec<String> = words.iter().map(|word| shell_word(word)).collect();

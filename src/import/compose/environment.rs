@@ -20,22 +20,27 @@ impl<'a> Project<'a> {
         let written = service.yaml.assignments_of("environment").into_iter();
         let written: Vec<(&str, Option<&str>)> =
             written.map(|(name, value)| (name, value.or_else(|| from_dotenv(name)))).collect();
-        let passed: Vec<&str> = written.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| *name).collect();
+        let passed: Vec<&str> =
+            written.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| *name).collect();
         if !passed.is_empty() && service.is_container() {
             node.set("pass_environment", list(passed));
         }
         let values = || written.iter().filter_map(|(name, value)| Some((*name, (*value)?)));
         let mut differing = Variables::new();
         if let Some(entries) = service.yaml.get("env_file") {
-            let mut known: Variables = values().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+            let mut known: Variables =
+                values().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
             known.extend(loaded.variables.clone());
             let mut earlier = Variables::new();
-            let files = entries.items().filter_map(|entry| self.env_file(entry, &known, &mut earlier, &mut differing));
+            let files = entries
+                .items()
+                .filter_map(|entry| self.env_file(entry, &known, &mut earlier, &mut differing));
             node.set("environment_file", list(files));
         }
         written.iter().for_each(|(name, _)| drop(differing.remove(*name)));
         let pairs = values().map(|(name, value)| (name, string(value)));
-        let pairs: Vec<_> = pairs.chain(differing.iter().map(|(name, value)| (name.as_str(), string(value)))).collect();
+        let pairs: Vec<_> =
+            pairs.chain(differing.iter().map(|(name, value)| (name.as_str(), string(value)))).collect();
         if !pairs.is_empty() {
             node.set("environment", table(pairs));
         }

@@ -79,7 +79,8 @@ fn project_files(request: &Asked, variables: &Variables) -> (Vec<PathBuf>, Optio
     let variable = |name: &str| variables.get(name).map(String::as_str).filter(|value| !value.is_empty());
     if let Some(list) = variable("COMPOSE_FILE") {
         let separator = variable("COMPOSE_PATH_SEPARATOR").unwrap_or(":");
-        let files: Vec<PathBuf> = list.split(separator).map(|file| normalize(&directory.join(file))).collect();
+        let files: Vec<PathBuf> =
+            list.split(separator).map(|file| normalize(&directory.join(file))).collect();
         let what = format!("COMPOSE_FILE={list}");
         return match files.first() == Some(&normalize(&directory.join(&name))) {
             true => (files, Some((what, "these files were merged, as Compose does"))),
@@ -100,13 +101,15 @@ fn project_files(request: &Asked, variables: &Variables) -> (Vec<PathBuf>, Optio
 fn project_name(report: &mut Report, documents: &[Yaml], directory: &Path, variables: &Variables) -> String {
     let written = documents.iter().rev().find_map(|document| document.peek("name"));
     // An error in the name is reported when the variables of the whole file are substituted.
-    let name = written.and_then(|name| interpolation::interpolate(name.peek_text()?, variables, &mut Vec::new()).ok());
+    let name = written
+        .and_then(|name| interpolation::interpolate(name.peek_text()?, variables, &mut Vec::new()).ok());
     let set = variables.get(PROJECT_NAME).filter(|name| !name.is_empty());
     if let (Some(written), Some(set)) = (written, set) {
         report.note(written.place, "name", &format!("{PROJECT_NAME}={set} takes precedence, as in Compose"));
     }
     let folder = || normalize(directory).file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut name = set.cloned().or(name.filter(|name| !name.is_empty())).unwrap_or_else(folder).to_lowercase();
+    let mut name =
+        set.cloned().or(name.filter(|name| !name.is_empty())).unwrap_or_else(folder).to_lowercase();
     name.retain(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
     name.trim_start_matches(['_', '-']).to_owned()
 }
@@ -159,7 +162,10 @@ impl Loader<'_> {
     fn prepare(&mut self, document: &mut Yaml) {
         let Loader { report, variables, .. } = self;
         document.for_each_text(&mut |place, text| {
-            if !text.contains('$') || report.totals.add_text(0).is_err() || ERRORS.check(report.errors.len()).is_err() {
+            if !text.contains('$')
+                || report.totals.add_text(0).is_err()
+                || ERRORS.check(report.errors.len()).is_err()
+            {
                 return;
             }
             let mut missing = Vec::new();
@@ -184,7 +190,9 @@ impl Loader<'_> {
             return;
         }
         if let Err(exceeded) = NESTING.check(self.depth + 1) {
-            return self.report.error(entry.place, format!("include: {exceeded}; does the file include itself?"));
+            return self
+                .report
+                .error(entry.place, format!("include: {exceeded}; does the file include itself?"));
         }
         let resolve = |path: &str| normalize(&self.directory.join(path));
         let paths = entry.text().map_or_else(|| entry.texts_of("path"), |path| vec![path]);
@@ -204,25 +212,32 @@ impl Loader<'_> {
         let documents = files.iter().flat_map(|file| parse(self.report, file)).collect();
         let depth = self.depth + 1;
         let mut included =
-            Loader { report: &mut *self.report, directory: &directory, variables: &variables, depth }.merge(documents);
+            Loader { report: &mut *self.report, directory: &directory, variables: &variables, depth }
+                .merge(documents);
         merge::rebase_document(&directory, &mut included);
         // The name of the including project applies.
         included.take("name");
         included.take("version");
         let services = included.get_mut("services").map(Yaml::pairs_mut).unwrap_or_default();
         for environment in services.iter_mut().filter_map(|(_, service)| service.get_mut("environment")) {
-            for (name, node) in environment.pairs_mut().iter_mut().filter(|(_, node)| node.value == Value::Null) {
+            for (name, node) in
+                environment.pairs_mut().iter_mut().filter(|(_, node)| node.value == Value::Null)
+            {
                 let own = variables.get(name).filter(|_| !self.variables.contains_key(name));
                 node.value = own.cloned().map_or(Value::Null, Value::Text);
             }
         }
         for section in merge::SECTIONS {
-            let (Some(ours), Some(theirs)) = (document.peek(section), included.get_mut(section)) else { continue };
-            let ours: BTreeMap<&str, &Yaml> = ours.peek_pairs().iter().map(|(name, node)| (name.as_str(), node)).collect();
+            let (Some(ours), Some(theirs)) = (document.peek(section), included.get_mut(section)) else {
+                continue;
+            };
+            let ours: BTreeMap<&str, &Yaml> =
+                ours.peek_pairs().iter().map(|(name, node)| (name.as_str(), node)).collect();
             let Value::Map(theirs) = &mut theirs.value else { continue };
             for (name, node) in theirs.extract_if(.., |(name, _)| ours.contains_key(name.as_str())) {
                 if *ours[name.as_str()] != node {
-                    let why = format!("{section}.{name} is defined differently in an included file and outside it");
+                    let why =
+                        format!("{section}.{name} is defined differently in an included file and outside it");
                     self.report.error(node.place, why);
                 }
             }
@@ -247,10 +262,19 @@ impl Loader<'_> {
     }
 
     /// Merges `service` over the service that it extends, recursively. It is one of `services`, whose file is in `directory`.
-    fn resolve_extends(&mut self, name: &str, service: &mut Yaml, services: &Yaml, directory: &Path, depth: usize) {
+    fn resolve_extends(
+        &mut self,
+        name: &str,
+        service: &mut Yaml,
+        services: &Yaml,
+        directory: &Path,
+        depth: usize,
+    ) {
         let Some(extends) = service.take("extends").filter(|_| self.report.errors.is_empty()) else { return };
         if let Err(exceeded) = NESTING.check(depth) {
-            return self.report.error(extends.place, format!("extends: {exceeded}; does the service extend itself?"));
+            return self
+                .report
+                .error(extends.place, format!("extends: {exceeded}; does the service extend itself?"));
         }
         let base_name = extends.text().or_else(|| extends.text_of("service")).unwrap_or_default();
         let path = extends.text_of("file").map(|path| normalize(&directory.join(path)));

@@ -104,7 +104,8 @@ pub fn overlay_onto(base: &mut Node, overlay: Node, path: &[&str]) {
         (Value::List(base), Value::List(more)) => {
             base.extend(more);
             if let ["networks", _, "ipam", "config"] = path {
-                *base = keep_last(std::mem::take(base), |pool| Some(pool.peek("subnet")?.peek_text()?.into()));
+                *base =
+                    keep_last(std::mem::take(base), |pool| Some(pool.peek("subnet")?.peek_text()?.into()));
             }
         }
         // A null value leaves the base unchanged.
@@ -143,8 +144,12 @@ fn identity(key: &str, item: &Node) -> Option<String> {
             move |part| (!std::mem::take(&mut is_source)).then_some(part)
         }),
         ("volumes" | "devices", None) => field("target"),
-        ("secrets", text) => text.or(field("target")).or(field("source")).map(|name| name.trim_start_matches("/run/secrets/")),
-        ("configs", text) => text.or(field("target")).or(field("source")).map(|name| name.trim_start_matches('/')),
+        ("secrets", text) => {
+            text.or(field("target")).or(field("source")).map(|name| name.trim_start_matches("/run/secrets/"))
+        }
+        ("configs", text) => {
+            text.or(field("target")).or(field("source")).map(|name| name.trim_start_matches('/'))
+        }
         ("env_file", None) => field("path"),
         (_, text) => text,
     };
@@ -159,7 +164,10 @@ pub fn rebase_document(directory: &Path, document: &mut Node) {
                 "services" => rebase_service(directory, definition),
                 "secrets" | "configs" => rebase(directory, definition.get_mut("file")),
                 "volumes" if is_bound_volume(definition) => {
-                    rebase(directory, definition.get_mut("driver_opts").and_then(|all| all.get_mut("device")));
+                    rebase(
+                        directory,
+                        definition.get_mut("driver_opts").and_then(|all| all.get_mut("device")),
+                    );
                 }
                 _ => {}
             }
@@ -185,7 +193,9 @@ pub fn rebase_service(directory: &Path, service: &mut Node) {
             let is_bind = item.peek("type").and_then(Node::peek_text) == Some("bind");
             let is_relative = item.peek_text().map(|text| text.starts_with('.'));
             match (key.as_str(), is_relative) {
-                ("env_file" | "label_file", Some(_)) | ("volumes", Some(true)) => rebase(directory, Some(item)),
+                ("env_file" | "label_file", Some(_)) | ("volumes", Some(true)) => {
+                    rebase(directory, Some(item))
+                }
                 ("env_file", None) => rebase(directory, item.get_mut("path")),
                 ("volumes", None) if is_bind => rebase(directory, item.get_mut("source")),
                 _ => {}

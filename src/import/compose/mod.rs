@@ -158,8 +158,8 @@ impl<'a> Project<'a> {
     /// Returns the name that the container runtime uses for a network or volume, and whether it is external.
     fn runtime_name(&self, name: &str, definition: Option<&Yaml>) -> (String, bool) {
         let old_name = definition.and_then(|definition| definition.get("external")?.text_of("name"));
-        let is_external =
-            old_name.is_some() || definition.and_then(|definition| definition.boolean_of("external")) == Some(true);
+        let is_external = old_name.is_some()
+            || definition.and_then(|definition| definition.boolean_of("external")) == Some(true);
         let name = match definition.and_then(|definition| definition.text_of("name")).or(old_name) {
             Some(own) => own.to_owned(),
             None if is_external => name.to_owned(),
@@ -172,8 +172,9 @@ impl<'a> Project<'a> {
     fn create_unless_exists(&mut self, id: &'static str, name: &str, options: &[String]) {
         let (runtime, kind, quoted) = (self.runtime, id.trim_end_matches('s'), shell_word(name));
         let options: String = options.iter().map(|option| format!(" {}", shell_word(option))).collect();
-        let command =
-            format!("{runtime} {kind} inspect {quoted} >/dev/null 2>&1 || {runtime} {kind} create{options} {quoted}");
+        let command = format!(
+            "{runtime} {kind} inspect {quoted} >/dev/null 2>&1 || {runtime} {kind} create{options} {quoted}"
+        );
         self.setup.insert((id, name.to_owned()), command);
     }
 

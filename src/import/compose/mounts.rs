@@ -17,15 +17,21 @@ impl<'a> Project<'a> {
             let path = format!("{}.volumes[{index}]", service.path);
             match volume.text().map(|text| (text, text.split_once(':'))) {
                 None => created.extend(self.long_volume(volume, &path, run, node)),
-                Some((text, Some(("", _)))) => self.report.error(volume.place, format!("{path}: {text}: the source is empty")),
+                Some((text, Some(("", _)))) => {
+                    self.report.error(volume.place, format!("{path}: {text}: the source is empty"))
+                }
                 Some((_, Some((source, rest)))) if rest.starts_with('/') => {
                     let is_path = source.starts_with(['.', '/', '~']);
-                    let source = if is_path { self.host_path(source) } else { self.named_volume(source, node) };
+                    let source =
+                        if is_path { self.host_path(source) } else { self.named_volume(source, node) };
                     run.mounts.push(format!("{source}:{rest}"));
                     created.extend(is_path.then_some(source));
                 }
                 Some((text, Some((_, mode)))) if !matches!(mode, "ro" | "rw") => {
-                    self.report.error(volume.place, format!("{path}: {text}: the mount point must be an absolute path"));
+                    self.report.error(
+                        volume.place,
+                        format!("{path}: {text}: the mount point must be an absolute path"),
+                    );
                 }
                 // A volume without a source is an anonymous volume of the container runtime.
                 Some((text, _)) => run.options.push(format!("--volume={text}")),
@@ -49,8 +55,15 @@ impl<'a> Project<'a> {
     }
 
     /// Converts a volume in the long syntax. Returns its path on the host if that is to be created when it is missing.
-    fn long_volume(&mut self, volume: &'a Yaml, path: &str, run: &mut Run, node: &mut Node) -> Option<String> {
-        let kind = volume.parse_of("type", |kind| matches!(kind, "bind" | "volume" | "tmpfs").then_some(kind))?;
+    fn long_volume(
+        &mut self,
+        volume: &'a Yaml,
+        path: &str,
+        run: &mut Run,
+        node: &mut Node,
+    ) -> Option<String> {
+        let kind =
+            volume.parse_of("type", |kind| matches!(kind, "bind" | "volume" | "tmpfs").then_some(kind))?;
         let target = volume.text_of("target")?;
         let details = volume.get(kind);
         let detail = |key: &str| details?.text_of(key);
@@ -97,7 +110,8 @@ impl<'a> Project<'a> {
             fields.extend(source.map(|source| format!("source={source}")));
             if let Some(subpath) = subpath {
                 fields.push(format!("{}subpath={subpath}", if self.is_podman() { "" } else { "volume-" }));
-                let why = "the service does not start under a version of the runtime that cannot mount a subpath";
+                let why =
+                    "the service does not start under a version of the runtime that cannot mount a subpath";
                 self.report.note(volume.place, &format!("{path}.volume.subpath"), why);
             }
             fields.extend((!self.is_podman() && is_set("nocopy")).then(|| "volume-nocopy".to_owned()));

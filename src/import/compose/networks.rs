@@ -17,7 +17,8 @@ impl<'a> Project<'a> {
             return;
         }
         let listed = yaml.get("networks").into_iter().flat_map(Yaml::pairs);
-        let mut networks: Vec<(&str, Option<&Yaml>)> = listed.map(|(name, given)| (name, Some(given))).collect();
+        let mut networks: Vec<(&str, Option<&Yaml>)> =
+            listed.map(|(name, given)| (name, Some(given))).collect();
         if networks.is_empty() {
             networks.push(("default", None));
         }
@@ -36,7 +37,9 @@ impl<'a> Project<'a> {
             }
             // docker applies the separate flags to the first network, and podman to all of them.
             if run.network.is_none() && (is_only || !self.is_podman()) {
-                fields.extend(given.and_then(|given| given.text_of("mac_address")).map(|mac| ("mac-address", mac)));
+                fields.extend(
+                    given.and_then(|given| given.text_of("mac_address")).map(|mac| ("mac-address", mac)),
+                );
                 for (field, value) in fields {
                     let flag = if field == "alias" { "network-alias" } else { field };
                     add_flag(&mut run.options, &format!("--{flag}"), value);
@@ -44,7 +47,8 @@ impl<'a> Project<'a> {
                 run.network = Some(real);
                 continue;
             }
-            let fields: Vec<String> = fields.iter().map(|(field, value)| format!("{field}={value}")).collect();
+            let fields: Vec<String> =
+                fields.iter().map(|(field, value)| format!("{field}={value}")).collect();
             let network = match self.is_podman() {
                 true => format!("{real}:{}", fields.join(",")),
                 false => format!("name={real},{}", fields.join(",")),
@@ -82,9 +86,14 @@ impl<'a> Project<'a> {
         }
         self.report.ignore(definition, &format!("networks.{name}"), "attachable", SWARM_ONLY);
         let Some(ipam) = definition.get("ipam") else { return options };
-        add_flag(&mut options, "--ipam-driver", ipam.text_of("driver").filter(|name| *name != "default").unwrap_or_default());
+        add_flag(
+            &mut options,
+            "--ipam-driver",
+            ipam.text_of("driver").filter(|name| *name != "default").unwrap_or_default(),
+        );
         for pool in ipam.get("config").into_iter().flat_map(Yaml::items) {
-            for (key, flag) in [("subnet", "--subnet"), ("gateway", "--gateway"), ("ip_range", "--ip-range")] {
+            for (key, flag) in [("subnet", "--subnet"), ("gateway", "--gateway"), ("ip_range", "--ip-range")]
+            {
                 add_flag(&mut options, flag, pool.text_of(key).unwrap_or_default());
             }
             if !self.is_podman() {
@@ -106,7 +115,12 @@ impl<'a> Project<'a> {
             let path = format!("{path}.ports[{index}]");
             self.report.ignore(entry, &path, "mode", SWARM_ONLY);
             for key in ["name", "app_protocol"] {
-                self.report.ignore(entry, &path, key, "this key is ignored because it only describes the port");
+                self.report.ignore(
+                    entry,
+                    &path,
+                    key,
+                    "this key is ignored because it only describes the port",
+                );
             }
             let Some(port) = entry.text().map(str::to_owned).or_else(|| long_port(entry)) else { continue };
             // Publishing a port twice would fail, and an override file may repeat one in another form.
@@ -121,7 +135,9 @@ fn long_port(entry: &Yaml) -> Option<String> {
     let target = entry.text_of("target")?;
     let published = entry.text_of("published");
     let port = match (entry.text_of("host_ip"), published) {
-        (Some(host), _) if host.contains(':') => format!("[{host}]:{}:{target}", published.unwrap_or_default()),
+        (Some(host), _) if host.contains(':') => {
+            format!("[{host}]:{}:{target}", published.unwrap_or_default())
+        }
         (Some(host), _) => format!("{host}:{}:{target}", published.unwrap_or_default()),
         (None, Some(published)) => format!("{published}:{target}"),
         (None, None) => target.to_owned(),

@@ -7,8 +7,7 @@ use super::super::{Imported, Remark, skipped_comment};
 use super::yaml::{Node as Yaml, Place};
 
 /// The hint for devices that are requested by capability, such as GPUs.
-const GPU_HINT: &str =
-    "device requests are not converted; add `--gpus all` or `--device` to the container's `options` in the tree";
+const GPU_HINT: &str = "device requests are not converted; add `--gpus all` or `--device` to the container's `options` in the tree";
 /// The reason for an item that has no more specific one.
 const UNSUPPORTED: &str = "this key or its value is not supported";
 /// The most characters of a key's path that a message shows.

@@ -9,7 +9,8 @@ use crate::tree::write::{Node, list, string, table};
 use crate::values::{durations, quantities};
 
 /// The keys of `deploy` that only Docker Swarm uses.
-const SWARM_KEYS: [&str; 6] = ["mode", "placement", "update_config", "rollback_config", "endpoint_mode", "labels"];
+const SWARM_KEYS: [&str; 6] =
+    ["mode", "placement", "update_config", "rollback_config", "endpoint_mode", "labels"];
 /// The note for a key that only Docker Swarm uses.
 pub const SWARM_ONLY: &str = "this key is ignored, as in Compose, because only Docker Swarm uses it";
 
@@ -59,7 +60,8 @@ impl<'a> Service<'a> {
         if !self.is_container() {
             return all;
         }
-        let mounted = yaml.texts_of("volumes_from").into_iter().filter(|from| !from.starts_with("container:"));
+        let mounted =
+            yaml.texts_of("volumes_from").into_iter().filter(|from| !from.starts_with("container:"));
         let mounted = mounted.filter_map(|from| from.trim_start_matches("service:").split(':').next());
         let shared = ["network_mode", "pid", "ipc"].map(|key| yaml.text_of(key)?.strip_prefix("service:"));
         let linked = self.links().into_iter().map(|(name, _)| name);
@@ -101,7 +103,8 @@ impl<'a> Project<'a> {
         }
         if count > 1 && yaml.text_of("container_name").is_some() {
             // Each replica would remove the container of the previous one.
-            self.report.error(yaml.place, format!("{name}: {count} containers cannot share one container_name"));
+            self.report
+                .error(yaml.place, format!("{name}: {count} containers cannot share one container_name"));
         }
         let mut nodes = Vec::new();
         for (number, id) in (1..).zip(self.replica_ids(service)) {
@@ -139,19 +142,27 @@ impl<'a> Project<'a> {
         self.convert_stop(service, node);
         self.convert_health(service, is_restarted, node);
         if let Some(deploy) = yaml.get("deploy") {
-            SWARM_KEYS.iter().for_each(|key| self.report.ignore(deploy, &format!("{path}.deploy"), key, SWARM_ONLY));
+            SWARM_KEYS
+                .iter()
+                .for_each(|key| self.report.ignore(deploy, &format!("{path}.deploy"), key, SWARM_ONLY));
         }
         let collected = "this key is ignored because woodward collects the output; configure logging with `output` in the tree";
         self.report.ignore(yaml, path, "logging", collected);
         self.report.ignore(yaml, path, "attach", collected);
-        self.report.ignore(yaml, path, "develop", "this key is ignored because only `docker compose watch` uses it");
+        self.report.ignore(
+            yaml,
+            path,
+            "develop",
+            "this key is ignored because only `docker compose watch` uses it",
+        );
     }
 
     /// Returns whether `docker compose up` would start the service.
     fn is_enabled(&self, service: &Service<'_>) -> bool {
         let profiles = service.yaml.texts_of("profiles");
         let active = self.loaded.variables.get("COMPOSE_PROFILES").map_or("", String::as_str);
-        profiles.is_empty() || active.split(',').map(str::trim).any(|name| name == "*" || profiles.contains(&name))
+        profiles.is_empty()
+            || active.split(',').map(str::trim).any(|name| name == "*" || profiles.contains(&name))
     }
 
     fn convert_dependencies(&mut self, service: &Service<'a>, node: &mut Node) {
@@ -170,7 +181,11 @@ impl<'a> Project<'a> {
                     self.report.error(service.yaml.place, why);
                 }
                 (None, Some(given)) => {
-                    self.report.note(given.place, &path, "this optional dependency is not enabled, so it was dropped");
+                    self.report.note(
+                        given.place,
+                        &path,
+                        "this optional dependency is not enabled, so it was dropped",
+                    );
                 }
                 (Some(_), Some(given)) => {
                     let why = "the dependency is enabled, so this service waits for it even if it fails";
@@ -202,7 +217,8 @@ impl<'a> Project<'a> {
         node.set("command", list(words));
         node.set("working_directory", string(&self.host_path(yaml.text_of("working_dir").unwrap_or("."))));
         if let Some(user) = yaml.text_of("user") {
-            let (user, group) = user.split_once(':').map_or((user, None), |(user, group)| (user, Some(group)));
+            let (user, group) =
+                user.split_once(':').map_or((user, None), |(user, group)| (user, Some(group)));
             node.set("user", string(user));
             group.into_iter().for_each(|group| node.set("group", string(group)));
         }
@@ -219,7 +235,9 @@ impl<'a> Project<'a> {
             return None;
         };
         if let Some(operator) = dropped.chars().next() {
-            let why = format!("the command ends before `{operator}`, as in Compose, which runs no shell; use `sh -c` to run the rest");
+            let why = format!(
+                "the command ends before `{operator}`, as in Compose, which runs no shell; use `sh -c` to run the rest"
+            );
             self.report.note(given.place, &format!("{}.{key}", service.path), &why);
         }
         Some(words)
@@ -229,7 +247,12 @@ impl<'a> Project<'a> {
         let Service { name, yaml, path } = service;
         let (text, attempts) = match yaml.get("deploy").and_then(|deploy| deploy.get("restart_policy")) {
             Some(policy) => {
-                self.report.ignore(yaml, path, "restart", "`deploy.restart_policy` takes precedence, as in Compose");
+                self.report.ignore(
+                    yaml,
+                    path,
+                    "restart",
+                    "`deploy.restart_policy` takes precedence, as in Compose",
+                );
                 let path = format!("{path}.deploy.restart_policy");
                 ["delay", "window"].iter().for_each(|key| self.report.ignore(policy, &path, key, SWARM_ONLY));
                 let condition = policy.text_of("condition").unwrap_or("any");
@@ -245,7 +268,8 @@ impl<'a> Project<'a> {
             ("on-failure", Ok(count)) => Restart::OnFailure(count.filter(|count| *count > 0)),
             ("no" | "false" | "none", Ok(None)) => Restart::No,
             _ => {
-                let why = format!("{name}: restart: {text}: expected no, always, on-failure[:N] or unless-stopped");
+                let why =
+                    format!("{name}: restart: {text}: expected no, always, on-failure[:N] or unless-stopped");
                 self.report.error(yaml.place, why);
                 Restart::No
             }
@@ -263,7 +287,9 @@ impl<'a> Project<'a> {
             Restart::No => node.set("restart", string("temporary")),
         }
         match policy {
-            Restart::OnFailure(Some(count)) => node.set("limit", format!("{{ intensity = {count}, period = \"1h\" }}")),
+            Restart::OnFailure(Some(count)) => {
+                node.set("limit", format!("{{ intensity = {count}, period = \"1h\" }}"))
+            }
             Restart::No | Restart::Always if is_oneshot => {
                 let why = "other services wait for this one to complete, so it is a one-shot that is retried until it succeeds";
                 self.report.note(service.yaml.place, &format!("{}.restart", service.path), why);
@@ -287,9 +313,11 @@ impl<'a> Project<'a> {
     /// Returns the duration for `key`. `context` begins the message of an error.
     fn duration(&mut self, mapping: &Yaml, context: &str, key: &str) -> Option<Duration> {
         // The bound keeps the interval from overflowing when it is multiplied by the retries.
-        let time = words::duration(mapping.text_of(key)?).filter(|time| u32::try_from(time.as_secs()).is_ok());
+        let time =
+            words::duration(mapping.text_of(key)?).filter(|time| u32::try_from(time.as_secs()).is_ok());
         if time.is_none() {
-            self.report.error(mapping.get(key)?.place, format!("{context}{key}: expected a duration such as 1m30s"));
+            self.report
+                .error(mapping.get(key)?.place, format!("{context}{key}: expected a duration such as 1m30s"));
         }
         time
     }
@@ -310,7 +338,8 @@ impl<'a> Project<'a> {
             let time = self.duration(check, "healthcheck: ", key).filter(|time| !time.is_zero());
             time.unwrap_or(Duration::from_secs(default))
         };
-        let (every, timeout, start_after) = (time("interval", 30), time("timeout", 30), time("start_period", 0));
+        let (every, timeout, start_after) =
+            (time("interval", 30), time("timeout", 30), time("start_period", 0));
         let retries = check.parse_of("retries", |text| text.parse::<u32>().ok());
         let misses = retries.filter(|retries| *retries > 0).unwrap_or(3).min(1000);
         let show = |time: Duration| string(&durations::show(time));
@@ -321,16 +350,26 @@ impl<'a> Project<'a> {
         if !is_restarted {
             check.consume();
             let used = if is_awaited { "is only the readiness probe" } else { "is not run" };
-            let why = format!("the check {used}, because a failure would stop a service that is never restarted");
+            let why =
+                format!("the check {used}, because a failure would stop a service that is never restarted");
             return self.report.note(check.place, &path, &why);
         }
-        let mut health =
-            vec![("exec", list(&probe)), ("every", show(every)), ("timeout", show(timeout)), ("misses", misses.to_string())];
+        let mut health = vec![
+            ("exec", list(&probe)),
+            ("every", show(every)),
+            ("timeout", show(timeout)),
+            ("misses", misses.to_string()),
+        ];
         if !start_after.is_zero() {
             health.push(("start_after", show(start_after)));
         }
         node.set("health", table(health));
-        self.report.ignore(check, &path, "start_interval", "woodward chooses the interval of its readiness probes");
+        self.report.ignore(
+            check,
+            &path,
+            "start_interval",
+            "woodward chooses the interval of its readiness probes",
+        );
         let why = "woodward restarts a service that fails its health check, whereas Compose only marks it as unhealthy";
         self.report.note(super::yaml::Place::default(), "health checks", why);
     }
@@ -343,10 +382,14 @@ impl<'a> Project<'a> {
             _ if is_disabled(check) => "the health check is disabled",
             [script] if is_script => return Some(shell(script)),
             ["CMD-SHELL", script, rest @ ..] => {
-                return Some(shell(script).into_iter().chain(rest.iter().map(|word| (*word).to_owned())).collect());
+                return Some(
+                    shell(script).into_iter().chain(rest.iter().map(|word| (*word).to_owned())).collect(),
+                );
             }
             ["CMD", rest @ ..] => return Some(rest.iter().map(|word| (*word).to_owned()).collect()),
-            [] => "the healthcheck has no `test`, and the import cannot read the image's own health check; add a `health` key to this service in the tree file",
+            [] => {
+                "the healthcheck has no `test`, and the import cannot read the image's own health check; add a `health` key to this service in the tree file"
+            }
             _ => {
                 self.report.error(check.place, "healthcheck: test must begin with CMD, CMD-SHELL or NONE");
                 return None;

@@ -17,7 +17,8 @@ pub fn split(text: &str) -> Option<(Vec<String>, &str)> {
             ('\'' | '"', Some(open)) if open == c => quote = None,
             (' ' | '\t' | '\r' | '\n', None) => words.extend(word.take()),
             (';' | '&' | '|' | '<' | '>', None) => {
-                let is_descriptor = |word: &String| c == '>' && word.starts_with(|c: char| c.is_ascii_digit());
+                let is_descriptor =
+                    |word: &String| c == '>' && word.starts_with(|c: char| c.is_ascii_digit());
                 words.extend(word.filter(|word| !is_descriptor(word)));
                 return Some((words, &text[at..]));
             }
@@ -50,7 +51,7 @@ pub fn duration(text: &str) -> Option<Duration> {
         total += number
             * match &rest[digits..end] {
                 "ns" => 0.000_001,
-"us" | "µs" => 0.001,
+                "us" | "µs" => 0.001,
                 "ms" => 1.0,
                 "s" => 1_000.0,
                 "m" => 60_000.0,

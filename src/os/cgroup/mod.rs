@@ -586,7 +586,7 @@ pub(super) fn own_directory() -> Option<PathBuf> {
 }
 
 /// Returns the directory of a cgroup in the v2 hierarchy.
-fn directory_of(group: &str) -> Option<PathBuf> {
+pub(super) fn directory_of(group: &str) -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     mounts.lines().find_map(|line| {
         let (before, after) = line.split_once(" - ")?;

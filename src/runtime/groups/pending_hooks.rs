@@ -80,7 +80,7 @@ impl PendingHooks {
             working_directory: worker.working_directory.clone(),
             directories: Vec::new(),
             stdin: crate::plan::Stdin::Null,
-            resources: worker.resources.clone(),
+            resources: worker.cgroup_limits(),
             sandbox: worker.sandbox.clone(),
             bound: crate::plan::Bound::No,
         };

@@ -22,7 +22,7 @@ use corbaloc::corbaloc;
 pub(crate) use file::written_since;
 pub(crate) use file::{FileStamp, LastObservation, file, still_fresh};
 use http::http;
-pub(crate) use net::newline;
+pub(crate) use net::{newline, published_port};
 use net::{tcp, unix};
 
 /// The delay after the first attempt.

@@ -18,7 +18,7 @@ pub(super) fn program(path: &Arc<str>, plan: &WorkerPlan, command: Vec<String>) 
         working_directory: plan.working_directory.clone(),
         directories: plan.directories.clone(),
         stdin: plan.stdin,
-        resources: plan.resources.clone(),
+        resources: plan.cgroup_limits(),
         sandbox: plan.sandbox.clone(),
         bound: plan.bound,
     })

@@ -87,6 +87,8 @@ pub(super) enum WorkerEvent {
     Phase(Option<&'static str>),
     /// The service asked for more time with `EXTEND_TIMEOUT_USEC=`.
     Extended(Duration),
+    /// The image of a container is still being pulled, so the readiness timeout starts again.
+    Pulling,
     /// A watchdog message from the service.
     Watchdog(WatchdogMessage),
     /// The result of health check number n.

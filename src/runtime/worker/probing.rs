@@ -73,6 +73,12 @@ pub(super) fn start_readiness_probe(
 
 /// Runs one attempt of a probe. It fails for the kinds of probe that cannot be repeated.
 pub(in crate::runtime) async fn probe_once(worker: &Arc<WorkerState>, probe: &Probe) -> Result<(), NotReady> {
+    if let (Probe::Tcp(address), Some(container), Some(wrapper)) =
+        (probe, &worker.child.plan.container, worker.pid())
+        && let Some(port) = container.port_behind(address)
+    {
+        return readiness::published_port(address, wrapper, port).await;
+    }
     match probe {
         Probe::Exec(command) if command.first().is_some_and(|name| name.starts_with(CHECK_PREFIX)) => {
             worker.context.tasks.run_check(&worker.child.path, &command[0]).await.map_err(NotReady::new)

@@ -53,7 +53,7 @@ impl Writer<'_> {
             let rule = "The container runtime creates a cgroup below the unit's cgroup.";
             self.set("Delegate", "yes", "container", rule);
         }
-        let resources = &self.plan.resources;
+        let resources = &self.plan.cgroup_limits();
         if let Some(bytes) = resources.memory_max {
             let rule = "Above this limit, the kernel kills a process.";
             self.set("MemoryMax", bytes.to_string(), "memory_max", rule);

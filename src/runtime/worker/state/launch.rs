@@ -11,6 +11,7 @@ use woodward_engine::Exit;
 use super::{Helper, MainProcess, Step, WorkerState};
 use crate::os::notify::Notice;
 use crate::os::{Launch, ProcessEvent, Program, Role, Scope, SpawnError};
+use crate::plan::container::{OUT_OF_MEMORY, PULLING};
 use crate::plan::{Check, Health, Output, Probe};
 use crate::record::Stream;
 use crate::runtime::command;
@@ -206,9 +207,9 @@ impl WorkerState {
 
     /// Gives a program the latest resource limits, which may have changed since the generation started.
     fn with_limits(&self, mut program: Arc<Program>) -> Arc<Program> {
-        let plan = self.plan();
-        if program.resources != plan.resources {
-            Arc::make_mut(&mut program).resources = plan.resources.clone();
+        let limits = self.plan().cgroup_limits();
+        if program.resources != limits {
+            Arc::make_mut(&mut program).resources = limits;
         }
         program
     }
@@ -290,13 +291,16 @@ impl WorkerState {
 
     pub(super) fn wants_notify(&self) -> bool {
         let watchdog = |health: &Health| matches!(health.check, Check::Watchdog(_));
-        self.uses_notify_readiness() || self.child.plan.health.as_ref().is_some_and(watchdog)
+        self.uses_notify_readiness()
+            || self.child.plan.container.is_some()
+            || self.child.plan.health.as_ref().is_some_and(watchdog)
     }
 
     /// Subscribes to the generation's sd_notify messages.
     pub(super) fn listen_for_notify(self: &Arc<WorkerState>) {
         let Some(server) = &self.context.notify else { return };
         let worker = self.clone();
+        let (is_container, mut is_pulling) = (self.child.plan.container.is_some(), false);
         server.listen(&self.child.path, self.generation.0, move |notice| match notice {
             Notice::Ready => {
                 if worker.uses_notify_readiness() {
@@ -306,7 +310,14 @@ impl WorkerState {
             }
             Notice::Reloading => worker.report(WorkerEvent::Phase(Some("reloading"))),
             Notice::Stopping => worker.report(WorkerEvent::Phase(Some("stopping"))),
-            Notice::Status(text) => worker.report(WorkerEvent::Status(text)),
+            Notice::Status(text) => {
+                is_pulling = is_container && text.starts_with(PULLING);
+                worker.report(WorkerEvent::Status(text));
+            }
+            Notice::Extend(_) if is_pulling => worker.report(WorkerEvent::Pulling),
+            Notice::Failure(text) if is_container && text == OUT_OF_MEMORY => {
+                worker.lock().rare().has_container_oom_kill = true;
+            }
             Notice::Failure(text) => worker.report(WorkerEvent::ExitCause(text)),
             Notice::MainPid(pid) => worker.change_main_pid(pid),
             Notice::Extend(time) => worker.report(WorkerEvent::Extended(time)),
@@ -337,19 +348,26 @@ impl WorkerState {
     /// Reports it if the OOM killer has killed a process of this generation.
     pub(super) fn report_oom_kill(&self, exit: Exit) {
         let now = self.oom_kills();
-        let before = self.lock().rare.as_ref().and_then(|rare| rare.oom_kills);
-        let more = now.zip(before).is_some_and(|(now, before)| now > before);
-        let Some(max) = self.plan().resources.memory_max.filter(|_| more) else { return };
-        let max = units::show_size(max);
-        self.report(WorkerEvent::Note(
-            "out_of_memory",
-            format!("killed for exceeding its memory limit: memory_max is {max}"),
-        ));
+        let (before, in_container) = self
+            .lock()
+            .rare
+            .as_ref()
+            .map_or((None, false), |rare| (rare.oom_kills, rare.has_container_oom_kill));
+        if !in_container && now.zip(before).is_none_or(|(now, before)| now <= before) {
+            return;
+        }
+        let (text, limit) = match self.plan().resources.memory_max.map(units::show_size) {
+            Some(max) => {
+                (format!("exceeding its memory limit: memory_max is {max}"), format!("memory_max {max}"))
+            }
+            None => ("running out of memory in its container".to_owned(), "in its container".to_owned()),
+        };
+        self.report(WorkerEvent::Note("out_of_memory", format!("killed for {text}")));
         self.report(WorkerEvent::ExitCause(match exit {
             Exit::Signal(libc::SIGKILL) => {
-                format!("killed by the kernel: out of memory, memory_max {max}")
+                format!("killed by the kernel: out of memory, {limit}")
             }
-            _ => format!("after the kernel killed one of its processes: out of memory, memory_max {max}"),
+            _ => format!("after the kernel killed one of its processes: out of memory, {limit}"),
         }));
     }
 

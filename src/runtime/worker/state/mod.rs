@@ -175,6 +175,8 @@ struct Rare {
     /// The child's count of OOM kills when this generation started or first got a memory limit. It is `None`
     /// without a memory limit.
     oom_kills: Option<u64>,
+    /// Whether the wrapper of a container has reported an OOM kill.
+    has_container_oom_kill: bool,
 }
 
 /// The steps of a generation. They are described in [`super`].
@@ -334,7 +336,7 @@ impl WorkerState {
             progress.main = pid.map_or(MainProcess::Launched, |pid| MainProcess::Running { pid });
             progress.lazy.start_reported = true;
         }
-        if let Err(error) = worker.context.os.limit(&worker.child.path, &worker.child.plan.resources) {
+        if let Err(error) = worker.context.os.limit(&worker.child.path, &worker.child.plan.cgroup_limits()) {
             worker.report(WorkerEvent::Note("limits_missing", format!("cannot enforce its limits: {error}")));
         }
         worker.record_hooks(0);
@@ -376,7 +378,7 @@ impl WorkerState {
 
     /// Applies the resource limits of the updated plan to the running processes.
     pub(in crate::runtime) fn update_limits(&self) {
-        let resources = &self.plan().resources;
+        let resources = &self.plan().cgroup_limits();
         if let Err(error) = self.context.os.limit_anew(&self.child.path, self.generation.0, resources) {
             self.report(WorkerEvent::Note(
                 "limits_missing",

@@ -1,0 +1,43 @@
+//! Detects that the kernel has killed a process of the container for exceeding its memory limit. The service's own cgroup does not
+//! show this if the container runtime has set the limit.
+
+use std::time::SystemTime;
+
+use super::{Container, RUNTIME_TIMEOUT};
+use crate::os::container::ContainerProcess;
+use crate::os::sidecar::{self, Manager, Process};
+use crate::plan::container::OUT_OF_MEMORY;
+
+/// Tells the service manager about the kill.
+pub(super) fn report() {
+    // The exit is reported in any case, and only its cause would be missing.
+    let _ = Manager::find().map(|manager| manager.tell(&format!("BUSERROR={OUT_OF_MEMORY}")));
+}
+
+/// Returns a future that resolves when the first process has exited, to whether there was a kill. The cgroup has to be read at that
+/// moment, because the runtime then removes it.
+pub(super) fn watch(first: i32, process: Option<ContainerProcess>) -> impl Future<Output = bool> {
+    let watched = process.and_then(|process| process.cgroup("memory")).zip(Process::open(first).ok());
+    async move {
+        let Some((cgroup, first)) = watched else { return false };
+        first.ended().await;
+        cgroup.has_oom_kills()
+    }
+}
+
+impl Container {
+    /// Returns whether docker has recorded a kill in the container. Its events outlast the container.
+    pub(super) async fn has_oom_event(&self, since: SystemTime) -> bool {
+        let [since, until] = [since, SystemTime::now()].map(humantime::format_rfc3339_nanos);
+        let command = [
+            "docker".to_owned(),
+            "events".to_owned(),
+            format!("--since={since}"),
+            format!("--until={until}"),
+            "--filter=event=oom".to_owned(),
+            "--format={{.Actor.Attributes.name}}".to_owned(),
+        ];
+        let names = tokio::time::timeout(RUNTIME_TIMEOUT, sidecar::asked(&command)).await;
+        names.is_ok_and(|names| names.is_ok_and(|names| names.lines().any(|name| name == self.name)))
+    }
+}

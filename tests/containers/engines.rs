@@ -1,0 +1,194 @@
+//! Tests what must be the same under podman and docker: readiness, pulls, limits, usage, terminals and networks.
+
+use std::io::{BufRead, BufReader};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+
+use super::host::Host;
+use crate::support::bed::{free_port, program, repository};
+use crate::support::wait;
+
+macro_rules! under_both {
+    ($($test:ident),*) => {
+        mod podman {
+            $(#[test] fn $test() { super::$test(super::Host::podman().with_networks()) })*
+        }
+        mod docker {
+            $(#[test] fn $test() { super::$test(super::Host::docker().with_networks()) })*
+        }
+    };
+}
+
+under_both!(
+    limits_and_usage_are_those_of_the_container,
+    a_pull_does_not_count_as_start_time,
+    a_compose_project_has_its_networks_terminals_and_ports
+);
+
+fn limits_and_usage_are_those_of_the_container(mut host: Host) {
+    host.start(
+        r#"
+id    = "t"
+order = "dependencies"
+[defaults]
+restart   = "temporary"
+shutdown  = "50s"
+container = { engine = "ENGINE", image = "localhost/small", network = "none", mounts = ["${dir}:/test"] }
+
+[[child]]
+id        = "busy"
+tasks_max = 4
+command   = ["sh", "-c", """
+trap exit TERM
+busybox head -c 60000000 /dev/zero >/dev/shm/held
+until [ $(busybox cut -d' ' -f14 /proc/1/stat) -ge 50 ]; do i=0; while [ $i -lt 20000 ]; do i=$((i + 1)); done; done
+echo it has worked; sleep 1000 & wait"""]
+
+[[child]]
+id         = "hog"
+memory_max = "80M"
+command    = ["sh", "-c", "until [ -e /test/grow ]; do sleep 0.1; done; exec tail /dev/zero"]
+container.options = ["--memory-swap=80m"]
+
+[[child]]
+id      = "option"
+command = ["sh", "-c", "until [ -e /test/grow ]; do sleep 0.1; done; exec tail /dev/zero"]
+container.options = ["--memory=30m", "--memory-swap=30m"]
+
+[[child]]
+id        = "outside"
+command   = ["sh", "-c", "test -e tree.toml && echo on the host; exec sleep 1000"]
+container = false
+"#,
+    );
+    host.bed.wait_until_up();
+    host.wait_for_output("on the host");
+    host.wait_for_output("it has worked");
+    let usage = |path: &str| {
+        let socket = host.bed.socket();
+        let text =
+            host.sh(&format!("curl -sf --unix-socket {socket:?} http://localhost/v1/usage?path={path}"));
+        serde_json::from_str::<Value>(&text).expect("it is JSON")[0]["used"].clone()
+    };
+    wait::until("the container's usage", || usage("t/busy")["tasks"] == 2);
+    let used = usage("t/busy");
+    let memory = used["memory"].as_u64().unwrap_or(0);
+    assert!((60_000_000..70_000_000).contains(&memory), "{used}");
+    assert!(used["cpu_us"].as_u64() >= Some(450_000) && used["tasks_max"] == 4, "{used}");
+    let status: Value =
+        serde_json::from_str(&host.bed.client_ok(&["status", "t/busy", "--json"])).expect("JSON");
+    assert!(status.to_string().contains(r#""bytes":6"#), "{status}");
+    wait::until("the container's limit", || usage("t/option")["memory_max"] == 30 << 20);
+
+    host.bed.write("grow", "");
+    for (path, cause) in
+        [("t/hog", "out of memory, memory_max 80M"), ("t/option", "out of memory, in its container")]
+    {
+        host.bed
+            .wait(cause, |bed| String::from_utf8_lossy(&bed.client(&["why", path]).stdout).contains(cause));
+    }
+    host.shut_down();
+}
+
+fn a_pull_does_not_count_as_start_time(mut host: Host) {
+    let port = free_port();
+    host.sh("tar -C root -cf layer.tar ./bin/sh ./bin/busybox");
+    let mut registry = Command::new("python3")
+        .arg(repository("tests/containers/registry.py"))
+        .args([&port.to_string(), "layer.tar", "7"])
+        .current_dir(host.bed.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("Python runs");
+    let mut lines =
+        BufReader::new(registry.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
+    assert_eq!(lines.next().as_deref(), Some("listening"));
+    let options = if host.runtime == "podman" { "'--tls-verify=false'" } else { "" };
+    host.start(&format!(
+        r#"
+id = "t"
+[[child]]
+id        = "s"
+shutdown  = "50s"
+command   = ["/bin/sh", "-c", "trap exit TERM; echo it runs; /bin/busybox sleep 1000 & wait"]
+ready     = {{ log = "it runs", within = "5s" }}
+container = {{ engine = "ENGINE", image = "127.0.0.1:{port}/slow", options = [{options}] }}
+"#
+    ));
+    host.bed.wait("the status to name the pull", |bed| {
+        String::from_utf8_lossy(&bed.client(&["status", "t/s"]).stdout).contains("pulling the image")
+    });
+    host.wait_for_output("it runs");
+    host.shut_down();
+    registry.wait().expect("it exits when its input is closed");
+    assert_eq!(lines.collect::<Vec<_>>(), ["transfer"], "{}", host.bed.output());
+}
+
+const PROJECT: &str = r#"
+name: shop
+x-common: &common
+  image: localhost/small
+  command: [sh, -c, "trap exit TERM; echo it waits; sleep 1000 & wait"]
+  stop_grace_period: 50s
+services:
+  first:
+    <<: *common
+    networks: [front]
+    tty: true
+    stdin_open: true
+    command: [sh, -c, "trap 'echo it was asked; exit' TERM; echo on $$(tty); sleep 1000 & wait"]
+  api:
+    <<: *common
+    depends_on: [first]
+    networks: { back: {}, front: { aliases: [www] } }
+    volumes: ["./new/data:/data"]
+    ports: ["127.0.0.1:PORT:80"]
+    command: [sh, -c, "trap exit TERM; (until [ -e /data/go ]; do sleep 0.1; done; httpd -f) & wait"]
+  proxy:
+    <<: *common
+    depends_on: [first]
+    networks: [front]
+networks: { back: {}, front: {} }
+"#;
+
+fn a_compose_project_has_its_networks_terminals_and_ports(mut host: Host) {
+    let port = free_port();
+    host.bed.write("compose.yaml", &PROJECT.replace("PORT", &port.to_string()));
+    host.sh(&format!("{:?} import compose compose.yaml --engine $RUNTIME -o tree.toml", program()));
+    let probe = format!("id = \"api\"\nready.tcp = \"127.0.0.1:{port}\"\n");
+    host.start(&host.bed.read("tree.toml").replace("id = \"api\"\n", &probe));
+    host.wait_for_output("shop/first: on /dev/");
+    host.wait_for_output("shop/proxy: it waits");
+
+    // docker's proxy accepts connections at once, whereas podman forwards them to a port that refuses.
+    let refusal = if host.runtime == "docker" { "nothing listens on port 80" } else { "connection refused" };
+    host.bed.wait("the container to start", |bed| bed.path().join("new/data").is_dir());
+    host.bed.wait(refusal, |bed| {
+        String::from_utf8_lossy(&bed.client(&["status", "shop/api"]).stdout).contains(refusal)
+    });
+    assert_eq!(host.bed.state("shop/api"), "starting");
+    host.bed.write("new/data/go", "");
+    host.bed.wait_until_up();
+    TcpStream::connect(("127.0.0.1", port)).expect("it is ready");
+
+    // The first container has started podman's name server.
+    host.bed.client_ok(&["signal", "TERM", "shop/first"]);
+    host.wait_for_output("it was asked");
+    host.bed.wait("the first container to be gone", |bed| {
+        !["up", "stopping"].contains(&bed.state("shop/first").as_str())
+    });
+    for name in ["api", "www"] {
+        let answer = host.sh(&format!("$RUNTIME exec shop-proxy-1 nslookup -type=a {name}. || :"));
+        assert!(answer.contains("Name:"), "{name}: {answer}");
+    }
+    let networks = host.sh(
+        "$RUNTIME inspect -f '{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}' shop-api-1",
+    );
+    assert_eq!(networks.trim(), "shop_back shop_front");
+    host.shut_down();
+    assert_eq!(host.sh("$RUNTIME ps --all --quiet"), "");
+}
