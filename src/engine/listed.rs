@@ -264,6 +264,8 @@ impl Engine {
             if x != c && (self.is_held(x) || self.child[x].st == ChildStatus::Parked) {
                 continue;
             }
+            // A temporary child is never restarted, but one that still waits has not had its first start.
+            let has_yet_to_start = self.child[x].st == ChildStatus::Waiting;
             if self.child[x].st.is_live() {
                 stop.push(x);
                 if x != c {
@@ -274,7 +276,8 @@ impl Engine {
                 self.set_state(x, ChildStatus::Waiting);
             }
             self.child[x].want = DesiredState::Up;
-            if x == c || !self.child[x].is_temporary() || self.has_waiter(x, WaitKind::OperatorStart) {
+            let takes_part = has_yet_to_start || !self.child[x].is_temporary();
+            if x == c || takes_part || self.has_waiter(x, WaitKind::OperatorStart) {
                 start.push(x);
             }
         }

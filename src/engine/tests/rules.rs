@@ -537,6 +537,19 @@ fn under_rest_for_one_later_children_wait_for_a_failed_initial_start() {
 }
 
 #[test]
+fn a_temporary_child_that_waited_for_a_failed_initial_start_is_started() {
+    check(
+        "supervisor t intensity=3 period=60 initial_start=retry strategy=rest_for_one
+         worker t/a key=1 backoff=0,500,2,3000,0,10000
+         worker t/b restart=temporary",
+        "boot => open t, start a
+         a failed => restart a 1, backoff a 500
+         at 500 => start a
+         a started => start b, ready t, reply ok",
+    );
+}
+
+#[test]
 fn a_nested_supervisor_that_gives_up_while_starting_is_retried() {
     check(
         "supervisor t intensity=1 period=60 initial_start=retry
