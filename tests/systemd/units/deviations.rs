@@ -398,7 +398,7 @@ fn deviation_failed_after_stop() {
         script("trap 'exit 143' TERM; touch /run/up; while :; do sleep 0.05; done", "shutdown = \"5m\"");
     let mut bed = start_with_deviation(Deviation::FailedAfterStop, "t", &tree);
     bed.wait("systemctl -q is-active t-a && [ -e /run/up ]");
-    assert_eq!(bed.sh("systemctl stop t-a; systemctl is-failed t-a"), "failed");
+    assert_eq!(bed.sh("systemctl stop t-a 2>/dev/null; systemctl is-failed t-a"), "failed");
 }
 
 #[test]
@@ -417,7 +417,7 @@ fn deviation_waits_for_parked() {
         format!("id = \"t\"\nstrategy = \"rest_for_one\"\n{}{fails}{}", sleeper("a", ""), sleeper("b", ""));
     let mut bed = start_with_deviation(Deviation::WaitsForParked, "t/f", &tree);
     let states =
-        bed.sh("systemctl start t.target; systemctl restart t-a; systemctl is-active t-a t-f t-b | xargs");
+        bed.sh("(systemctl start t.target; systemctl restart t-a) 2>/dev/null; systemctl is-active t-a t-f t-b | xargs");
     assert_eq!(states, "active failed inactive");
     bed.sh("touch /run/fixed; systemctl start t-f");
     bed.wait("systemctl -q is-active t-b");

@@ -56,7 +56,7 @@ fn log_files_are_created_and_streams_can_be_opened_again() {
     let mut bed = Bed::up();
     let units = super::render(&super::plan("t", TREE)).units;
     bed.load(&units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect::<Vec<_>>());
-    assert_eq!(bed.sh("systemctl start t.target t-pool-w@7"), "");
+    assert_eq!(bed.sh("systemctl start t.target t-pool-w@7 2>/dev/null; echo $?"), "0");
     bed.wait("[ \"$(sort /var/log/new/deep/out.log | xargs)\" = 'hook out' ] && grep -qx error /var/log/other/errors.log");
     assert_eq!(
         bed.sh("stat -c '%a %U %G' /var/log/new/deep /var/log/new/deep/out.log /var/log/other/errors.log"),

@@ -41,11 +41,14 @@ impl<'s> ServiceImporter<'s> {
             pairs.retain(|(other, _)| *other != name);
             pairs.push((name, value));
         }
+        let assigned: Vec<String> = pairs.iter().map(|(name, _)| name.clone()).collect();
         if !self.generated {
             pairs.retain(|(name, value)| !unset.iter().any(|u| u == name || *u == format!("{name}={value}")));
         }
         let more = !files.is_empty() || !passed.is_empty();
-        unset.retain(|name| !self.generated && (more || PRESET_VARIABLES.contains(&&**name)));
+        // A variable that the unit does not assign may still be set at the start, as `NOTIFY_SOCKET` is.
+        let is_set_elsewhere = |name: &String| more || PRESET_VARIABLES.contains(&&**name) || !assigned.contains(name);
+        unset.retain(|name| !self.generated && is_set_elsewhere(name));
         let loses = |(name, _): &(String, String)| {
             !files.is_empty()
                 && !self.generated
