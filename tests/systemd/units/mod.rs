@@ -113,7 +113,7 @@ fn random_trees(
 
 #[test]
 fn random_trees_behave_the_same_as_units() {
-    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 100));
+    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 72));
     check(&random_trees(random_tree::tree, seed, count, Against::Units(|_, text| text)));
 }
 

@@ -47,7 +47,8 @@ impl<'s> ServiceImporter<'s> {
         }
         let more = !files.is_empty() || !passed.is_empty();
         // A variable that the unit does not assign may still be set at the start, as `NOTIFY_SOCKET` is.
-        let is_set_elsewhere = |name: &String| more || PRESET_VARIABLES.contains(&&**name) || !assigned.contains(name);
+        let is_set_elsewhere =
+            |name: &String| more || PRESET_VARIABLES.contains(&&**name) || !assigned.contains(name);
         unset.retain(|name| !self.generated && is_set_elsewhere(name));
         let loses = |(name, _): &(String, String)| {
             !files.is_empty()
