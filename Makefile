@@ -1,6 +1,6 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean
+.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check
 
 help:
 	@echo "Build and install"
@@ -9,7 +9,9 @@ help:
 	@echo "  make install         install the program, units, manual pages and completions (PREFIX=/usr/local, DESTDIR=)"
 	@echo "  make uninstall       remove them"
 	@echo "  make library         build libwoodward for C and C++; make install-library installs it"
-	@echo "  make packages        build a .deb and an .rpm, with completions and manual pages"
+	@echo "  make portable        build a program that runs on glibc 2.28 (ARCH=aarch64 cross-compiles; needs micromamba)"
+	@echo "  make packages        package it and libwoodward in target/packages (FORMATS=\"tar deb rpm\"), and make wheel"
+	@echo "  make wheel           package it with the Python client, for pip (ARCH=)"
 	@echo "  make small           build the static init for containers, target/small/woodward"
 	@echo "  make static          build the whole program statically, target/static/woodward"
 	@echo "Try it (these install Debian packages)"
@@ -31,6 +33,8 @@ help:
 	@echo "  make units-proof     compare random trees under woodward and as units (SEED=1 TREES=1000; root)"
 	@echo "  make units-packages  import and compare the services of 50 Debian packages (root, network)"
 	@echo "  make units-newer     verify the generated units with a newer systemd (root, network)"
+	@echo "  make aarch64-check   cross-compile for aarch64 and test the program in an emulated machine (root)"
+	@echo "  make pip-source-check  let pip compile and install woodward from a git URL"
 	@echo "  make bench           the benchmarks (root, 20 minutes, an idle machine)"
 	@echo "  make bench-parts     micro-benchmarks of decisions, starts, log lines and rendering"
 	@echo "make clean             remove everything that was built"
@@ -96,11 +100,42 @@ uninstall:
 	rm -f $(BASH_SCRIPT) $(ZSH_SCRIPT) $(FISH_SCRIPT) $(SHARE)/man/man1/woodward.1 $(SHARE)/man/man1/woodward-*.1 \
 		$(SHARE)/man/man5/woodward.toml.5 $(SHARE)/man/man5/woodward-tree.5
 
-# A .deb and an .rpm in target/packages, of this machine's kind.
-packages: build
-	examples/packages binutils rpm
-	units/package/build deb $(PROGRAM) target/packages
-	units/package/build rpm $(PROGRAM) target/packages
+# The program that is packaged and tested. It is linked dynamically, so that it finds users through NSS (LDAP, SSSD).
+PROFILE = release
+HOST_ARCH = $(firstword $(subst -, ,$(HOST)))
+ARCH = $(HOST_ARCH)
+BUILT = $(abspath $(or $(CARGO_TARGET_DIR),target))
+PORTABLE = $(BUILT)/$(ARCH)-unknown-linux-gnu/$(patsubst dev,debug,$(PROFILE))
+portable:
+	units/package/portable $(ARCH) --profile $(PROFILE) --bin woodward
+
+PACKAGES = $(BUILT)/packages
+NOTICES = $(PACKAGES)/THIRD-PARTY-NOTICES
+wheel: portable
+	mkdir -p $(PACKAGES)
+	units/package/notices $(ARCH)-unknown-linux-gnu >$(NOTICES)
+	WOODWARD_WHEEL_PROGRAM=$(PORTABLE)/woodward WOODWARD_WHEEL_NOTICES=$(NOTICES) \
+		python3 -m pip wheel --quiet --no-deps --wheel-dir $(PACKAGES) .
+
+# The program writes its own manual pages and completions, so it must run on this host.
+FORMATS = tar deb rpm
+ifneq ($(and $(filter packages,$(MAKECMDGOALS)),$(filter-out $(HOST_ARCH),$(ARCH))),)
+$(error cannot build packages for $(ARCH) on this host; use make portable or make wheel)
+endif
+packages: wheel
+	$(if $(filter rpm,$(FORMATS)),command -v rpmbuild >/dev/null || examples/packages rpm)
+	units/package/portable $(ARCH) --profile $(PROFILE) --package woodward-c
+	set -e; export NOTICES=$(NOTICES); for format in $(FORMATS); do \
+		units/package/build $$format $(PORTABLE)/woodward $(PACKAGES); \
+		units/package/library $$format $(PORTABLE) $(PACKAGES); done
+
+pip-source-check:
+	tests/clients/install
+	WOODWARD_WHEEL_PROFILE=$(PROFILE) tests/install/pip --compile
+
+aarch64-check: ARCH = aarch64
+aarch64-check: portable
+	tests/install/aarch64 $(PORTABLE)/woodward
 
 # What an init in a container needs and no more: src/cli/small.rs. Static, position-independent. Relocations in the
 # short form, and, where the linker is lld, equal functions once.
@@ -211,9 +246,9 @@ LATER = cluster::alerts:: cluster::array:: cluster::container:: cluster::proof::
 	sites::examples:: sites::hosts:: kills:: keeper_death::killing_the_keeper upgrade::repeated
 ALONE = cluster::engines
 test: needs
-	$(MAKE) --jobs=3 --output-sync=target build small programs
+	$(MAKE) --jobs=3 --output-sync=target portable small programs
 	tests/oracle/live
-	examples/mini-acs/demo
+	WOODWARD=$(PORTABLE)/woodward examples/mini-acs/demo
 	cargo test --package woodward-engine --package woodward-keeper
 	cargo test --package woodward --doc
 	cargo test --package woodward --package woodward-c --lib --bins --test lease --test embed --test capi
@@ -221,7 +256,8 @@ test: needs
 	$(BLACK_BOX) --test-threads=2 $(LATER) $(ALONE:%=--skip %)
 	$(BLACK_BOX) $(ALONE)
 	$(MAKE) small-check
-BLACK_BOX = PROGRAM_UNDER_TEST=$(CURDIR)/target/release/woodward cargo test --package woodward --test main --
+	tests/install/glibc $(PORTABLE)/woodward
+BLACK_BOX = PROGRAM_UNDER_TEST=$(PORTABLE)/woodward cargo test --package woodward --test main --
 
 # A change of a tree or of how units are made shows in the diff of units/generated.
 units:

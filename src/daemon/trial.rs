@@ -62,6 +62,11 @@ pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
     let cannot = |why: String| {
         Problem::with_code(Code::Failed, format!("cannot upgrade to {}: {why}", file.display()))
     };
+    // The new keeper could not watch the services, so it would report them as exited and have them killed.
+    if crate::os::lacks_pidfd_open() {
+        let why = "the services cannot be handed over without the system call pidfd_open (Linux 5.3)";
+        return Err(cannot(why.to_owned()).hint("restart woodward instead, which also restarts the services"));
+    }
     let path = file.to_owned();
     let open = move || {
         // Without this flag, opening a named pipe waits for a writer.

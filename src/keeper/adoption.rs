@@ -59,16 +59,25 @@ impl ProcessIdentity {
     /// Opens a pidfd if the PID still belongs to this process, whether it is running or a zombie.
     pub fn open(&self) -> Option<OwnedFd> {
         let pidfd = sys::pidfd_open(self.pid)?;
-        let same = match sys::pidfd_inode(pidfd.as_raw_fd()) {
+        self.matches(Some(&pidfd)).then_some(pidfd)
+    }
+
+    /// Returns whether the PID still belongs to this process. This also works without `pidfd_open`, which
+    /// RHEL 8 lacks.
+    pub fn exists(&self) -> bool {
+        self.matches(sys::pidfd_open(self.pid).as_ref())
+    }
+
+    fn matches(&self, pidfd: Option<&OwnedFd>) -> bool {
+        match pidfd.and_then(|pidfd| sys::pidfd_inode(pidfd.as_raw_fd())) {
             Some(inode) if self.inode != 0 => inode == self.inode,
-            _ => {
+            _ => ProcStat::read(self.pid).is_some_and(|stat| {
                 // The start time is in clock ticks, so allow one tick of error on each side.
                 let tick = sys::tick_nanos();
-                let born = ProcStat::read(self.pid)?.started.saturating_mul(tick);
+                let born = stat.started.saturating_mul(tick);
                 self.born[0].saturating_sub(tick) <= born && born <= self.born[1].saturating_add(tick)
-            }
-        };
-        same.then_some(pidfd)
+            }),
+        }
     }
 }
 

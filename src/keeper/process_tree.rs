@@ -38,7 +38,7 @@ pub struct Noted {
 /// running. Each is checked against PID reuse. The result is empty if there is no table from this boot.
 pub fn noted(state: &Path) -> Vec<Noted> {
     let marks = saved_table::read_entries(state).unwrap_or_default().into_iter();
-    let alive = marks.filter(|mark| mark.stage == Stage::Alive && mark.identity.open().is_some());
+    let alive = marks.filter(|mark| mark.stage == Stage::Alive && mark.identity.exists());
     alive
         .filter(|mark| ProcStat::read(mark.identity.pid).is_some_and(|stat| !stat.zombie))
         .map(|mark| Noted {

@@ -30,6 +30,8 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
     };
     let (mut tab, past) = TableFile::open(state)?;
     let alive = past.iter().filter(|(_, mark)| mark.stage == Stage::Alive);
+    let running =
+        alive.clone().filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.identity.exists()).count();
     let mut left: Vec<(bool, u64, OwnedFd)> = alive
         .filter_map(|(at, mark)| {
             Some((*at == saved_table::DAEMON_INDEX, mark.start_order, mark.identity.open()?))
@@ -47,7 +49,7 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
         }
     }
     rest();
-    // Without cgroups, the remaining processes are found by their sessions.
+    // Without cgroups or `pidfd_open`, the remaining processes are found by their sessions.
     let noted =
         past.iter().filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.stage == Stage::Alive);
     kill_sessions(noted.map(|(_, mark)| &mark.identity));
@@ -55,14 +57,14 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
         mark.stage = Stage::Idle;
         tab.write(at, &mark);
     }
-    Ok(Ok(left.iter().filter(|(daemon, ..)| !daemon).count()))
+    Ok(Ok(running))
 }
 
 /// Kills all processes in the sessions that `leaders` created. A leader whose PID now belongs to another
 /// process is skipped.
 pub(crate) fn kill_sessions<'i>(leaders: impl Iterator<Item = &'i ProcessIdentity>) {
     let leads = |identity: &&ProcessIdentity| {
-        identity.pid > 1 && (identity.open().is_some() || ProcStat::read(identity.pid).is_none())
+        identity.pid > 1 && (identity.exists() || ProcStat::read(identity.pid).is_none())
     };
     let leaders: Vec<i32> = leaders.filter(leads).map(|identity| identity.pid).collect();
     if leaders.is_empty() {

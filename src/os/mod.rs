@@ -69,6 +69,7 @@ pub use compat::*;
 #[doc(hidden)]
 pub use hosted::{declare_c_host, keeper_main};
 pub use process_list::Members;
+pub(crate) use process_tree::lacks_pidfd_open;
 pub use process_tree::{ends_within, is_suspended};
 pub use program::{group_number, make_directories, user_numbers};
 pub(crate) use socket::is_send_queue_empty;

@@ -32,6 +32,11 @@ fn the_library_is_safe_in_every_kind_of_host() {
 }
 
 #[test]
+fn the_packaged_library_finds_its_packaged_keeper() {
+    run_script("install/library");
+}
+
+#[test]
 fn the_library_does_not_depend_on_the_terminal_ui_mail_tls_or_the_web_console() {
     let tree = Command::new(env!("CARGO"))
         .args(["tree", "--offline", "--package", "woodward-c", "--edges", "normal", "--prefix", "none"])

@@ -6,5 +6,6 @@ mod api;
 mod console;
 mod deploy;
 mod imports;
+mod install;
 mod top;
 mod vm;

@@ -26,6 +26,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Callable
 
+from ._program import find_program
 from .client import Client, FilePath
 from .errors import NO_DAEMON, TRY_AGAIN, Error
 from .model import Row, State
@@ -63,7 +64,7 @@ class Tree(Client):
             self.file = Path(tree).absolute()
         socket = self.directory / "sock"
         super().__init__(socket)
-        self._program = program or os.environ.get("WOODWARD_PROGRAM") or "woodward"
+        self._program = program or find_program()
         self._state = ["--state", str(self.directory / "state")]
         self._variables = [word for name, value in (variables or {}).items() for word in ("--var", f"{name}={value}")]
         # Services that ask a daemon ask this one.
