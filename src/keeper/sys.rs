@@ -59,12 +59,12 @@ pub(crate) unsafe fn clone_into(
             "svc 0",
             "cbnz x0, 2f",
             "mov x29, xzr",
-            "mov x0, x19",
+            "mov x0, x21",
             "blr x20",
             "brk 1",
             "2:",
             in("x8") number, inlateout("x0") a as isize => result, in("x1") b, in("x2") c, in("x3") d, in("x4") e,
-            in("x19") argument, in("x20") entry,
+            in("x21") argument, in("x20") entry,
         );
     }
     result
