@@ -1,6 +1,6 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check
+.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
 
 help:
 	@echo "Build and install"
@@ -33,6 +33,7 @@ help:
 	@echo "  make units-proof     compare random trees under woodward and as units (SEED=1 TREES=1000; root)"
 	@echo "  make units-packages  import and compare the services of 50 Debian packages (root, network)"
 	@echo "  make units-newer     verify the generated units with a newer systemd (root, network)"
+	@echo "  make packages-check  make packages, then install and run them (root)"
 	@echo "  make aarch64-check   cross-compile for aarch64 and test the program in an emulated machine (root)"
 	@echo "  make pip-source-check  let pip compile and install woodward from a git URL"
 	@echo "  make bench           the benchmarks (root, 20 minutes, an idle machine)"
@@ -128,6 +129,12 @@ packages: wheel
 	set -e; export NOTICES=$(NOTICES); for format in $(FORMATS); do \
 		units/package/build $$format $(PORTABLE)/woodward $(PACKAGES); \
 		units/package/library $$format $(PORTABLE) $(PACKAGES); done
+
+# Installs and runs the release builds. `make test` does the same, but with a debug build of the library.
+packages-check: needs packages
+	tests/install/glibc $(PORTABLE)/woodward
+	tests/install/pip $(PORTABLE)/woodward
+	tests/install/library $(PORTABLE) --static
 
 pip-source-check:
 	tests/clients/install

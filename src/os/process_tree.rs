@@ -183,7 +183,8 @@ pub(super) fn pidfd(pid: i32) -> io::Result<OwnedFd> {
 
 /// Returns whether the kernel lacks `pidfd_open`, as RHEL 8 does, or a container runtime blocks the call.
 pub(crate) fn lacks_pidfd_open() -> bool {
-    pidfd(std::process::id() as i32).is_err_and(|e| matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)))
+    pidfd(std::process::id() as i32)
+        .is_err_and(|e| matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)))
 }
 
 /// Waits up to `time` for a process to exit, and returns whether it has.

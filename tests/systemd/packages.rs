@@ -58,7 +58,11 @@ fn package(kind: &str, version: &str, directory: &Path) -> PathBuf {
 
 /// Runs a command that builds a package, and returns the path that it prints.
 fn build_package(command: &mut Command) -> PathBuf {
-    let out = command.env("COMPRESS", "gzip").env("DPKG_DEB_COMPRESSOR_LEVEL", "1").output().expect("it can be started");
+    let out = command
+        .env("COMPRESS", "gzip")
+        .env("DPKG_DEB_COMPRESSOR_LEVEL", "1")
+        .output()
+        .expect("it can be started");
     assert!(out.status.success(), "{}", text(&out));
     let path = PathBuf::from(String::from_utf8_lossy(&out.stdout).trim());
     assert!(path.exists(), "{}", text(&out));
