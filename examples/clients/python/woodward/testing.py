@@ -10,8 +10,8 @@
 ... ''') as site:
 ...     site.restart("mount")
 
-With pytest, the fixture `woodward_tree` makes them, and ends them with the test. The program is `woodward` of the search path,
-or what `WOODWARD_PROGRAM` names.
+With pytest, the fixture `woodward_tree` starts such trees and stops them after the test. The program is the one that
+`WOODWARD_PROGRAM` names, or else the one from the wheel, or else `woodward` from the search path.
 """
 
 from __future__ import annotations
