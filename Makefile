@@ -1,6 +1,6 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
+.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs programs bench bench-parts units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
 
 help:
 	@echo "Build and install"
@@ -22,6 +22,7 @@ help:
 	@echo "  make check           the quick tests; needs no root and installs nothing"
 	@echo "  make test            all tests; needs root and installs about 1 GB of packages"
 	@echo "  make lint            all linters"
+	@echo "  make embed-check     the tests of the Rust library, without default features"
 	@echo "  make units           regenerate units/generated from the trees in supervisors"
 	@echo "Long runs"
 	@echo "  make operator-proof  random commands and crashes on random trees (SEED=1 COUNT=2000)"
@@ -209,7 +210,15 @@ lint-rust:
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
 
-lint: lint-rust
+# Cargo unifies features, so woodward must compile with those of ractor that an embedding program may turn on.
+lint-ractor:
+	cargo check --quiet --lib --no-default-features --features ractor/cluster,ractor/async-trait
+
+# The tests of a program that embeds woodward without default features, as the guide recommends.
+embed-check:
+	cargo test --package woodward --no-default-features --test embed
+
+lint: lint-rust lint-ractor
 	RUSTDOCFLAGS="-D warnings" cargo doc --quiet --workspace --no-deps
 	cargo package --quiet --workspace --no-verify --allow-dirty
 	tests/lint/run

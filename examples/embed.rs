@@ -42,8 +42,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let tree = Supervisor::new("observatory").child(camera).child(clock.watchdog(2 * SECOND));
     let running = Builder::new(tree).console(true).start().await?;
     println!(
-        "everything is running; the driver exits every three seconds, so its supervisor will eventually give up"
+        "everything is running; the driver exits every three seconds, so the tree will eventually give up"
     );
-    println!("ended: {:?}", running.stop_on_signals().await?);
-    Ok(())
+    Ok(running.wait_with_signals().await?)
 }

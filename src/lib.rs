@@ -2,7 +2,7 @@
 //!
 //! This crate is both the `woodward` program and a library. The library's API is the [`embed`] module, which
 //! runs a supervision tree inside your own program. Its children can be operating system processes
-//! ([`embed::Service`]) and async tasks ([`embed::Task`]).
+//! ([`embed::Service`]) and async tasks or ractor actors ([`embed::Task`]).
 //!
 //! ```
 //! use woodward::embed::{Builder, Service, Strategy, Supervisor, Task};

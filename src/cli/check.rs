@@ -52,7 +52,7 @@ fn check_all(args: Args) -> Result<Code, Failure> {
     let mut ok = true;
     let (mut plans, mut results) = (Vec::new(), Vec::new());
     for file in &files {
-        let checked = check(file, &options, args.strict);
+        let checked = check(file, &options, args.strict, uses_defaults || args.init);
         if !args.json {
             report::print(&checked.text);
         }
@@ -119,11 +119,11 @@ struct Checked {
     plan: Option<Plan>,
 }
 
-fn check(file: &Path, options: &Options, strict: bool) -> Checked {
-    let (plan, diagnostics) = match tree::load(file, options) {
-        Ok((plan, warnings)) => (Some(plan), warnings),
-        Err(errors) => (None, errors),
-    };
+/// Checks one file. A file that is `for_daemon` may not have tasks, which only an embedding program can run.
+fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Checked {
+    let tree::Reading { plan, diagnostics, .. } =
+        if for_daemon { tree::read(file, options) } else { tree::read_with_tasks(file, options, false) };
+    let tasks = plan.iter().flat_map(|plan| &plan.workers).filter(|worker| worker.task).count();
     let mut text: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
     let missing = plan.as_ref().map(container::missing_images).unwrap_or_default();
     text.extend(missing.iter().map(|missing| format!("warning: {missing}\n")));
@@ -131,10 +131,16 @@ fn check(file: &Path, options: &Options, strict: bool) -> Checked {
     let note = plan.as_ref().and_then(|plan| escalation_note(plan, file));
     match &plan {
         Some(plan) => {
-            let services = count(plan.workers.len(), "service");
+            let mut services = count(plan.workers.len() - tasks, "service");
+            if tasks > 0 {
+                services += &format!(", {}", count(tasks, "task"));
+            }
             let summary =
                 if diagnostics.is_empty() { "no errors".to_owned() } else { format!("no errors, {summary}") };
             text += &format!("{}: {services}, {summary}\n", file.display());
+            if tasks > 0 {
+                text += "note: only a program that embeds this tree can run it, because it has tasks\n";
+            }
             text += note.as_deref().unwrap_or_default();
         }
         None => text += &format!("{summary}; nothing was changed\n"),
@@ -145,7 +151,8 @@ fn check(file: &Path, options: &Options, strict: bool) -> Checked {
         "file": file.display().to_string(),
         "ok": ok,
         "tree": plan.as_ref().map(|plan| plan.tree.id.to_string()),
-        "services": plan.as_ref().map(|plan| plan.workers.len()),
+        "services": plan.as_ref().map(|plan| plan.workers.len() - tasks),
+        "tasks": plan.as_ref().map(|_| tasks),
         "diagnostics": diagnostics.iter().map(diagnostic_json).chain(missing).collect::<Vec<_>>(),
         "note": note.as_deref().map(|note| note.trim_start_matches("note: ").trim_end()),
     });
@@ -232,16 +239,20 @@ fn count(n: usize, what: &str) -> String {
 /// Reads a tree file for a command that needs its plan. Errors go to standard output, in the format of
 /// `check`.
 pub fn read_tree(file: &Path, options: &Options) -> Result<(tree::Reading, Plan), Failure> {
-    read_tree_with_format(file, options, false)
+    plan_or_errors(file, tree::read(file, options), false)
 }
 
-/// Like [`read_tree`]. With `json`, errors go to standard error, so that standard output has only JSON.
+/// Like [`read_tree`], for a command that only describes the tree, which may therefore have tasks. With
+/// `json`, errors go to standard error, so that standard output has only JSON.
 pub fn read_tree_with_format(
     file: &Path,
     options: &Options,
     json: bool,
 ) -> Result<(tree::Reading, Plan), Failure> {
-    let mut reading = tree::read(file, options);
+    plan_or_errors(file, tree::read_with_tasks(file, options, true), json)
+}
+
+fn plan_or_errors(file: &Path, mut reading: tree::Reading, json: bool) -> Result<(tree::Reading, Plan), Failure> {
     match reading.plan.take() {
         Some(plan) => Ok((reading, plan)),
         None => {

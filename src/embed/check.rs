@@ -8,6 +8,10 @@ use std::time::Duration;
 use crate::plan::{Check, Health, Probe};
 use crate::runtime::task::{CHECK_PREFIX, CheckFn};
 
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
+const DEFAULT_MISSES: u32 = 3;
+
 /// A readiness or health check that calls a closure. Create it with [`check()`].
 ///
 /// The timing methods apply only when it is passed to [`Child::health`](super::Child::health).
@@ -25,8 +29,8 @@ pub struct OwnCheck {
 #[derive(Clone, Debug)]
 pub struct Condition(pub(super) CheckSpec<Probe>);
 
-/// A health check for [`Child::health`](super::Child::health). It converts from a [`Health`] or from the
-/// result of [`check()`].
+/// A health check for [`Child::health`](super::Child::health). It converts from a [`Probe`], a
+/// [`Health`] or the result of [`check()`].
 #[derive(Clone, Debug)]
 pub struct Checks(pub(super) CheckSpec<Health>);
 
@@ -41,10 +45,22 @@ pub(super) struct CheckSpec<T> {
 ///
 /// The closure runs on the runtime in which [`Builder::start`](super::Builder::start) was called. A panic
 /// counts as a failed check. Keep the error message to one short line, because `woodward status` and
-/// `woodward why` show it.
+/// `woodward why` show it. The error is formatted with `{:#}`, which includes the causes of an
+/// `anyhow::Error`. For other error types, use [`error_chain`](super::error_chain) to keep them.
 ///
 /// As a health check, it runs every 10 s with a timeout of 3 s, and the child is unhealthy after 3
 /// consecutive failures. The methods of [`OwnCheck`] change these defaults.
+///
+/// # Examples
+/// ```
+/// use std::time::Duration;
+/// use woodward::embed::{Service, check};
+///
+/// async fn ping() -> std::io::Result<()> {
+///     tokio::net::TcpStream::connect("127.0.0.1:4000").await.map(drop)
+/// }
+/// let mount = Service::new("mount", ["mountd"]).ready(check(ping), Duration::from_secs(30)).health(check(ping));
+/// ```
 pub fn check<F, E>(ask: impl Fn() -> F + Send + Sync + 'static) -> OwnCheck
 where
     F: Future<Output = Result<(), E>> + Send + 'static,
@@ -52,9 +68,9 @@ where
 {
     OwnCheck {
         closure: box_check(ask),
-        every: Duration::from_secs(10),
-        timeout: Duration::from_secs(3),
-        misses: 3,
+        every: DEFAULT_INTERVAL,
+        timeout: DEFAULT_TIMEOUT,
+        misses: DEFAULT_MISSES,
         start_after: Duration::ZERO,
     }
 }
@@ -66,30 +82,65 @@ where
 {
     Arc::new(move || {
         let answer = ask();
-        Box::pin(async move { answer.await.map_err(|error| error.to_string()) })
+        Box::pin(async move { answer.await.map_err(|error| format!("{error:#}")) })
     })
 }
 
 impl OwnCheck {
     /// Sets the interval from the start of one health check to the start of the next. The default is 10 s.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::check;
+    ///
+    /// # async fn ping() -> std::io::Result<()> { Ok(()) }
+    /// let health = check(ping).every(Duration::from_secs(1));
+    /// ```
     pub fn every(mut self, time: Duration) -> OwnCheck {
         self.every = time;
         self
     }
 
     /// Sets how long one health check may take before it counts as failed. The default is 3 s.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::check;
+    ///
+    /// # async fn ping() -> std::io::Result<()> { Ok(()) }
+    /// let health = check(ping).timeout(Duration::from_millis(500));
+    /// ```
     pub fn timeout(mut self, time: Duration) -> OwnCheck {
         self.timeout = time;
         self
     }
 
     /// Sets how many consecutive failures make the child unhealthy. The default is 3, and the minimum is 1.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::check;
+    ///
+    /// # async fn ping() -> std::io::Result<()> { Ok(()) }
+    /// let health = check(ping).misses(1);
+    /// ```
     pub fn misses(mut self, misses: u32) -> OwnCheck {
         self.misses = misses.max(1);
         self
     }
 
     /// Sets a delay between the child becoming ready and its first health check. By default, there is none.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::check;
+    ///
+    /// # async fn ping() -> std::io::Result<()> { Ok(()) }
+    /// let health = check(ping).start_after(Duration::from_secs(60));
+    /// ```
     pub fn start_after(mut self, time: Duration) -> OwnCheck {
         self.start_after = time;
         self
@@ -111,6 +162,18 @@ impl From<OwnCheck> for Condition {
 impl From<Health> for Checks {
     fn from(definition: Health) -> Checks {
         Checks(CheckSpec { definition, closure: None })
+    }
+}
+
+impl From<Probe> for Checks {
+    fn from(probe: Probe) -> Checks {
+        Checks::from(Health {
+            check: Check::Probe(probe),
+            every: DEFAULT_INTERVAL,
+            timeout: DEFAULT_TIMEOUT,
+            misses: DEFAULT_MISSES,
+            start_after: Duration::ZERO,
+        })
     }
 }
 

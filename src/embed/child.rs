@@ -1,7 +1,10 @@
 //! Builders for services, tasks and supervisors, and their conversion into a plan. The defaults are OTP's.
 
+use std::error::Error;
+use std::ffi::OsStr;
 use std::fmt::{self, Debug};
 use std::future::Future;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +17,7 @@ use crate::plan::{
 };
 use crate::runtime::branch::Branch;
 use crate::runtime::task::{Body, CHECK_PREFIX, CheckFn, Context, Outcome, Tasks};
+use crate::values::encoding;
 use spec::{AutoShutdown, Backoff, Exhausted, InitialStart, Order, Restart, Shutdown, Strategy};
 
 /// The definition of a child of a supervisor. Use it through the aliases [`Service`], [`Task`] and
@@ -91,6 +95,14 @@ pub struct Group {
 }
 
 /// A child of any kind. Services, tasks and supervisors all convert into it.
+///
+/// # Examples
+/// ```
+/// use woodward::embed::{AnyChild, Service, Supervisor};
+///
+/// let children: Vec<AnyChild> = vec![Service::new("mount", ["sleep", "1000"]).into(), Supervisor::new("cameras").into()];
+/// let site = children.into_iter().fold(Supervisor::new("site"), Supervisor::child);
+/// ```
 #[derive(Clone, Debug)]
 pub enum AnyChild {
     /// An operating system process.
@@ -116,6 +128,13 @@ impl<K> Child<K> {
     }
 
     /// Sets a free-text description of the child.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let mount = Service::new("mount", ["sleep", "1000"]).description("Drives both axes");
+    /// ```
     pub fn description(mut self, text: impl Into<String>) -> Self {
         self.description = Some(text.into());
         self
@@ -123,6 +142,14 @@ impl<K> Child<K> {
 
     /// Sets the restart type, which decides after which exits the child is restarted. The default is
     /// [`Restart::Permanent`].
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Restart, Service};
+    ///
+    /// // The calibration is repeated only if it fails.
+    /// let calibration = Service::new("calibration", ["true"]).restart(Restart::Transient);
+    /// ```
     pub fn restart(mut self, restart: Restart) -> Self {
         self.restart = restart;
         self
@@ -132,6 +159,17 @@ impl<K> Child<K> {
     /// [`Child::auto_shutdown`]).
     ///
     /// The child must not be permanent, and its supervisor must have automatic shutdown enabled.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{AutoShutdown, Builder, Restart, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let exposure = Service::new("exposure", ["true"]).restart(Restart::Transient).significant();
+    /// let night = Supervisor::new("night").auto_shutdown(AutoShutdown::AnySignificant).child(exposure);
+    /// Builder::new(night).start().await?.wait().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn significant(mut self) -> Self {
         self.significant = true;
         self
@@ -139,6 +177,15 @@ impl<K> Child<K> {
 
     /// Sets how long the child may take to stop before it is killed. The default is 5 s, or
     /// [`Shutdown::Infinity`] for a supervisor.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{Service, Shutdown};
+    ///
+    /// // The mount needs time to park.
+    /// let mount = Service::new("mount", ["sleep", "1000"]).shutdown(Shutdown::Time(Duration::from_secs(90)));
+    /// ```
     pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
         self.shutdown = shutdown;
         self
@@ -147,12 +194,33 @@ impl<K> Child<K> {
     /// Names the siblings, by ID, that must be ready before this child starts.
     ///
     /// If any child uses this, its supervisor starts its children in dependency order instead of list order.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Service, Supervisor};
+    ///
+    /// let service = |id| Service::new(id, ["sleep", "1000"]);
+    /// // The mount and the camera start at the same time.
+    /// let site = Supervisor::new("site")
+    ///     .child(service("guider").after(["mount", "camera"]))
+    ///     .child(service("mount"))
+    ///     .child(service("camera"));
+    /// ```
     pub fn after<I: Into<String>>(mut self, siblings: impl IntoIterator<Item = I>) -> Self {
         self.after.extend(siblings.into_iter().map(Into::into));
         self
     }
 
     /// Sets the delays between restarts. By default, a child is restarted at once, as in OTP.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{Backoff, Service};
+    ///
+    /// let backoff = Backoff { first: Duration::from_millis(500), ..Backoff::default() };
+    /// let mount = Service::new("mount", ["sleep", "1000"]).backoff(backoff);
+    /// ```
     pub fn backoff(mut self, backoff: Backoff) -> Self {
         self.backoff = Some(backoff);
         self
@@ -176,6 +244,20 @@ impl<K: Worker> Child<K> {
     /// this child wait until it is ready.
     ///
     /// By default, a child is ready as soon as it has started.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{Builder, Probe, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let mount = Service::new("mount", ["sh", "-c", "echo homed; exec sleep 1000"])
+    ///     .ready(Probe::Log("homed".to_owned()), Duration::from_secs(60));
+    /// let running = Builder::new(Supervisor::new("site").child(mount)).start().await?;
+    /// assert!(running.ready().await);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn ready(mut self, condition: impl Into<Condition>, within: Duration) -> Self {
         let Condition(condition) = condition.into();
         let work = self.kind.work();
@@ -188,8 +270,19 @@ impl<K: Worker> Child<K> {
     /// Sets a health check that is repeated once the child is ready. An unhealthy child is stopped and then
     /// treated as if it had crashed.
     ///
+    /// A [`Probe`] is run every 10 s with a timeout of 3 s, and 3 consecutive failures make the child
+    /// unhealthy. Pass a [`Health`] for other times. [`Builder::start`](super::Builder::start) refuses a probe
+    /// that cannot be repeated, such as [`Probe::Log`].
+    ///
     /// A child has either a health check or a [watchdog](Child::watchdog). The later call replaces the
     /// earlier one.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Probe, Service};
+    ///
+    /// let mount = Service::new("mount", ["mountd", "--port", "4000"]).health(Probe::Tcp("127.0.0.1:4000".to_owned()));
+    /// ```
     pub fn health(mut self, checks: impl Into<Checks>) -> Self {
         let Checks(checks) = checks.into();
         let work = self.kind.work();
@@ -202,6 +295,14 @@ impl<K: Worker> Child<K> {
     /// service sends `WATCHDOG=1` with sd_notify.
     ///
     /// This replaces any [health check](Child::health).
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::Service;
+    ///
+    /// let mount = Service::new("mount", ["mountd", "--sd-notify"]).watchdog(Duration::from_secs(5));
+    /// ```
     pub fn watchdog(self, time: Duration) -> Self {
         let (every, timeout, start_after) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
         self.health(Health { check: Check::Watchdog(time), every, timeout, misses: 1, start_after })
@@ -211,6 +312,18 @@ impl<K: Worker> Child<K> {
 impl Child<Process> {
     /// Creates a service from a program and its arguments. The program runs without a shell and inherits this
     /// program's environment. A name without a slash is looked up in `PATH`.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let mount = Service::new("mount", ["sleep", "1000"]);
+    /// let running = Builder::new(Supervisor::new("site").child(mount)).start().await?;
+    /// assert!(running.status().row("site/mount").is_some_and(|row| row.pid.is_some()));
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn new<I: Into<String>>(id: impl Into<String>, command: impl IntoIterator<Item = I>) -> Service {
         let mut environment: Vec<_> = crate::os::own_environment().collect();
         environment.sort();
@@ -227,7 +340,78 @@ impl Child<Process> {
         Child::with_kind(id, Process(Work { plan, worker, checks: Vec::new() }), shutdown)
     }
 
+    /// Creates a service from a program alone, like [`std::process::Command::new`]. The program can be a
+    /// [`Path`](std::path::Path), and need not be UTF-8. Add its arguments with [`arg`](Child::arg) and
+    /// [`args`](Child::args).
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let prefix = std::path::Path::new("/opt/site");
+    /// let mount = Service::program("mount", prefix.join("bin/mountd"));
+    /// ```
+    pub fn program(id: impl Into<String>, program: impl AsRef<OsStr>) -> Service {
+        Service::new(id, [plan_text(program)])
+    }
+
+    /// Appends an argument to the command. It can be a [`Path`](std::path::Path), and need not be UTF-8.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let device = std::path::PathBuf::from("/dev/ttyUSB0");
+    /// let mount = Service::program("mount", "mountd").arg("--device").arg(device);
+    /// ```
+    pub fn arg(self, argument: impl AsRef<OsStr>) -> Service {
+        self.args([argument])
+    }
+
+    /// Appends several arguments to the command.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let mount = Service::program("mount", "mountd").args(["--port", "4000"]);
+    /// ```
+    pub fn args(self, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Service {
+        self.plan(|plan| plan.command.extend(arguments.into_iter().map(plan_text)))
+    }
+
+    /// Like [`environment`](Child::environment), for a value that is a [`Path`](std::path::Path) or not UTF-8.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let camera = Service::new("camera", ["camerad"]).env("FRAMES", std::env::temp_dir());
+    /// ```
+    pub fn env(self, name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Service {
+        self.environment(plan_text(name), plan_text(value))
+    }
+
+    /// Sets the working directory of the service. Its start fails if the directory does not exist.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let camera = Service::new("camera", ["camerad"]).working_directory("/var/lib/frames");
+    /// ```
+    pub fn working_directory(self, directory: impl Into<PathBuf>) -> Service {
+        self.plan(|plan| plan.working_directory = Some(directory.into()))
+    }
+
     /// Sets an environment variable of the service, in addition to those that it inherits.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let mount = Service::new("mount", ["mountd"]).environment("TZ", "UTC");
+    /// ```
     pub fn environment(mut self, name: impl Into<String>, value: impl Into<String>) -> Service {
         let (name, value) = (name.into(), value.into());
         let environment = Arc::make_mut(&mut self.kind.0.plan.environment);
@@ -238,23 +422,52 @@ impl Child<Process> {
     }
 
     /// Restricts the service, for example with no new privileges, a private `/tmp` or a read-only system.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Sandbox, Service};
+    ///
+    /// let sandbox = Sandbox { no_new_privileges: true, ..Sandbox::default() };
+    /// let mount = Service::new("mount", ["mountd"]).sandbox(sandbox);
+    /// ```
     pub fn sandbox(self, sandbox: Sandbox) -> Service {
         self.plan(|plan| plan.sandbox = sandbox)
     }
 
     /// Limits the service's memory (in bytes), CPU and number of processes. This needs cgroups that the
     /// current user can write to.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Resources, Service};
+    ///
+    /// let limits = Resources { memory_max: Some(512 << 20), ..Resources::default() };
+    /// let camera = Service::new("camera", ["camerad"]).resources(limits);
+    /// ```
     pub fn resources(self, resources: Resources) -> Service {
         self.plan(|plan| plan.resources = resources)
     }
 
     /// Changes the service's [`WorkerPlan`] directly, for options that have no method of their own.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// // Stop the service with SIGINT instead of SIGTERM.
+    /// let camera = Service::new("camera", ["camerad"]).plan(|plan| plan.stop.signal = libc::SIGINT);
+    /// ```
     pub fn plan(mut self, change: impl FnOnce(&mut WorkerPlan)) -> Service {
         let Work { plan, worker, .. } = &mut self.kind.0;
         change(plan);
         worker.ends.stop_signal = plan.stop.signal;
         self
     }
+}
+
+/// Encodes a string for a plan, from which the service gets the same bytes.
+fn plan_text(text: impl AsRef<OsStr>) -> String {
+    encoding::from_bytes(text.as_ref().as_encoded_bytes())
 }
 
 impl Child<Routine> {
@@ -264,6 +477,20 @@ impl Child<Routine> {
     /// When the task is to stop, [`Context::stopped`] resolves. If the task is still running after its
     /// [shutdown timeout](Child::shutdown), its future is dropped at the next `.await`. A task that blocks
     /// its thread cannot be dropped, and is abandoned instead.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Supervisor, Task};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let guider = Task::new("guider", |task| async move {
+    ///     task.stopped().await;
+    ///     Ok(())
+    /// });
+    /// let running = Builder::new(Supervisor::new("site").child(guider)).start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn new<F>(id: impl Into<String>, body: impl Fn(Context) -> F + Send + Sync + 'static) -> Task
     where
         F: Future<Output = Outcome> + Send + 'static,
@@ -273,11 +500,61 @@ impl Child<Routine> {
         Child::with_kind(id, Routine { body: box_body(body), work }, Shutdown::Time(Duration::from_secs(5)))
     }
 
+    /// Like [`Task::new`], for a function with its own error type, such as `anyhow::Error` or
+    /// [`std::io::Error`]. The error's sources are kept.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Context, Task};
+    ///
+    /// async fn guide(task: Context) -> std::io::Result<()> {
+    ///     let _socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await?;
+    ///     task.stopped().await;
+    ///     Ok(())
+    /// }
+    /// let guider = Task::from_fn("guider", guide);
+    /// ```
+    pub fn from_fn<F, E>(id: impl Into<String>, body: impl Fn(Context) -> F + Send + Sync + 'static) -> Task
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>> + 'static,
+    {
+        Task::new(id, move |context| to_outcome(body(context)))
+    }
+
     /// Makes the task ready only when it calls [`Context::ready`], which it must do `within` this time. By
     /// default, a task is ready as soon as it has started.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{Builder, Supervisor, Task};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let camera = Task::new("camera", |task| async move {
+    ///     // Cool the sensor down here.
+    ///     task.ready();
+    ///     task.stopped().await;
+    ///     Ok(())
+    /// });
+    /// let tree = Supervisor::new("site").child(camera.notifies(Duration::from_secs(600)));
+    /// let running = Builder::new(tree).start().await?;
+    /// assert!(running.ready().await);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn notifies(self, within: Duration) -> Task {
         self.ready(Probe::Notify, within)
     }
+}
+
+/// Boxes the error of a task.
+pub(super) async fn to_outcome<F, E>(task: F) -> Outcome
+where
+    F: Future<Output = Result<(), E>>,
+    E: Into<Box<dyn Error + Send + Sync>>,
+{
+    task.await.map_err(Into::into)
 }
 
 /// Boxes a task function for the dispatcher.
@@ -290,12 +567,31 @@ where
 
 impl Child<Group> {
     /// Creates a supervisor without children.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let running = Builder::new(Supervisor::new("site")).start().await?;
+    /// assert_eq!(running.status().rows().count(), 1);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn new(id: impl Into<String>) -> Supervisor {
         let flags = spec::Supervisor::default();
         Child::with_kind(id, Group { flags, children: Vec::new() }, Shutdown::Infinity)
     }
 
     /// Appends a child. Children start in the order in which they are added, and stop in reverse order.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Service, Supervisor};
+    ///
+    /// let cameras = Supervisor::new("cameras").child(Service::new("left", ["camerad", "0"]));
+    /// let site = Supervisor::new("site").child(Service::new("mount", ["mountd"])).child(cameras);
+    /// ```
     pub fn child(mut self, child: impl Into<AnyChild>) -> Supervisor {
         self.kind.children.push(child.into());
         self
@@ -306,6 +602,17 @@ impl Child<Group> {
     /// With [`Strategy::SimpleOneForOne`], the supervisor must have exactly one service or task, which serves
     /// as a template. Nothing runs until you call
     /// [`Control::start_instance`](super::Control::start_instance).
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Service, Strategy, Supervisor};
+    ///
+    /// // A crash of the mount also restarts the guider, but not the other way round.
+    /// let site = Supervisor::new("site")
+    ///     .strategy(Strategy::RestForOne)
+    ///     .child(Service::new("mount", ["mountd"]))
+    ///     .child(Service::new("guider", ["guiderd"]));
+    /// ```
     pub fn strategy(mut self, strategy: Strategy) -> Supervisor {
         self.kind.flags.strategy = strategy;
         self
@@ -315,6 +622,14 @@ impl Child<Group> {
     /// The default is 1 restart in 5 s.
     ///
     /// `period` is rounded down to whole seconds, with a minimum of 1 s.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::Supervisor;
+    ///
+    /// let site = Supervisor::new("site").intensity(10, Duration::from_secs(60));
+    /// ```
     pub fn intensity(mut self, intensity: u32, period: Duration) -> Supervisor {
         self.kind.flags.intensity = intensity;
         self.kind.flags.period = u32::try_from(period.as_secs()).unwrap_or(u32::MAX).max(1);
@@ -323,6 +638,17 @@ impl Child<Group> {
 
     /// Sets whether the supervisor shuts down when its [significant](Child::significant) children exit
     /// normally. The default is [`AutoShutdown::Never`].
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{AutoShutdown, Restart, Service, Supervisor};
+    ///
+    /// let exposure = |id| Service::new(id, ["true"]).restart(Restart::Transient).significant();
+    /// let night = Supervisor::new("night")
+    ///     .auto_shutdown(AutoShutdown::AllSignificant)
+    ///     .child(exposure("red"))
+    ///     .child(exposure("blue"));
+    /// ```
     pub fn auto_shutdown(mut self, auto_shutdown: AutoShutdown) -> Supervisor {
         self.kind.flags.auto_shutdown = auto_shutdown;
         self
@@ -330,6 +656,14 @@ impl Child<Group> {
 
     /// Sets what happens if a child's first start fails. The default is [`InitialStart::Fail`], which makes
     /// the supervisor's own start fail.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{InitialStart, Supervisor};
+    ///
+    /// // A failed first start is retried, like a crash.
+    /// let site = Supervisor::new("site").initial_start(InitialStart::Retry);
+    /// ```
     pub fn initial_start(mut self, initial_start: InitialStart) -> Supervisor {
         self.kind.flags.initial_start = initial_start;
         self
@@ -337,6 +671,14 @@ impl Child<Group> {
 
     /// Sets what happens when the supervisor exceeds its restart limit. The default is
     /// [`Exhausted::Escalate`].
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Exhausted, Supervisor};
+    ///
+    /// // If the cameras keep crashing, they stay down and the rest of the tree keeps running.
+    /// let cameras = Supervisor::new("cameras").exhausted(Exhausted::Park);
+    /// ```
     pub fn exhausted(mut self, exhausted: Exhausted) -> Supervisor {
         self.kind.flags.exhausted = exhausted;
         self
@@ -475,24 +817,30 @@ impl Planner {
                 if child.kind.0.plan.command.is_empty() {
                     return Err(BuildError { path, why: "its command is empty".to_owned() });
                 }
-                child.spec(self.worker(path, &child.description, &child.kind.0))
+                child.spec(self.worker(path, &child.description, &child.kind.0)?)
             }
             AnyChild::Task(child) => {
                 self.branch.bodies.push((path.clone(), child.kind.body.clone()));
-                child.spec(self.worker(path, &child.description, &child.kind.work))
+                child.spec(self.worker(path, &child.description, &child.kind.work)?)
             }
         })
     }
 
-    fn worker(&mut self, path: String, description: &Option<String>, work: &Work) -> spec::Kind {
+    fn worker(&mut self, path: String, description: &Option<String>, work: &Work) -> Result<spec::Kind, BuildError> {
         let Work { plan, mut worker, checks } = work.clone();
+        if let Some(Health { check: Check::Probe(probe), .. }) = &plan.health
+            && !probe.repeats()
+        {
+            let why = "its health check must be a probe that can be repeated: Tcp, Unix, Http, Exec or Corbaloc";
+            return Err(BuildError { path, why: why.to_owned() });
+        }
         worker.ready.probe = plan.ready.is_some() || !plan.after_ready.is_empty();
         worker.key =
             Key(u32::try_from(self.workers.len()).expect("the tree has too many services and tasks"));
         let named = checks.into_iter().map(|(name, ask)| (format!("{path}{name}"), ask));
         self.branch.checks.extend(named);
         self.workers.push(WorkerPlan { path, description: description.clone(), ..plan });
-        spec::Kind::Worker(worker)
+        Ok(spec::Kind::Worker(worker))
     }
 }
 

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::broadcast::{
-    self,
-    error::{RecvError, TryRecvError},
-};
+use tokio::sync::broadcast::{self, error::TryRecvError};
 use tokio::sync::watch;
 use woodward_engine::effect::ErrorKind;
 use woodward_engine::{Reply, Verb};
 
+use super::events::{Events, supervision_ended};
 use super::{AnyChild, BuildError, Event, Row, State, View, child};
+use crate::control::resolve;
 use crate::record::Who;
 use crate::record::format::is_within;
 use crate::runtime::{Closed, Handle, InstanceError};
@@ -22,17 +21,44 @@ const REQUESTER: &str = "the program";
 /// A handle that inspects and controls a running tree. Get it from
 /// [`Running::control`](super::Running::control).
 ///
-/// It is cheap to clone, and its methods can be called from any thread and any runtime. Children are
-/// addressed by their full path, such as `site/cameras/left`.
+/// It is cheap to clone, and its methods can be called from any thread and any runtime. A child is
+/// addressed by its full path, such as `site/cameras/left`, or by an end of that path that is unique, such as
+/// `left`.
+///
+/// # Examples
+/// ```
+/// # use woodward::embed::{Builder, Service, Supervisor};
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+/// # assert!(running.ready().await);
+/// let control = running.control();
+/// tokio::spawn(async move { control.restart("mount").await }).await??;
+/// # running.stop().await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Control {
     pub(super) handle: Handle,
+    /// The ID of the root supervisor.
+    pub(super) root: Arc<str>,
     /// The sender is dropped when the tree is no longer supervised.
     pub(super) supervised: watch::Receiver<()>,
 }
 
 /// The error of a [`Control`] operation. It is displayed as, for example,
 /// `cannot restart site/poller: its start failed`.
+///
+/// # Examples
+/// ```
+/// # use woodward::embed::{Builder, Service, Supervisor};
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+/// # assert!(running.ready().await);
+/// let refused = running.restart("dome").await.unwrap_err();
+/// assert_eq!(refused.to_string(), "cannot restart dome: there is no such child");
+/// # running.stop().await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot {verb} {path}: {why}")]
 #[non_exhaustive]
@@ -51,8 +77,20 @@ impl Control {
     ///
     /// # Errors
     /// Fails if there is no such child, if its start fails, or if the tree is stopping.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// running.stop_child("mount").await?;
+    /// running.start_child_again("mount").await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn start_child_again(&self, path: &str) -> Result<(), Refused> {
-        self.request("start", path, path, Verb::Start).await
+        self.command("start", path, Verb::Start).await
     }
 
     /// Stops a child and keeps it down until [`Control::start_child_again`] is called. Returns when the child
@@ -60,8 +98,22 @@ impl Control {
     ///
     /// # Errors
     /// Fails if there is no such child or if the tree is stopping.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::State;
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// running.stop_child("mount").await?;
+    /// assert_eq!(running.status().row("site/mount").map(|row| row.state), Some(State::Stopped));
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn stop_child(&self, path: &str) -> Result<(), Refused> {
-        self.request("stop", path, path, Verb::Stop { with_dependents: false }).await
+        self.command("stop", path, Verb::Stop { with_dependents: false }).await
     }
 
     /// Restarts a child, together with the siblings that its crash would restart. This does not count toward
@@ -70,8 +122,22 @@ impl Control {
     /// # Errors
     /// Fails if there is no such child, if it is stopped or held, if its start fails, or if the tree is
     /// stopping.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// let pid = || running.status().row("site/mount").and_then(|row| row.pid);
+    /// let before = pid();
+    /// running.restart("mount").await?;
+    /// assert_ne!(pid(), before);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn restart(&self, path: &str) -> Result<(), Refused> {
-        self.request("restart", path, path, Verb::Restart { only: false }).await
+        self.command("restart", path, Verb::Restart { only: false }).await
     }
 
     /// Suspends automatic restarts at and below `path`, for example during maintenance. Running children are
@@ -81,17 +147,43 @@ impl Control {
     ///
     /// # Errors
     /// Fails if there is no such child or if the tree is stopping.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// running.hold("mount", Some(Duration::from_secs(3600))).await?;
+    /// assert!(running.status().row("site/mount").is_some_and(|row| row.held.is_some()));
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn hold(&self, path: &str, time: Option<Duration>) -> Result<(), Refused> {
         let until = time.map(|time| self.handle.now() + time);
-        self.request("hold", path, path, Verb::Hold { until }).await
+        self.command("hold", path, Verb::Hold { until }).await
     }
 
     /// Ends a [hold](Control::hold), and starts the children that would have been restarted during it.
     ///
     /// # Errors
     /// Fails if there is no such child or if the tree is stopping.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// running.hold("mount", None).await?;
+    /// running.release("mount").await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn release(&self, path: &str) -> Result<(), Refused> {
-        self.request("release", path, path, Verb::Release).await
+        self.command("release", path, Verb::Release).await
     }
 
     /// Adds a service, task or supervisor as the last child of the supervisor at the given path, and starts
@@ -103,8 +195,23 @@ impl Control {
     /// # Errors
     /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
     /// or if its start fails. The child is not added in that case.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    /// # use woodward::embed::{Builder, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// running.start_child("site", Service::new("camera", ["sleep", "1000"])).await?;
+    /// assert!(running.status().row("site/camera").is_some());
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn start_child(&self, supervisor: &str, child: impl Into<AnyChild>) -> Result<(), Refused> {
         let refused = |path: String, why: String| Refused { verb: "start", path, why };
+        let supervisor = &self.resolve("add a child to", supervisor)?;
         let branch = child::to_branch(&child.into(), supervisor)
             .map_err(|BuildError { path, why }| refused(path, why))?;
         let id = branch.child.as_ref().map(|child| child.id.to_string()).unwrap_or_default();
@@ -123,6 +230,20 @@ impl Control {
     /// # Errors
     /// Fails if the supervisor is not running or has no template, if an argument is missing or unknown, or if
     /// the start fails.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Service, Strategy, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let template = Service::new("camera", ["sleep", "${arg.seconds}"]);
+    /// let tree = Supervisor::new("cameras").strategy(Strategy::SimpleOneForOne).child(template);
+    /// let running = Builder::new(tree).start().await?;
+    /// let path = running.start_instance("cameras", &[("seconds", "1000")]).await?;
+    /// assert!(path.starts_with("cameras/camera#"));
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn start_instance(
         &self,
         supervisor: &str,
@@ -131,6 +252,7 @@ impl Control {
         let arguments: Vec<(String, String)> =
             arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let verb = "start an instance of";
+        let supervisor = &self.resolve(verb, supervisor)?;
         let mut facts = self.handle.record().follow_facts();
         let (reply, instance) =
             match self.handle.start_named_instance(supervisor, &arguments, requester()).await {
@@ -146,10 +268,23 @@ impl Control {
     ///
     /// # Errors
     /// Fails if there is no such child, or if `path` is the root of the tree.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// running.remove_child("mount").await?;
+    /// assert!(running.status().row("site/mount").is_none());
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn remove_child(&self, path: &str) -> Result<(), Refused> {
+        let path = &self.resolve("remove", path)?;
         let Some((above, id)) = path.rsplit_once('/') else {
             let why = "it is the root supervisor; stop the tree instead".to_owned();
-            return Err(Refused { verb: "remove", path: path.to_owned(), why });
+            return Err(Refused { verb: "remove", path: path.clone(), why });
         };
         self.request("remove", path, above, Verb::TerminateChild(id.into())).await?;
         match id.contains('#') {
@@ -161,6 +296,18 @@ impl Control {
 
     /// Waits until every child is up or has completed successfully, and returns `true`. Returns `false` if
     /// the tree terminates first, or if a child is parked and will not be retried.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// let control = running.control();
+    /// assert!(control.ready().await);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn ready(&self) -> bool {
         let mut statuses = self.statuses();
         loop {
@@ -177,6 +324,19 @@ impl Control {
     }
 
     /// Waits until the tree has terminated for any reason, or is no longer supervised.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// let control = running.control();
+    /// control.shut_down();
+    /// control.over().await;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn over(&self) {
         let mut statuses = self.statuses();
         while let Some(view) = self.next_status(&mut statuses).await {
@@ -202,19 +362,103 @@ impl Control {
     }
 
     /// Returns a snapshot of the state of every child, without waiting.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// for row in running.status().rows() {
+    ///     println!("{} {:?}, {} restarts", row.path, row.state, row.restarts);
+    /// }
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn status(&self) -> Arc<View> {
         self.handle.view()
     }
 
     /// Returns a stream of status snapshots. It yields the current status first, and then a new one after
     /// each change.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::State;
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// let mut statuses = running.statuses();
+    /// while statuses.next().await.rows().any(|row| row.state != State::Up) {}
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn statuses(&self) -> Statuses {
         Statuses { handle: self.handle.clone(), version: None }
     }
 
-    /// Returns a stream of the events from now on, such as starts, exits and restarts.
+    /// Returns a stream of the events from now on, such as starts, exits and restarts. To include those of
+    /// the start, use [`Builder::events`](super::Builder::events).
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// let mut events = running.events();
+    /// running.stop().await?;
+    /// while let Some(event) = events.next().await {
+    ///     println!("{}: {}", event.path, event.text);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn events(&self) -> Events {
-        Events { facts: self.handle.record().follow_facts(), supervised: self.supervised.clone() }
+        Events::new(self.handle.record().follow_facts(), Some(self.supervised.clone()))
+    }
+
+    /// Begins to stop the whole tree in order, without waiting. [`Running::wait`](super::Running::wait) then
+    /// returns `Ok`.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// running.control().shut_down();
+    /// running.wait().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn shut_down(&self) {
+        self.handle.shut_down(Who::default());
+    }
+
+    /// Returns the full path of the child that `path` names. `verb` is used in the error.
+    fn resolve(&self, verb: &'static str, path: &str) -> Result<String, Refused> {
+        // A full path needs no search, and may name a child that has no row.
+        if is_within(path, &self.root) {
+            return Ok(path.to_owned());
+        }
+        let view = self.status();
+        let paths = || view.rows().map(|row| row.path.as_str());
+        let why = match resolve::candidates(path, paths())[..] {
+            [found] => return Ok(found.to_owned()),
+            [] => match resolve::nearest(path, paths()) {
+                Some(nearest) => format!("there is no such child; did you mean {nearest}?"),
+                None => "there is no such child".to_owned(),
+            },
+            [first, second, ..] => format!("it matches both {first} and {second}; use a longer path"),
+        };
+        Err(Refused { verb, path: path.to_owned(), why })
+    }
+
+    /// Sends a request to the child that `path` names.
+    async fn command(&self, verb: &'static str, path: &str, what: Verb) -> Result<(), Refused> {
+        let path = self.resolve(verb, path)?;
+        self.request(verb, &path, &path, what).await
     }
 
     /// Sends a request to the child or supervisor at `to`. `verb` and `path` are used in the error.
@@ -248,6 +492,7 @@ impl Control {
                     facts.filter(|fact| is_within(&fact.path, path)).filter_map(|fact| start_failure(&fact));
                 own.last().map_or_else(|| ErrorKind::StartFailed.clause().to_owned(), |(_, why)| why)
             }
+            Ok(Reply::Error(ErrorKind::NotFound)) => "there is no such child".to_owned(),
             Ok(Reply::Error(kind)) => kind.clause().to_owned(),
             Ok(_) => return Ok(()),
             Err(_) => "the tree is stopping".to_owned(),
@@ -279,38 +524,6 @@ fn requester() -> Who {
     Who { by: REQUESTER.to_owned(), text: None }
 }
 
-/// Resolves when the tree is no longer supervised.
-async fn supervision_ended(supervised: &watch::Receiver<()>) {
-    let mut life = supervised.clone();
-    while life.changed().await.is_ok() {}
-}
-
-/// A stream of events. See [`Control::events`].
-#[derive(Debug)]
-pub struct Events {
-    facts: broadcast::Receiver<Arc<Event>>,
-    supervised: watch::Receiver<()>,
-}
-
-impl Events {
-    /// Waits for the next event. Returns `None` when the tree is no longer supervised. A consumer that falls
-    /// too far behind misses the oldest events.
-    pub async fn next(&mut self) -> Option<Arc<Event>> {
-        loop {
-            let next = tokio::select! {
-                biased;
-                next = self.facts.recv() => next,
-                () = supervision_ended(&self.supervised) => return None,
-            };
-            match next {
-                Ok(event) => return Some(event),
-                Err(RecvError::Lagged(_)) => {}
-                Err(RecvError::Closed) => return None,
-            }
-        }
-    }
-}
-
 /// A stream of status snapshots. See [`Control::statuses`].
 pub struct Statuses {
     handle: Handle,
@@ -320,6 +533,20 @@ pub struct Statuses {
 impl Statuses {
     /// Returns the current status on the first call. Later calls wait until it has changed and return the
     /// latest one, so intermediate states can be skipped.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::State;
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// let mut statuses = running.statuses();
+    /// while statuses.next().await.rows().any(|row| row.state != State::Up) {}
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn next(&mut self) -> Arc<View> {
         if let Some(version) = self.version {
             self.handle.wait_for_new_view(version).await;

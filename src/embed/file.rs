@@ -9,6 +9,14 @@ use crate::tree::{self, Diagnostic, Options};
 
 /// The error for a tree file that is unreadable or invalid. It is displayed like the output of
 /// `woodward check`, with the location of each problem.
+///
+/// # Examples
+/// ```
+/// use woodward::embed::Builder;
+///
+/// let error = Builder::read("no-such-file.toml").unwrap_err();
+/// assert_eq!(error.diagnostics.len(), 1);
+/// ```
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ReadError {
@@ -28,7 +36,7 @@ impl std::fmt::Display for ReadError {
 pub(super) fn read(file: &Path, variables: &[(&str, &str)]) -> Result<Plan, ReadError> {
     let vars = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let options = Options { vars, init: false, ..Options::of_this_process() };
-    let reading = tree::read_with_tasks(file, &options);
+    let reading = tree::read_with_tasks(file, &options, false);
     reading.plan.ok_or(ReadError { diagnostics: reading.diagnostics })
 }
 

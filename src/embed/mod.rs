@@ -3,7 +3,7 @@
 //! A tree has three kinds of children:
 //!
 //! * A [`Service`] is an operating system process.
-//! * A [`Task`] is an async function of your program.
+//! * A [`Task`] is an async function of your program, or one of its [ractor actors](Task::actor).
 //! * A [`Supervisor`] starts its children in order and restarts them when they exit. If they crash too often,
 //!   it gives up and the failure escalates to its parent.
 //!
@@ -51,7 +51,10 @@
 //!     println!("{} {:?}", row.path, row.state);
 //! }
 //! control.remove_child("telescope/camera").await?;
-//! running.stop().await?;
+//! # control.shut_down();
+//!
+//! // Run until SIGTERM or SIGINT. This fails if the tree gives up.
+//! running.wait_with_signals().await?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! # })?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -73,6 +76,20 @@
 //! | Restart limit | 1 restart in 5 s | [`Child::intensity`] |
 //! | A child's first start fails | its supervisor fails to start | [`Child::initial_start`] |
 //!
+//! # Observing the tree
+//!
+//! | To | Use |
+//! |---|---|
+//! | Learn that the tree has given up, and why | [`Running::wait`] or [`Running::wait_with_signals`] |
+//! | Log what happens | Any `tracing` subscriber. Events have the target `woodward::events`. |
+//! | React to starts, crashes and restarts | [`Builder::events`] or [`Control::events`] |
+//! | Read the state of each child | [`Control::status`] or [`Control::statuses`] |
+//! | Run `woodward status`, `why` or `logs` from a shell | [`Builder::socket`] |
+//!
+//! A crash is logged as a warning, a tree that gives up as an error, and most other events at the info level.
+//! Each has the fields `path`, `kind`, `generation` and `incident`. The subscriber is the one that is in
+//! effect where [`Builder::start`] is called, or else the global one.
+//!
 //! # When the program exits
 //!
 //! Services stop when your program exits for any reason, including a panic or SIGKILL. Their parent is the
@@ -83,12 +100,36 @@
 //! # Effects on your program
 //!
 //! The library sets no global state and does not reap your own child processes. It installs no signal
-//! handlers unless you call [`Running::stop_on_signals`]. Supervision runs in its own thread, so a task that
-//! blocks its thread does not delay it.
+//! handlers unless you call [`Running::wait_with_signals`] or [`Running::stop_on_signals`]. Supervision runs in
+//! its own thread, so a task that blocks its thread does not delay it.
 
+/// Expands to the hidden lines of a documentation example that define the actor shown at [`Task::actor`].
+macro_rules! example_actor {
+    () => {
+        "# use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+# const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+# struct Counter;
+# enum Count { Add(u32), Get(RpcReplyPort<u32>) }
+# impl Actor for Counter {
+#     type Msg = Count;
+#     type State = u32;
+#     type Arguments = u32;
+#     async fn pre_start(&self, _: ActorRef<Count>, first: u32) -> Result<u32, ActorProcessingErr> { Ok(first) }
+#     async fn handle(&self, _: ActorRef<Count>, message: Count, sum: &mut u32) -> Result<(), ActorProcessingErr> {
+#         match message { Count::Add(n) => *sum += n, Count::Get(reply) => drop(reply.send(*sum)) }
+#         Ok(())
+#     }
+# }"
+    };
+}
+
+mod actor;
+mod actor_handle;
 mod check;
 mod child;
 mod control;
+mod end;
+mod events;
 mod file;
 mod fingerprints;
 mod running;
@@ -96,6 +137,7 @@ mod running;
 mod tests;
 mod unsupported;
 
+use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -103,10 +145,15 @@ use std::path::{Path, PathBuf};
 pub use crate::plan::{Check, Health, KillMode, Output, Probe, Resources, Sandbox, Stop, WorkerPlan};
 pub use crate::record::fact::FactLine as Event;
 pub use crate::record::view::{Kind, Row, State, View};
-pub use crate::runtime::task::{Context, Outcome};
+pub use crate::runtime::task::{Context, Outcome, error_chain};
+pub use actor_handle::{ActorError, ActorHandle};
 pub use check::{Checks, Condition, OwnCheck, check};
 pub use child::{AnyChild, Child, Service, Supervisor, Task, Worker};
-pub use control::{Control, Events, Refused, Statuses};
+pub use control::{Control, Refused, Statuses};
+pub use end::TreeError;
+pub use events::Events;
+/// The version of ractor whose actors can be [children of a tree](Task::actor).
+pub use ractor;
 pub use file::ReadError;
 pub use running::{Lost, Running, StartError};
 pub use woodward_engine::effect::TreeEnd;
@@ -119,6 +166,17 @@ use crate::plan::Plan;
 use crate::runtime::task::{Body, Tasks};
 
 /// The error for an invalid tree definition, such as a duplicate ID or a dependency cycle.
+///
+/// # Examples
+/// ```
+/// use woodward::embed::{Builder, StartError, Supervisor};
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let tree = Supervisor::new("site").child(Supervisor::new("a")).child(Supervisor::new("a"));
+/// let Err(StartError::Build(error)) = Builder::new(tree).start().await else { unreachable!() };
+/// assert_eq!(error.why, r#"two children are called "a""#);
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot build {path}: {why}")]
 pub struct BuildError {
@@ -140,6 +198,8 @@ pub struct Builder {
     options: RunOptions,
     /// Receives the [`Control`] before [`Builder::start`] returns.
     on_control: Option<ControlCallback>,
+    /// The channel of the streams that [`Builder::events`] has returned.
+    subscribers: Option<events::Subscribers>,
 }
 
 type ControlCallback = Box<dyn FnOnce(Control) + Send + Sync>;
@@ -166,11 +226,23 @@ struct Prepared {
     plan: Plan,
     tasks: Tasks,
     options: RunOptions,
+    forwarder: events::Forwarder,
 }
 
 impl Builder {
     /// Creates a builder for a tree that is defined in code. The ID of the root supervisor is the name of the
     /// tree and the first part of every path.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
+    /// let running = Builder::new(tree).start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn new(tree: Supervisor) -> Builder {
         Builder::from_source(TreeSource::Built(Box::new(tree)))
     }
@@ -185,6 +257,25 @@ impl Builder {
     ///
     /// # Errors
     /// Fails if the file cannot be read or is invalid. The error lists every problem with its location.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let directory = temporary.path();
+    /// # let file = directory.join("site.toml");
+    /// std::fs::write(&file, r#"
+    ///     id = "site"
+    ///     [[child]]
+    ///     id = "mount"
+    ///     command = "sleep 1000"
+    /// "#)?;
+    /// let running = Builder::read(&file)?.start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn read(file: impl AsRef<Path>) -> Result<Builder, ReadError> {
         Builder::read_with(file, &[])
     }
@@ -195,6 +286,26 @@ impl Builder {
     /// # Errors
     /// Fails if the file cannot be read, or if the file or a variable is invalid. The error lists every
     /// problem with its location.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let directory = temporary.path();
+    /// # let file = directory.join("site.toml");
+    /// std::fs::write(&file, r#"
+    ///     id = "site"
+    ///     vars = { seconds = 10 }
+    ///     [[child]]
+    ///     id = "mount"
+    ///     command = "sleep ${seconds}"
+    /// "#)?;
+    /// let running = Builder::read_with(&file, &[("seconds", "1000")])?.start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn read_with(file: impl AsRef<Path>, variables: &[(&str, &str)]) -> Result<Builder, ReadError> {
         file::read(file.as_ref(), variables)
             .map(|plan| Builder::from_source(TreeSource::Read(Box::new(plan))))
@@ -207,6 +318,7 @@ impl Builder {
             tasks: Tasks::default(),
             options: RunOptions::default(),
             on_control: None,
+            subscribers: None,
         }
     }
 
@@ -215,6 +327,29 @@ impl Builder {
     ///
     /// `body` is called at each start, as described for [`Task`]. [`Builder::start`] fails unless the
     /// functions and the tasks of the file match one to one.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Context, Outcome};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// async fn track(task: Context) -> Outcome {
+    ///     task.stopped().await;
+    ///     Ok(())
+    /// }
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let directory = temporary.path();
+    /// # let file = directory.join("site.toml");
+    /// std::fs::write(&file, r#"
+    ///     id = "site"
+    ///     [[child]]
+    ///     id = "mount"
+    ///     kind = "task"
+    /// "#)?;
+    /// let running = Builder::read(&file)?.task("mount", track).start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn task<F>(
         mut self,
         child: impl Into<String>,
@@ -227,11 +362,130 @@ impl Builder {
         self
     }
 
+    /// Like [`Builder::task`], for a function with its own error type, as in [`Task::from_fn`].
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Context};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// async fn track(task: Context) -> std::io::Result<()> {
+    ///     task.stopped().await;
+    ///     Ok(())
+    /// }
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let directory = temporary.path();
+    /// # let file = directory.join("site.toml");
+    /// std::fs::write(&file, r#"
+    ///     id = "site"
+    ///     [[child]]
+    ///     id = "mount"
+    ///     kind = "task"
+    /// "#)?;
+    /// let running = Builder::read(&file)?.task_fn("mount", track).start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn task_fn<F, E>(
+        self,
+        child: impl Into<String>,
+        body: impl Fn(Context) -> F + Send + Sync + 'static,
+    ) -> Builder
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>> + 'static,
+    {
+        self.task(child, move |context| child::to_outcome(body(context)))
+    }
+
+    /// Supplies a ractor actor for a `kind = "task"` child of a tree file. The actor behaves as described for
+    /// [`Task::actor`].
+    ///
+    /// Give the child `ready = { notify = true }` in the file, so that it is ready only when the actor has
+    /// started.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{ActorHandle, Builder};
+    ///
+    #[doc = example_actor!()]
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let directory = temporary.path();
+    /// # let file = directory.join("site.toml");
+    /// std::fs::write(&file, r#"
+    ///     id = "site"
+    ///     [[child]]
+    ///     id = "counter"
+    ///     kind = "task"
+    ///     ready = { notify = true }
+    /// "#)?;
+    /// let counter = ActorHandle::new();
+    /// let running = Builder::read(&file)?.actor("counter", &counter, |_| (Counter, 0)).start().await?;
+    /// assert_eq!(counter.call(Count::Get, TIMEOUT).await?, 0);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn actor<A: ractor::Actor>(
+        self,
+        child: impl Into<String>,
+        handle: &ActorHandle<A::Msg>,
+        create: impl Fn(&Context) -> (A, A::Arguments) + Send + Sync + 'static,
+    ) -> Builder {
+        self.task(child, actor::body(handle, create))
+    }
+
+    /// Returns a stream of the tree's events that begins with its start, so that it has the first crash too.
+    /// [`Control::events`] begins only when it is called.
+    ///
+    /// The stream ends after the last event of the tree. It also ends if the start fails or the builder is
+    /// dropped.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    /// # use woodward::embed::{Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
+    /// let mut builder = Builder::new(tree);
+    /// let mut events = builder.events();
+    /// let running = builder.start().await?;
+    /// assert!(events.next().await.is_some_and(|event| event.kind == "starting"));
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn events(&mut self) -> Events {
+        events::subscribe(&mut self.subscribers)
+    }
+
     /// Registers a closure as the check for every probe `exec = "@NAME"` in the tree. Pass `name` without the
     /// `@`.
     ///
     /// The check passes if it returns `Ok`. Keep the error message to one short line, because it appears in
     /// the status and in events.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn ping() -> std::io::Result<()> { Ok(()) }
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let directory = temporary.path();
+    /// # let file = directory.join("site.toml");
+    /// std::fs::write(&file, r#"
+    ///     id = "site"
+    ///     [[child]]
+    ///     id = "mount"
+    ///     command = "sleep 1000"
+    ///     ready = { exec = "@ping" }
+    /// "#)?;
+    /// let running = Builder::read(&file)?.check("ping", ping).start().await?;
+    /// assert!(running.ready().await);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn check<F, E>(self, name: &str, ask: impl Fn() -> F + Send + Sync + 'static) -> Builder
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
@@ -245,6 +499,20 @@ impl Builder {
     ///
     /// By default, a private directory is created in the system's temporary directory and removed when the
     /// tree has stopped.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    /// # use woodward::embed::{Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let directory = temporary.path();
+    /// let running = Builder::new(tree).directory(directory.join("run")).start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Builder {
         self.options.directory = Some(directory.into());
         self
@@ -258,6 +526,21 @@ impl Builder {
     ///
     /// To stop the services, call [`Running::stop`], or send SIGTERM to the keeper, whose PID is in
     /// `keeper.pid` in that directory. Killing the keeper also terminates them.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    /// # use woodward::embed::{Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let directory = temporary.path();
+    /// let running = Builder::new(tree).outlive(directory.join("run")).start().await?;
+    /// // Without this call, the mount would keep running after the program.
+    /// running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn outlive(mut self, directory: impl Into<PathBuf>) -> Builder {
         self.options.outlives = true;
         self.directory(directory)
@@ -265,6 +548,20 @@ impl Builder {
 
     /// Stores the event history in this directory, so that it survives the program. By default, no history is
     /// kept.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    /// # use woodward::embed::{Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let directory = temporary.path();
+    /// let running = Builder::new(tree).history(directory.join("history")).start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn history(mut self, directory: impl Into<PathBuf>) -> Builder {
         self.options.history = Some(directory.into());
         self
@@ -272,6 +569,21 @@ impl Builder {
 
     /// Opens a control socket at this path, so that commands such as `woodward status --socket FILE` work on
     /// the tree. By default, there is no socket.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    /// # use woodward::embed::{Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let directory = temporary.path();
+    /// let running = Builder::new(tree).socket(directory.join("site.sock")).start().await?;
+    /// assert!(directory.join("site.sock").exists());
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn socket(mut self, file: impl Into<PathBuf>) -> Builder {
         self.options.socket = Some(file.into());
         self
@@ -279,6 +591,18 @@ impl Builder {
 
     /// Sets whether events and service output are printed to standard error when journald is not available.
     /// The default is `false`.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    /// # use woodward::embed::{Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
+    /// let running = Builder::new(tree).console(true).start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn console(mut self, console: bool) -> Builder {
         self.options.console = console;
         self
@@ -299,21 +623,33 @@ impl Builder {
     /// become ready. Use [`Running::ready`] to wait for the whole tree.
     ///
     /// # Errors
-    /// Fails if the tree is invalid, if its directory or socket cannot be used, or if a child's first start
+    /// Fails if the tree is invalid or has a `[failover]` table, if its directory or socket cannot be used, or if a child's first start
     /// fails and is not retried (see [`InitialStart`]). Nothing is left running in that case.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    /// # use woodward::embed::{Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
+    /// let running = Builder::new(tree).start().await?;
+    /// running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn start(self) -> Result<Running, StartError> {
         running::start(self).await
     }
 
     fn prepare(self) -> Result<Prepared, BuildError> {
-        let Builder { tree, bodies, mut tasks, options, .. } = self;
+        let Builder { tree, bodies, mut tasks, options, subscribers, .. } = self;
         let plan = match tree {
             TreeSource::Built(tree) => child::to_plan(&tree, &mut tasks)?,
             TreeSource::Read(plan) => *plan,
         };
         unsupported::check(&plan)?;
         file::assign_tasks(&plan, bodies, &mut tasks)?;
-        Ok(Prepared { plan, tasks, options })
+        Ok(Prepared { plan, tasks, options, forwarder: events::Forwarder::new(subscribers) })
     }
 }
 

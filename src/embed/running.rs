@@ -46,7 +46,23 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the keeper to exit once it has no services left.
 const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a blocked `tracing` subscriber may delay the end of the tree.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The error of [`Builder::start`].
+///
+/// # Examples
+/// ```
+/// use woodward::embed::{Builder, Service, StartError, Supervisor};
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let tree = Supervisor::new("site").child(Service::new("mount", ["no-such-program"]));
+/// match Builder::new(tree).start().await {
+///     Err(StartError::First { path, why }) => println!("{path} did not start: {why}"),
+///     _ => unreachable!(),
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -87,7 +103,8 @@ pub struct Lost;
 /// A running tree, returned by [`Builder::start`]. It dereferences to [`Control`], which inspects and changes
 /// the tree.
 ///
-/// Dropping it begins a shutdown but does not wait for it, so prefer [`Running::stop`]. If the tree
+/// Keep it for as long as the tree should run, usually by calling [`Running::wait_with_signals`] at the end of
+/// `main`. Dropping it begins a shutdown but does not wait for it, so prefer [`Running::stop`]. If the tree
 /// [outlives the program](Builder::outlive), dropping it leaves the services running.
 pub struct Running {
     control: Control,
@@ -120,7 +137,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     thread.map_err(io_error("start a thread"))?;
     let Started { handle, last_old_event, fingerprints } =
         begins.await.map_err(|_| io_error("start the dispatcher")(io::Error::other("it has failed")))??;
-    let control = Control { handle, supervised: life };
+    let control = Control { handle, root: root.as_str().into(), supervised: life };
     if let Some(steers) = steers {
         steers(control.clone());
     }
@@ -173,7 +190,7 @@ fn run_thread(
         (Err(error), _) | (_, Err(error)) => return drop(begun.send(Err(error))),
     };
     let keeper = runtime.block_on(async {
-        let (tree, started) = match Hosted::start(prepared, &directory).await {
+        let (tree, started) = match Hosted::start(prepared, &directory, &ending).await {
             Ok(begun) => begun,
             Err(error) => {
                 // The caller may have dropped the `start` future.
@@ -202,11 +219,13 @@ struct Hosted {
     ended: oneshot::Receiver<Ends>,
     /// The task that serves the control socket, if there is one.
     server: Option<JoinHandle<io::Result<()>>>,
+    /// Closed when the last event has been passed to the program.
+    forwarded: oneshot::Receiver<()>,
 }
 
 impl Hosted {
-    async fn start(prepared: Prepared, directory: &Directory) -> Result<(Hosted, Started), StartError> {
-        let Prepared { plan, tasks, options } = prepared;
+    async fn start(prepared: Prepared, directory: &Directory, ending: &EndChannels) -> Result<(Hosted, Started), StartError> {
+        let Prepared { plan, tasks, options, forwarder } = prepared;
         let state = &directory.path;
         let ways = KeeperOptions { keep_services: options.outlives, remove_state: directory.is_temporary };
         let keeper = match hosted::start(state, ways) {
@@ -223,6 +242,8 @@ impl Hosted {
             Places { console: options.console, ..Places::new(state.clone(), options.history) };
         let record =
             Record::open(record_places, Some(os.clone())).map_err(io_error("open the history and logs"))?;
+        let forwarded =
+            forwarder.start(&record, ending.supervised.subscribe()).map_err(io_error("start a thread"))?;
         let last_old_event = record.facts("").last().map_or(0, |fact| fact.seq);
         if let Some(fallback) = keeper.fallback {
             record.fact(super::Event::note(os::clock::wall(), 0, "", 0, "keeper_fallback", fallback));
@@ -262,7 +283,7 @@ impl Hosted {
         let serve = |listener| tokio::spawn(serve(handle.clone(), listener, ServerConfig::default()));
         let server = listener.map(serve);
         let begun = Started { handle: handle.clone(), last_old_event, fingerprints };
-        Ok((Hosted { os, handle, ended, server }, begun))
+        Ok((Hosted { os, handle, ended, server, forwarded }, begun))
     }
 
     /// Runs until the tree has terminated and its [`Running`] has been dropped. Returns `false` if the
@@ -274,7 +295,7 @@ impl Hosted {
         ending: EndChannels,
         state: &Path,
     ) -> bool {
-        let Hosted { os, handle, ended, server } = self;
+        let Hosted { os, handle, ended, server, forwarded } = self;
         let mut signals = os.signals();
         let is_lost = Cell::new(false);
         let mut ended = pin!(async {
@@ -324,6 +345,7 @@ impl Hosted {
             let _ = server.await;
         }
         handle.record().close().await;
+        let _ = tokio::time::timeout(FORWARD_TIMEOUT, forwarded).await;
         os.disconnect(over);
         // The callbacks of the services hold on to threads and descriptors of this tree, and the program may
         // start many trees.
@@ -335,17 +357,54 @@ impl Hosted {
 impl Running {
     /// Returns the low-level handle to the supervision runtime, which gives access to raw requests, events
     /// and service output. Most programs need only [`Running::control`].
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// let history = running.handle().record().facts("site/mount");
+    /// assert!(history.iter().any(|event| event.kind == "started"));
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn handle(&self) -> &Handle {
         &self.control.handle
     }
 
     /// Returns a cloneable handle that inspects and controls the tree from elsewhere in the program.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// let control = running.control();
+    /// tokio::spawn(async move { control.shut_down() });
+    /// running.wait().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn control(&self) -> Control {
         self.control.clone()
     }
 
     /// Waits until every child is up or has completed successfully, and returns `true`. Returns `false` if
     /// the tree terminates first, or if a child is parked and will not be retried.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Builder;
+    /// # use woodward::embed::{Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
+    /// let running = Builder::new(tree).start().await?;
+    /// assert!(running.ready().await);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn ready(&self) -> bool {
         self.control.ready().await
     }
@@ -372,8 +431,22 @@ impl Running {
     /// Waits until the tree terminates, and returns how. A tree terminates on its own when its root gives up,
     /// or when its significant children have exited. This method can be called repeatedly.
     ///
+    /// A tree that gives up is an `Ok` here. Prefer [`Running::wait`], which makes it an error.
+    ///
     /// # Errors
     /// Fails if the supervision thread failed or the keeper was killed.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Supervisor, Task, TreeEnd};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let mount = Task::new("mount", |_| async { Err("the serial line is gone".into()) });
+    /// let mut running = Builder::new(Supervisor::new("site").child(mount)).start().await?;
+    /// assert_eq!(running.ended().await?, TreeEnd::GaveUp);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn ended(&mut self) -> Result<TreeEnd, Lost> {
         if self.end.is_none() {
             self.end = Some((&mut self.ended).await.map_err(|_| Lost));
@@ -386,6 +459,18 @@ impl Running {
     ///
     /// # Errors
     /// Fails if the supervision thread failed or the keeper was killed.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::TreeEnd;
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// assert_eq!(running.stop().await?, TreeEnd::Stopped);
+    /// # Ok(()) }
+    /// ```
     pub async fn stop(mut self) -> Result<TreeEnd, Lost> {
         self.handle().shut_down(Who::default());
         let end = self.ended().await;
@@ -400,8 +485,25 @@ impl Running {
     ///
     /// This installs signal handlers. From this call on, those two signals no longer terminate the program.
     ///
+    /// A tree that gives up is an `Ok` here. Prefer [`Running::wait_with_signals`], which makes it an error.
+    ///
     /// # Errors
     /// Fails if the supervision thread failed or the keeper was killed.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::TreeEnd;
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// # running.shut_down();
+    /// if running.stop_on_signals().await? == TreeEnd::GaveUp {
+    ///     std::process::exit(1);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn stop_on_signals(mut self) -> Result<TreeEnd, Lost> {
         let Ok(mut signals) = stop_signals::subscribe() else {
             // The program is out of descriptors. A signal then still terminates it, and the services with it.

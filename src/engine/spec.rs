@@ -390,6 +390,15 @@ pub struct Backoff {
     pub reset_after: Duration,
 }
 
+impl Default for Backoff {
+    /// Returns the backoff of tree files: one immediate restart, and then delays that double from 2 s to 30 s.
+    fn default() -> Backoff {
+        let max = Duration::from_secs(30);
+        let first = Duration::from_secs(2);
+        Backoff { immediate: 1, first, factor: 2.0, max, jitter_percent: 10, reset_after: max }
+    }
+}
+
 /// *Beyond OTP*: a restart limit for a single child.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Limit {

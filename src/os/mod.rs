@@ -396,10 +396,10 @@ impl Drop for Together<'_> {
     }
 }
 
-/// Returns this process's environment variables, to pass to a program that it starts. Invalid UTF-8 is
-/// replaced.
+/// Returns this process's environment variables, to pass to a program that it starts. Bytes that are
+/// not UTF-8 are encoded so that the program gets them unchanged.
 pub fn own_environment() -> impl Iterator<Item = (String, String)> {
-    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    let text = |text: std::ffi::OsString| crate::values::encoding::from_bytes(text.as_encoded_bytes());
     std::env::vars_os().map(move |(name, value)| (text(name), text(value)))
 }
 

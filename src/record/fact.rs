@@ -205,6 +205,15 @@ pub fn probe(probe: &Probe) -> String {
     }
 }
 
+/// Describes an exit before the child was ready. The exit reason of a task says little without its `error`.
+pub(crate) fn exit_before_ready(exit: Exit, error: Option<&str>) -> String {
+    let text = format!("{} before it was ready", format::exit(exit));
+    match (exit, error) {
+        (Exit::Reason(_), Some(error)) => format!("{text}: {error}"),
+        _ => text,
+    }
+}
+
 /// Returns the OTP name of a strategy.
 pub fn strategy(strategy: Strategy) -> &'static str {
     strategy.name()
@@ -325,6 +334,9 @@ impl FactWriter<'_> {
                 (FactKind::Backoff, format!("backing off, restart in {left}"))
             }
             What::Asked { within } => (FactKind::Asked, self.stop_requested(within)),
+            What::Killed if self.extras.worker.is_some_and(|worker| worker.task) => {
+                (FactKind::Killed, "killed: the task is cancelled".to_owned())
+            }
             What::Killed => (FactKind::Killed, "killed: SIGKILL to all its processes".to_owned()),
             What::Stuck => (FactKind::Stuck, "killed, but has not exited".to_owned()),
             What::ReportChildTerminated { reason } => {
@@ -417,7 +429,10 @@ impl FactWriter<'_> {
             FailedStart::Error => {
                 ("error", self.extras.error.unwrap_or("it could not be started").to_owned())
             }
-            FailedStart::Ended(exit) => ("ended", format!("{} before it was ready", self.put_exit(exit))),
+            FailedStart::Ended(exit) => {
+                self.put_exit(exit);
+                ("ended", exit_before_ready(exit, self.extras.error))
+            }
             FailedStart::TooLate => {
                 let within = self.extras.within.map(|time| format!("within {}", span(time)));
                 ("too_late", format!("not ready {}", within.as_deref().unwrap_or("in time")))

@@ -201,7 +201,7 @@ fn encode_event(line: &FactLine) -> Vec<u8> {
 }
 
 /// Returns the priority of an event. An exit is a warning only if it was neither requested nor normal.
-fn severity(line: &FactLine) -> Weight {
+pub(crate) fn severity(line: &FactLine) -> Weight {
     let crash = line.is(FactKind::Ended) && !line.flag("asked") && line.word("reason") != Some("normal");
     match kinds::find(&line.kind) {
         _ if crash => Weight::Warning,

@@ -75,6 +75,7 @@ use crate::settings::Settings;
 use crate::sync::Locked;
 use event_store::EventStore;
 use fact::FactLine;
+pub(crate) use journal::severity;
 use kinds::FactKind;
 use last_lines::LineTimes;
 use line_splitter::LineSplitter;

@@ -91,7 +91,7 @@ impl Annotations {
             }
             What::Ended { exit: end, asked: false, .. } => exit(end),
             What::StartFailed { why: FailedStart::Ended(end) } => {
-                format!("{} before it was ready", exit(end))
+                crate::record::fact::exit_before_ready(end, error)
             }
             What::StartFailed { why: FailedStart::TooLate } => late(),
             What::StartFailed { why: FailedStart::Error } => {

@@ -21,8 +21,9 @@ use super::{InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::plan::WorkerPlan;
 use crate::sync::Locked;
 
-/// The message that makes the dispatcher run a turn.
-pub(super) struct Turn;
+/// The message that makes the dispatcher run a turn. The unit type is a ractor message with and without
+/// ractor's `cluster` feature, which an embedding program may turn on.
+pub(super) type Turn = ();
 
 /// An input to the dispatcher.
 pub(super) enum Input {
@@ -190,7 +191,7 @@ impl Inbox {
 impl Queue {
     fn request_turn(&mut self) {
         self.state = match std::mem::take(&mut self.state) {
-            State::Idle(dispatcher) => match dispatcher.cast(Turn) {
+            State::Idle(dispatcher) => match dispatcher.cast(()) {
                 Ok(()) => State::TurnRequested(dispatcher),
                 Err(_) => State::Closed,
             },

@@ -9,6 +9,7 @@ use std::error::Error;
 use std::fmt::{self, Debug};
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::watch;
@@ -16,7 +17,8 @@ use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::sync::Locked;
 
-/// The result of a task. `Ok` is a normal exit, and an error is a crash.
+/// The result of a task. `Ok` is a normal exit, and an error is a crash. The error and its
+/// [sources](Error::source) are recorded as the cause.
 pub type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
 /// The function of a task. It is called once for each start.
@@ -46,8 +48,17 @@ struct Registry {
 #[derive(Clone)]
 pub struct Context {
     identity: TaskIdentity,
-    stop_requested: watch::Receiver<bool>,
+    requests: watch::Receiver<Requests>,
+    /// Set by [`Context::defer_abort`].
+    defers_abort: Arc<AtomicBool>,
     notifier: Notifier,
+}
+
+/// What the supervisor has requested of a task.
+#[derive(Clone, Copy, Debug, Default)]
+struct Requests {
+    stop: bool,
+    abort: bool,
 }
 
 /// Identifies one run of a task.
@@ -72,7 +83,10 @@ pub(super) struct Notifier(Arc<dyn Fn(Notification) + Send + Sync>);
 
 /// How a task has exited.
 pub(super) enum TaskExit {
+    /// It returned `Ok` on its own.
     Done,
+    /// It returned `Ok` after a request to stop.
+    Stopped,
     Failed(String),
     Aborted,
 }
@@ -80,7 +94,8 @@ pub(super) enum TaskExit {
 /// The handle that stops or aborts a running task.
 #[derive(Debug)]
 pub(super) struct TaskHandle {
-    stop: watch::Sender<bool>,
+    requests: watch::Sender<Requests>,
+    defers_abort: Arc<AtomicBool>,
     abort: AbortHandle,
 }
 
@@ -168,11 +183,43 @@ impl Debug for Tasks {
 
 impl Context {
     /// Returns the full path of this task, such as `site/poller`.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Task;
+    /// # use woodward::embed::{AutoShutdown, Builder, Restart, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let poller = Task::new("poller", |task| async move {
+    ///     assert_eq!(task.path(), "site/poller");
+    ///     Ok(())
+    /// });
+    /// # let poller = poller.restart(Restart::Transient).significant();
+    /// # let tree = Supervisor::new("site").auto_shutdown(AutoShutdown::AnySignificant).child(poller);
+    /// # Builder::new(tree).start().await?.wait().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn path(&self) -> &str {
         &self.identity.path
     }
 
     /// Returns the generation number, which identifies this run of the task and increases with each start.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Task;
+    /// # use woodward::embed::{AutoShutdown, Builder, Restart, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let poller = Task::new("poller", |task| async move {
+    ///     println!("writing to frames-{}.fits", task.generation());
+    ///     Ok(())
+    /// });
+    /// # let poller = poller.restart(Restart::Transient).significant();
+    /// # let tree = Supervisor::new("site").auto_shutdown(AutoShutdown::AnySignificant).child(poller);
+    /// # Builder::new(tree).start().await?.wait().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn generation(&self) -> u64 {
         self.identity.generation
     }
@@ -180,30 +227,145 @@ impl Context {
     /// Returns the value of an argument that was passed to
     /// [`Control::start_instance`](crate::embed::Control::start_instance), or `None` if there is no argument
     /// with this name.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Strategy, Supervisor, Task};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let camera = Task::new("camera", |task| async move {
+    ///     task.status(format!("on port {}", task.argument("port").ok_or("no port given")?));
+    ///     task.stopped().await;
+    ///     Ok(())
+    /// });
+    /// let tree = Supervisor::new("cameras").strategy(Strategy::SimpleOneForOne).child(camera);
+    /// let running = Builder::new(tree).start().await?;
+    /// running.start_instance("cameras", &[("port", "7")]).await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn argument(&self, name: &str) -> Option<&str> {
         self.identity.arguments.iter().rev().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
     }
 
     /// Waits until the task is requested to stop. The task must then return within its shutdown timeout, or
-    /// its future is dropped.
+    /// its future is dropped. Returning `Ok` after the request is recorded as an orderly `shutdown`.
+    ///
+    /// This method is cancel safe, and resolves at once if the request has already been made.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::Task;
+    /// # use woodward::embed::{Builder, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let poller = Task::new("poller", |task| async move {
+    ///     loop {
+    ///         tokio::select! {
+    ///             () = tokio::time::sleep(Duration::from_secs(1)) => println!("polling"),
+    ///             () = task.stopped() => return Ok(()),
+    ///         }
+    ///     }
+    /// });
+    /// # let running = Builder::new(Supervisor::new("site").child(poller)).start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn stopped(&self) {
         // If the sender is gone, the task is no longer supervised and should stop too.
-        let _ = self.stop_requested.clone().wait_for(|asked| *asked).await;
+        let _ = self.requests.clone().wait_for(|requests| requests.stop).await;
+    }
+
+    /// Keeps the task's future from being dropped when it is killed. The task must instead wait for
+    /// [`Context::aborted`], end whatever it has spawned, and return.
+    pub(crate) fn defer_abort(&self) {
+        self.defers_abort.store(true, Ordering::SeqCst);
+    }
+
+    /// Returns whether the task has been killed.
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.requests.borrow().abort
+    }
+
+    /// Waits until the task is killed.
+    pub(crate) async fn aborted(&self) {
+        let is_supervised = self.requests.clone().wait_for(|requests| requests.abort).await.is_ok();
+        if !is_supervised {
+            std::future::pending().await
+        }
     }
 
     /// Reports that the task is ready, like `READY=1` in sd_notify. It has an effect only if the task uses
     /// [`notifies`](crate::embed::Child::notifies) or `ready.notify`.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{Builder, Supervisor, Task};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let camera = Task::new("camera", |task| async move {
+    ///     // Cool the sensor down here.
+    ///     task.ready();
+    ///     task.stopped().await;
+    ///     Ok(())
+    /// });
+    /// let tree = Supervisor::new("site").child(camera.notifies(Duration::from_secs(600)));
+    /// let running = Builder::new(tree).start().await?;
+    /// assert!(running.ready().await);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn ready(&self) {
         (self.notifier.0)(Notification::Ready);
     }
 
     /// Feeds the task's [watchdog](crate::embed::Child::watchdog), like `WATCHDOG=1` in sd_notify.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::Task;
+    /// # use woodward::embed::{Builder, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let poller = Task::new("poller", |task| async move {
+    ///     loop {
+    ///         task.alive();
+    ///         tokio::select! {
+    ///             () = tokio::time::sleep(Duration::from_secs(1)) => {}
+    ///             () = task.stopped() => return Ok(()),
+    ///         }
+    ///     }
+    /// });
+    /// let poller = poller.watchdog(Duration::from_secs(30));
+    /// # let running = Builder::new(Supervisor::new("site").child(poller)).start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn alive(&self) {
         (self.notifier.0)(Notification::Alive);
     }
 
     /// Sets a line of text that `woodward status` shows, like `STATUS=` in sd_notify. An empty text clears
     /// it.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Task;
+    /// # use woodward::embed::{Builder, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let poller = Task::new("poller", |task| async move {
+    ///     task.status("tracking M31");
+    ///     task.stopped().await;
+    ///     Ok(())
+    /// });
+    /// # let running = Builder::new(Supervisor::new("site").child(poller)).start().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn status(&self, text: impl Into<String>) {
         (self.notifier.0)(Notification::Status(text.into()));
     }
@@ -218,12 +380,16 @@ impl Notifier {
 impl TaskHandle {
     /// Requests the task to stop, which resolves [`Context::stopped`].
     pub(super) fn request_stop(&self) {
-        self.stop.send_replace(true);
+        self.requests.send_modify(|requests| requests.stop = true);
     }
 
-    /// Drops the task's future at its next `.await`.
+    /// Drops the task's future at its next `.await`, unless the task has [deferred](Context::defer_abort) that.
     pub(super) fn abort(&self) {
-        self.abort.abort();
+        // The request comes first, so that a task that defers the abort at this moment finds it.
+        self.requests.send_modify(|requests| requests.abort = true);
+        if !self.defers_abort.load(Ordering::SeqCst) {
+            self.abort.abort();
+        }
     }
 }
 
@@ -235,20 +401,61 @@ pub(super) fn start(
     notifier: Notifier,
     on_exit: impl FnOnce(TaskExit) + Send + 'static,
 ) -> TaskHandle {
-    let (stop, stop_requested) = watch::channel(false);
-    let context = Context { identity, stop_requested, notifier };
+    let (requests, requested) = watch::channel(Requests::default());
+    let defers_abort = Arc::<AtomicBool>::default();
+    let context =
+        Context { identity, requests: requested.clone(), defers_abort: defers_abort.clone(), notifier };
     // Call the function inside the spawned task, so that a panic before it returns a future is also a crash.
     let task = tasks.spawn(async move { body(context).await });
     let abort = task.abort_handle();
     tokio::spawn(async move {
-        on_exit(match task.await {
+        let result = task.await;
+        let requested = *requested.borrow();
+        on_exit(match result {
+            Ok(Ok(())) if requested.abort => TaskExit::Aborted,
+            Ok(Ok(())) if requested.stop => TaskExit::Stopped,
             Ok(Ok(())) => TaskExit::Done,
-            Ok(Err(error)) => TaskExit::Failed(error.to_string()),
+            Ok(Err(error)) => TaskExit::Failed(error_chain(&*error)),
             Err(error) if error.is_cancelled() => TaskExit::Aborted,
             Err(error) => TaskExit::Failed(format!("panicked: {}", panic_message(&*error.into_panic()))),
         });
     });
-    TaskHandle { stop, abort }
+    TaskHandle { requests, defers_abort, abort }
+}
+
+/// The most errors of a chain that are shown. A `source` method can form a cycle.
+const MAX_CAUSES: usize = 16;
+
+/// Formats an error with its [sources](Error::source), separated by colons, as woodward does for the error of
+/// a task or an actor. A source that the error before it already quotes is left out.
+///
+/// Use it in a [check](crate::embed::check()), whose error is known only by its `Display` text.
+///
+/// # Examples
+/// ```
+/// #[derive(Debug, thiserror::Error)]
+/// #[error("cannot slew")]
+/// struct Slew(#[source] std::io::Error);
+///
+/// let error = Slew(std::io::Error::other("the serial line is gone"));
+/// assert_eq!(woodward::embed::error_chain(&error), "cannot slew: the serial line is gone");
+/// ```
+pub fn error_chain(error: &(dyn Error + 'static)) -> String {
+    let mut text = error.to_string();
+    for source in std::iter::successors(error.source(), |&error| error.source()).take(MAX_CAUSES) {
+        let cause = source.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+impl Debug for Context {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let TaskIdentity { path, generation, .. } = &self.identity;
+        f.debug_struct("Context").field("path", path).field("generation", generation).finish_non_exhaustive()
+    }
 }
 
 /// Returns the message of a panic.

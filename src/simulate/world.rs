@@ -15,7 +15,7 @@ use std::time::Duration;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::spec::{self, Kind};
 use woodward_engine::view::State;
-use woodward_engine::{Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, PathId, ReqId, Time, Verb};
+use woodward_engine::{Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, PathId, Reason, ReqId, Time, Verb};
 
 use super::fault::{Fault, FaultKind};
 use crate::plan::external::External;
@@ -182,7 +182,23 @@ impl<'p> World<'p> {
         }
     }
 
-    fn handle(&mut self, event: Event) {
+    fn is_task(&self, generation: Gen) -> bool {
+        let worker = self.keys.get(&generation).and_then(|key| self.plan.workers.get(key.0 as usize));
+        worker.is_some_and(|worker| worker.task)
+    }
+
+    fn handle(&mut self, mut event: Event) {
+        // A task has an exit reason instead of an exit code or a signal.
+        if let Event::Ended { generation, exit } = &mut event
+            && self.is_task(*generation)
+        {
+            *exit = Exit::Reason(match *exit {
+                Exit::Reason(reason) => reason,
+                Exit::Code(0) => Reason::Normal,
+                Exit::Signal(9) => Reason::Killed,
+                Exit::Code(_) | Exit::Signal(_) | Exit::Unknown => Reason::Crash,
+            });
+        }
         let mut effects = Vec::new();
         self.engine.handle(self.now, event, &mut effects);
         for effect in effects {
@@ -199,7 +215,9 @@ impl<'p> World<'p> {
             }
             Effect::Ask { generation, .. } => {
                 if !self.consume_fault_of_kind(generation, FaultKind::HangsInStop) {
-                    self.schedule(STOP_DELAY, Event::Ended { generation, exit: Exit::Code(0) });
+                    let exit =
+                        if self.is_task(generation) { Exit::Reason(Reason::Shutdown) } else { Exit::Code(0) };
+                    self.schedule(STOP_DELAY, Event::Ended { generation, exit });
                 }
             }
             Effect::Kill { generation } => {

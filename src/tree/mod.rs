@@ -170,11 +170,12 @@ pub fn read(path: &Path, options: &Options) -> Reading {
     read_without_tasks(path, options, true)
 }
 
-/// Reads a tree for a program that embeds woodward, so that the tree may contain tasks.
-pub(crate) fn read_with_tasks(path: &Path, options: &Options) -> Reading {
+/// Reads a tree that may contain tasks, for a program that embeds woodward or a command that runs nothing.
+/// `record_keys` fills [`Reading::said`].
+pub(crate) fn read_with_tasks(path: &Path, options: &Options, record_keys: bool) -> Reading {
     let mut vars = Variables::default();
     vars.has_tasks = true;
-    read_with(vars, path, options, false)
+    read_with(vars, path, options, record_keys)
 }
 
 fn read_without_tasks(path: &Path, options: &Options, record_keys: bool) -> Reading {

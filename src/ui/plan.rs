@@ -352,7 +352,9 @@ pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
     if spec.oneshot {
         return "completed".to_owned();
     }
+    let is_task = worker.is_some_and(|worker| worker.task);
     let mut text = match worker.and_then(|worker| worker.ready.as_ref()) {
+        None if is_task => "started".to_owned(),
         None => worker
             .and_then(external::provider)
             .map_or("executed".to_owned(), |path| format!("service {path}")),
@@ -370,6 +372,8 @@ pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
     };
     if spec.is_external() {
         text.insert_str(0, "external: ");
+    } else if is_task {
+        text.insert_str(0, "task: ");
     }
     if !spec.ready.settle.is_zero() {
         text += &format!(", {}", format::span(spec.ready.settle));

@@ -12,4 +12,5 @@ mod moving_in;
 mod schedules;
 mod settings;
 mod simulate;
+mod tasks;
 mod trees;

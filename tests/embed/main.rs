@@ -1,11 +1,16 @@
-//! Tests what happens to an embedded tree when its program exits.
+//! Tests of a program that embeds a tree. This file tests what happens to the tree when the program exits.
 //!
 //! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program, whose
-//! service has a background process.
+//! service has a background process. With `telescope` or `driver`, it is the telescope example.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
 
+mod actors;
+mod harness;
+mod reporting;
+#[path = "../../examples/telescope.rs"]
+mod telescope;
 #[path = "../support/wait.rs"]
 mod wait;
 
@@ -30,7 +35,10 @@ fn main() -> Outcome {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         return runtime.block_on(host(way, dir));
     }
-    let tests: [(&str, fn()); 6] = [
+    if let ["telescope"] | ["driver", _] = args[1..] {
+        return telescope::main();
+    }
+    let tests: &[harness::Test] = &[
         (
             "a_client_that_hangs_up_does_not_kill_the_program",
             a_client_that_hangs_up_does_not_kill_the_program,
@@ -48,7 +56,8 @@ fn main() -> Outcome {
         ("the_program_can_still_wait_for_its_own_children", the_program_can_still_wait_for_its_own_children),
     ];
     let filter = args.get(1).filter(|arg| !arg.starts_with('-'));
-    for (name, test) in tests.iter().filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter))) {
+    let tests = tests.iter().chain(actors::TESTS).chain(reporting::TESTS);
+    for (name, test) in tests.filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter))) {
         println!("test {name} ...");
         test();
     }
@@ -60,6 +69,9 @@ fn main() -> Outcome {
 
 /// Starts a tree, prints the PID of its service, and then exits or waits as `way` specifies.
 async fn host(way: &str, dir: &str) -> Outcome {
+    if way == "bytes" {
+        return reporting::copy_bytes(Path::new(dir)).await;
+    }
     let command =
         if way == "changed" { "sleep 1001 & exec sleep 1000" } else { "sleep 1000 & exec sleep 1000" };
     let tree = Supervisor::new("t").child(Service::new("service", ["sh", "-c", command])).child(Task::new(

@@ -56,8 +56,12 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
         });
         match &child.kind {
             Kind::Worker(worker) => {
-                entry["kind"] = json!(if worker.oneshot { "oneshot" } else { "service" });
                 let planned = plan.workers.get(worker.key.0 as usize);
+                entry["kind"] = json!(match planned {
+                    Some(planned) if planned.task => "task",
+                    _ if worker.oneshot => "oneshot",
+                    _ => "service",
+                });
                 if let Some(external) = planned.and_then(External::of) {
                     entry["external"] = json!(true);
                     external.provider.into_iter().for_each(|path| entry["provider"] = json!(path));

@@ -125,11 +125,8 @@ struct Setup {
     end: oneshot::Sender<Ends>,
 }
 
-impl Actor for DispatcherActor {
-    type Msg = Turn;
-    type State = Dispatcher;
-    type Arguments = Setup;
-
+#[ractor::actor(message = Turn, state = Dispatcher, arguments = Setup)]
+impl DispatcherActor {
     async fn pre_start(&self, me: ActorRef<Turn>, setup: Setup) -> Result<Dispatcher, ActorProcessingErr> {
         Ok(Dispatcher::new(me, setup))
     }

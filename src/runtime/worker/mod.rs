@@ -41,7 +41,7 @@ mod state;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ractor::{Actor, ActorProcessingErr, ActorRef};
+use ractor::{ActorProcessingErr, ActorRef};
 use woodward_engine::Exit;
 
 use super::health::WatchdogMessage;
@@ -51,8 +51,9 @@ pub(crate) use execution::{Execution, Streams};
 pub(super) use probing::{probe_once, run_reload_command};
 pub(super) use state::{Child, WorkerContext, WorkerState};
 
-/// The message that tells a worker's actor that its state has changed.
-pub(super) struct Wake;
+/// The message that tells a worker's actor that its state has changed. It is the unit type for the same
+/// reason as [`Turn`](super::inbox::Turn).
+pub(super) type Wake = ();
 
 /// An event that a worker sends to the dispatcher.
 #[derive(Debug)]
@@ -129,11 +130,8 @@ impl From<&SpawnError> for StartError {
 /// The actor of a worker. All its state is in [`WorkerState`].
 pub(super) struct Worker;
 
-impl Actor for Worker {
-    type Msg = Wake;
-    type State = Arc<WorkerState>;
-    type Arguments = Arc<WorkerState>;
-
+#[ractor::actor(message = Wake, state = Arc<WorkerState>, arguments = Arc<WorkerState>)]
+impl Worker {
     async fn pre_start(
         &self,
         _: ActorRef<Wake>,
@@ -147,7 +145,7 @@ impl Actor for Worker {
         me: ActorRef<Wake>,
         worker: &mut Arc<WorkerState>,
     ) -> Result<(), ActorProcessingErr> {
-        self.handle(me, Wake, worker).await
+        ractor::Actor::handle(self, me, (), worker).await
     }
 
     async fn handle(

@@ -614,7 +614,7 @@ impl WorkerState {
         let known = std::mem::replace(&mut progress.dirty, true);
         match &progress.actor {
             // A send fails only if the actor has failed, and its replacement examines the whole state anyway.
-            Some(actor) => drop(actor.cast(Wake)),
+            Some(actor) => drop(actor.cast(())),
             None if progress.step == Step::Finished => {}
             None if !self.is_plain() => self.spawn_actor_in(&mut progress),
             None if known => {}

@@ -54,6 +54,7 @@ impl WorkerState {
             let Some(worker) = worker.upgrade() else { return };
             let reason = match end {
                 task::TaskExit::Done => Reason::Normal,
+                task::TaskExit::Stopped => Reason::Shutdown,
                 task::TaskExit::Aborted => Reason::Killed,
                 task::TaskExit::Failed(why) => {
                     worker.report(WorkerEvent::ExitCause(why));

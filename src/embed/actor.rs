@@ -1,0 +1,206 @@
+//! Runs a ractor actor of the program as a task.
+//!
+//! ractor reports why an actor has exited only to a supervising actor, so each run has a small [`Observer`]
+//! that passes those reports on. The task returns only when the actor is gone, even if it is killed. The next
+//! run therefore finds the actor's name free and its state dropped.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, ActorRuntime, SpawnErr, SupervisionEvent};
+use tokio::sync::mpsc;
+
+use super::child::{Child, Routine};
+use super::{ActorHandle, Context, Outcome, Task};
+
+/// How long `pre_start` and `post_start` may take by default.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The exit reasons that ractor gives an actor that was killed, or whose runtime has shut down.
+const KILLED: [&str; 2] = ["killed", "actor_task_cancelled"];
+
+impl Child<Routine> {
+    /// Creates a task that runs a [ractor] actor. `create` is called at each start, and returns the actor and
+    /// the arguments of its `pre_start`. Send it messages through `handle`, which follows the restarts.
+    ///
+    /// | The actor | In the tree |
+    /// |---|---|
+    /// | has finished `pre_start` and `post_start` | It is ready. The limit is 60 s, and [`notifies`](Child::notifies) sets another one. [`ready`](Child::ready) replaces the condition. |
+    /// | returns an error or panics, in any of its methods | It has crashed. The error with its sources, or the panic message, is the cause. |
+    /// | is killed with `ActorCell::kill` | It has crashed. |
+    /// | stops or drains on its own, with any reason | It has exited normally. |
+    /// | is to be stopped | It finishes the current message and runs `post_stop`. The rest of its mailbox is dropped. |
+    /// | exceeds its [shutdown timeout](Child::shutdown) | It is killed at its next `.await`, without `post_stop`. |
+    ///
+    /// A restart begins only when the previous actor's state has been dropped and its name is free, so two
+    /// actors never hold the same device. If the previous actor blocks its thread, the new start waits for it.
+    ///
+    /// For a [watchdog](Child::watchdog), pass a clone of the [`Context`] to the actor and call
+    /// [`Context::alive`] from a handler. For a health check, see [`ActorHandle::check`]. `status` shows the
+    /// actor with the kind `task`.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{ActorHandle, Builder, Outcome, State, Supervisor, Task};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+    ///
+    /// struct Counter;
+    ///
+    /// enum Count {
+    ///     Add(u32),
+    ///     Get(RpcReplyPort<u32>),
+    /// }
+    ///
+    /// impl Actor for Counter {
+    ///     type Msg = Count;
+    ///     type State = u32;
+    ///     type Arguments = u32;
+    ///
+    ///     async fn pre_start(&self, _: ActorRef<Count>, first: u32) -> Result<u32, ActorProcessingErr> {
+    ///         Ok(first)
+    ///     }
+    ///
+    ///     async fn handle(&self, _: ActorRef<Count>, message: Count, sum: &mut u32) -> Outcome {
+    ///         match message {
+    ///             Count::Add(n) => *sum = sum.checked_add(n).ok_or("the sum is too large")?,
+    ///             Count::Get(reply) => drop(reply.send(*sum)),
+    ///         }
+    ///         Ok(())
+    ///     }
+    /// }
+    ///
+    /// let counter = ActorHandle::new();
+    /// let tree = Supervisor::new("site").child(Task::actor("counter", &counter, |_| (Counter, 0)));
+    /// let running = Builder::new(tree).start().await?;
+    ///
+    /// let timeout = Duration::from_secs(60);
+    /// counter.send(Count::Add(2), timeout).await?;
+    /// assert_eq!(counter.call(Count::Get, timeout).await?, 2);
+    ///
+    /// // The same handle reaches the new actor, which has a new state.
+    /// running.restart("counter").await?;
+    /// assert_eq!(counter.call(Count::Get, timeout).await?, 0);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn actor<A: Actor>(
+        id: impl Into<String>,
+        handle: &ActorHandle<A::Msg>,
+        create: impl Fn(&Context) -> (A, A::Arguments) + Send + Sync + 'static,
+    ) -> Task {
+        Task::new(id, body(handle, create)).notifies(START_TIMEOUT)
+    }
+}
+
+type Run = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+
+/// Returns the function of a task that runs an actor.
+pub(super) fn body<A, C>(
+    handle: &ActorHandle<A::Msg>,
+    create: C,
+) -> impl Fn(Context) -> Run + Send + Sync + use<A, C>
+where
+    A: Actor,
+    C: Fn(&Context) -> (A, A::Arguments) + Send + Sync + 'static,
+{
+    let (handle, create) = (handle.clone(), std::sync::Arc::new(create));
+    move |task| {
+        let (handle, create) = (handle.clone(), create.clone());
+        Box::pin(async move { run(&task, &handle, &*create).await })
+    }
+}
+
+async fn run<A: Actor>(
+    task: &Context,
+    handle: &ActorHandle<A::Msg>,
+    create: &(impl Fn(&Context) -> (A, A::Arguments) + Sync),
+) -> Outcome {
+    let slot = tokio::select! {
+        biased;
+        () = task.stopped() => return Ok(()),
+        slot = handle.occupy(task) => slot,
+    };
+    let (sender, mut events) = mpsc::unbounded_channel();
+    let (observer, _) = ActorRuntime::spawn(None, Observer(sender), ()).await?;
+    let _observer = KillOnDrop(observer.get_cell());
+    task.defer_abort();
+    if task.is_aborted() {
+        return Ok(());
+    }
+    let (actor, arguments) = create(task);
+    let (actor, starting) =
+        ActorRuntime::spawn_linked_instant(slot.name(), actor, arguments, observer.get_cell())?;
+    let cell = KillOnDrop(actor.get_cell());
+    let life = async {
+        // ractor's own text calls every failed start a panic.
+        let running = starting.await?.map_err(|error| match error {
+            SpawnErr::StartupFailed(cause) => cause,
+            other => other.into(),
+        })?;
+        let outcome = loop {
+            match events.recv().await {
+                Some(SupervisionEvent::ActorStarted(_)) => {
+                    slot.publish(actor.clone());
+                    task.ready();
+                }
+                Some(SupervisionEvent::ActorFailed(_, error)) => break Err(error),
+                Some(SupervisionEvent::ActorTerminated(_, _, reason)) => {
+                    let is_killed = reason.is_some_and(|reason| KILLED.contains(&reason.as_str()));
+                    break if is_killed { Err("the actor was killed".into()) } else { Ok(()) };
+                }
+                Some(_) => {}
+                None => break Err("the actor's ractor supervisor was stopped".into()),
+            }
+        };
+        // ractor sends its report before it drops the actor and its state.
+        running.await?;
+        outcome
+    };
+    let relay = async {
+        tokio::select! {
+            biased;
+            () = task.aborted() => {}
+            () = task.stopped() => {
+                cell.0.stop(None);
+                task.aborted().await;
+            }
+        }
+        cell.0.kill();
+        std::future::pending().await
+    };
+    let outcome: Outcome = tokio::select! {
+        outcome = life => outcome,
+        outcome = relay => outcome,
+    };
+    // A kill that the supervisor requested is not a failure of the actor.
+    if task.is_aborted() { Ok(()) } else { outcome }
+}
+
+/// Kills an actor when its task returns, panics or is dropped.
+struct KillOnDrop(ActorCell);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        self.0.kill();
+    }
+}
+
+/// The ractor supervisor of one run. It passes its events to the task.
+struct Observer(mpsc::UnboundedSender<SupervisionEvent>);
+
+#[ractor::actor(message = ())]
+impl Observer {
+    async fn handle_supervisor_evt(
+        &self,
+        _myself: ActorRef<()>,
+        event: SupervisionEvent,
+        _state: &mut (),
+    ) -> Result<(), ActorProcessingErr> {
+        // An error only means that the task has been dropped.
+        let _ = self.0.send(event);
+        Ok(())
+    }
+}
