@@ -121,11 +121,20 @@ impl Actor for Mount {
     type State = Connection;
     type Arguments = PathBuf;
 
-    async fn pre_start(&self, _: ActorRef<MountMessage>, socket: PathBuf) -> Result<Connection, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        _: ActorRef<MountMessage>,
+        socket: PathBuf,
+    ) -> Result<Connection, ActorProcessingErr> {
         Ok(Connection::open(&socket).await?)
     }
 
-    async fn handle(&self, _: ActorRef<MountMessage>, message: MountMessage, driver: &mut Connection) -> Outcome {
+    async fn handle(
+        &self,
+        _: ActorRef<MountMessage>,
+        message: MountMessage,
+        driver: &mut Connection,
+    ) -> Outcome {
         let reply = match message {
             MountMessage::Slew(target, reply) => {
                 driver.command(&format!("slew {target}")).await?;
@@ -156,11 +165,20 @@ impl Actor for Camera {
     type State = (Connection, u32);
     type Arguments = PathBuf;
 
-    async fn pre_start(&self, _: ActorRef<CameraMessage>, socket: PathBuf) -> Result<Self::State, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        _: ActorRef<CameraMessage>,
+        socket: PathBuf,
+    ) -> Result<Self::State, ActorProcessingErr> {
         Ok((Connection::open(&socket).await?, 0))
     }
 
-    async fn handle(&self, _: ActorRef<CameraMessage>, message: CameraMessage, state: &mut Self::State) -> Outcome {
+    async fn handle(
+        &self,
+        _: ActorRef<CameraMessage>,
+        message: CameraMessage,
+        state: &mut Self::State,
+    ) -> Outcome {
         let (driver, frames) = state;
         match message {
             CameraMessage::Expose(target, reply) => {

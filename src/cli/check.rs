@@ -252,7 +252,11 @@ pub fn read_tree_with_format(
     plan_or_errors(file, tree::read_with_tasks(file, options, true), json)
 }
 
-fn plan_or_errors(file: &Path, mut reading: tree::Reading, json: bool) -> Result<(tree::Reading, Plan), Failure> {
+fn plan_or_errors(
+    file: &Path,
+    mut reading: tree::Reading,
+    json: bool,
+) -> Result<(tree::Reading, Plan), Failure> {
     match reading.plan.take() {
         Some(plan) => Ok((reading, plan)),
         None => {

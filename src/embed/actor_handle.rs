@@ -309,7 +309,8 @@ impl<M: Message> ActorHandle<M> {
     pub(super) async fn occupy(&self, task: &Context) -> Slot<M> {
         let path = task.path();
         let mut changes = self.runs.subscribe();
-        let insert = |runs: &mut Runs<M>| !runs.contains_key(path) && runs.insert(path.into(), None).is_none();
+        let insert =
+            |runs: &mut Runs<M>| !runs.contains_key(path) && runs.insert(path.into(), None).is_none();
         if !self.runs.send_if_modified(insert) {
             task.status("waiting for the previous actor, which blocks its thread");
             while !self.runs.send_if_modified(insert) {

@@ -826,12 +826,18 @@ impl Planner {
         })
     }
 
-    fn worker(&mut self, path: String, description: &Option<String>, work: &Work) -> Result<spec::Kind, BuildError> {
+    fn worker(
+        &mut self,
+        path: String,
+        description: &Option<String>,
+        work: &Work,
+    ) -> Result<spec::Kind, BuildError> {
         let Work { plan, mut worker, checks } = work.clone();
         if let Some(Health { check: Check::Probe(probe), .. }) = &plan.health
             && !probe.repeats()
         {
-            let why = "its health check must be a probe that can be repeated: Tcp, Unix, Http, Exec or Corbaloc";
+            let why =
+                "its health check must be a probe that can be repeated: Tcp, Unix, Http, Exec or Corbaloc";
             return Err(BuildError { path, why: why.to_owned() });
         }
         worker.ready.probe = plan.ready.is_some() || !plan.after_ready.is_empty();

@@ -152,9 +152,9 @@ pub use child::{AnyChild, Child, Service, Supervisor, Task, Worker};
 pub use control::{Control, Refused, Statuses};
 pub use end::TreeError;
 pub use events::Events;
+pub use file::ReadError;
 /// The version of ractor whose actors can be [children of a tree](Task::actor).
 pub use ractor;
-pub use file::ReadError;
 pub use running::{Lost, Running, StartError};
 pub use woodward_engine::effect::TreeEnd;
 pub use woodward_engine::spec::{

@@ -224,7 +224,11 @@ struct Hosted {
 }
 
 impl Hosted {
-    async fn start(prepared: Prepared, directory: &Directory, ending: &EndChannels) -> Result<(Hosted, Started), StartError> {
+    async fn start(
+        prepared: Prepared,
+        directory: &Directory,
+        ending: &EndChannels,
+    ) -> Result<(Hosted, Started), StartError> {
         let Prepared { plan, tasks, options, forwarder } = prepared;
         let state = &directory.path;
         let ways = KeeperOptions { keep_services: options.outlives, remove_state: directory.is_temporary };

@@ -15,7 +15,9 @@ use std::time::Duration;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::spec::{self, Kind};
 use woodward_engine::view::State;
-use woodward_engine::{Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, PathId, Reason, ReqId, Time, Verb};
+use woodward_engine::{
+    Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, PathId, Reason, ReqId, Time, Verb,
+};
 
 use super::fault::{Fault, FaultKind};
 use crate::plan::external::External;

@@ -116,7 +116,11 @@ impl Actor for Mount {
     }
 }
 
-fn mount_with(handle: &ActorHandle<Message>, log: &Log, start: impl Fn() -> Start + Send + Sync + 'static) -> Task {
+fn mount_with(
+    handle: &ActorHandle<Message>,
+    log: &Log,
+    start: impl Fn() -> Start + Send + Sync + 'static,
+) -> Task {
     let log = log.clone();
     Task::actor("mount", handle, move |task| (Mount { task: task.clone(), log: log.clone() }, start()))
 }
@@ -246,7 +250,8 @@ async fn a_hung_actor_is_restarted_by_its_watchdog_or_health_check() {
 
 async fn each_instance_of_an_actor_has_a_handle_and_a_name() {
     let handle = ActorHandle::named("axis");
-    let tree = Supervisor::new("t").strategy(Strategy::SimpleOneForOne).child(mount(&handle, &Log::default()));
+    let tree =
+        Supervisor::new("t").strategy(Strategy::SimpleOneForOne).child(mount(&handle, &Log::default()));
     let running = Builder::new(tree).start().await.expect("the tree starts");
     let mut generations = Vec::new();
     for _ in 0..2 {

@@ -89,7 +89,9 @@ async fn a_tree_that_gives_up_is_an_error_and_is_logged() {
     let log = collector.0.lock().expect("the log is intact").clone();
     for line in [
         "\nINFO message=t: starting".to_owned(),
-        format!("\nWARN message=t/s/mount: ended: crash, {cause} path=\"t/s/mount\" kind=\"ended\" generation="),
+        format!(
+            "\nWARN message=t/s/mount: ended: crash, {cause} path=\"t/s/mount\" kind=\"ended\" generation="
+        ),
         "\nERROR message=t: tree ended: it gave up".to_owned(),
     ] {
         assert!(log.contains(&line), "{line} is not in {log}");
@@ -147,7 +149,8 @@ async fn a_slow_consumer_learns_how_many_events_it_missed() {
 }
 
 async fn a_stopped_or_dropped_task_is_reported_as_such() {
-    let deaf = Task::new("deaf", |_| std::future::pending()).shutdown(Shutdown::Time(Duration::from_millis(10)));
+    let deaf =
+        Task::new("deaf", |_| std::future::pending()).shutdown(Shutdown::Time(Duration::from_millis(10)));
     let polite = idle_task("polite").shutdown(Shutdown::Infinity);
     let mut builder = Builder::new(Supervisor::new("t").child(polite).child(deaf));
     let mut events = builder.events();
