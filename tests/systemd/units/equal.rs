@@ -83,7 +83,7 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
 /// |---|---|---|
 /// | `stop-takes-along` at P | a manual stop of P | P's restart group is down, only as units |
 /// | `stop-does-not-last` at the root | anything | a manually stopped child starts, only as a unit |
-/// | `start-reaches-below` at the root | a manual start of a supervisor | its children start, only as units; or a failed temporary service starts, only under woodward |
+/// | `start-reaches-below` at the root | a manual start of a supervisor | its children start, only as units; or a failed service that is not restarted starts, only under woodward |
 /// | `parking-restarts-the-group` at P | the exit that parks P | P's restart group restarts |
 /// | `parking-is-no-end` at P | the exit that parks P | other services keep running, only as units |
 /// | `parking-does-not-last` at P | anything | P or its descendants start, only as units |
@@ -119,9 +119,9 @@ pub fn allows(
         Deviation::StartReachesBelow => {
             let Incident::Start(top) = incident else { return false };
             let revives = |path: &str| {
-                shape.node(path).restart == Restart::Temporary
-                    && woodward.has_started(path)
-                    && !native.has_started(path)
+                (shape.node(path).restart == Restart::Temporary || woodward.failed() == Some(path))
+                    && woodward.has_tried(path)
+                    && !native.has_tried(path)
             };
             difference
                 .paths
@@ -131,7 +131,13 @@ pub fn allows(
         Deviation::ParkingRestartsTheGroup => {
             let along = shape.restarts_with(&deviates.path);
             let goes = |path: &String| along.iter().any(|top| is_within(path, top));
-            incident.victims() == [deviates.path.clone()]
+            let fails_for_good =
+                native.failed() == Some(&*deviates.path) && !native.has_started(&deviates.path);
+            // No deviation lets a sibling start that has to wait for the failed one-shot.
+            let starts_early = difference.paths.iter().any(|path| {
+                shape.waits_for(path, &deviates.path) && native.starts_despite(path, &deviates.path)
+            });
+            (incident.victims() == [deviates.path.clone()] || fails_for_good && !starts_early)
                 && native.fate(&deviates.path) == Fate::Gone
                 && woodward.fate(&deviates.path) == Fate::Gone
                 && difference.paths.iter().any(goes)
