@@ -403,7 +403,7 @@ impl Container {
         if self.engine.is_runtime() {
             return (process, Signal::SIGTERM);
         }
-        let format = "--format={{.State.Pid}} {{.Id}} {{.Config.StopSignal}}";
+        let format = "--format={{.State.Pid}} {{.ID}} {{.Config.StopSignal}}";
         let said = sidecar::asked(&self.runtime_command(&["container", "inspect", format]))
             .await
             .unwrap_or_default();

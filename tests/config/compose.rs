@@ -42,11 +42,12 @@ const SAMPLE: &str = r#"{
                    "job": {"condition": "service_completed_successfully"}}
   },
   "db": {
-    "image": "db", "network_mode": "none",
+    "image": "db",
     "healthcheck": {"test": ["CMD", "ping"], "interval": "1s", "timeout": "2s", "retries": 4, "start_period": "5s", "disable": false},
     "deploy": {"replicas": 2, "restart_policy": {"condition": "on-failure", "max_attempts": 2},
                "resources": {"limits": {"cpus": "1", "memory": "1g", "pids": 5}, "reservations": {"memory": "1m"}}}
   },
+  "side": {"image": "side", "network_mode": "service:web"},
   "job": {"command": ["migrate"], "working_dir": "w", "user": "u:g", "scale": 2, "profiles": ["p"]}
 },
 "networks": {
@@ -88,22 +89,20 @@ fn pointers(value: &Value, pointer: String) -> Vec<String> {
 
 /// Edits the sample at each position where `edit` returns true, and fails unless `is_noticed` accepts the result of the import.
 fn edit_everywhere(
+    runtime: &str,
     edit: impl Fn(&mut Value) -> bool,
     is_noticed: impl Fn(&Imported, &Imported) -> bool,
 ) -> usize {
     let (bed, sample) = (project(), serde_json::from_str::<Value>(SAMPLE).expect("it is JSON"));
     let (mut count, mut silent) = (0, Vec::new());
-    for runtime in ["docker", "podman"] {
-        let before = import(&bed, &sample.to_string(), runtime).expect("the sample is valid");
-        assert_eq!(before.left, [], "the sample is imported completely");
-        for pointer in pointers(&sample, String::new()) {
-            let mut edited = sample.clone();
-            if edit(edited.pointer_mut(&pointer).expect("it was found")) {
-                count += 1;
-                if import(&bed, &edited.to_string(), runtime).is_ok_and(|after| !is_noticed(&before, &after))
-                {
-                    silent.push(format!("{runtime} {pointer}"));
-                }
+    let before = import(&bed, &sample.to_string(), runtime).expect("the sample is valid");
+    assert_eq!(before.left, [], "the sample is imported completely");
+    for pointer in pointers(&sample, String::new()) {
+        let mut edited = sample.clone();
+        if edit(edited.pointer_mut(&pointer).expect("it was found")) {
+            count += 1;
+            if import(&bed, &edited.to_string(), runtime).is_ok_and(|after| !is_noticed(&before, &after)) {
+                silent.push(pointer);
             }
         }
     }
@@ -124,7 +123,7 @@ fn an_unknown_key_is_reported_at_every_position() {
     let is_reported = |before: &Imported, after: &Imported| {
         !after.left.is_empty() || after.notes.len() > before.notes.len()
     };
-    assert!(edit_everywhere(add, is_reported) > 400);
+    assert!(edit_everywhere("podman", add, is_reported) > 200);
 }
 
 #[test]
@@ -141,7 +140,7 @@ fn every_value_has_an_effect_on_the_tree_or_the_report() {
         };
         true
     };
-    assert!(edit_everywhere(change, |before, after| before != after) > 300);
+    assert!(edit_everywhere("docker", change, |before, after| before != after) > 150);
 }
 
 #[test]

@@ -149,16 +149,18 @@ class Comparison:
         for key, flag in [("labels", "--label"), ("sysctls", "--sysctl")]:
             self.same(key, sorted(f"{name}={value}" for name, value in self.take(key, {}).items()), sorted(self.flag(flag)))
         self.same("extra_hosts", {host.replace("=", ":") for host in self.take("extra_hosts", [])}, set(self.flag("--add-host")))
-        limits = {name: f"{limit.get('soft', 0)}:{limit.get('hard', 0)}" if isinstance(limit, dict) else limit
+        limits = {name: f"{limit.get('soft', 0)}:{limit.get('hard', 0)}" if isinstance(limit, dict) else f"{limit}:{limit}"
                   for name, limit in self.take("ulimits", {}).items()}  # fmt: skip
-        self.same("ulimits", {f"{name}={limit}" for name, limit in limits.items()}, set(self.flag("--ulimit")))
+        both = {limit if ":" in limit else f"{limit}:{limit.partition('=')[2]}" for limit in self.flag("--ulimit")}
+        self.same("ulimits", {f"{name}={limit}" for name, limit in limits.items()}, both)
         devices = [[*device.split(":"), device][:2] for device in self.flag("--device")]
         self.same("devices", [[device["source"], device["target"]] for device in self.take("devices", [])], devices)
 
     def compare_networks(self) -> None:
         theirs = [(port.get("host_ip", ""), port.get("published", ""), port["target"], port["protocol"]) for port in self.take("ports", [])]
         if not self.is_reported("ports:"):
-            self.same("ports", sorted(theirs), sorted(port for mapping in self.container.get("ports", []) for port in ports(mapping)))
+            # Compose can list a port twice, but publishing it twice would fail.
+            self.same("ports", sorted(set(theirs)), sorted(port for mapping in self.container.get("ports", []) for port in ports(mapping)))
         if mode := self.take("network_mode"):
             if other := self.project["services"].get(mode.partition("service:")[2]):
                 mode = "container:" + other.get("container_name", f"{self.project['name']}-{mode[8:]}-1")

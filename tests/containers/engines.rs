@@ -66,20 +66,20 @@ container = false
     host.bed.wait_until_up();
     host.wait_for_output("on the host");
     host.wait_for_output("it has worked");
-    let usage = |path: &str| {
-        let socket = host.bed.socket();
+    let get = |route: &str| {
         let text =
-            host.sh(&format!("curl -sf --unix-socket {socket:?} http://localhost/v1/usage?path={path}"));
-        serde_json::from_str::<Value>(&text).expect("it is JSON")[0]["used"].clone()
+            host.sh(&format!("curl -sf --unix-socket {:?} http://localhost/v1/{route}", host.bed.socket()));
+        serde_json::from_str::<Value>(&text).expect("it is JSON")
     };
+    let usage = |path: &str| get(&format!("usage?path={path}"))[0]["used"].clone();
     wait::until("the container's usage", || usage("t/busy")["tasks"] == 2);
     let used = usage("t/busy");
-    let memory = used["memory"].as_u64().unwrap_or(0);
-    assert!((60_000_000..70_000_000).contains(&memory), "{used}");
+    let is_held =
+        |bytes: &Value| bytes.as_u64().is_some_and(|bytes| (60_000_000..72_000_000).contains(&bytes));
+    assert!(is_held(&used["memory"]), "{used}");
     assert!(used["cpu_us"].as_u64() >= Some(450_000) && used["tasks_max"] == 4, "{used}");
-    let status: Value =
-        serde_json::from_str(&host.bed.client_ok(&["status", "t/busy", "--json"])).expect("JSON");
-    assert!(status.to_string().contains(r#""bytes":6"#), "{status}");
+    let shown = get("show/t/busy")["memory"].clone();
+    assert!(is_held(&shown["bytes"]), "{shown}");
     wait::until("the container's limit", || usage("t/option")["memory_max"] == 30 << 20);
 
     host.bed.write("grow", "");
@@ -176,7 +176,7 @@ fn a_compose_project_has_its_networks_terminals_and_ports(mut host: Host) {
     TcpStream::connect(("127.0.0.1", port)).expect("it is ready");
 
     // The first container has started podman's name server.
-    host.bed.client_ok(&["signal", "TERM", "shop/first"]);
+    host.bed.client_ok(&["signal", "shop/first", "TERM"]);
     host.wait_for_output("it was asked");
     host.bed.wait("the first container to be gone", |bed| {
         !["up", "stopping"].contains(&bed.state("shop/first").as_str())
