@@ -18,6 +18,7 @@ use crate::control::{comes_after, json_lines_response};
 use crate::record::Line;
 use crate::record::availability::Availability;
 use crate::record::fact::FactLine;
+use crate::record::incidents::Incidents;
 use crate::record::steady::steady;
 
 /// The default number of output lines.
@@ -93,6 +94,15 @@ impl MergedQuery<'_> {
             rows: one.rows.into_iter().chain(other.rows).collect(),
         };
         Ok(successes_or_first_error(told)?.into_iter().reduce(around).unwrap_or_default())
+    }
+
+    /// Returns the incidents of all daemons. The limit `n` applies to each daemon.
+    pub async fn incidents(&self, there: &[Endpoint]) -> Result<Option<Incidents>, Problem> {
+        let mut results = Vec::new();
+        for endpoint in there {
+            results.push(client::ask::<Incidents>(Method::GET, &endpoint.socket, &self.uri("")).await);
+        }
+        Ok(successes_or_first_error(results)?.into_iter().reduce(Incidents::merge))
     }
 
     /// Streams the result of [`Self::fetch_all`] and then new items, one per line. The stream ends when a

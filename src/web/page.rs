@@ -4,34 +4,54 @@
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-/// A static file: its name, content type and contents.
-type Asset = (&'static str, &'static str, &'static str);
+/// Lists files of `page/`, each with its contents.
+macro_rules! assets {
+    ($($name:literal,)*) => { &[$(($name, include_str!(concat!("page/", $name)))),*] };
+}
 
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-
-/// All static files, by the last component of their URL.
-const ASSETS: &[Asset] = &[
-    ("", "text/html; charset=utf-8", include_str!("page/index.html")),
-    ("style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
-    ("icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
-    ("main.js", SCRIPT, include_str!("page/main.js")),
-    ("server.js", SCRIPT, include_str!("page/server.js")),
-    ("dom.js", SCRIPT, include_str!("page/dom.js")),
-    ("words.js", SCRIPT, include_str!("page/words.js")),
-    ("tree.js", SCRIPT, include_str!("page/tree.js")),
-    ("child.js", SCRIPT, include_str!("page/child.js")),
-    ("curves.js", SCRIPT, include_str!("page/curves.js")),
-    ("ask.js", SCRIPT, include_str!("page/ask.js")),
-    ("changes.js", SCRIPT, include_str!("page/changes.js")),
-    ("use.js", SCRIPT, include_str!("page/use.js")),
-    ("cluster.js", SCRIPT, include_str!("page/cluster.js")),
+/// All static files, by their URL below `/page/`.
+const ASSETS: &[(&str, &str)] = assets![
+    "index.html",
+    "actions.js",
+    "ansi.js",
+    "api.js",
+    "changes.js",
+    "charts.js",
+    "cluster.js",
+    "dialog.js",
+    "dom.js",
+    "format.js",
+    "icon-degraded.svg",
+    "icon-failed.svg",
+    "icon.svg",
+    "incidents.js",
+    "log-panel.js",
+    "logs.js",
+    "main.js",
+    "overview-row.js",
+    "overview.js",
+    "service.js",
+    "status.js",
+    "style.css",
+    "usage.js",
+    "widgets.js",
+    "vendor/uPlot.LICENSE",
+    "vendor/uPlot.iife.min.js",
+    "vendor/uPlot.min.css",
 ];
 
 /// Returns the response for a static file, or 304 if the browser's copy is current.
 pub fn asset(name: &str, headers: &HeaderMap) -> Option<Response> {
-    let (_, kind, text) = ASSETS.iter().find(|(own, ..)| *own == name)?;
+    let (_, text) = ASSETS.iter().find(|(own, _)| *own == name)?;
+    let kind = match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/plain; charset=utf-8",
+    };
     let tag = format!("\"{:08x}\"", content_hash(text));
-    let head = [(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "no-cache"), (header::ETAG, &*tag)];
+    let head = [(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "no-cache"), (header::ETAG, &*tag)];
     if headers.get(header::IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes()) {
         return Some((StatusCode::NOT_MODIFIED, head).into_response());
     }

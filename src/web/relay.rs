@@ -86,7 +86,7 @@ const ROUTES: &[Route] = &[
 ];
 
 /// The endpoints that merge the responses of all daemons if no path or tree is given.
-const MERGED_ENDPOINTS: &[&str] = &["status", "up", "events", "logs", "usage", "availability", "strips"];
+const MERGED_ENDPOINTS: &[&str] = &["status", "up", "events", "logs", "usage", "availability", "strips", "incidents"];
 
 /// Returns the route for a method and a path relative to `/v1`, if it is allowed.
 pub fn route(method: &Method, address: &str) -> Option<&'static Route> {
@@ -192,6 +192,7 @@ async fn query_all(
     match question.address {
         "up" => {}
         "availability" => return Ok(Json(question.availability(there).await?).into_response()),
+        "incidents" => return Ok(Json(question.incidents(there).await?).into_response()),
         _ => return Ok(Json(question.fetch_all(there).await?).into_response()),
     }
     let mut all = Up { up: true, missing: Vec::new() };

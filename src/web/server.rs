@@ -134,7 +134,7 @@ async fn not_found(request: Request) -> Refusal {
 }
 
 async fn index(headers: HeaderMap) -> Response {
-    page::asset("", &headers).unwrap_or_else(|| StatusCode::NOT_FOUND.into_response())
+    page::asset("index.html", &headers).unwrap_or_else(|| StatusCode::NOT_FOUND.into_response())
 }
 
 async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
@@ -159,6 +159,7 @@ async fn session(State(console): State<Console>, Extension(visitor): Extension<V
     let body = Json(json!({
         "name": visitor.name, "role": visitor.role, "token": session.token,
         "accounts": console.access.has_accounts(), "woodward": env!("CARGO_PKG_VERSION"),
+        "remote": crate::control::target::redirection().is_some(),
     }));
     match cookie {
         Some(cookie) => ([(header::SET_COOKIE, cookie)], body).into_response(),

@@ -25,6 +25,7 @@ fn the_web_console_shows_and_controls_trees_with_the_same_id_on_several_hosts() 
     let response = request("POST /v1/stop?path=b:t/web");
     assert!(response.body.contains("\"outcome\""), "{}", response.body);
     assert_eq!([a.state("t/web"), b.state("t/web")], ["up", "stopped"]);
+    crate::web::run_scenario("site", &console, &[]);
     assert_eq!(operator.logins(), 2);
 }
 

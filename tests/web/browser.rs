@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 
 use super::{Console, TREE, create_accounts};
-use crate::support::bed::{Bed, repository};
+use crate::support::bed::{Bed, program, repository};
 use crate::support::etcd::Etcd;
 
 fn browser(what: &str, console: &Console, args: &[&str]) -> Command {
@@ -13,10 +13,11 @@ fn browser(what: &str, console: &Console, args: &[&str]) -> Command {
     assert!(modules.is_dir(), "the browser bed is not there: tests/beds/web/install");
     let mut command = Command::new("node");
     command.arg(repository("tests/beds/web/try.js")).arg(what).arg(&console.link).args(args);
+    command.env("PROGRAM", program()).env("WOODWARD_SOCKET", &console.socket).env("WOODWARD_SETTINGS", "/dev/null");
     command
 }
 
-fn run_scenario(what: &str, console: &Console, args: &[&str]) {
+pub fn run_scenario(what: &str, console: &Console, args: &[&str]) {
     let out = browser(what, console, args).output().expect("node can be started");
     assert!(out.status.success(), "{what}: {}", String::from_utf8_lossy(&out.stderr));
 }
@@ -29,6 +30,64 @@ fn a_click_restarts_a_child_and_the_page_updates() {
     assert_eq!(bed.row("t/b")["restarts"], 1);
     drop(console);
     bed.stop();
+}
+
+const NESTED: &str = r#"
+id = "t"
+
+[[child]]
+id       = "chain"
+strategy = "rest_for_one"
+child = [
+  { id = "a", command = "sleep 1000", health = { exec = "true", every = "500ms" }, reload = { signal = "SIGCONT" } },
+  { id = "b", command = "sleep 1000" },
+  { id = "c", command = "sleep 1000" },
+]
+
+[[child]]
+id        = "fragile"
+command   = ["sh", "-c", "echo last words; exec sleep 1000"]
+ready.log = "last words"
+limit     = { intensity = 0, period = "10m" }
+"#;
+
+/// One service fills a log file, and the other prints colours, a hyperlink and a progress bar.
+const TALKING: &str = r#"
+id = "t"
+
+[[child]]
+id        = "archive"
+command   = ["sh", "-c", "seq -f 'line %g' 3000; exec sleep 1000"]
+output    = { file = "${dir}/archive.log", stamp = "time" }
+ready.log = "line 3000"
+
+[[child]]
+id        = "tty"
+command   = ["sh", "-c", "echo '\u001b[31mERROR\u001b(B\u001b[m see \u001b]8;;file:///x\u0007the manual\u001b]8;;\u0007'; echo '10%\r50%\r100%'; exec sleep 1000"]
+ready.log = "100%"
+"#;
+
+fn run_on_tree(scenario: &str, tree: &str) {
+    let bed = Bed::up(tree);
+    let console = Console::start(&bed, &[]);
+    run_scenario(scenario, &console, &[]);
+    drop(console);
+    bed.stop();
+}
+
+#[test]
+fn the_overview_filters_and_controls_several_services_without_moving_rows() {
+    run_on_tree("overview", NESTED);
+}
+
+#[test]
+fn an_incident_leads_to_its_logs_and_axe_finds_nothing_on_the_way() {
+    run_on_tree("incidents", NESTED);
+}
+
+#[test]
+fn logs_are_searched_merged_paused_and_downloaded() {
+    run_on_tree("logs", TALKING);
 }
 
 /// Starts a proxy that serves the console under `/trees/`, and returns the proxy's address.
@@ -83,14 +142,7 @@ fn the_page_works_under_a_proxy_path_prefix() {
 fn a_click_is_not_lost_when_the_page_updates_during_it() {
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
-    let mut browser = browser("press", &console, &["t/a", "t/b"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("node can be started");
-    let mut lines = BufReader::new(browser.stdout.take().expect("it is piped")).lines();
-    assert_eq!(lines.next().and_then(Result::ok).as_deref(), Some("here"));
-    bed.client_ok(&["restart", "t/b"]);
-    assert!(browser.wait().expect("node ends").success());
+    run_scenario("press", &console, &["t/a"]);
     drop(console);
     bed.stop();
 }
@@ -99,7 +151,7 @@ fn a_click_is_not_lost_when_the_page_updates_during_it() {
 fn a_viewer_is_offered_no_commands() {
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &["--set", &create_accounts(&bed)]);
-    run_scenario("look", &console, &["t/b", "vic", "vic"]);
+    run_scenario("viewer", &console, &["t/b", "vic", "vic"]);
     drop(console);
     bed.stop();
 }
@@ -152,18 +204,18 @@ fn a_repeated_line_is_shown_after_line_numbers_restart() {
 }
 
 #[test]
-fn a_changed_tree_file_is_shown_and_applied() {
+fn an_apply_is_refused_unless_it_matches_its_preview_and_can_be_undone() {
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
-    bed.write(
+    let file = bed.write(
         "tree.toml",
         &TREE.replace(
             "id      = \"b\"\ncommand = [\"sleep\", \"1000\"]",
             "id = \"b\"\ncommand = [\"sleep\", \"1001\"]",
         ),
     );
-    run_scenario("apply", &console, &["t/b"]);
-    assert_eq!((bed.generation("t/a"), bed.row("t/b")["restarts"].as_u64()), (2, Some(1)));
+    run_scenario("apply", &console, &[&file.to_string_lossy()]);
+    assert_eq!(bed.row("t/b")["restarts"], 2);
     drop(console);
     bed.stop();
 }

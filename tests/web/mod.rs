@@ -1,17 +1,20 @@
 //! Tests the web console: authentication and roles over HTTP, and the page in a browser.
 
 mod browser;
+mod conventions;
 mod metrics;
 mod proxy;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use serde_json::Value;
 
 use crate::support::bed::Bed;
 use crate::systemd::Systemd;
+pub use browser::run_scenario;
 
 const TREE: &str = r#"
 id       = "t"
@@ -32,6 +35,8 @@ pub struct Console {
     process: Child,
     /// The link that the console printed at startup.
     link: String,
+    /// The socket of the test's daemon.
+    socket: PathBuf,
     /// Keeps the pipe open, in case the console prints more.
     _output: BufReader<ChildStdout>,
 }
@@ -42,14 +47,18 @@ impl Console {
     }
 
     fn start_with(bed: &Bed, args: &[&str], change: impl FnOnce(&mut Command) -> &mut Command) -> Console {
+        Console::listening_on(bed, "127.0.0.1:0", args, change)
+    }
+
+    fn listening_on(bed: &Bed, address: &str, args: &[&str], change: impl FnOnce(&mut Command) -> &mut Command) -> Console {
         let mut command = bed.command();
-        command.args(["web", "--listen", "127.0.0.1:0"]).args(args).stdout(Stdio::piped());
+        command.args(["web", "--listen", address]).args(args).stdout(Stdio::piped());
         let mut process = change(&mut command).spawn().expect("the program can be started");
         let mut output = BufReader::new(process.stdout.take().expect("it is piped"));
         let mut link = String::new();
         output.read_line(&mut link).expect("the console says where it is");
         assert!(link.starts_with("http"), "the console did not start: {link:?}");
-        Console { process, link: link.trim().to_owned(), _output: output }
+        Console { process, link: link.trim().to_owned(), socket: bed.socket(), _output: output }
     }
 
     /// Starts a console for both daemons, with the settings of the first.
@@ -377,13 +386,16 @@ fn queries_without_a_path_merge_all_daemons_in_time_order() {
         json.get("rows").unwrap_or(&json).as_array().expect("an array").clone()
     };
     let in_order = |all: &[Value]| all.is_sorted_by_key(|one| one["at"].as_u64().expect("a time"));
-    for address in ["events", "logs", "usage", "availability"] {
+    for address in ["events", "logs", "usage", "availability", "strips"] {
         let all = ask(address);
         for path in ["t/a", "u/a"] {
             assert!(all.iter().any(|one| one["path"] == path), "{address}: nothing of {path}: {all:?}");
         }
         assert!(all[0]["at"].is_null() || in_order(&all), "{address}: {all:?}");
     }
+    let found = console.request("GET /logs?path=t/a,u/a&grep=up", &[&key], "").json();
+    let paths: Vec<_> = found["lines"].as_array().expect("lines").iter().map(|line| &line["path"]).collect();
+    assert_eq!(paths, ["t/a", "u/a", "t/a"]);
     assert_eq!(ask("logs?n=1")[0]["path"], "t/a");
     assert_eq!(ask("events?n=3").len(), 3);
 
@@ -402,6 +414,9 @@ fn queries_without_a_path_merge_all_daemons_in_time_order() {
         let ready = facts.by_ref().map(fact).find(|fact| fact["kind"] == "ready");
         assert_eq!(ready.expect("it goes on")["path"], path);
     }
+    let found = console.request("GET /v1/incidents", &[&key], "").json();
+    let incidents = found["incidents"].as_array().expect("incidents");
+    assert!(["t/a", "u/a"].iter().all(|path| incidents.iter().any(|one| one["path"] == *path)), "{found}");
     drop(console);
     bed.stop();
     other.stop();

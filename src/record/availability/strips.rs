@@ -9,6 +9,8 @@ use crate::record::format::is_within;
 
 /// The number of slots in a strip. Over a day, each is half an hour long.
 const SLOTS: usize = 48;
+/// Planned downtime is left out if it is shorter than a slot divided by this. Over a day, that is a minute.
+const NEGLIGIBLE_PART: u64 = 30;
 /// The default period in milliseconds.
 const DAY: u64 = 86_400_000;
 
@@ -44,7 +46,10 @@ fn slots(spans: &[Span], since: u64, until: u64) -> String {
     let slot_at = |at: u64| ((at - since) * SLOTS as u64 / (until - since)) as usize;
     for span in spans {
         let (from, end) = (span.from.max(since), span.until.min(until));
-        if from < end {
+        // Every start is planned downtime, which would hide the uptime in its slot.
+        let is_negligible = span.condition == Condition::Planned
+            && span.until.saturating_sub(span.from) < (until - since) / SLOTS as u64 / NEGLIGIBLE_PART;
+        if from < end && !is_negligible {
             let covered = &mut worst[slot_at(from)..=slot_at(end - 1)];
             covered.iter_mut().for_each(|slot| *slot = span.condition.max(*slot));
         }
@@ -67,11 +72,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_shows_its_worst_state_however_short() {
+    fn a_slot_shows_the_shortest_outage_but_not_a_brief_planned_stop() {
         let cause = Rc::new(Cause { path: String::new(), text: String::new() });
         let span = |from, until, condition| Span { from, until, condition, cause: cause.clone() };
         let spans = [
-            span(1200, 1450, Condition::Up),
+            span(1200, 1201, Condition::Planned),
+            span(1201, 1450, Condition::Up),
             span(1450, 1451, Condition::Down),
             span(1451, 5700, Condition::Up),
             span(5700, 9000, Condition::Planned),

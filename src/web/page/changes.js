@@ -1,96 +1,142 @@
-// The view that previews changes to the tree files and applies them.
+// The view that previews changes to the tree files, applies them and undoes the last apply.
+//
+// An apply is sent with the digest of the preview in its dialog. The daemon refuses it if anything has changed
+// since, and the dialog then shows the new preview.
 
-import { asProblem, ask, problemText } from "./ask.js";
-import { el, put } from "./dom.js";
-import { get, may } from "./server.js";
+import { command, get, hasRole, toProblem } from "./api.js";
+import { confirm, inform, toast } from "./dialog.js";
+import { el, put, redraw } from "./dom.js";
+import { plural } from "./format.js";
+import { button, problemText } from "./widgets.js";
 
-/** @typedef {{ key: string, from: string | null, to: string | null }} Value */
+/** @typedef {import("./api.js").Problem} Problem */
+/** @typedef {{ key: string, from: string | null, to: string | null }} ValueChange */
 /** @typedef {{ path: string, supervisor: boolean, what: "stay" | "restart" | "start" | "stop", with: string | null,
  *   changed: { key: string, effect: "now" | "next_start" | "restart", place: string | null }[],
- *   values?: Value[] }} Fate */
-/** @typedef {{ trees: string[], forecasts: { tree: string, paths: Fate[] }[],
- *   problem: import("./server.js").Problem | null }} Change */
+ *   values?: ValueChange[] }} PathChange */
+/** @typedef {{ tree: string, paths: PathChange[], digest?: string }} Forecast */
+/** @typedef {{ trees: string[], forecasts: Forecast[], problem: Problem | null }} Preview */
 
 const EFFECTS = { now: "changes immediately", next_start: "changes at its next start", restart: "differs" };
+const OUT_OF_DATE = "cannot apply: the preview is out of date";
 
-/**
- * Returns whether `key` equals `table` or is inside that table.
- *
- * @param {string} key
- * @param {string} table
- */
-function isKeyOf(key, table) {
-  return key === table || key.startsWith(`${table}.`);
+/** Returns the paths that an apply would affect. @param {Forecast[]} forecasts */
+export function affectedPaths(forecasts) {
+  return forecasts.flatMap((forecast) => forecast.paths).filter((path) => path.what !== "stay" || path.changed.length > 0 || path.values);
 }
 
 /**
  * Renders the old and new value of a key.
  *
- * @param {Value} value
- * @param {string} under the key in the heading above, which is not repeated
+ * @param {ValueChange} value
+ * @param {string} heading the key above, which is not repeated
  */
-function otherwise(value, under) {
-  return el("div", { class: "otherwise" }, value.key !== under && [el("code", {}, value.key), " "],
-    value.from === null ? "nothing" : el("del", {}, value.from), " → ",
-    value.to === null ? "nothing" : el("ins", {}, value.to));
+function renderValue(value, heading) {
+  return el("div", { class: "diff" }, value.key !== heading ? [el("code", {}, value.key), " "] : [],
+    value.from === null ? "nothing" : el("del", {}, value.from), " → ", value.to === null ? "nothing" : el("ins", {}, value.to));
 }
 
-export function changes() {
+/** @param {PathChange} change */
+function renderPath({ path, what, with: cause, changed, values = [] }) {
+  const belongsTo = (/** @type {ValueChange} */ value, /** @type {string} */ key) => value.key === key || value.key.startsWith(`${key}.`);
+  const keys = changed.map(({ key, effect, place }) => el("li", {}, el("code", {}, key), ` ${EFFECTS[effect]}`,
+    place && el("span", { class: "muted" }, ` ${place}`), values.filter((value) => belongsTo(value, key)).map((value) => renderValue(value, key))));
+  const others = values.filter((value) => !changed.some(({ key }) => belongsTo(value, key)));
+  keys.push(...others.map((value) => el("li", {}, el("code", {}, value.key), renderValue(value, value.key))));
+  const colour = { stay: "stopped", restart: "degraded", start: "healthy", stop: "failed" }[what];
+  return el("li", {}, el("strong", {}, path), " ", el("span", { class: `pill condition-${colour}` }, what === "stay" ? "stays up" : `will ${what}`),
+    cause && ` with ${cause}`, keys.length > 0 && el("ul", {}, keys));
+}
+
+/** @param {Forecast[]} forecasts */
+function renderForecasts(forecasts) {
+  const affected = affectedPaths(forecasts);
+  if (affected.length === 0) return [el("p", {}, "Nothing would change.")];
+  const services = forecasts.flatMap((forecast) => forecast.paths).filter((path) => !path.supervisor);
+  const totals = ["restart", "start", "stop", "stay"].flatMap((what) => {
+    const count = services.filter((path) => path.what === what).length;
+    return count > 0 ? `${plural(count, "service")} will ${what === "stay" ? "stay up" : what}` : [];
+  });
+  return [el("p", {}, totals.join(", ")), el("ul", { class: "forecast" }, affected.map(renderPath))];
+}
+
+/**
+ * Asks the daemon what an apply or an undo would do.
+ *
+ * @param {import("./api.js").Query} query
+ */
+async function dryRun(query) {
+  /** @type {Forecast[]} */
+  const forecasts = [];
+  const problem = await command("apply", { ...query, dry_run: true }, (step) => step.what === "forecast" && forecasts.push(step));
+  return { forecasts, problem };
+}
+
+/**
+ * Opens the dialog for an apply or an undo, with a fresh preview.
+ *
+ * @param {string} title
+ * @param {{ tree: string, undo?: true }} query
+ * @param {() => unknown} onDone
+ */
+async function confirmApply(title, query, onDone) {
+  let shown = await dryRun(query);
+  if (shown.problem) return inform(title, problemText(shown.problem));
+  const preview = el("div", {}, renderForecasts(shown.forecasts));
+
+  /** @type {import("./dialog.js").Confirmation["run"]} */
+  async function run(values, onStep) {
+    const expect = shown.forecasts[0]?.digest;
+    // A daemon of an earlier release has no digests, so the previews are compared here.
+    const isStale = !expect && JSON.stringify(await dryRun(query)) !== JSON.stringify(shown);
+    const problem = isStale ? { error: OUT_OF_DATE } : await command("apply", { ...query, ...values, expect }, onStep);
+    onDone();
+    if (!problem) toast(query.undo ? "Undid the last apply." : "Applied the changes.");
+    if (!problem?.error.startsWith(OUT_OF_DATE)) return problem;
+    const current = await dryRun(query);
+    if (current.problem) return current.problem;
+    shown = current;
+    put(preview, renderForecasts(shown.forecasts));
+    return { error: OUT_OF_DATE, hint: "Nothing was changed. Review the new preview above, and confirm again." };
+  }
+
+  confirm({ title, button: query.undo ? "Undo" : "Apply", details: [preview], run });
+}
+
+/**
+ * @param {AbortSignal} signal
+ * @param {(previews: Preview[]) => void} onLoad
+ * @returns {import("./main.js").View}
+ */
+export function changesView(signal, onLoad) {
   const body = el("div", {}, el("p", {}, "Reading the tree files …"));
-  const element = el("article", { class: "changes", "aria-label": "Changes" }, el("h1", {}, "Changed tree files"), body);
 
-  /** Renders what an apply would do to one child. @param {Fate} fate */
-  function line(fate) {
-    const values = fate.values ?? [];
-    const isOf = (/** @type {{ key: string }} */ value, /** @type {string} */ key) => isKeyOf(value.key, key);
-    const keys = fate.changed.map((one) => el("li", {}, el("code", {}, one.key), ` ${EFFECTS[one.effect]}`,
-      one.place && el("span", { class: "place" }, ` ${one.place}`),
-      values.filter((value) => isOf(value, one.key)).map((value) => otherwise(value, one.key))));
-    const others = values.filter((value) => !fate.changed.some((one) => isOf(value, one.key)));
-    keys.push(...others.map((value) => el("li", {}, el("code", {}, value.key), otherwise(value, value.key))));
-    const mark = { stay: "·", restart: "↻", start: "+", stop: "−" }[fate.what];
-    return el("li", { class: `will-${fate.what}` }, el("span", { class: "mark", "aria-hidden": true }, mark), " ",
-      el("strong", {}, fate.path), ` ${fate.what === "stay" ? "stays up" : `will ${fate.what}`}`,
-      fate.with && ` with ${fate.with}`, keys.length > 0 && el("ul", {}, keys));
+  /** Renders the changes for the trees of one daemon. @param {Preview} preview */
+  function renderDaemon({ trees, forecasts, problem }) {
+    const [name, tree] = [trees.join(", "), trees[0]];
+    const hasChanges = affectedPaths(forecasts).length > 0;
+    const content = problem ? [problemText(problem), el("p", {}, "Nothing was changed. All services keep running.")]
+      : hasChanges ? renderForecasts(forecasts) : [el("p", {}, "The running tree matches its file.")];
+    const buttons = !hasRole("admin") ? hasChanges && el("p", { class: "muted" }, "Applying changes requires the admin role.")
+      : tree && el("div", { class: "actions" },
+        hasChanges && button("Apply …", () => confirmApply(`Apply ${name}`, { tree }, load), { class: "primary" }),
+        button("Undo the last apply …", () => confirmApply(`Undo the last apply of ${name}`, { tree, undo: true }, load)));
+    return el("section", { class: "card padded" }, el("h2", {}, name || "Other trees"), content, buttons);
   }
 
-  /** Renders the changes for the trees of one daemon. @param {Change} one */
-  function tree(one) {
-    const name = one.trees.join(", ");
-    if (one.problem) {
-      return el("section", {}, el("h2", {}, name), problemText(one.problem),
-        el("p", {}, "Nothing was changed. All services keep running."));
-    }
-    const paths = one.forecasts.flatMap((forecast) => forecast.paths);
-    const touched = paths.filter((path) => path.what !== "stay" || path.changed.length > 0 || path.values);
-    const services = paths.filter((path) => !path.supervisor);
-    if (touched.length === 0) {
-      return el("section", {}, el("h2", {}, name), el("p", {}, "The running tree matches its file."));
-    }
-    const sums = ["restart", "start", "stop", "stay"].map((what) => {
-      const number = services.filter((path) => path.what === what).length;
-      return number > 0 && `${number} ${number === 1 ? `${what}s` : what}`;
-    }).filter(Boolean).join(", ");
-    const apply = () => ask.wish({
-      title: `Apply ${name}`, verb: "apply", query: { tree: one.trees[0] }, button: "Apply", about: [el("p", {}, sums)],
-      done: look,
-    });
-    return el("section", {}, el("h2", {}, name), el("p", {}, sums), el("ul", { class: "fates" }, touched.map(line)),
-      may("admin")
-        ? el("button", { type: "button", class: "first", onclick: apply }, "Apply …")
-        : el("p", {}, "Applying changes requires the admin role."));
-  }
-
-  // Loads the preview and redraws the view.
-  async function look() {
+  async function load() {
     try {
-      const all = /** @type {Change[]} */ (await get("/changes"));
-      put(body, all.map(tree));
+      const previews = /** @type {Preview[]} */ (await get("/changes"));
+      onLoad(previews);
+      redraw(body, () => put(body, previews.map(renderDaemon)));
     } catch (error) {
-      put(body, problemText(asProblem(error)));
+      put(body, problemText(toProblem(error)));
     }
   }
 
-  void look();
-  return { element };
+  // The user has probably edited a file in another window.
+  window.addEventListener("focus", load, { signal });
+  void load();
+  const heading = el("div", { class: "heading" }, el("h1", {}, "Changed tree files"), button("Refresh", load));
+  return { element: el("div", { class: "changes" }, heading, body), title: "Changes" };
 }

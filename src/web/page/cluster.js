@@ -1,60 +1,68 @@
 // The cluster view: which node runs each failover group, the lease, and what would happen if a node failed.
 
-import { asProblem, ask, problemText } from "./ask.js";
-import { el, put, redraw } from "./dom.js";
-import { get, may } from "./server.js";
-import { lasted, moment } from "./words.js";
+import { command, get, hasRole, toProblem } from "./api.js";
+import { confirm, inform } from "./dialog.js";
+import { el, poll, put, redraw } from "./dom.js";
+import { dateTime, duration } from "./format.js";
+import { problemText } from "./widgets.js";
 
-/** @typedef {{ by: string, text: string | null }} Word */
-/** @typedef {{ name: string, state: string, silent: number | null, drained: Word | null, term: number | null,
+/** @typedef {{ by: string, text: string | null }} OperatorNote */
+/** @typedef {{ name: string, state: string, silent: number | null, drained: OperatorNote | null, term: number | null,
  *   joined: number | null, fenced_by: string | null, groups: string[], trees: string[] }} Member */
 /** @typedef {{ group: string, node: string | null, epoch: number, since: number, why: string, phase: string | null,
  *   condition?: string, condition_reason?: string,
- *   wish: { to: string | null, by: Word } | null, waits: string | null,
+ *   wish: { to: string | null, by: OperatorNote } | null, waits: string | null,
  *   candidates: { node: string, why_not: string[], avoided: { why: string, left: number } | null }[] }} Group */
 /** @typedef {{ cluster: string, node: string, at: number, term: { number: number, left: number } | null,
- *   absence: string | null, maintenance: Word | null, store: { member: string, leads: boolean, fault: string | null }[],
- *   nodes: Member[], groups: Group[] }} Sheet */
-/** @typedef {{ group: string, from: string, to: string | null, why: string | null, predicted: number | null }} Foretold */
+ *   absence: string | null, maintenance: OperatorNote | null, store: { member: string, leads: boolean, fault: string | null }[],
+ *   nodes: Member[], groups: Group[] }} ClusterStatus */
+/** @typedef {{ group: string, from: string, to: string | null, why: string | null, predicted: number | null }} Prediction */
 
 /** The refresh interval in ms. The view shows running deadlines, so it is polled. */
-const AGAIN = 2000;
+const REFRESH_INTERVAL = 2000;
 
-export function cluster() {
-  let last = "";
-  const body = el("div");
-  const element = el("article", { class: "cluster", "aria-label": "Cluster" }, body);
+/**
+ * @param {AbortSignal} signal
+ * @returns {import("./main.js").View}
+ */
+export function clusterView(signal) {
+  let drawn = "";
+  const name = el("span");
+  const body = el("div", { class: "card padded" });
+  const element = el("div", { class: "cluster" }, el("h1", {}, "Cluster ", name), body);
 
   /**
    * Opens the confirmation dialog for a cluster command.
    *
    * @param {string} title
-   * @param {string} verb
-   * @param {Record<string, string | boolean | undefined>} query
+   * @param {string} subcommand
+   * @param {import("./api.js").Query} query
    * @param {object} [more]
    */
-  const want = (title, verb, query, more = {}) =>
-    ask.wish({ title, verb: `cluster/${verb}`, query, button: title.split(" ")[0], done: look, ...more });
+  const confirmCommand = (title, subcommand, query, more = {}) => confirm({
+    title, button: title.split(" ")[0], ...more,
+    run: (values, onStep) => command(`cluster/${subcommand}`, { ...query, ...values }, onStep).finally(load),
+  });
 
   /** Shows where the failover groups would move if `node` failed. @param {string} node */
-  async function whatIf(node) {
+  async function previewFailure(node) {
     try {
-      const all = /** @type {Foretold[]} */ (await get("/v1/cluster/foresee", { dead: node }));
-      const lines = all.map((one) => el("tr", {}, el("td", {}, one.group), el("td", {}, one.to ? `to ${one.to}` : `stays down: ${one.why}`),
-        el("td", {}, one.predicted ? `up again after ${lasted(one.predicted)}` : "")));
-      ask.show(`If ${node} failed now`, all.length > 0 ? el("table", {}, lines) : el("p", {}, "Nothing would move."));
+      const predictions = /** @type {Prediction[]} */ (await get("/v1/cluster/foresee", { dead: node }));
+      const lines = predictions.map((one) => el("tr", {}, el("td", {}, one.group), el("td", {}, one.to ? `to ${one.to}` : `stays down: ${one.why}`),
+        el("td", {}, one.predicted ? `up again after ${duration(one.predicted)}` : "")));
+      inform(`If ${node} failed now`, predictions.length > 0 ? el("table", {}, lines) : el("p", {}, "Nothing would move."));
     } catch (error) {
-      ask.show(`If ${node} failed now`, problemText(asProblem(error)));
+      inform(`If ${node} failed now`, problemText(toProblem(error)));
     }
   }
 
   /** @param {Group} group */
   function move(group) {
-    const able = group.candidates.filter((one) => one.node !== group.node);
+    const others = group.candidates.filter((one) => one.node !== group.node);
     const field = el("select", { name: "node" }, el("option", { value: "" }, "the best other node"),
-      able.map((one) => el("option", { value: one.node, disabled: one.why_not.length > 0 },
+      others.map((one) => el("option", { value: one.node, disabled: one.why_not.length > 0 },
         one.why_not.length > 0 ? `${one.node}: ${one.why_not.join(", ")}` : one.node)));
-    want(`Move ${group.group}`, "move", { group: group.group }, { fields: [{ field, label: "To" }] });
+    confirmCommand(`Move ${group.group}`, "move", { group: group.group }, { fields: [{ field, label: "To" }] });
   }
 
   /**
@@ -63,56 +71,56 @@ export function cluster() {
    */
   const button = (click, text) => el("button", { type: "button", onclick: click }, text);
 
-  /** @param {Sheet} sheet */
-  function draw(sheet) {
-    const nodes = sheet.nodes.map((node) => {
-      const own = node.name === sheet.node;
-      const left = own && sheet.term ? `its lease has ${lasted(sheet.term.left)} left` : "";
-      const said = [node.state === "silent" && node.silent ? `silent for ${lasted(node.silent)}` : node.state,
+  /** @param {ClusterStatus} status */
+  function draw(status) {
+    const nodes = status.nodes.map((node) => {
+      const isLocal = node.name === status.node;
+      const left = isLocal && status.term ? `its lease has ${duration(status.term.left)} left` : "";
+      const summary = [node.state === "silent" && node.silent ? `silent for ${duration(node.silent)}` : node.state,
         node.drained && `drained by ${node.drained.by}${node.drained.text ? `: ${node.drained.text}` : ""}`,
         node.fenced_by && `fenced by ${node.fenced_by}`, left].filter(Boolean).join(" · ");
-      return el("tr", { class: `node-${node.state}` }, el("th", {}, el("span", { class: "dot", "aria-hidden": true }), node.name, own && " (here)"),
-        el("td", {}, said), el("td", {}, node.groups.join(", ") || "nothing"),
-        el("td", { class: "verbs" }, button(() => void whatIf(node.name), "What if it fails?"),
-          may("operator") && (node.drained
-            ? button(() => want(`Undrain ${node.name}`, "undrain", { node: node.name }, { text: false }), "Undrain")
-            : button(() => want(`Drain ${node.name}`, "drain", { node: node.name },
-              { about: [el("p", {}, "Its groups move to other nodes, and it receives none until it is undrained.")] }), "Drain"))));
+      return el("tr", { class: `node-${node.state}` }, el("th", { scope: "row" }, el("span", { class: "dot", "aria-hidden": true }), node.name, isLocal && " (here)"),
+        el("td", {}, summary), el("td", {}, node.groups.join(", ") || "nothing"),
+        el("td", { class: "buttons" }, button(() => void previewFailure(node.name), "What if it fails?"),
+          hasRole("operator") && (node.drained
+            ? button(() => confirmCommand(`Undrain ${node.name}`, "undrain", { node: node.name }, { reason: false }), "Undrain")
+            : button(() => confirmCommand(`Drain ${node.name}`, "drain", { node: node.name },
+              { details: [el("p", {}, "Its groups move to other nodes, and it receives none until it is undrained.")] }), "Drain"))));
     });
-    const groups = sheet.groups.map((group) => el("tr", { class: `phase-${group.phase ?? "none"}` },
-      el("th", { class: `condition-${group.condition ?? "unknown"}` }, el("span", { class: "dot", "aria-hidden": true }), group.node === sheet.node ? el("a", { href: `#/${group.group}` }, group.group) : group.group),
+    const groups = status.groups.map((group) => el("tr", { class: `phase-${group.phase ?? "none"}` },
+      el("th", { scope: "row", class: `condition-${group.condition ?? "unknown"}` }, el("span", { class: "dot", "aria-hidden": true }), group.node === status.node ? el("a", { href: `#/${group.group}` }, group.group) : group.group),
       el("td", {}, group.node ? `${group.phase ?? "unknown"} on ${group.node}` : "nowhere"),
       el("td", {}, [group.condition === "degraded" && `degraded: ${group.condition_reason}`, group.why, group.waits, group.wish && `${group.wish.to === "no node" ? "stop" : `move to ${group.wish.to ?? "another node"}`} requested by ${group.wish.by.by}`]
-        .filter(Boolean).join(" · "), group.since ? ` (${moment(group.since)})` : ""),
-      el("td", { class: "verbs" }, may("operator") && button(() => move(group), "Move"))));
-    const faults = sheet.store.filter((member) => member.fault);
-    put(body, el("h1", {}, "Cluster ", sheet.cluster),
-      sheet.absence && el("p", { class: "problem" }, `This node cannot run failover groups: ${sheet.absence.replaceAll("_", " ")}.`),
-      sheet.maintenance && el("p", { class: "problem" }, `Maintenance mode: groups do not move automatically. Set by ${sheet.maintenance.by}`,
-        sheet.maintenance.text && `: ${sheet.maintenance.text}`),
+        .filter(Boolean).join(" · "), group.since ? ` (${dateTime(group.since)})` : ""),
+      el("td", { class: "buttons" }, hasRole("operator") && button(() => move(group), "Move"))));
+    const faults = status.store.filter((member) => member.fault);
+    put(name, status.cluster);
+    put(body,
+      status.absence && el("p", { class: "problem" }, `This node cannot run failover groups: ${status.absence.replaceAll("_", " ")}.`),
+      status.maintenance && el("p", { class: "problem" }, `Maintenance mode: groups do not move automatically. Set by ${status.maintenance.by}`,
+        status.maintenance.text && `: ${status.maintenance.text}`),
       faults.map((member) => el("p", { class: "problem" }, `${member.member}: ${member.fault}`)),
-      el("h2", {}, "Groups"), el("div", { class: "wide" }, el("table", {}, groups)),
-      el("h2", {}, "Nodes"), el("div", { class: "wide" }, el("table", {}, nodes)),
-      may("admin") && el("p", {}, button(() => want(sheet.maintenance ? "End maintenance" : "Begin maintenance", "maintenance",
-        { on: !sheet.maintenance }), sheet.maintenance ? "End maintenance …" : "Begin maintenance …")));
+      el("h2", {}, "Groups"), el("div", { class: "scrollable" }, el("table", {}, groups)),
+      el("h2", {}, "Nodes"), el("div", { class: "scrollable" }, el("table", {}, nodes)),
+      hasRole("admin") && el("p", {}, button(() => confirmCommand(status.maintenance ? "End maintenance" : "Begin maintenance", "maintenance",
+        { on: !status.maintenance }), status.maintenance ? "End maintenance …" : "Begin maintenance …")));
   }
 
   // Loads the cluster status, and redraws the view if it has changed.
-  async function look() {
+  async function load() {
     try {
-      const sheet = /** @type {Sheet} */ (await get("/v1/cluster"));
-      const said = JSON.stringify({ ...sheet, at: 0, term: sheet.term && { ...sheet.term, left: Math.round(sheet.term.left / 1000) } });
-      if (said !== last) {
-        last = said;
-        redraw(body, () => draw(sheet));
+      const status = /** @type {ClusterStatus} */ (await get("/v1/cluster"));
+      const summary = JSON.stringify({ ...status, at: 0, term: status.term && { ...status.term, left: Math.round(status.term.left / 1000) } });
+      if (summary !== drawn) {
+        drawn = summary;
+        redraw(body, () => draw(status));
       }
     } catch (error) {
-      last = "";
-      redraw(body, () => put(body, problemText(asProblem(error))));
+      drawn = "";
+      redraw(body, () => put(body, problemText(toProblem(error))));
     }
   }
 
-  void look();
-  const timer = window.setInterval(() => void look(), AGAIN);
-  return { element, end: () => window.clearInterval(timer) };
+  void poll(load, REFRESH_INTERVAL, signal);
+  return { element, title: "Cluster" };
 }

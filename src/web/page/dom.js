@@ -18,19 +18,6 @@ export function el(tag, attributes = {}, ...children) {
 }
 
 /**
- * Like `el`, but creates an SVG element.
- *
- * @template {keyof SVGElementTagNameMap} T
- * @param {T} tag
- * @param {Record<string, unknown>} [attributes]
- * @param {...(Child | Child[])} children
- * @returns {SVGElementTagNameMap[T]}
- */
-export function svg(tag, attributes = {}, ...children) {
-  return fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
-}
-
-/**
  * @template {Element} E
  * @param {E} element
  * @param {Record<string, unknown>} attributes
@@ -45,7 +32,7 @@ function fill(element, attributes, children) {
       element.setAttribute(name, value === true && !name.startsWith("aria-") ? "" : String(value));
     }
   }
-  element.append(...shown(children.flat()));
+  element.append(...toNodes(children.flat()));
   return element;
 }
 
@@ -55,9 +42,9 @@ function fill(element, attributes, children) {
  * @param {Child[]} children
  * @returns {(Node | string)[]}
  */
-function shown(children) {
-  const there = children.filter((child) => child !== null && child !== undefined && child !== false);
-  return there.map((child) => (child instanceof Node ? child : String(child)));
+function toNodes(children) {
+  const present = children.filter((child) => child !== null && child !== undefined && child !== false);
+  return present.map((child) => (child instanceof Node ? child : String(child)));
 }
 
 /**
@@ -67,7 +54,7 @@ function shown(children) {
  * @param {...(Child | Child[])} children
  */
 export function put(element, ...children) {
-  element.replaceChildren(...shown(children.flat()));
+  element.replaceChildren(...toNodes(children.flat()));
 }
 
 /**
@@ -86,21 +73,21 @@ export function byId(id) {
  * Returns a function that schedules `run`. Calls made while it is scheduled are merged into one.
  *
  * @param {() => void} run
- * @param {number} [after] milliseconds
+ * @param {number} [delay] milliseconds
  */
-export function once(run, after = 0) {
+export function throttled(run, delay = 0) {
   let timer = 0;
   return () => {
     if (timer) return;
     timer = window.setTimeout(() => {
       timer = 0;
       run();
-    }, after);
+    }, delay);
   };
 }
 
 /** The redraws that are postponed until the mouse button is released. @type {WeakMap<Element, () => void>} */
-const waiting = new WeakMap();
+const postponed = new WeakMap();
 
 /**
  * Redraws a part of the page and restores the focus. While an element in it is pressed, the redraw is
@@ -111,21 +98,78 @@ const waiting = new WeakMap();
  */
 export function redraw(part, draw) {
   if (part.querySelector(":active")) {
-    if (!waiting.has(part)) window.setTimeout(() => {
-      const last = waiting.get(part);
-      waiting.delete(part);
+    if (!postponed.has(part)) window.setTimeout(() => {
+      const last = postponed.get(part);
+      postponed.delete(part);
       if (last) redraw(part, last);
     }, 50);
-    waiting.set(part, draw);
+    postponed.set(part, draw);
     return;
   }
-  waiting.delete(part);
-  const all = () => [...part.querySelectorAll("button, a, select")];
+  postponed.delete(part);
+  const controls = () => [...part.querySelectorAll("button, a, select, summary")];
   const focused = document.activeElement;
-  const at = focused ? all().indexOf(focused) : -1;
+  const index = focused ? controls().indexOf(focused) : -1;
   const text = focused?.textContent;
   draw();
-  const again = all()[at];
+  const successor = controls()[index];
   const isGone = !focused?.isConnected;
-  if (isGone && again instanceof HTMLElement && again.textContent === text) again.focus({ preventScroll: true });
+  if (isGone && successor instanceof HTMLElement && successor.textContent === text) successor.focus({ preventScroll: true });
+}
+
+/**
+ * Sets the text of an element, unless it is unchanged. That keeps a selection and avoids a layout.
+ *
+ * @param {Element} element
+ * @param {string} text
+ */
+export function setText(element, text) {
+  if (element.textContent !== text) element.textContent = text;
+}
+
+/**
+ * Sets style properties. The content security policy forbids `style` attributes, but allows this.
+ *
+ * @template {HTMLElement} E
+ * @param {E} element
+ * @param {Record<string, string | number>} properties
+ */
+export function styled(element, properties) {
+  for (const [name, value] of Object.entries(properties)) element.style.setProperty(name, String(value));
+  return element;
+}
+
+/**
+ * Makes `children` the children of `parent`. Elements that are already in place are not touched, so that they
+ * keep the focus and a click in progress.
+ *
+ * @param {Element} parent
+ * @param {Element[]} children
+ */
+export function reconcile(parent, children) {
+  const wanted = new Set(children);
+  for (const child of [...parent.children]) if (!wanted.has(child)) child.remove();
+  let next = parent.firstElementChild;
+  for (const child of children) {
+    if (child === next) next = child.nextElementSibling;
+    else parent.insertBefore(child, next);
+  }
+}
+
+/**
+ * Calls `run` now, and again `interval` ms after each call has finished, while the page is visible.
+ *
+ * @param {() => Promise<void>} run
+ * @param {number | (() => number)} interval
+ * @param {AbortSignal} signal ends the polling
+ */
+export async function poll(run, interval, signal) {
+  while (!signal.aborted) {
+    if (document.hidden) {
+      await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
+      continue;
+    }
+    await run();
+    await new Promise((resolve) => window.setTimeout(resolve, typeof interval === "number" ? interval : interval()));
+  }
 }

@@ -1,317 +1,227 @@
-// The entry point of the page: login, routing, and passing live updates to the views.
+// The entry point of the page: login, routing, the header, and the tab's title and icon.
 //
-// The URL fragment selects the view, so that the browser's back and forward buttons work: `#/PATH` for a
-// child, `#?changes`, `#?use` or `#?cluster`.
+// The URL fragment selects the view, so that the browser's history works: `#/PATH` for a service or supervisor,
+// and `#?VIEW&NAME=VALUE` for the other views.
 
-import { ask, problemText } from "./ask.js";
-import { changes } from "./changes.js";
-import { child } from "./child.js";
-import { cluster } from "./cluster.js";
-import { byId, el, once, put } from "./dom.js";
-import { begin, follow, get, may, Refused, send } from "./server.js";
-import { tree } from "./tree.js";
-import { use } from "./use.js";
-import { lasted } from "./words.js";
-
-/** @typedef {import("./server.js").Row} Row */
-/** @typedef {import("./server.js").Daemon} Daemon */
-/** @typedef {{ daemons: Daemon[], rows: Row[], silent: import("./server.js").Problem | null, at: number }} State */
+import { ApiError, get, hasRole, hostOf, loadSession, post, toProblem, url } from "./api.js";
+import { affectedPaths, changesView } from "./changes.js";
+import { clusterView } from "./cluster.js";
+import { inform, isDialogOpen } from "./dialog.js";
+import { byId, el, poll, put, setText } from "./dom.js";
+import { MINUTE, time } from "./format.js";
+import { incidentsView } from "./incidents.js";
+import { logsView } from "./logs.js";
+import { overviewView } from "./overview.js";
+import { serviceView } from "./service.js";
+import { countedRows, follow, on, PROBLEMS, status } from "./status.js";
+import { usageView } from "./usage.js";
+import { problemText } from "./widgets.js";
 
 /**
- * A view: its element, and optional handlers for live updates.
+ * A view. `onKey` handles a keyboard shortcut and returns whether it was one.
  *
- * @typedef {{ element: HTMLElement, rows?: () => void, fact?: (fact: import("./server.js").Fact) => void,
- *   lines?: (lines: import("./server.js").Line[]) => void, samples?: (some: import("./server.js").Samples) => void,
- *   key?: (key: string) => boolean, anew?: () => void, end?: () => void }} View
+ * @typedef {{ element: HTMLElement, title: string, onKey?: (key: string) => boolean }} View
  */
 
-/** The latest state that the daemons have reported. */
-export const known = {
-  /** @type {Daemon[]} */
-  daemons: [],
-  /** All rows in start order, with supervisors before their children. @type {Row[]} */
-  rows: [],
-  /** The same rows by path. @type {Map<string, Row>} */
-  byPath: new Map(),
-  /**
-   * Why the trees of an unresponsive daemon are missing, if they are.
-   *
-   * @type {import("./server.js").Problem | null}
-   */
-  silent: null,
-  /** How far the daemon's clock is ahead of the browser's, in ms. */
-  ahead: 0,
-};
+/** The views by name. Each stops its work when its signal is aborted. @type {Map<string, (signal: AbortSignal, parameters: URLSearchParams) => View>} */
+const VIEWS = new Map(Object.entries({
+  overview: overviewView,
+  incidents: incidentsView,
+  logs: logsView,
+  use: usageView,
+  changes: (/** @type {AbortSignal} */ signal) => changesView(signal, showChangeCount),
+  cluster: clusterView,
+}));
+
+const KEYS = [
+  ["/", "Search services or output"],
+  ["p", "Show only problems"],
+  ["↑ ↓ j k", "Move through the services"],
+  ["← →", "Collapse, expand"],
+  ["Enter", "Open the service"],
+  ["Space", "Select the service; in a log, pause or resume"],
+  ["s", "Start"],
+  ["x", "Stop"],
+  ["r", "Restart"],
+  ["h", "Hold or release"],
+  ["l", "Show the logs"],
+  ["i", "Show the incidents"],
+  ["Esc", "Clear the selection or filter, or return to the overview"],
+  ["?", "Show this list"],
+];
 
 const main = byId("main");
-const services = tree(known);
 /** @type {View | null} */
 let view = null;
-/** @type {string | null} */
-let shown = null;
-/** @type {() => void} */
-let stop = () => {};
-/**
- * Since when and why the daemon is unreachable, or `null` if it is reachable.
- *
- * @type {{ since: number, why: string, rows?: Row[] } | null}
- */
-let away = null;
+let viewLifetime = new AbortController();
+let bannerText = "";
 
-/** Returns the view and path that the URL fragment selects. */
-function wanted() {
-  const hash = decodeURIComponent(location.hash.slice(1));
-  if (hash.startsWith("?")) return { view: hash.slice(1), path: "" };
-  return { view: "", path: hash.replace(/^\/+/, "") };
+/** Shows the view that the URL fragment selects. */
+function route() {
+  const fragment = location.hash.slice(1);
+  const parameters = new URLSearchParams(fragment.startsWith("?") ? fragment : "");
+  const path = fragment.startsWith("/") ? (new URLSearchParams(`path=${fragment.slice(1).replaceAll("+", "%2B")}`).get("path") ?? "") : "";
+  const name = [...parameters.keys()].find((key) => VIEWS.has(key)) ?? "overview";
+  viewLifetime.abort();
+  viewLifetime = new AbortController();
+  view = path ? serviceView(viewLifetime.signal, path) : (VIEWS.get(name) ?? overviewView)(viewLifetime.signal, parameters);
+  put(main, view.element);
+  window.scrollTo(0, 0);
+  main.focus({ preventScroll: true });
+  for (const key of VIEWS.keys()) byId(`to-${key}`).setAttribute("aria-current", key === name ? "page" : "false");
+  follow(path);
+  renderFrame();
 }
 
-/** Shows the view that the URL fragment selects, and subscribes to its updates. */
-function show() {
-  const { view: name, path } = wanted();
-  if (shown === `${name}?${path}`) return;
-  shown = `${name}?${path}`;
-  view?.end?.();
-  view = name === "use" ? use(known) : name === "changes" ? changes() : name === "cluster" ? cluster() : path ? child(known, path) : null;
-  document.body.classList.toggle("one", view !== null);
-  document.title = [path || name, known.daemons[0]?.host, "woodward"].filter(Boolean).join(" · ");
-  put(main, name === "" ? services.element : null, view?.element);
-  for (const [id, own] of [["to-services", ""], ["to-use", "use"], ["to-changes", "changes"], ["to-cluster", "cluster"]]) {
-    byId(id).setAttribute("aria-current", own === name ? "page" : "false");
-  }
-  services.select(path);
-  listen(path);
+/** Replaces the views by a login form or an error. @param {HTMLElement} element */
+function showLoggedOut(element) {
+  follow(null);
+  viewLifetime.abort();
+  view = null;
+  byId("header").hidden = byId("banner").hidden = true;
+  bannerText = "";
+  showInTab("woodward", "icon");
+  put(main, element);
 }
-
-/** Returns a key that changes whenever one of the daemons is replaced. @param {Daemon[]} daemons */
-const lives = (daemons) => daemons.map((daemon) => `${daemon.pid} ${daemon.started}`).join();
-
-/** Subscribes to live updates, including the output and usage of `path`. @param {string} path */
-function listen(path) {
-  stop();
-  const end = follow(path, {
-    state: (/** @type {State} */ state) => {
-      const anew = away !== null || (known.daemons.length > 0 && lives(known.daemons) !== lives(state.daemons));
-      known.daemons = state.daemons;
-      known.rows = state.rows;
-      known.byPath = new Map(state.rows.map((row) => [row.path, row]));
-      known.ahead = state.at - Date.now();
-      known.silent = state.silent ?? null;
-      away = null;
-      banner();
-      changed();
-      // The output and usage streams end with their daemon, so subscribe again.
-      if (anew && path) listen(path);
-      view?.anew?.();
-      headline();
-    },
-    rows: (/** @type {Row[]} */ rows) => {
-      for (const row of rows) known.byPath.set(row.path, row);
-      known.rows = known.rows.map((row) => known.byPath.get(row.path) ?? row);
-      back();
-      changed();
-    },
-    fact: (fact) => {
-      view?.fact?.(fact);
-    },
-    lines: (lines) => view?.lines?.(lines),
-    samples: (some) => view?.samples?.(some),
-    away: (problem) => gone(inWords(problem), problem.rows),
-    broken: (ended) => {
-      gone("The web console is not responding. Retrying.");
-      // The server refused the stream, perhaps because the session has expired.
-      if (ended) window.setTimeout(start, 1000);
-    },
-  });
-  stop = end;
-}
-
-const changed = once(() => {
-  services.rows();
-  view?.rows?.();
-});
-
-/** @param {import("./server.js").Problem} problem */
-const inWords = (problem) => [problem.error, problem.hint].filter(Boolean).join(" — ");
 
 /**
- * Notes that the daemon is unreachable, and schedules the banner.
- *
- * @param {string} why
- * @param {Row[]} [rows] what the console knows about the trees without their daemon
+ * @param {string} title
+ * @param {string} icon
  */
-function gone(why, rows) {
-  away ??= { since: Date.now(), why };
-  away.why = why;
-  away.rows = rows;
-  // Delay the banner, because a daemon that is only being replaced is back before it could be read.
-  window.setTimeout(banner, 700);
+function showInTab(title, icon) {
+  const [link, href] = [byId("icon"), url(`/page/${icon}.svg`)];
+  if (document.title !== title) document.title = title;
+  if (link.getAttribute("href") !== href) link.setAttribute("href", href);
 }
 
-function banner() {
-  const bar = byId("away");
-  bar.hidden = away === null && known.silent === null;
-  if (away?.rows?.length) {
-    known.rows = away.rows;
-    known.byPath = new Map(away.rows.map((row) => [row.path, row]));
-    changed();
-  }
-  const roots = away?.rows?.filter((row) => !row.path.includes("/")) ?? [];
-  const haveEnded = roots.length > 0 && roots.every((root) => root.condition !== "unknown");
-  document.body.classList.toggle("stale", away !== null && !haveEnded);
-  if (haveEnded) {
-    put(bar, el("strong", {}, "woodward is not running. "),
-      roots.map((root) => `${root.path}: ${root.condition}. ${root.condition_reason}`).join(" "));
-  } else if (away) {
-    put(bar, el("strong", {}, "The daemon does not answer. "), away.why, " The last update was ",
-      lasted(Date.now() - away.since), " ago, so the current condition of the services is unknown.");
-  } else if (known.silent) {
-    put(bar, el("strong", {}, "Not all trees are shown. "), inWords(known.silent));
-  }
+/** Updates the header, the banner, and the tab's title and icon. */
+function renderFrame() {
+  if (!view) return;
+  const { daemons, outage, silent } = status;
+  const hosts = new Set(daemons.flatMap((daemon) => daemon.trees).map(hostOf));
+  const host = hosts.size > 1 ? `${hosts.size} hosts` : [...hosts][0] || daemons[0]?.host;
+  setText(byId("host"), host ?? "woodward");
+  byId("host").title = `woodward ${daemons[0]?.woodward ?? ""}`;
+
+  const services = countedRows();
+  const counts = PROBLEMS.map((condition) => ({ condition, count: services.filter((row) => row.condition === condition).length }))
+    .filter(({ count }) => count > 0);
+  const isStale = outage !== null && !outage.haveEnded;
+  const problems = isStale ? ["no answer"]
+    : [...counts.map(({ condition, count }) => `${count} ${condition}`), outage && "not running", silent && "incomplete"].filter(Boolean);
+  const icon = isStale || counts[0]?.condition === "failed" ? "icon-failed" : problems.length > 0 ? "icon-degraded" : "icon";
+  const prefix = problems.length > 0 ? `(${problems.join(", ")}) ` : "";
+  showInTab(prefix + [view.title, host, "woodward"].filter(Boolean).join(" · "), icon);
+
+  const explain = (/** @type {import("./api.js").Problem} */ problem) => [problem.error, problem.hint].filter(Boolean).join(" — ");
+  const roots = [...status.rows.values()].filter((row) => !row.path.includes("/"));
+  const [title, text] = isStale ? ["The daemon does not answer.", `The condition of the services has been unknown since ${time(outage.since)}. ${explain(outage.problem)}`]
+    : outage ? ["woodward is not running.", roots.map((root) => `${root.path}: ${root.condition}. ${root.condition_reason}`).join(" ")]
+    : silent ? ["Not all trees are shown.", explain(silent)] : ["", ""];
+  document.body.classList.toggle("stale", isStale);
+  // Screen readers announce the banner whenever it is replaced.
+  if (bannerText !== title + text) put(byId("banner"), el("strong", {}, title), " ", text);
+  bannerText = title + text;
+  byId("banner").hidden = title === "";
 }
 
-// Hides the banner when the daemon is reachable again.
-function back() {
-  if (!away) return;
-  away = null;
-  banner();
+/** Updates the badge that counts the paths affected by changed tree files. @param {import("./changes.js").Preview[]} previews */
+function showChangeCount(previews) {
+  const count = affectedPaths(previews.flatMap((preview) => preview.forecasts)).length;
+  put(byId("changes-count"), previews.some((preview) => preview.problem) ? "!" : count || null);
 }
 
-/** Updates the host name and the navigation links in the header. */
-function headline() {
-  const host = known.daemons[0]?.host ?? "woodward";
-  put(byId("host"), host);
-  byId("host").title = `woodward ${known.daemons[0]?.woodward ?? ""}`;
-  get("/v1/cluster").then(
-    () => (byId("to-cluster").hidden = false),
-    () => (byId("to-cluster").hidden = true),
-  );
-  count();
+async function loadChangeCount() {
+  if (view && hasRole("operator")) showChangeCount(await get("/changes").catch(() => []));
 }
 
-/** Updates the badge that counts the services affected by changed tree files. */
-async function count() {
-  byId("to-changes").hidden = !may("operator");
-  if (!may("operator") || document.hidden) return;
-  try {
-    const all = /** @type {import("./changes.js").Change[]} */ (await get("/changes"));
-    const touched = all.flatMap((one) => one.forecasts).flatMap((one) => one.paths);
-    const number = touched.filter((path) => path.what !== "stay" || path.changed.length > 0 || path.values).length;
-    const broken = all.some((one) => one.problem);
-    put(byId("changes-count"), broken ? "!" : number || null);
-  } catch {
-    put(byId("changes-count"));
-  }
-}
-
-/** @param {string} [problem] */
-function logIn(problem) {
-  stop();
-  byId("head").hidden = true;
-  const name = el("input", { name: "name", autocomplete: "username", required: true, autofocus: true });
-  const password = el("input", {
-    name: "password",
-    type: "password",
-    autocomplete: "current-password",
-    required: true,
-  });
-  const said = el("p", { class: "problem", role: "alert" }, problem);
-  const button = el("button", { class: "first" }, "Log in");
-  const submit = async (/** @type {Event} */ event) => {
+function showLoginForm() {
+  const name = el("input", { name: "name", autocomplete: "username", required: true });
+  const password = el("input", { name: "password", type: "password", autocomplete: "current-password", required: true });
+  const message = el("p", { class: "problem", role: "alert" });
+  const submit = el("button", { class: "primary" }, "Log in");
+  const onsubmit = async (/** @type {Event} */ event) => {
     event.preventDefault();
-    button.disabled = true;
+    submit.disabled = true;
     try {
-      await send("/login", { name: name.value, password: password.value });
+      await post("/login", { name: name.value, password: password.value });
       await start();
     } catch (error) {
-      put(said, error instanceof Refused ? error.message : String(error));
+      put(message, toProblem(error).error);
       password.value = "";
       password.focus();
     } finally {
-      button.disabled = false;
+      submit.disabled = false;
     }
   };
-  put(main, el("form", { class: "login", onsubmit: submit }, el("h1", {}, "woodward"),
-    el("label", {}, "Name", name), el("label", {}, "Password", password), said, button));
+  showLoggedOut(el("form", { class: "login card padded", onsubmit }, el("h1", {}, "woodward"),
+    el("label", {}, "Name", name), el("label", {}, "Password", password), message, submit));
   name.focus();
 }
 
-/**
- * Logs in with the key from the printed link, if the URL has one, and removes the key from the address bar.
- */
-async function byLink() {
-  const key = /^#key=([0-9a-f]+)$/.exec(location.hash)?.[1];
-  if (!key) return;
-  history.replaceState(null, "", location.pathname);
-  await send("/login", { key }).catch(() => {});
-}
-
 async function start() {
-  await byLink();
+  // The key from the printed link is used once and removed from the address bar.
+  const key = /^#key=([0-9a-f]+)$/.exec(location.hash)?.[1];
+  if (key) {
+    history.replaceState(null, "", location.pathname);
+    await post("/login", { key }).catch(() => {});
+  }
   let session;
   try {
-    session = await begin();
+    session = await loadSession();
   } catch (error) {
-    if (error instanceof Refused && error.status === 403) {
-      // The console was restarted and has printed a different link.
-      stop();
-      put(main, el("div", { class: "login" }, problemText(error.problem)));
-    } else {
-      window.setTimeout(start, 1000);
-    }
-    return;
+    // A 403 means that the console was restarted and has printed a different link.
+    if (!(error instanceof ApiError && error.status === 403)) return void window.setTimeout(start, 1000);
+    return showLoggedOut(el("div", { class: "login card padded" }, el("h1", {}, "woodward"), problemText(error.problem)));
   }
-  if (!session) {
-    shown = null;
-    logIn();
-    return;
-  }
-  byId("head").hidden = false;
-  put(byId("who"), `${session.name}, ${session.role}`);
+  if (!session) return showLoginForm();
+  put(byId("user"), `${session.name} · ${session.role}`);
+  byId("header").hidden = false;
   byId("log-out").hidden = !session.accounts;
-  shown = null;
-  show();
+  byId("to-changes").hidden = !hasRole("operator");
+  follow(null);
+  route();
+  void loadChangeCount();
 }
 
-const KEYS = [
-  ["/", "find a service"],
-  ["↑ ↓", "move through the services"],
-  ["→ ←", "expand, collapse"],
-  ["Enter", "show the selected service"],
-  ["r s h", "restart, stop or start, hold or release the selected service"],
-  ["Esc", "return to the list"],
-];
-
-function help() {
-  const rows = KEYS.map(([keys, what]) => el("tr", {}, el("th", {}, el("kbd", {}, keys)), el("td", {}, what)));
-  ask.show("Keyboard shortcuts", el("table", { class: "keys" }, rows));
+function showKeys() {
+  const rows = KEYS.map(([keys, action]) =>
+    el("tr", {}, el("th", { scope: "row" }, keys.split(" ").flatMap((key) => [el("kbd", {}, key), " "])), el("td", {}, action)));
+  inform("Keyboard shortcuts", el("table", { class: "keys" }, rows));
 }
 
 document.addEventListener("keydown", (event) => {
-  const typing = event.target instanceof HTMLElement && event.target.matches("input, select, textarea");
-  if (event.ctrlKey || event.metaKey || event.altKey || byId("dialog").hasAttribute("open")) return;
-  if (event.key === "Escape") {
-    if (!services.clear()) location.hash = "#/";
-  } else if (typing) {
-    return;
-  } else if (event.key === "?") {
-    help();
-  } else if (event.key === "/") {
-    if (wanted().view) location.hash = "#/";
-    window.setTimeout(() => services.find());
-  } else if (!view?.key?.(event.key)) {
-    return;
-  }
+  const { key, target } = event;
+  if (!view || event.ctrlKey || event.metaKey || event.altKey || isDialogOpen() || !(target instanceof HTMLElement)) return;
+  if (target.matches("input:not([type=checkbox]), select")) {
+    if (key !== "Escape") return;
+    // On the overview, Escape also clears the search.
+    main.focus({ preventScroll: true });
+    view.onKey?.(key);
+  } else if ((key === " " || key === "Enter") && target.matches("a, button, input, summary")) return;
+  else if (view.onKey?.(key)) return event.preventDefault();
+  else if (key === "?") showKeys();
+  else if (key === "i") location.hash = "#?incidents";
+  else if (key === "l") location.hash = "#?logs";
+  else if (key === "p") location.hash = "#?overview&show=problems";
+  else if (key === "Escape") location.hash = "#/";
+  else if (key === "/") {
+    history.pushState(null, "", "#/");
+    route();
+    view.onKey?.(key);
+  } else return;
   event.preventDefault();
 });
 
-byId("help").addEventListener("click", help);
-byId("log-out").addEventListener("click", async () => {
-  await send("/logout", null).catch(() => {});
-  await start();
-});
+byId("help").addEventListener("click", showKeys);
+byId("log-out").addEventListener("click", () => post("/logout", null).catch(() => {}).then(start));
 // Opening the printed link in a tab that already shows the page only changes the fragment.
-window.addEventListener("hashchange", () => (location.hash.startsWith("#key=") ? void start() : show()));
-document.addEventListener("visibilitychange", () => !document.hidden && void count());
-window.setInterval(changed, 10_000);
-window.setInterval(() => void count(), 60_000);
+window.addEventListener("hashchange", () => (location.hash.startsWith("#key=") ? void start() : view && route()));
+on("change", renderFrame);
+// The server refuses the stream when the session has expired.
+on("refused", () => window.setTimeout(start, 1000));
+on("resync", async () => {
+  if (!document.hidden) byId("to-cluster").hidden = await get("/v1/cluster").then(() => false, () => true);
+});
+void poll(loadChangeCount, MINUTE, new AbortController().signal);
 void start();

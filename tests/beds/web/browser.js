@@ -1,6 +1,6 @@
 // Launches a headless browser with one page, for the scripts in this directory.
 
-import { accessSync, constants } from "node:fs";
+import { accessSync, constants, readFileSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { chromium } from "playwright-core";
 
@@ -47,4 +47,33 @@ export async function open(options = {}) {
     }
   });
   return { browser, page, complaints };
+}
+
+/**
+ * Serves the page's files from this checkout instead of from the program.
+ *
+ * @param {import("playwright-core").Page} page
+ * @param {string} url the console's link
+ */
+export async function usePageFromCheckout(page, url) {
+  const files = join(import.meta.dirname, "../../../src/web/page");
+  await page.route("**/page/**", (route) => route.fulfill({ path: join(files, route.request().url().split("/page/").at(-1) ?? "") }));
+  await page.route(new URL(".", url).href, async (route) =>
+    route.fulfill({ response: await route.fetch(), body: readFileSync(join(files, "index.html")) }));
+}
+
+/**
+ * Runs axe-core on the page as it is now, and describes each violation.
+ *
+ * @param {import("playwright-core").Page} page
+ * @returns {Promise<string[]>}
+ */
+export async function accessibilityViolations(page) {
+  if (!(await page.evaluate(() => "axe" in window))) {
+    await page.evaluate(readFileSync(join(import.meta.dirname, "node_modules/axe-core/axe.min.js"), "utf8"));
+  }
+  // Preloading would fetch the style sheets again, and the rule about labels is off by default.
+  const options = { preload: false, resultTypes: ["violations"], rules: { "label-content-name-mismatch": { enabled: true } } };
+  const { violations } = await page.evaluate((own) => window.axe.run(own), options);
+  return violations.map(({ id, nodes }) => `${id} (${nodes.length}): ${nodes[0].html.slice(0, 200)}\n${nodes[0].failureSummary}`);
 }

@@ -1,39 +1,30 @@
-// Takes screenshots of the page. It uses the page's files from this checkout, so the program need not be
-// rebuilt.
+// Takes screenshots of the page in light and dark mode and on a phone, and prints what axe-core finds. It uses
+// the page's files from this checkout, so the program need not be rebuilt.
 //
 // ```text
 // node tests/beds/web/look.js URL DIRECTORY [#/PATH ...]
 // ```
 
-import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { open } from "./browser.js";
+import { accessibilityViolations, open, usePageFromCheckout } from "./browser.js";
 
-const [url, into, ...places] = process.argv.slice(2);
-const files = join(import.meta.dirname, "../../../src/web/page");
-const kinds = { js: "text/javascript", css: "text/css", svg: "image/svg+xml" };
+const [url, directory, ...fragments] = process.argv.slice(2);
 
 for (const [name, options] of Object.entries({
-  light: { colorScheme: "light" },
-  dark: { colorScheme: "dark" },
-  telephone: { colorScheme: "light", viewport: { width: 390, height: 800 }, hasTouch: true, isMobile: true },
+  light: { colorScheme: "light", viewport: { width: 1440, height: 900 } },
+  dark: { colorScheme: "dark", viewport: { width: 1440, height: 900 } },
+  phone: { colorScheme: "light", viewport: { width: 390, height: 800 }, hasTouch: true, isMobile: true },
 })) {
   const { browser, page, complaints } = await open(options);
-  await page.route("**/page/*", (route) => {
-    const file = new URL(route.request().url()).pathname.split("/").at(-1) ?? "";
-    const kind = kinds[/** @type {keyof typeof kinds} */ (file.split(".").at(-1))];
-    return route.fulfill({ body: readFileSync(join(files, file)), contentType: kind });
-  });
-  await page.route(new URL("/", url).href, async (route) => {
-    const response = await route.fetch();
-    return route.fulfill({ response, body: readFileSync(join(files, "index.html")) });
-  });
+  await usePageFromCheckout(page, url);
   await page.goto(url);
-  await page.waitForSelector("[role=treeitem]");
-  for (const [at, place] of ["#/", ...places].entries()) {
-    await page.evaluate((hash) => void (location.hash = hash), place);
-    await page.waitForTimeout(place === "#/" ? 300 : 4500);
-    await page.screenshot({ path: join(into, `${name}-${at}.png`) });
+  await page.waitForSelector("tr[data-path]");
+  for (const [index, fragment] of ["#/", ...fragments].entries()) {
+    await page.evaluate((hash) => void (location.hash = hash), fragment);
+    // CPU figures need two samples.
+    await page.waitForTimeout(2500);
+    await page.screenshot({ path: join(directory, `${name}-${index}.png`) });
+    complaints.push(...(await accessibilityViolations(page)).map((violation) => `${fragment}: ${violation}`));
   }
   for (const complaint of complaints) console.error(`${name}: ${complaint}`);
   await browser.close();

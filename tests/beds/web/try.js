@@ -3,81 +3,233 @@
 // ```text
 // node tests/beds/web/try.js SCENARIO URL [ARGUMENT ...]
 // ```
+//
+// Some scenarios run the program that PROGRAM names. With PAGE_FROM_CHECKOUT=1, the page's files come from this
+// checkout, so that the program need not be rebuilt.
 
-import { open } from "./browser.js";
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { readFileSync, writeFileSync } from "node:fs";
+import { accessibilityViolations, open, usePageFromCheckout } from "./browser.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
-/**
- * @param {Page} page
- * @param {string} name
- * @param {string} password
- */
+const woodward = (...args) => execFileSync(process.env.PROGRAM, args, { encoding: "utf8" });
+const statusOf = (path) => JSON.parse(woodward("status", "--json", path))[0];
+const row = (page, path, condition) => page.locator(`tr[data-path="${path}"]${condition ? `[data-condition=${condition}]` : ""}`);
+const button = (page, name) => page.getByRole("button", { name, exact: typeof name === "string" });
+const dialog = (page) => page.getByRole("dialog");
+const listedPaths = (page, selector = "") => page.locator(`tr[data-path]${selector}`).evaluateAll((rows) => rows.map((one) => one.dataset.path));
+const listedInDialog = (page, name) => dialog(page).getByRole("list", { name }).getByRole("listitem").allTextContents();
+
+async function openService(page, path) {
+  await row(page, path).getByRole("link").click();
+  await page.getByRole("article", { name: path }).waitFor();
+}
+
+async function confirmDialog(page) {
+  await dialog(page).getByLabel("Reason").press("Enter");
+  await dialog(page).waitFor({ state: "hidden" });
+}
+
+async function assertAccessible(page) {
+  for (const colorScheme of ["dark", "light"]) {
+    await page.emulateMedia({ colorScheme });
+    assert.deepEqual(await accessibilityViolations(page), [], `${page.url()} in ${colorScheme} mode`);
+  }
+}
+
 async function logIn(page, name, password) {
   await page.getByLabel("Name").fill(name);
   await page.getByLabel("Password").fill(password);
-  await page.getByRole("button", { name: "Log in" }).click();
+  await button(page, "Log in").click();
 }
 
 /** @type {Record<string, (page: Page, ...args: string[]) => Promise<void>>} */
-const things = {
-  /** Restarts a child with the mouse, changes one of its limits, and then holds it with the keyboard. */
+const scenarios = {
+  /** Restarts a child with the mouse, changes a limit after a typo, and then holds it with the keyboard. */
   async restart(page, path) {
-    await page.getByRole("treeitem", { name: path }).click();
-    const state = page.locator(".child .state");
-    const pid = /pid \d+/.exec((await state.filter({ hasText: "pid" }).textContent()) ?? "")?.[0] ?? "";
-    await page.getByRole("button", { name: "Restart" }).click();
-    await page.getByLabel("Reason").fill("mirror is <b>moved</b>");
-    await page.keyboard.press("Enter");
-    await page.locator("dialog").waitFor({ state: "hidden" });
-    await state.filter({ hasText: /pid \d+/, hasNotText: pid }).waitFor();
+    await openService(page, path);
+    const facts = page.locator(".facts");
+    const pid = await facts.getByText("pid ").textContent();
+    await button(page, "Restart").click();
+    await dialog(page).getByLabel("Reason").fill("mirror is <b>moved</b>");
+    await confirmDialog(page);
+    await facts.filter({ hasText: /pid \d+/, hasNotText: pid }).waitFor();
     await page.locator(".why").getByText("mirror is <b>moved</b>").first().waitFor();
-    await page.locator(".news").getByText(`${path} was restarted`).waitFor();
-    await page.getByText("Command, limits, last runs").click();
-    await page.getByRole("button", { name: "Change limits" }).click();
-    await page.getByLabel("Memory throttling threshold").fill("64M");
+    await button(page, /Change limits/).click();
+    await page.getByLabel("Memory throttling threshold").fill("64 megs");
     await page.keyboard.press("Enter");
+    await dialog(page).getByRole("alert").waitFor();
+    await page.getByLabel("Memory throttling threshold").fill("64M");
+    await confirmDialog(page);
     await page.getByText("64M, set at runtime; the tree file has nothing").waitFor();
     await page.getByRole("link", { name: "Usage" }).click();
-    await page.getByRole("row", { name: path }).getByRole("link").click();
+    await page.locator(".usage").getByRole("link", { name: path }).click();
     // The shortcut only works once the detail view is shown.
     await page.getByRole("article", { name: path }).waitFor();
     await page.keyboard.press("h");
-    await page.getByLabel("Reason").press("Enter");
-    await page.locator("dialog").waitFor({ state: "hidden" });
-    await state.filter({ hasText: "held by" }).waitFor();
+    await confirmDialog(page);
+    await page.locator(".state").getByText("held by").waitFor();
     await page.keyboard.press("Escape");
-    await page.getByRole("treeitem", { name: `${path}: held` }).waitFor();
+    await row(page, path).getByText("held by").waitFor();
   },
 
-  /**
-   * Holds a button down while another child is restarted, and checks that the click still counts. Prints
-   * `here` once it is down.
-   */
-  async press(page, path, other) {
-    await page.getByRole("treeitem", { name: path }).click();
-    await page.getByRole("button", { name: "Restart" }).hover();
+  /** Checks the table, its filters and the commands on several services. The tree is `NESTED` in browser.rs. */
+  async overview(page) {
+    await page.getByRole("heading", { name: "All 4 services are healthy" }).waitFor();
+    await row(page, "t/chain").getByText("rest_for_one").waitFor();
+    await row(page, "t/chain/a").getByText("passing").waitFor();
+    await row(page, "t/chain/a").getByRole("img", { name: "100 % up" }).waitFor();
+    await row(page, "t/chain").locator(".memory", { hasText: "iB" }).waitFor();
+    await row(page, "t/chain/b").hover();
+    await page.locator("[data-effect]").first().waitFor();
+    assert.deepEqual(await listedPaths(page, "[data-effect=restarts]"), ["t/chain/c"]);
+
+    const positions = () => page.locator("tr[data-path]").evaluateAll((rows) => rows.map((one) => one.getBoundingClientRect().top + scrollY));
+    const before = await positions();
+    woodward("signal", "t/fragile", "KILL");
+    await row(page, "t/fragile", "failed").waitFor();
+    assert.deepEqual(await positions(), before, "rows have moved");
+    assert.match(await page.title(), /^\(1 failed\)/);
+    assert.match(await page.locator("link[rel=icon]").getAttribute("href"), /icon-failed/);
+    await button(page, "1 failed").click();
+    assert.deepEqual(await listedPaths(page), ["t/fragile"]);
+    await page.keyboard.press("j");
+    await page.keyboard.press("s");
+    await confirmDialog(page);
+    await row(page, "t/fragile", "healthy").waitFor();
+    await page.keyboard.press("Escape");
+    await page.waitForFunction(() => !document.title.startsWith("("));
+
+    await row(page, "t").press("x");
+    await button(page, "Stop 4 services").waitFor();
+    assert.deepEqual(await listedInDialog(page, "Stops"), ["t/chain/a", "t/chain/b", "t/chain/c", "t/fragile"]);
+    await button(page, "Cancel").click();
+
+    const select = async (...paths) => {
+      for (const path of paths) await page.getByLabel(`Select ${path}`, { exact: true }).click();
+    };
+    await select("t/chain/a", "t/chain/b");
+    await button(page, "Restart").click();
+    await dialog(page).waitFor();
+    assert.deepEqual(await listedInDialog(page, "Also stops and restarts"), ["t/chain/c"]);
+    await confirmDialog(page);
+    assert.equal(statusOf("t/chain/b").restarts, 1, "a service that restarted with its sibling is not restarted again");
+
+    await select("t/chain/c", "t/fragile");
+    await button(page, "Stop").click();
+    await confirmDialog(page);
+    assert.deepEqual(["t/chain/b", "t/chain/c", "t/fragile"].map((path) => statusOf(path).state), ["up", "stopped", "stopped"]);
+    await button(page, "2 stopped").waitFor();
+    await button(page, "Undo").click();
+    await confirmDialog(page);
+    assert.deepEqual(["t/chain/c", "t/fragile"].map((path) => statusOf(path).state), ["up", "up"]);
+
+    for (const action of ["Reload", "Signal"]) {
+      await select("t/chain/a");
+      await button(page, action).click();
+      if (action === "Signal") await dialog(page).getByRole("combobox").selectOption("SIGCONT");
+      await confirmDialog(page);
+    }
+    assert.match(woodward("events", "--json", "t/chain/a"), /"reloaded"[^]*"signalled"/);
+  },
+
+  /** Follows an incident to its logs, and runs axe-core on every view. The tree is `NESTED` in browser.rs. */
+  async incidents(page) {
+    await row(page, "t/fragile").waitFor();
+    woodward("signal", "t/fragile", "KILL");
+    await page.locator(".incident", { hasText: "t/fragile" }).waitFor();
+    await row(page, "t/chain/b").press(" ");
+    await assertAccessible(page);
+    await page.keyboard.press("r");
+    await dialog(page).waitFor();
+    await assertAccessible(page);
+    await button(page, "Cancel").click();
+
+    woodward("start", "t/fragile", "-m", "disk <i>replaced</i>");
+    await page.keyboard.press("i");
+    const incident = page.locator(".incidents .incident", { hasText: "recovered" });
+    await incident.waitFor();
+    await page.locator(".timeline button.condition-degraded").click();
+    await incident.getByText("“disk <i>replaced</i>”").waitFor();
+    await incident.getByText("last words").waitFor();
+    await assertAccessible(page);
+    await incident.getByRole("link", { name: "Logs at that time" }).click();
+    await page.locator(".output").getByText("New run").waitFor();
+    await assertAccessible(page);
+
+    await page.goto(new URL("#/t/fragile", page.url()).href);
+    await page.locator(".charts canvas").first().waitFor();
+    await assertAccessible(page);
+    await page.getByRole("link", { name: "Usage" }).click();
+    await page.locator(".usage table").waitFor();
+    await assertAccessible(page);
+  },
+
+  /** Searches, pages, pauses and downloads the output of two services. The tree is `TALKING` in browser.rs. */
+  async logs(page) {
+    const output = page.locator(".output");
+    const search = page.getByLabel("Search the output");
+    await row(page, "t/archive").press("l");
+    await output.getByText("line 3000", { exact: true }).waitFor();
+    assert.ok((await page.locator(".log-line").count()) < 1000, "only a window of the lines is rendered");
+    while (!(await button(page, "Load earlier lines").isVisible())) await output.evaluate((element) => (element.scrollTop = 0));
+    assert.equal(await output.locator(".log-line > span").first().textContent(), "line 2001");
+    await button(page, "Load earlier lines").click();
+    await output.getByText("line 2000", { exact: true }).waitFor();
+
+    await search.fill("(");
+    await page.getByRole("alert").getByText("cannot read the pattern").waitFor();
+    await search.fill("^line 7$|error");
+    await output.getByText("line 7", { exact: true }).waitFor();
+    await page.getByLabel("Service to add").selectOption("t/tty");
+    await output.locator(".ansi-red", { hasText: "ERROR" }).waitFor();
+    const [download] = await Promise.all([page.waitForEvent("download"), button(page, "Download").click()]);
+    const lines = readFileSync(await download.path(), "utf8").trim().split("\n");
+    assert.deepEqual(lines.map((line) => line.replace(/^\S+ /, "")), ["t/archive line 7", "t/tty ERROR see the manual"]);
+
+    await page.goto(new URL("#/t/tty", page.url()).href);
+    await page.locator("article .output").getByText("100%").waitFor();
+    assert.deepEqual(await output.locator(".log-line > span").allTextContents(), ["ERROR see the manual", "100%"]);
+    await button(page, "Pause").click();
+    woodward("signal", "t/tty", "KILL");
+    await page.locator(".why .excerpt").getByText("see the manual").waitFor();
+    await page.locator(".facts").getByText("pid ").waitFor();
+    assert.equal(await page.locator(".log-line").count(), 2, "a paused log does not change");
+    await button(page, "Resume").click();
+    await output.getByText(/New run · the previous run .*SIGKILL/).waitFor();
+    await page.getByLabel("Time range").selectOption("custom");
+    await page.getByLabel("To", { exact: true }).fill("2001-01-01T00:00");
+    await output.getByText("No lines.").waitFor();
+  },
+
+  /** Holds a button down while the view is updated, and checks that the click still counts. */
+  async press(page, path) {
+    await openService(page, path);
+    await button(page, "Restart").hover();
     await page.mouse.down();
-    console.log("here");
-    await page.locator(".news").getByText(`${other} was restarted`).waitFor();
+    woodward("hold", path);
+    await page.locator(".state").getByText("held by").waitFor();
     await page.mouse.up();
-    await page.getByLabel("Reason").waitFor();
+    await dialog(page).getByLabel("Reason").waitFor();
   },
 
   /** Logs in as a viewer and checks that no commands are offered. */
-  async look(page, path, name, password) {
+  async viewer(page, path, name, password) {
+    await page.getByLabel("Name").waitFor();
+    await assertAccessible(page);
     await logIn(page, name, password);
-    await page.getByRole("treeitem", { name: path }).click();
-    await page.locator(".child .state").filter({ hasText: "pid" }).waitFor();
+    await openService(page, path);
+    await page.locator(".facts").getByText("pid ").waitFor();
     await page.locator(".why .answer").waitFor();
-    const offered = await page.locator(".verbs button").count();
-    if (offered > 0) throw new Error(`a viewer is offered ${offered} buttons`);
-    if (await page.locator("#to-changes").isVisible()) throw new Error("a viewer is offered changes");
+    assert.equal(await page.locator(".actions button, .configuration button").count(), 0, "a viewer is offered commands");
+    assert.ok(await page.locator("#to-changes").isHidden(), "a viewer is offered changes");
   },
 
   /** Checks that a child is shown, along with a warning about the unresponsive daemon at `socket`. */
   async silent(page, path, socket) {
-    await page.getByRole("treeitem", { name: path }).waitFor();
+    await row(page, path).waitFor();
     await page.getByRole("alert").getByText(socket).waitFor();
   },
 
@@ -85,47 +237,58 @@ const things = {
   async renewed(page, path, name, secret) {
     await page.context().setExtraHTTPHeaders({ "X-Remote-User": name, "X-Woodward-Secret": secret });
     await page.reload();
-    await page.getByRole("treeitem", { name: path }).click();
-    await page.getByRole("button", { name: "Restart" }).click();
+    await openService(page, path);
+    await button(page, "Restart").click();
+    await dialog(page).waitFor();
     await page.context().clearCookies();
-    await page.getByLabel("Reason").press("Enter");
-    await page.locator("dialog").waitFor({ state: "hidden" });
-    await page.locator(".news").getByText(`${path} was restarted`).waitFor();
+    await confirmDialog(page);
+    await page.getByText(`Restarted ${path}.`).waitFor();
   },
 
   /** Checks that markup in a service's text is shown as text and not executed. */
   async text(page, path, text) {
-    await page.getByRole("treeitem", { name: path }).click();
-    await page.locator(".child .about").getByText(text).waitFor();
+    await openService(page, path);
+    await page.locator(".description").getByText(text).waitFor();
     await page.locator(".output").getByText(text).first().waitFor();
-    if (await page.evaluate(() => "harm" in window)) throw new Error("text of a service was run as a script");
-    if (await page.locator("main script").count()) throw new Error("text of a service became an element");
+    assert.ok(!(await page.evaluate(() => "harm" in window)), "text of a service was run as a script");
+    assert.equal(await page.locator("main script").count(), 0, "text of a service became an element");
   },
 
   /** Checks that a repeated line is shown twice. Prints `here` after the first. */
   async again(page, path, text) {
-    await page.getByRole("treeitem", { name: path }).click();
+    await openService(page, path);
     const lines = page.locator(".output").getByText(text);
     await lines.first().waitFor();
     console.log("here");
     await lines.nth(1).waitFor();
   },
 
-  /** Previews a changed tree file and applies it. */
-  async apply(page, path) {
+  /** Applies a tree file that is edited again while its dialog is open, and then undoes the apply. */
+  async apply(page, file) {
     await page.getByRole("link", { name: /Changes/ }).click();
-    await page.locator(".fates").getByText(path, { exact: true }).waitFor();
-    await page.locator(".fates del").first().waitFor();
-    await page.getByRole("button", { name: "Apply" }).click();
-    await page.getByLabel("Reason").press("Enter");
+    await page.locator(".forecast del").first().waitFor();
+    await assertAccessible(page);
+    await button(page, "Apply …").click();
+    await dialog(page).getByText("t/b", { exact: true }).waitFor();
+    writeFileSync(file, readFileSync(file, "utf8").replace('"1000"', '"1002"'));
+    await dialog(page).getByLabel("Reason").press("Enter");
+    await dialog(page).getByText("the preview is out of date").waitFor();
+    await dialog(page).getByText("t/a", { exact: true }).waitFor();
+    assert.deepEqual(["t/a", "t/b"].map((path) => statusOf(path).restarts), [0, 0]);
+    await confirmDialog(page);
     await page.getByText("The running tree matches its file.").waitFor();
+    await button(page, /Undo the last apply/).click();
+    await dialog(page).locator("del", { hasText: "1002" }).waitFor();
+    await confirmDialog(page);
+    await page.locator("main ins", { hasText: "1002" }).waitFor();
   },
 
   /** Waits for the banner about an unreachable daemon, prints `away`, and waits until the daemon is back. */
   async away(page) {
-    await page.getByRole("treeitem").first().waitFor();
+    await row(page, "t").waitFor();
     console.log("here");
     await page.getByText("The daemon does not answer.").waitFor();
+    assert.match(await page.title(), /^\(no answer\)/);
     console.log("away");
     await page.getByText("The daemon does not answer.").waitFor({ state: "hidden" });
     await page.getByText(/All \d+ services are healthy/).waitFor();
@@ -134,36 +297,51 @@ const things = {
   /** Previews the failure of a node, and then moves a failover group. */
   async move(page, group, from, to) {
     await page.getByRole("link", { name: "Cluster" }).click();
-    await page.getByRole("row", { name: new RegExp(`^${from}`) }).getByRole("button", { name: "What if" }).click();
-    await page.locator("dialog").getByText(`to ${to}`).waitFor();
-    await page.getByRole("button", { name: "Close" }).click();
-    const own = page.getByRole("row", { name: new RegExp(`^${group}`) });
+    const cluster = page.locator(".cluster");
+    await cluster.getByRole("heading", { name: "Nodes" }).waitFor();
+    await assertAccessible(page);
+    await cluster.getByRole("row", { name: new RegExp(`^${from}`) }).getByRole("button", { name: "What if" }).click();
+    await dialog(page).getByText(`to ${to}`).waitFor();
+    await button(page, "Close").click();
+    const own = cluster.getByRole("row", { name: new RegExp(`^${group}`) });
     await own.getByRole("button", { name: "Move" }).click();
     await page.getByRole("combobox", { name: /^To/ }).selectOption(to);
-    await page.getByLabel("Reason").press("Enter");
+    await dialog(page).getByLabel("Reason").press("Enter");
     await own.getByText(`active on ${to}`).waitFor();
   },
 
-  /** Checks that a large tree is collapsed, and finds one service by name. */
+  /** Checks that a large tree is shortened, and finds one service by name. */
   async many(page, path) {
-    await page.getByText("No service is running. 1000 waiting for a manual start.").waitFor();
-    const lines = await page.getByRole("treeitem").count();
-    if (lines > 100) throw new Error(`${lines} lines are shown although no service needs attention`);
+    await button(page, "1000 stopped").waitFor();
+    assert.ok((await listedPaths(page)).length <= 100, "all rows are listed although no service needs attention");
     await page.keyboard.press("/");
     await page.locator("input[type=search]:focus").waitFor();
     await page.keyboard.type(path);
-    await page.keyboard.press("Tab");
+    await page.keyboard.press("Enter");
     await page.keyboard.press("Enter");
     await page.getByRole("article", { name: path }).waitFor();
   },
+
+  /** Checks that the hosts `a` and `b` come first, and that a click leads to the services of one. */
+  async site(page) {
+    await row(page, "*a").waitFor();
+    await row(page, "*b", "degraded").or(row(page, "*b", "stopped")).waitFor();
+    assert.deepEqual(await listedPaths(page), ["*a", "*b"]);
+    await row(page, "*b").getByRole("link").click();
+    await row(page, "b:t/web", "stopped").waitFor();
+    assert.ok((await listedPaths(page)).every((path) => path.startsWith("b:")));
+    await openService(page, "b:t/web");
+    await page.locator(".output").getByText("only recent lines of other hosts").waitFor();
+  },
 };
 
-const [what, url, ...args] = process.argv.slice(2);
+const [scenario, link, ...parameters] = process.argv.slice(2);
 const { browser, page, complaints } = await open();
-page.setDefaultTimeout(120_000);
+page.setDefaultTimeout(Number(process.env.PAGE_TIMEOUT_MS ?? 120_000));
 try {
-  await page.goto(url);
-  await things[what](page, ...args);
+  if (process.env.PAGE_FROM_CHECKOUT) await usePageFromCheckout(page, link);
+  await page.goto(link);
+  await scenarios[scenario](page, ...parameters);
   if (complaints.length > 0) throw new Error(`the page complained:\n${complaints.join("\n")}`);
 } catch (error) {
   console.error(error, `\nthe page:\n${await page.locator("body").innerText().catch(() => "")}`, complaints.join("\n"));

@@ -1,0 +1,182 @@
+// The view of one service or supervisor: its last incident, output, availability, resource usage and commands.
+
+import { actionButtons, handleActionKey } from "./actions.js";
+import { command, get, hasRole, toProblem } from "./api.js";
+import { availabilityBar, resourceCharts } from "./charts.js";
+import { confirm } from "./dialog.js";
+import { el, put, redraw, throttled } from "./dom.js";
+import { availability, basename, dateTime, DAY, duration, HOUR, isWithin, plural, time, viewLink } from "./format.js";
+import { logPanel } from "./log-panel.js";
+import { describe, now, on, status } from "./status.js";
+import { budgetGauge, button, conditionPill, healthLabel, outputLines, problemText, segmented, serviceLink } from "./widgets.js";
+
+/** @typedef {{ description: string | null, command: string[], settings: [string, string][], goes_along?: string[],
+ *   runs: { generation: number, started: number, ended: number | null, how: string | null }[] }} Details */
+/** @typedef {{ after: number, who: string, text: string, fact: import("./api.js").TreeEvent }} WhyStep */
+/** @typedef {{ answer: string, facts: WhyStep[], left_out: number, next: string | null,
+ *   lines: import("./api.js").Line[] }} Why */
+
+/** @type {[string, number][]} */
+const PERIODS = [["Hour", HOUR], ["Day", DAY], ["Week", 7 * DAY], ["Month", 30 * DAY]];
+/** The resource limits that can be changed at run time, each with its key, label and example. */
+const LIMITS = [
+  ["memory_max", "Memory limit", "2G"],
+  ["memory_high", "Memory throttling threshold", "1G"],
+  ["cpu_quota", "CPU limit", "150%"],
+  ["cpu_weight", "CPU weight (default 100)", "100"],
+  ["tasks_max", "Process and thread limit", "500"],
+];
+
+/**
+ * @param {WhyStep} step
+ * @param {number} index
+ */
+function renderStep(step, index) {
+  const comment = step.fact.fields?.text;
+  return el("tr", {}, el("td", { class: "offset" }, index === 0 ? time(step.fact.at) : `+${duration(step.after)}`),
+    el("td", { title: step.who }, basename(step.who)),
+    el("td", {}, step.text, typeof comment === "string" && !step.text.includes(comment) && ` “${comment}”`));
+}
+
+/**
+ * @param {AbortSignal} signal
+ * @param {string} path
+ * @returns {import("./main.js").View}
+ */
+export function serviceView(signal, path) {
+  /** @type {Details | null} */
+  let details = null;
+  let period = DAY;
+  // On a phone, the log should start on the first screen.
+  const isWide = window.innerWidth > 900;
+
+  const state = el("p", { class: "state" });
+  const buttons = el("div", { class: "actions" });
+  const description = el("p", { class: "description" });
+  const facts = el("dl", { class: "facts" });
+  const answer = el("div");
+  const [stepsTitle, steps] = [el("summary"), el("div")];
+  const stepsBox = el("details", { open: isWide, hidden: true }, stepsTitle, steps);
+  const uptime = el("div");
+  const configuration = el("section", { class: "card padded configuration" });
+  const charts = resourceCharts(signal);
+  const log = logPanel([path], signal);
+  const parts = path.split("/");
+  const crumbs = parts.slice(0, -1).flatMap((part, index) => [" / ", serviceLink(parts.slice(0, index + 1).join("/"), part)]);
+  const periods = segmented("Period", PERIODS, period, (value) => {
+    period = value;
+    void loadAvailability();
+  });
+  const element = el("article", { class: "service", "aria-label": path },
+    el("nav", { class: "crumbs", "aria-label": "Breadcrumb" }, el("a", { href: "#/" }, "Overview"), crumbs),
+    el("div", { class: "heading" }, el("h1", {}, basename(path)), state, buttons), description,
+    el("div", { class: "columns" },
+      el("div", {},
+        el("section", { class: "card padded why" },
+          el("div", { class: "card-title" }, el("h2", {}, "Why"), el("a", { href: viewLink("incidents", { path }) }, "Incidents")), answer, stepsBox),
+        log.element),
+      el("div", {},
+        el("section", { class: "card padded", "aria-label": "Status" }, facts),
+        el("section", { class: "card padded" }, el("div", { class: "card-title" }, el("h2", {}, "Availability"), periods), uptime),
+        charts.element, configuration)));
+
+  function editLimits() {
+    const settings = new Map(details?.settings);
+    const fields = LIMITS.map(([key, label, example]) => {
+      const value = settings.get(key)?.split(",")[0].replace("nothing", "") ?? "";
+      return { label, field: el("input", { name: `set.${key}`, value, placeholder: `such as ${example}`, autocomplete: "off" }) };
+    });
+    confirm({
+      title: `Resource limits of ${path}`, button: "Set", fields,
+      details: [el("p", { class: "muted" }, "Changes take effect immediately, without a restart. Clear a field to use the value from the tree file.")],
+      run: (values, onStep) => command("set", { path, ...values }, onStep).finally(loadDetails),
+    });
+  }
+
+  function renderStatus() {
+    const row = status.rows.get(path);
+    redraw(buttons, () => put(buttons, actionButtons([path], loadDetails)));
+    if (!row) return put(state, status.isLoaded && "This path is not running. Its daemon has exited, or it was removed from the tree file.");
+    put(state, conditionPill(row.condition), " ", describe(row));
+    const fact = (/** @type {string} */ name, /** @type {import("./dom.js").Child} */ value) =>
+      (value === 0 || value ? el("div", {}, el("dt", {}, name), el("dd", {}, value)) : null);
+    const parent = status.rows.get(parts.slice(0, -1).join("/"));
+    const budget = row.limit ?? parent?.limit;
+    const siblings = details?.goes_along ?? [];
+    redraw(facts, () => put(facts, fact("Process", row.pid && `pid ${row.pid}`), fact("Restarts", row.restarts), fact("Health", healthLabel(row.health)),
+      fact("Strategy", row.strategy), fact(row.limit ? "Restart budget" : `Budget of ${basename(parent?.path ?? "")}`, budget && budgetGauge(budget)),
+      fact("Last exit", row.exit), fact("Last failed check", row.health?.last_failure?.text), fact("Dropped lines", row.dropped_lines || null),
+      fact("Also restarts", siblings.length > 0 && el("span", {},
+        siblings.slice(0, 8).flatMap((other, index) => [index > 0 && ", ", serviceLink(other, basename(other))]),
+        siblings.length > 8 && ` and ${siblings.length - 8} more`))));
+  }
+
+  async function loadDetails() {
+    if (signal.aborted) return;
+    try {
+      const zone = -new Date().getTimezoneOffset() * 60;
+      const [found, why] = await Promise.all([get(`/v1/show/${parts.map(encodeURIComponent).join("/")}`), get("/v1/why", { path, zone })]);
+      details = found;
+      renderWhy(why);
+      renderConfiguration(found);
+      renderStatus();
+    } catch (error) {
+      put(answer, problemText(toProblem(error)));
+    }
+  }
+
+  /** @param {Why} why */
+  function renderWhy(why) {
+    put(answer, el("p", { class: "answer" }, why.answer));
+    stepsBox.hidden = why.facts.length === 0 && why.lines.length === 0 && !why.next;
+    put(stepsTitle, why.facts.length > 0 ? `${plural(why.facts.length + why.left_out, "step")}, ${dateTime(why.facts[0].fact.at)}` : "Details");
+    put(steps, el("table", {}, why.facts.map(renderStep)),
+      why.left_out > 0 && el("p", { class: "muted" }, `${plural(why.left_out, "step")} in the middle are not listed.`),
+      why.lines.length > 0 ? [el("h3", {}, `Last output of ${why.lines[0].path}`), outputLines(why.lines)] : [],
+      why.next && el("p", {}, el("strong", {}, "Next: "), why.next));
+  }
+
+  /** @param {Details} found */
+  function renderConfiguration(found) {
+    const runs = found.runs.toReversed().map((run) => el("tr", {}, el("th", { scope: "row" }, dateTime(run.started)),
+      el("td", {}, run.ended ? `ran for ${duration(run.ended - run.started)}` : "running", run.how && `, ${run.how}`)));
+    put(description, found.description);
+    redraw(configuration, () => put(configuration,
+      el("div", { class: "card-title" }, el("h2", {}, "Configuration"),
+        hasRole("operator") && found.command.length > 0 && button("Change limits …", editLimits, { class: "small" })),
+      found.command.length > 0 && el("pre", { class: "command" }, found.command.join(" ")),
+      el("table", {}, found.settings.map(([key, text]) => el("tr", {}, el("th", { scope: "row" }, key), el("td", {}, text)))),
+      runs.length > 0 ? [el("h3", {}, "Last runs"), el("table", {}, runs)] : []));
+  }
+
+  async function loadAvailability() {
+    if (signal.aborted) return;
+    const until = Math.round(now());
+    const since = until - period;
+    try {
+      const stretches = /** @type {import("./charts.js").Stretch[]} */ (await get("/v1/stretches", { path, since }));
+      const having = (/** @type {string} */ condition) => stretches.filter((stretch) => stretch.condition === condition);
+      const [up, down] = ["up", "down"].map((condition) => having(condition).reduce((sum, stretch) => sum + stretch.until - stretch.from, 0));
+      // The bar starts at the first recorded time.
+      const start = Math.max(since, stretches.find((stretch) => stretch.condition !== "absent")?.from ?? since);
+      const text = up + down === 0 ? "No uptime was recorded." : `${availability(up / (up + down))} up, ${plural(having("down").length, "outage")}`;
+      put(uptime, availabilityBar(stretches, start, Math.max(until, stretches.at(-1)?.until ?? 0)), el("p", {}, text));
+    } catch (error) {
+      put(uptime, el("p", { class: "muted" }, toProblem(error).error));
+    }
+  }
+
+  const [reloadDetails, reloadAvailability] = [throttled(loadDetails, 250), throttled(loadAvailability, 3000)];
+  const reload = () => {
+    reloadDetails();
+    reloadAvailability();
+  };
+  on("change", renderStatus, signal);
+  on("resync", reload, signal);
+  on("event", (event) => isWithin(event.path, path) && reload(), signal);
+  on("samples", charts.add, signal);
+  renderStatus();
+  void loadDetails();
+  void loadAvailability();
+  return { element, title: path, onKey: (key) => log.onKey(key) || handleActionKey(key, [path], loadDetails) };
+}
