@@ -86,7 +86,8 @@ const ROUTES: &[Route] = &[
 ];
 
 /// The endpoints that merge the responses of all daemons if no path or tree is given.
-const MERGED_ENDPOINTS: &[&str] = &["status", "up", "events", "logs", "usage", "availability", "strips", "incidents"];
+const MERGED_ENDPOINTS: &[&str] =
+    &["status", "up", "events", "logs", "usage", "availability", "strips", "incidents"];
 
 /// Returns the route for a method and a path relative to `/v1`, if it is allowed.
 pub fn route(method: &Method, address: &str) -> Option<&'static Route> {

@@ -13,7 +13,10 @@ fn browser(what: &str, console: &Console, args: &[&str]) -> Command {
     assert!(modules.is_dir(), "the browser bed is not there: tests/beds/web/install");
     let mut command = Command::new("node");
     command.arg(repository("tests/beds/web/try.js")).arg(what).arg(&console.link).args(args);
-    command.env("PROGRAM", program()).env("WOODWARD_SOCKET", &console.socket).env("WOODWARD_SETTINGS", "/dev/null");
+    command
+        .env("PROGRAM", program())
+        .env("WOODWARD_SOCKET", &console.socket)
+        .env("WOODWARD_SETTINGS", "/dev/null");
     command
 }
 
@@ -293,4 +296,20 @@ fn a_group_is_moved_by_a_click() {
     let console = Console::start(&nodes[0], &[]);
     run_scenario("move", &console, &["g", "one", "two"]);
     assert_eq!(cluster_status(&nodes[0])["groups"][0]["node"], "two");
+}
+
+#[test]
+fn the_vendored_chart_library_is_the_published_one() {
+    for (vendored, published) in [
+        ("uPlot.iife.min.js", "dist/uPlot.iife.min.js"),
+        ("uPlot.min.css", "dist/uPlot.min.css"),
+        ("uPlot.LICENSE", "LICENSE"),
+    ] {
+        let read = |path: String| std::fs::read(repository(&path)).expect("the file exists");
+        let package = read(format!("tests/beds/web/node_modules/uplot/{published}"));
+        assert!(
+            read(format!("src/web/page/vendor/{vendored}")) == package,
+            "{vendored} differs from the package"
+        );
+    }
 }

@@ -45,7 +45,8 @@ fn two_consoles_on_the_same_port_use_different_cookies() {
     let bed = Bed::new();
     let first = console_with_accounts(&bed);
     let other_address = first.address().replace("127.0.0.1", "127.0.0.2");
-    let second = Console::listening_on(&bed, &other_address, &["--set", &create_accounts(&bed)], |command| command);
+    let second =
+        Console::listening_on(&bed, &other_address, &["--set", &create_accounts(&bed)], |command| command);
     let name = |console: &Console| console.log_in(LOGIN)[0].split('=').next().map(str::to_owned);
     assert_ne!(name(&first), name(&second));
 }

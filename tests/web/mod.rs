@@ -50,7 +50,12 @@ impl Console {
         Console::listening_on(bed, "127.0.0.1:0", args, change)
     }
 
-    fn listening_on(bed: &Bed, address: &str, args: &[&str], change: impl FnOnce(&mut Command) -> &mut Command) -> Console {
+    fn listening_on(
+        bed: &Bed,
+        address: &str,
+        args: &[&str],
+        change: impl FnOnce(&mut Command) -> &mut Command,
+    ) -> Console {
         let mut command = bed.command();
         command.args(["web", "--listen", address]).args(args).stdout(Stdio::piped());
         let mut process = change(&mut command).spawn().expect("the program can be started");

@@ -86,7 +86,7 @@ export function confirm({ title, button: label, isDestructive, details = [], fie
 }
 
 /**
- * Shows a message for a few seconds.
+ * Shows a message for a few seconds. A message that offers an undo stays until it is dismissed or replaced.
  *
  * @param {string} text
  * @param {() => unknown} [undo]
@@ -96,5 +96,5 @@ export function toast(text, undo) {
   const dismiss = () => put(element);
   put(element, el("span", {}, text), undo && button("Undo", () => (dismiss(), undo())), button("Dismiss", dismiss));
   window.clearTimeout(toastTimer);
-  toastTimer = window.setTimeout(dismiss, TOAST_TIME);
+  if (!undo) toastTimer = window.setTimeout(dismiss, TOAST_TIME);
 }

@@ -118,7 +118,7 @@ function renderTimeline(incidents, since, onChoose) {
     return place(el("button", { ...attributes, onclick: () => onChoose(incident) }), incident);
   };
   const lane = (/** @type {string} */ name, /** @type {HTMLElement[]} */ bars) =>
-    [el("span", { class: "lane-name", title: name }, name), el("div", { class: "lane" }, bars)];
+    [el("span", { class: "lane-name", title: name }, el("bdi", {}, name)), el("div", { class: "lane" }, bars)];
   const others = incidents.filter((incident) => !named.includes(incident.path));
   const legend = [["failed", "open"], ["degraded", "ended"], ["planned", "manual"], ["degraded affected", "affected by another service"]];
   return [

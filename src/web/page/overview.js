@@ -20,8 +20,8 @@ import { button } from "./widgets.js";
 
 /** With more rows than this, supervisors without a problem start collapsed. */
 const MANY_ROWS = 100;
-/** A supervisor or a filter shows this many rows at first, and this many more for each click. */
-const PAGE_SIZE = 50;
+/** A supervisor or a filter shows this many rows at first, and four times as many after each click. */
+const PAGE_SIZE = 100;
 /** All conditions, from worst to best. @type {import("./api.js").Condition[]} */
 const CONDITIONS = [...PROBLEMS, "starting", "healthy", "stopped"];
 /** The order of the states in a strip, from best to worst. */

@@ -66,14 +66,15 @@ export async function usePageFromCheckout(page, url) {
  * Runs axe-core on the page as it is now, and describes each violation.
  *
  * @param {import("playwright-core").Page} page
+ * @param {string[]} [runOnly] the rules to check; the default is all
  * @returns {Promise<string[]>}
  */
-export async function accessibilityViolations(page) {
+export async function accessibilityViolations(page, runOnly) {
   if (!(await page.evaluate(() => "axe" in window))) {
     await page.evaluate(readFileSync(join(import.meta.dirname, "node_modules/axe-core/axe.min.js"), "utf8"));
   }
   // Preloading would fetch the style sheets again, and the rule about labels is off by default.
-  const options = { preload: false, resultTypes: ["violations"], rules: { "label-content-name-mismatch": { enabled: true } } };
+  const options = { preload: false, resultTypes: ["violations"], ...(runOnly ? { runOnly } : { rules: { "label-content-name-mismatch": { enabled: true } } }) };
   const { violations } = await page.evaluate((own) => window.axe.run(own), options);
   return violations.map(({ id, nodes }) => `${id} (${nodes.length}): ${nodes[0].html.slice(0, 200)}\n${nodes[0].failureSummary}`);
 }

@@ -4,12 +4,12 @@ const [cpu, mebibytes] = process.argv.slice(2).map(Number);
 const memory = Buffer.alloc(mebibytes << 20, 1);
 let frame = 0;
 
-console.log(`\x1b[32mINFO\x1b[0m started with ${memory.length >> 20} MiB of buffers`);
 process.on("SIGHUP", () => console.log("\x1b[32mINFO\x1b[0m configuration reloaded"));
 process.on("SIGUSR2", () => {
   console.log("\x1b[1;31mERROR\x1b[0m cannot write frame: connection reset by peer");
   process.exit(1);
 });
+console.log(`\x1b[32mINFO\x1b[0m started with ${memory.length >> 20} MiB of buffers`);
 setInterval(() => {
   const until = performance.now() + cpu * 10 * (0.5 + Math.random());
   while (performance.now() < until);

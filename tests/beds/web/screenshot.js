@@ -6,26 +6,28 @@
 //
 // The script runs demo.toml and makes some services fail. It then moves those events back in time, so that the
 // history looks like a whole day. With --keep, it takes no picture, prints the console's link and keeps running.
+// It needs Node.js 20.15 or later.
 
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { crc32 } from "node:zlib";
 import { open } from "./browser.js";
 
 const [program, keep] = [resolve(process.argv[2]), process.argv[3] === "--keep"];
 const directory = mkdtempSync(join(tmpdir(), "woodward-demo-"));
 const env = { ...process.env, WOODWARD_SOCKET: join(directory, "socket"), WOODWARD_JOURNAL: "off", WOODWARD_SETTINGS: "/dev/null" };
-const woodward = (...args) => execFileSync(program, args, { env, stdio: ["ignore", "ignore", "inherit"] });
+const woodward = (...args) => execFileSync(program, args, { env, encoding: "utf8" });
 /** The moments at which time is inserted into the history, each with the number of hours. */
 const gaps = [];
 
 async function startTree() {
   const daemon = spawn(program, ["run", join(import.meta.dirname, "demo.toml"), "--state", directory], { env, stdio: "ignore" });
   woodward("is-up", "--wait", "60s");
-  await sleep(3000);
+  await sleep(2000);
   return daemon;
 }
 
@@ -36,20 +38,27 @@ async function stop(child) {
 
 async function fail(service, times = 1) {
   for (let count = 0; count < times; count += 1) {
-    woodward("signal", service, "USR2");
-    await sleep(3000);
+    const [{ pid }] = JSON.parse(woodward("status", "--json", service));
+    process.kill(pid, "SIGUSR2");
+    await sleep(1000);
+    if (count + 1 < times) woodward("is-up", "--wait", "60s");
   }
+  await sleep(2000);
 }
 
 const pass = (hours) => gaps.push([Date.now(), hours]);
 
 function insertGaps() {
-  const history = join(directory, "observatory/history");
-  for (const name of readdirSync(history).filter((file) => file.endsWith(".jsonl"))) {
-    const events = readFileSync(join(history, name), "utf8").trim().split("\n").map((line) => JSON.parse(line));
-    const shift = (at) => Math.round(gaps.reduce((sum, [moment, hours]) => sum + (at <= moment ? hours * 3_600_000 : 0), 0));
-    writeFileSync(join(history, name), events.map((event) => `${JSON.stringify({ ...event, at: event.at - shift(event.at) })}\n`).join(""));
-  }
+  const file = join(directory, "observatory/history/history.jsonl");
+  const shift = (at) => Math.round(gaps.reduce((sum, [moment, hours]) => sum + (at <= moment ? hours * 3_600_000 : 0), 0));
+  const lines = readFileSync(file, "utf8").trim().split("\n").map((line) => {
+    const { fact } = JSON.parse(line);
+    const text = JSON.stringify({ ...fact, at: fact.at - shift(fact.at) });
+    return `{"crc":"${crc32(text).toString(16).padStart(8, "0")}","fact":${text}}\n`;
+  });
+  writeFileSync(file, lines.join(""));
+  // The run state has a copy of the events with their original times.
+  rmSync(join(directory, "observatory/run"), { recursive: true });
 }
 
 let daemon, web;
