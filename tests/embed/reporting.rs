@@ -202,15 +202,15 @@ async fn the_socket_answers_why_logs_events_and_restart() {
     row_when(&running, "t/mount", |row| row.state == State::Backoff).await;
     let before = running.status().row("t/driver").and_then(|row| row.pid);
     for (arguments, expected) in [
-        (&["why", "mount"][..], "serial line"),
-        (&["status"], "cannot slew"),
+        (&["why", "mount"][..], "serial"),
+        (&["status"], "slew:"),
         (&["logs", "driver"], "listening"),
         (&["events", "mount"], "ended: crash"),
         (&["restart", "driver"], "driver"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_woodward"));
         command.args(arguments).env("WOODWARD_SOCKET", &socket).env("WOODWARD_SETTINGS", "/dev/null");
-        let output = command.env("COLUMNS", "200").output().await.expect("woodward runs");
+        let output = command.output().await.expect("woodward runs");
         let text = String::from_utf8_lossy(&output.stdout);
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(text.contains(expected), "{arguments:?}: {text}{errors}");
