@@ -177,7 +177,8 @@ fn keys(table: &Value) -> BTreeSet<String> {
     }
     let mut found = BTreeSet::new();
     for (name, value) in inner(table).expect("a table") {
-        match inner(value).filter(|_| name != "failover") {
+        // `{ split = "..." }` is only another way to write a command.
+        match inner(value).filter(|inner| name != "failover" && !inner.contains_key("split")) {
             Some(inner) => found.extend(inner.keys().map(|key| format!("{name}.{key}"))),
             None => found.extend([name.clone()]),
         }

@@ -177,7 +177,7 @@ fn every_line_of_a_crontab_changes_the_tree_or_the_report() {
 
 #[test]
 fn what_supervisord_ignores_is_only_a_note() {
-    let text = "[group:g]\n[programs:x]\n[program:a]\ncommand=sleep 1\nauto_restart=true\n";
+    let text = "[group:g]\n[programs:x]\n[program:a]\ncommand=sleep 1\nauto_restart=true\n[DEFAULT]\ncommand=unused\n";
     let (code, output) = import(&Bed::new(), "supervisord", text);
     assert_eq!(code, 0, "{output}");
     for note in

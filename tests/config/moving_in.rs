@@ -53,7 +53,7 @@ fn a_supervisord_conf_becomes_a_tree_that_runs() {
     assert_contains_all(
         &tree,
         &[
-            "environment = { SITE = \"north, 1\" }",
+            "environment = { SITE = \"north, 1\", SUPERVISOR_ENABLED = \"1\" }",
             "stop = { signal = \"SIGINT\", kill = \"group\" }",
             "shutdown = \"3s\"",
             "output = { file = \"${dir}/web.log\", max_size = \"1M\", keep = 2, mode = \"0644\" }",

@@ -49,8 +49,8 @@ class Run:
             "WOODWARD_SOCKET": f"{directory}/socket", "WOODWARD_SETTINGS": "/dev/null", "WOODWARD_JOURNAL": "off",
         }  # fmt: skip
 
-    def spawn(self, *command: str | Path) -> None:
-        with open(self.directory / "stdout", "a") as out, open(self.directory / "stderr", "a") as err:
+    def spawn(self, *command: str | Path, prefix: str = "") -> None:
+        with open(self.directory / f"{prefix}stdout", "a") as out, open(self.directory / f"{prefix}stderr", "a") as err:
             environment = self.environment | self.site.at_run
             self.children.append(
                 subprocess.Popen(command, cwd=self.directory, env=environment, stdin=subprocess.DEVNULL, stdout=out, stderr=err)
@@ -213,8 +213,8 @@ class Supervisord(Supervised):
             before, _, after = (self.request("getAllProcessInfo") for _ in range(3))
         except OSError:
             return {}
-        final = {(row["name"], row["start"], row["stop"]) for row in before if row["statename"] in ("EXITED", "FATAL", "STOPPED")}
         is_down = ("EXITED", "FATAL", "STOPPED")
+        final = {(row["name"], row["start"], row["stop"]) for row in before if row["statename"] in is_down}
         return {
             row["name"]: None if row["statename"] in is_down and (row["name"], row["start"], row["stop"]) in final else row["pid"]
             for row in after
@@ -243,7 +243,7 @@ class Imported(Supervised):
         return states
 
     def stop_one(self, name: str) -> None:
-        self.spawn(self.woodward, "stop", name)
+        self.spawn(self.woodward, "stop", name, prefix="client-")
 
 
 def observe_procfile(run: Run, is_imported: bool) -> dict[str, Any]:

@@ -58,7 +58,7 @@ def lifecycle(random: Random, keys: dict[str, str], mixed: bool) -> list[str]:
     """Sets the keys that govern restarts, and returns a script. Only a mixed script depends on the speed of the host."""
     keys["startretries"] = str(random.randint(0, 2))
     keys["startsecs"], lengths = random.choice(
-        [("600", ["short"]), ("1", ["long"]), ("0", ["long"]), *([("3", ["short", "short", "long"])] if mixed else [])]
+        [("600", ["short"]), ("1", ["long"]), ("0", ["long"]), *([("10", ["short", "short", "long"])] if mixed else [])]
     )
     ends = ["0", "0", "1", "2", "crash"]
     return [f"{random.choice(lengths)} {random.choice(ends)}" for _ in range(random.randint(0, 5 if mixed else 3))]

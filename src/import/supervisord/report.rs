@@ -177,6 +177,7 @@ impl<'a> Importer<'a> {
                 None if !is_known(key) => {
                     self.note(place, &what, "supervisord does not know this key here, so it ignores it too")
                 }
+                None if kind == "DEFAULT" => self.note(place, &what, "no imported section uses this default"),
                 None if kind == "include" => {
                     self.note(place, &what, "supervisord ignores [include] in an included file too")
                 }
