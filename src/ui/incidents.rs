@@ -61,7 +61,7 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
     if let Some(outcome) = describe_outcome(incident) {
         row("", &outcome, None);
     }
-    if incident.affected_count > 0 {
+    if incident.affected_count > 0 && incident.affected != incident.down {
         row("", &format!("also affected: {}", names(&incident.affected, incident.affected_count)), None);
     }
     let escalations = incident.escalations.iter().map(|step| match step.path == incident.path {

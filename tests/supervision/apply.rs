@@ -34,9 +34,10 @@ fn apply(bed: &Bed, tree: &str) -> Value {
     let file = bed.write("tree.toml", tree);
     let file = file.to_str().expect("a path in UTF-8");
     let before = running(bed);
-    let foretold = forecast(bed, &[file, "--dry-run"]);
+    let mut foretold = forecast(bed, &[file, "--dry-run"]);
+    let digest = foretold.as_object_mut().and_then(|fields| fields.remove("digest")).expect("a digest");
     assert_eq!(running(bed), before, "a dry run touched something");
-    assert_eq!(forecast(bed, &[file]), foretold);
+    assert_eq!(forecast(bed, &[file, "--expect", digest.as_str().expect("a text")]), foretold);
     bed.wait_until_up();
     let after = running(bed);
     for row in foretold["paths"].as_array().expect("paths") {

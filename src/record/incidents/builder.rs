@@ -482,13 +482,22 @@ impl Builder {
         }
         let tops: HashSet<&str> = query.paths.iter().map(String::as_str).collect();
         let is_selected = |path: &String| with_ancestors(path).any(|path| tops.contains(path));
+        // A command that only led to a failure, such as a signal, is listed with that failure instead of on its own.
+        let failures = self.drafts.iter().filter(|draft| draft.incident.kind == Kind::Failure);
+        let listed: HashSet<(u64, String)> =
+            failures.flat_map(|draft| &draft.incident.actions).map(|action| (action.at, action.path.clone())).collect();
         let is_wanted = |draft: &Draft| {
             let incident = &draft.incident;
             // A SIGHUP from log rotation is recorded as an apply that changes nothing.
             let is_idle_apply = incident.cause.starts_with("applied:")
                 && draft.affected.is_empty()
                 && incident.actions.is_empty();
+            let is_repeated = incident.kind == Kind::Operator
+                && (draft.down, draft.changed) == (0, incident.began)
+                && draft.affected.is_empty()
+                && listed.contains(&(incident.began, incident.path.clone()));
             !is_idle_apply
+                && !is_repeated
                 && (draft.down > 0 || draft.changed >= query.since)
                 && query.until.is_none_or(|until| incident.began <= until)
                 && (tops.is_empty() || is_selected(&incident.path) || draft.affected.iter().any(is_selected))

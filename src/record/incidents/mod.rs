@@ -104,7 +104,7 @@ pub(crate) enum Outcome {
     Recovered,
     /// What was down has been stopped or removed on request.
     Stopped,
-    /// A service that went down is not meant to come back, such as a temporary sibling or an instance.
+    /// A service that went down is not meant to come back, such as a temporary instance of a template.
     NotRestarted,
     /// A command is complete, or the incident is a single event.
     Done,
