@@ -29,10 +29,13 @@ pub fn record_keys(reader: &mut Reader, path: &str, settings: &DecodedTable, at:
     push_written(list, &reader.vars.report.sources, path, settings, "");
     let worker = keys::find(at, "command").is_some();
     let oneshot = settings.keyword("kind") == Some("oneshot");
+    let has_provider = settings.table("ready").is_some_and(|ready| ready.get("service").is_some());
     let group = settings.table("failover").is_some();
     let mut unwritten = Vec::new();
     for key in at.iter().flat_map(|group| group.iter()) {
-        let none = (oneshot && matches!(key.name, "ready" | "restart")) || (otp && key.name == "backoff");
+        let none = (oneshot && matches!(key.name, "ready" | "restart"))
+            || (otp && key.name == "backoff")
+            || (key.name == "lost_timeout" && !has_provider);
         match key.kind {
             Kind::Table(inner) => match settings.get(key.name) {
                 Some(TypedValue::Table(table)) => push_defaults(&mut unwritten, table, inner, key.name),

@@ -195,13 +195,12 @@ t/b
   id         \"b\"                                         tests/cli/three.toml:14
   command    [\"sleep\", \"2\"]                              tests/cli/three.toml:15
   ready.log  \"up\"                                        tests/cli/three.toml:16
-  defaults: kind = \"service\", lost_timeout = \"infinity\", console = false,
-    restart = \"permanent\", significant = false, enabled = true, autostart =
-    true, shutdown = \"5s\", backoff.immediate = 1, backoff.first = \"2s\",
-    backoff.factor = 2, backoff.max = \"30s\", backoff.jitter = \"10%\", essential =
-    false, stdin = \"null\", pass_environment = true, output = \"auto\", stderr =
-    \"joined\", ready.within = \"1m\", ready.settle = \"0ms\", stop.signal =
-    \"SIGTERM\", stop.kill = \"mixed\"";
+  defaults: kind = \"service\", console = false, restart = \"permanent\",
+    significant = false, enabled = true, autostart = true, shutdown = \"5s\",
+    backoff.immediate = 1, backoff.first = \"2s\", backoff.factor = 2, backoff.max
+    = \"30s\", backoff.jitter = \"10%\", essential = false, stdin = \"null\",
+    pass_environment = true, output = \"auto\", stderr = \"joined\", ready.within =
+    \"1m\", ready.settle = \"0ms\", stop.signal = \"SIGTERM\", stop.kill = \"mixed\"";
     check(&["plan", "tests/cli/three.toml", "b"], 0, expected);
     check(
         &["plan", "tests/cli/three.toml", "bb"],
