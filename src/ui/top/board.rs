@@ -1,12 +1,40 @@
 //! The state of the `top` screen, and how keys change it. This module does no drawing and no I/O.
 
-use std::collections::BTreeSet;
+use std::cell::Cell;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashSet};
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
-use crate::record::condition::{Status, Verdict};
+use crate::record::Line;
+use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{is_within, leaf, parent};
 use crate::runtime::view::{Kind, Row};
+
+/// The number of rows or lines that Page Up and Page Down move by.
+const PAGE: usize = 20;
+
+/// The text that `?` shows. The keys in the first two groups are the same as in the web console.
+const HELP: &str = "\
+Up Down j k   move the selection; also PageUp, PageDown, Home and End
+Left Right    fold and unfold a supervisor; space toggles
+/             search for a path
+p             show only problems, or everything again
+l             show or hide the output of the selected child
+Enter         explain the state of the selected child
+i             list its incidents of the last 24 hours
+Esc           clear the filter, close the log pane, or quit
+?             show this help
+
+s             start
+x             stop
+r             restart
+h             hold (suspend automatic restarts), or release
+
+\\             filter by path
+t P M N       sort as a tree, by CPU, by memory or by restarts
+F3 F4 F5 F6   search, filter, tree, next sort order; F9 stops
+q             quit";
 
 /// A child with its condition and resource usage.
 #[derive(Clone, Debug)]
@@ -43,7 +71,7 @@ pub enum Sort {
 /// A command that the user has requested for a child.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action {
-    /// The command: `start`, `stop`, `restart` or `why`.
+    /// The command: `start`, `stop`, `restart`, `hold`, `release`, `why` or `incidents`.
     pub command: &'static str,
     /// The path of the child.
     pub path: String,
@@ -76,6 +104,14 @@ pub struct Board {
     pub filter: String,
     /// The message in the bottom line, or the lines shown in [`Mode::Reading`].
     pub message: Vec<String>,
+    /// What else the action that awaits confirmation would do, once the daemon has answered.
+    pub consequences: Option<String>,
+    pub problems_only: bool,
+    /// The path whose output was fetched last, with the lines or the error.
+    pub output: Option<(String, Result<Vec<Line>, String>)>,
+    /// The index of the first row on the screen. Drawing updates it, because only then is the height known.
+    pub scroll: Cell<usize>,
+    shows_output: bool,
     selected: Option<String>,
     folded: BTreeSet<String>,
 }
@@ -91,6 +127,11 @@ impl Board {
             typed: String::new(),
             filter: String::new(),
             message: Vec::new(),
+            consequences: None,
+            problems_only: false,
+            output: None,
+            scroll: Cell::new(0),
+            shows_output: false,
             selected: None,
             folded: BTreeSet::new(),
         }
@@ -124,16 +165,51 @@ impl Board {
         self.message = told;
     }
 
+    /// Returns the path whose output the log pane shows, if the pane is open.
+    pub fn followed_path(&self) -> Option<String> {
+        self.shows_output
+            .then(|| Some(self.visible_children().get(self.selected_index())?.row.path.clone()))
+            .flatten()
+    }
+
+    /// Returns the stop or restart that awaits confirmation.
+    pub fn pending_interruption(&self) -> Option<&Action> {
+        match &self.mode {
+            Mode::Confirming(action) if matches!(action.command, "stop" | "restart") => Some(action),
+            _ => None,
+        }
+    }
+
+    /// Returns the children that need attention, the most urgent first. A supervisor that is only degraded by one of them is
+    /// left out.
+    pub fn problems(&self) -> Vec<&ChildRow> {
+        let is_problem = |child: &&ChildRow| {
+            matches!(child.verdict.condition, Condition::Failed | Condition::Degraded | Condition::Unknown)
+        };
+        let mut problems: Vec<&ChildRow> = self.children.iter().filter(is_problem).collect();
+        let ancestors = problems
+            .iter()
+            .flat_map(|&child| std::iter::successors(parent(&child.row.path), |path| parent(path)));
+        let explained: HashSet<&str> = ancestors.collect();
+        problems.retain(|child| {
+            child.verdict.condition == Condition::Failed || !explained.contains(&*child.row.path)
+        });
+        problems.sort_by_key(|child| Reverse(child.verdict.condition.urgency()));
+        problems
+    }
+
     /// Returns the visible children in display order.
     pub fn visible_children(&self) -> Vec<&ChildRow> {
         let folded = |path: &str| self.folded.iter().any(|above| above != path && is_within(path, above));
         let wanted = |child: &&ChildRow| self.filter.is_empty() || child.row.path.contains(&self.filter);
-        let mut shown: Vec<&ChildRow> = self.children.iter().filter(wanted).collect();
+        let all = if self.problems_only { self.problems() } else { self.children.iter().collect() };
+        let mut shown: Vec<&ChildRow> = all.into_iter().filter(wanted).collect();
         let by = |shown: &mut Vec<&ChildRow>, value: fn(&ChildRow) -> f64| {
             shown.retain(|child| child.row.kind != Kind::Supervisor);
             shown.sort_by(|a, b| value(b).total_cmp(&value(a)));
         };
         match self.sort {
+            Sort::Tree if self.problems_only => {}
             Sort::Tree => shown.retain(|child| !folded(&child.row.path)),
             Sort::Cpu => by(&mut shown, |child| child.cpu.unwrap_or(-1.0)),
             Sort::Memory => by(&mut shown, |child| child.memory.map_or(-1.0, |bytes| bytes as f64)),
@@ -145,7 +221,7 @@ impl Board {
     /// Returns a child's label: its indented ID in the tree view, and otherwise its full path.
     pub fn label(&self, child: &ChildRow) -> String {
         let path = &child.row.path;
-        if self.sort != Sort::Tree || !self.filter.is_empty() {
+        if self.sort != Sort::Tree || self.problems_only || !self.filter.is_empty() {
             return path.clone();
         }
         let depth = path.matches('/').count();
@@ -179,14 +255,16 @@ impl Board {
             Mode::Confirming(action) => {
                 self.mode = Mode::Browsing;
                 self.message.clear();
+                self.consequences = None;
                 return (key == KeyCode::Char('y')).then_some(action);
             }
             Mode::Reading(from) => {
+                let last = self.message.len().saturating_sub(1);
                 self.mode = match key {
-                    KeyCode::Down | KeyCode::PageDown => {
-                        Mode::Reading((from + 1).min(self.message.len() - 1))
-                    }
-                    KeyCode::Up | KeyCode::PageUp => Mode::Reading(from.saturating_sub(1)),
+                    KeyCode::Down | KeyCode::Char('j') => Mode::Reading(last.min(from + 1)),
+                    KeyCode::PageDown => Mode::Reading(last.min(from + PAGE)),
+                    KeyCode::Up | KeyCode::Char('k') => Mode::Reading(from.saturating_sub(1)),
+                    KeyCode::PageUp => Mode::Reading(from.saturating_sub(PAGE)),
                     _ => {
                         self.message.clear();
                         Mode::Browsing
@@ -204,8 +282,8 @@ impl Board {
         let to = match key {
             KeyCode::Up | KeyCode::Char('k') => at.saturating_sub(1),
             KeyCode::Down | KeyCode::Char('j') => at + 1,
-            KeyCode::PageUp => at.saturating_sub(20),
-            KeyCode::PageDown => at + 20,
+            KeyCode::PageUp => at.saturating_sub(PAGE),
+            KeyCode::PageDown => at + PAGE,
             KeyCode::Home => 0,
             KeyCode::End => last,
             _ => at,
@@ -214,12 +292,34 @@ impl Board {
         let path = self.selected.clone();
         let ask = |command| path.clone().map(|path| Mode::Confirming(Action { command, path }));
         let asked = match key {
+            KeyCode::Esc if self.problems_only || !self.filter.is_empty() => {
+                (self.problems_only, self.filter) = (false, String::new());
+                None
+            }
+            KeyCode::Char('l') | KeyCode::Esc if self.shows_output || key != KeyCode::Esc => {
+                self.shows_output = !self.shows_output;
+                None
+            }
+            KeyCode::Char('p') => {
+                self.problems_only = !self.problems_only;
+                None
+            }
+            KeyCode::Char('?') | KeyCode::F(1) => {
+                self.message = HELP.lines().map(str::to_owned).collect();
+                Some(Mode::Reading(0))
+            }
             KeyCode::Char('q') | KeyCode::F(10) | KeyCode::Esc => Some(Mode::Quit),
             KeyCode::Char('/') | KeyCode::F(3) => Some(Mode::Typing(false)),
             KeyCode::Char('\\') | KeyCode::F(4) => Some(Mode::Typing(true)),
             KeyCode::Char('s') => ask("start"),
             KeyCode::Char('x') | KeyCode::F(9) => ask("stop"),
             KeyCode::Char('r') => ask("restart"),
+            KeyCode::Char('h') => {
+                let is_held =
+                    |child: &ChildRow| Some(&child.row.path) == path.as_ref() && child.row.held.is_some();
+                ask(if self.children.iter().any(is_held) { "release" } else { "hold" })
+            }
+            KeyCode::Char('i') => return path.map(|path| Action { command: "incidents", path }),
             KeyCode::Enter => return path.map(|path| Action { command: "why", path }),
             _ => None,
         };
@@ -236,12 +336,14 @@ impl Board {
             },
             _ => self.sort,
         };
-        if key == KeyCode::Char(' ')
+        if matches!(key, KeyCode::Char(' ') | KeyCode::Left | KeyCode::Right)
             && let Some(path) =
-                path.as_ref().filter(|path| self.children.iter().any(|c| parent(&c.row.path) == Some(path)))
-            && !self.folded.remove(path)
+                path.filter(|path| self.children.iter().any(|c| parent(&c.row.path) == Some(path)))
         {
-            self.folded.insert(path.clone());
+            let was_folded = self.folded.remove(&path);
+            if key == KeyCode::Left || key != KeyCode::Right && !was_folded {
+                self.folded.insert(path);
+            }
         }
         if let Some(mode) = asked {
             self.typed.clear();
@@ -336,6 +438,21 @@ mod tests {
         board.press(KeyCode::Char('r'));
         assert_eq!(board.press(KeyCode::Char('y')), Some(action));
         board.press(KeyCode::Char('q'));
+        assert!(board.should_quit());
+    }
+
+    #[test]
+    fn escape_closes_one_view_after_the_other_before_it_quits() {
+        let mut board = board();
+        board.press(KeyCode::Char('p'));
+        assert_eq!(paths(&board), ["t/g/a", "t/b"]);
+        board.press(KeyCode::Char('l'));
+        assert_eq!(board.followed_path().as_deref(), Some("t/g/a"));
+        board.press(KeyCode::Esc);
+        assert_eq!(paths(&board).len(), 4);
+        board.press(KeyCode::Esc);
+        assert_eq!((board.followed_path(), board.should_quit()), (None, false));
+        board.press(KeyCode::Esc);
         assert!(board.should_quit());
     }
 

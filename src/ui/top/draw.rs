@@ -4,35 +4,133 @@ use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style, Stylize};
 use ratatui::text::{Line, Span};
-use ratatui::widgets::{Cell, Paragraph, Row, Table, TableState};
+use ratatui::widgets::{Paragraph, Row, Table, TableState};
 
 use super::board::{Board, ChildRow, Mode, Sort};
 use crate::os::clock;
 use crate::record::condition::{Condition, Count};
-use crate::record::format::from_rfc3339;
+use crate::record::format::{from_rfc3339, line_clock, printable};
 use crate::runtime::view::Kind;
 use crate::ui::page;
 use crate::ui::style::{self, Colour};
 use crate::values::durations::compact;
 
+/// The most problems that are repeated below a table that does not show them.
+const MAX_PINNED: usize = 3;
+/// The columns between the name and the reason, each with its width and its rank. A narrow terminal keeps the low ranks.
+const COLUMNS: [(&str, usize, usize); 5] =
+    [("pid", 7, 4), ("cpu%", 5, 1), ("memory", 6, 2), ("for", 7, 0), ("restarts", 8, 3)];
+/// The room that the reason gets before any of those columns is shown, if the terminal is at least [`WIDE`] columns wide.
+const REASON_WIDTH: usize = 20;
+const WIDE: usize = 60;
+
 pub fn draw(frame: &mut Frame<'_>, board: &Board) {
-    let [head, table, foot] =
-        Layout::vertical([Constraint::Length(1), Constraint::Min(1), Constraint::Length(1)])
+    let foot = bottom_lines(board, frame.area().width.into());
+    let [head, body, foot_area] =
+        Layout::vertical([Constraint::Length(1), Constraint::Min(1), Constraint::Length(foot.len() as u16)])
             .areas(frame.area());
-    frame.render_widget(Paragraph::new(summary(board)), head);
-    match board.mode {
-        Mode::Reading(from) => {
-            let lines: Vec<Line<'_>> =
-                board.message.iter().skip(from).map(|line| Line::raw(line.as_str())).collect();
-            frame.render_widget(Paragraph::new(lines), table);
-        }
-        _ => draw_table(frame, table, board),
+    let problems = board.problems();
+    frame.render_widget(Paragraph::new(summary(board, problems.len())), head);
+    frame.render_widget(Paragraph::new(foot), foot_area);
+    if let Mode::Reading(from) = board.mode {
+        let lines = board.message.iter().skip(from).take(body.height.into());
+        let lines: Vec<Line<'_>> = lines.map(|line| Line::raw(printable(line))).collect();
+        return frame.render_widget(Paragraph::new(lines), body);
     }
-    frame.render_widget(Paragraph::new(bottom_line(board)), foot);
+    let followed = board.followed_path();
+    let pane_height = if followed.is_some() { body.height / 2 } else { 0 };
+    let [table, pane] = Layout::vertical([Constraint::Min(1), Constraint::Length(pane_height)]).areas(body);
+    if let Some(path) = followed {
+        draw_output(frame, pane, board, &path);
+    }
+    let shown = board.visible_children();
+    // Problems are repeated at the bottom whenever rows can be out of sight. At the top, they would make the rows jump.
+    let hides_rows = shown.len() >= usize::from(table.height) || shown.len() < board.children.len();
+    let pinned = if hides_rows && !board.problems_only && table.height >= 8 {
+        pinned(board, &problems)
+    } else {
+        Vec::new()
+    };
+    let [table, strip] =
+        Layout::vertical([Constraint::Min(1), Constraint::Length(pinned.len() as u16)]).areas(table);
+    frame.render_widget(Paragraph::new(pinned), strip);
+    if shown.is_empty() && board.problems_only {
+        return frame.render_widget(Paragraph::new("no problems; p shows all services"), table);
+    }
+    draw_table(frame, table, board, &shown);
+}
+
+fn marks(board: &Board) -> style::Style {
+    style::Style { unicode: board.unicode, colour: false }
+}
+
+/// Returns a horizontal rule with a title. The screen cuts it to its width.
+fn rule(board: &Board, title: &str) -> Line<'static> {
+    Line::from(marks(board).for_locale(&format!("── {title} {}", "─".repeat(400)))).dim()
+}
+
+/// Returns the state of a child in words.
+fn reason(board: &Board, child: &ChildRow) -> String {
+    let now = clock::wall();
+    marks(board).for_locale(&printable(&page::describe_state(child.status(), now, clock::zone(now))))
+}
+
+/// Returns a heading and one line for each of the most urgent problems, or nothing if there are none.
+fn pinned(board: &Board, problems: &[&ChildRow]) -> Vec<Line<'static>> {
+    let title = match problems.len() {
+        0 => return Vec::new(),
+        1..=MAX_PINNED => "problems".to_owned(),
+        all => format!("{MAX_PINNED} of {all} problems; p shows all"),
+    };
+    let line = |child: &&ChildRow| {
+        let (mark, colour) = page::styled_mark(child.status(), marks(board));
+        Line::from(format!("{mark} {}  {}", child.row.path, reason(board, child))).style(paint(colour))
+    };
+    [rule(board, &title)].into_iter().chain(problems.iter().take(MAX_PINNED).map(line)).collect()
+}
+
+/// Draws the last output of `path`. Long lines are wrapped, and lines of a supervisor's services are named.
+fn draw_output(frame: &mut Frame<'_>, area: Rect, board: &Board, path: &str) {
+    let zone = clock::zone(clock::wall());
+    let text = |line: &crate::record::Line| {
+        let name = line.path.strip_prefix(path).and_then(|below| below.strip_prefix('/'));
+        let name = name.map(|name| format!("{name}  ")).unwrap_or_default();
+        format!("{} {name}{}", line_clock(line.at, zone), printable(&line.text).replace('\t', "    "))
+    };
+    let texts = match board.output.as_ref().filter(|(of, _)| of == path) {
+        None => vec!["waiting for the daemon".to_owned()],
+        Some((_, Err(error))) => vec![error.clone()],
+        Some((_, Ok(lines))) if lines.is_empty() => vec!["no output".to_owned()],
+        Some((_, Ok(lines))) => {
+            lines[lines.len().saturating_sub(area.height.into())..].iter().map(text).collect()
+        }
+    };
+    let mut rows: Vec<String> =
+        texts.iter().flat_map(|text| split_at_width(text, area.width.into())).collect();
+    rows.drain(..rows.len().saturating_sub(area.height.saturating_sub(1).into()));
+    let lines =
+        [rule(board, &format!("output of {path}"))].into_iter().chain(rows.into_iter().map(Line::from));
+    frame.render_widget(Paragraph::new(lines.collect::<Vec<_>>()), area);
+}
+
+/// Splits text into rows of at most `width` columns. Unlike wrapping at words, this keeps indentation and alignment.
+fn split_at_width(text: &str, width: usize) -> Vec<String> {
+    let (mut rows, mut row, mut used) = (Vec::new(), String::new(), 0);
+    for letter in text.chars() {
+        let columns = style::width(letter.encode_utf8(&mut [0; 4]));
+        if used + columns > width {
+            rows.push(std::mem::take(&mut row));
+            used = 0;
+        }
+        row.push(letter);
+        used += columns;
+    }
+    rows.push(row);
+    rows
 }
 
 /// Returns the first line: `degraded, 13 of 14 up   3% CPU   64.2M`.
-fn summary(board: &Board) -> Line<'static> {
+fn summary(board: &Board, problems: usize) -> Line<'static> {
     if let Some(why) = &board.daemon_error {
         return Line::from(format!("{why}; showing its last known state")).red().bold();
     }
@@ -44,86 +142,103 @@ fn summary(board: &Board) -> Line<'static> {
     // The sum of no values is -0.0, and adding 0.0 removes the sign.
     let cpu = services().filter_map(|child| child.cpu).sum::<f64>() + 0.0;
     let memory: u64 = services().filter_map(|child| child.memory).sum();
-    let text = format!("{}, {count}   {cpu:.0}% CPU   {}", condition.name(), format_size(memory));
+    let problems = match problems {
+        0 => String::new(),
+        1 => ", 1 problem".to_owned(),
+        several => format!(", {several} problems"),
+    };
+    let only = if board.problems_only { "   [problems only]" } else { "" };
+    let filter =
+        if board.filter.is_empty() { String::new() } else { format!("   [filter: {}]", board.filter) };
+    let text = format!(
+        "{}, {count}{problems}   {cpu:.0}% CPU   {}{only}{filter}",
+        condition.name(),
+        format_size(memory)
+    );
     Line::from(text).style(paint(page::colour(condition)))
 }
 
-fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board) {
-    let now = clock::wall();
-    let zone = clock::zone(now);
-    let marks = style::Style { unicode: board.unicode, colour: false };
+fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildRow]) {
+    let (width, height) = (usize::from(area.width), usize::from(area.height).saturating_sub(1).max(1));
+    // The names take precedence over all other columns. Each has a mark and a space before it.
+    let name_width =
+        shown.iter().map(|child| style::width(&board.label(child)) + 2).max().unwrap_or(0).max(6).min(width);
+    let room = (width - name_width).saturating_sub(if width >= WIDE { REASON_WIDTH } else { 0 });
+    let fits = COLUMNS.map(|(_, _, rank)| {
+        COLUMNS.iter().filter(|other| other.2 <= rank).map(|(_, width, _)| width + 1).sum::<usize>() <= room
+    });
     let row = |child: &&ChildRow| {
-        let (mark, colour) = page::styled_mark(child.status(), marks);
-        let since = from_rfc3339(&child.row.since).map_or(0, |at| now.saturating_sub(at));
-        let pid = child.row.pid.map(|pid| pid.to_string()).unwrap_or_default();
-        let cells = vec![
-            Cell::from(Line::from(vec![
-                Span::styled(mark, paint(colour)),
-                Span::raw(" "),
-                board.label(child).into(),
-            ])),
-            Cell::from(pid),
-            Cell::from(
-                child
-                    .cpu
-                    .filter(|_| child.row.pid.is_some())
-                    .map(|cpu| format!("{cpu:>5.1}"))
-                    .unwrap_or_default(),
-            ),
-            Cell::from(child.memory.map(format_size).unwrap_or_default()),
-            Cell::from(compact(since)),
-            Cell::from(if child.row.restarts == 0 { String::new() } else { child.row.restarts.to_string() }),
-            Cell::from(marks.for_locale(&page::describe_state(child.status(), now, zone))),
+        let (mark, colour) = page::styled_mark(child.status(), marks(board));
+        let label = shorten(&board.label(child), name_width.saturating_sub(2), marks(board));
+        let name = Line::from(vec![Span::styled(mark, paint(colour)), Span::raw(" "), label.into()]);
+        let since = from_rfc3339(&child.row.since).map_or(0, |at| clock::wall().saturating_sub(at));
+        let figures = [
+            child.row.pid.map(|pid| pid.to_string()),
+            child.cpu.filter(|_| child.row.pid.is_some()).map(|cpu| format!("{cpu:.1}")),
+            child.memory.map(format_size),
+            Some(compact(since)),
+            (child.row.restarts > 0).then(|| child.row.restarts.to_string()),
         ];
-        Row::new(columns_that_fit(area.width, cells))
+        let figures = figures.map(|figure| Line::from(figure.unwrap_or_default()).right_aligned());
+        Row::new(columns(name, figures, Line::from(format!(" {}", reason(board, child))), fits))
     };
-    let widths = vec![
-        Constraint::Fill(2),
-        Constraint::Length(8),
-        Constraint::Length(6),
-        Constraint::Length(7),
-        Constraint::Length(8),
-        Constraint::Length(8),
-        Constraint::Fill(3),
-    ];
-    let sorted = |by: Sort, name: &'static str| {
-        if board.sort == by { Cell::from(name).bold() } else { Cell::from(name) }
+    let sorted = match board.sort {
+        Sort::Tree => "name",
+        Sort::Cpu => "cpu%",
+        Sort::Memory => "memory",
+        Sort::Restarts => "restarts",
     };
-    let head = vec![
-        sorted(Sort::Tree, "name"),
-        Cell::from("pid"),
-        sorted(Sort::Cpu, "cpu%"),
-        sorted(Sort::Memory, "memory"),
-        Cell::from("for"),
-        sorted(Sort::Restarts, "restarts"),
-        Cell::from("why"),
-    ];
-    let head = Row::new(columns_that_fit(area.width, head));
-    let shown = board.visible_children();
-    let table = Table::new(shown.iter().map(row), columns_that_fit(area.width, widths))
-        .header(head.style(Style::new().add_modifier(Modifier::DIM)))
+    let title = |name: &'static str| if name == sorted { Line::from(name).bold() } else { Line::from(name) };
+    let head =
+        columns(title("name"), COLUMNS.map(|(name, ..)| title(name).right_aligned()), title(" why"), fits);
+    let length = |width: usize| Constraint::Length(width as u16);
+    let widths =
+        columns(length(name_width), COLUMNS.map(|(_, width, _)| length(width)), Constraint::Fill(1), fits);
+    // Only the rows on the screen are formatted, which matters with thousands of services.
+    let selected = board.selected_index();
+    let first = board.scroll.get().min(shown.len().saturating_sub(height));
+    let first = first.clamp((selected + 1).saturating_sub(height), selected);
+    board.scroll.set(first);
+    let table = Table::new(shown.iter().skip(first).take(height).map(row), widths)
+        .header(Row::new(head).style(Style::new().add_modifier(Modifier::DIM)))
         .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
-    let mut state = TableState::new().with_selected(Some(board.selected_index()));
-    frame.render_stateful_widget(table, area, &mut state);
+    frame.render_stateful_widget(table, area, &mut TableState::new().with_selected(Some(selected - first)));
 }
 
-/// Drops the columns that do not fit, so that a narrow terminal still has room for the names.
-fn columns_that_fit<T>(width: u16, columns: Vec<T>) -> Vec<T> {
-    // The minimum terminal width at which each column is shown.
-    const SHOWN_FROM: [u16; 7] = [0, 64, 36, 44, 28, 54, 72];
-    columns.into_iter().zip(SHOWN_FROM).filter(|(_, from)| width >= *from).map(|(column, _)| column).collect()
+/// Returns the name, those of the figures that fit, and the reason.
+fn columns<T>(name: T, figures: [T; 5], reason: T, fits: [bool; 5]) -> Vec<T> {
+    let figures = figures.into_iter().zip(fits).filter(|(_, fits)| *fits).map(|(figure, _)| figure);
+    [name].into_iter().chain(figures).chain([reason]).collect()
 }
 
-fn bottom_line(board: &Board) -> Line<'static> {
-    match (&board.mode, board.message.first()) {
+/// Cuts a label that is wider than the whole terminal. Its beginning is dropped, because similar names differ at their ends.
+fn shorten(label: &str, width: usize, marks: style::Style) -> String {
+    if style::width(label) <= width {
+        return label.to_owned();
+    }
+    let room = width.saturating_sub(style::width(marks.ellipsis()));
+    let end = label.char_indices().map(|(at, _)| &label[at..]).find(|end| style::width(end) <= room);
+    format!("{}{}", marks.ellipsis(), end.unwrap_or_default())
+}
+
+fn bottom_lines(board: &Board, width: usize) -> Vec<Line<'static>> {
+    let line = match (&board.mode, board.message.first()) {
         (Mode::Typing(false), _) => Line::from(format!("search: {}", board.typed)),
         (Mode::Typing(true), _) => Line::from(format!("filter: {}", board.typed)),
-        (Mode::Confirming(action), _) => Line::from(format!("{} {}? y/n", action.command, action.path)).bold(),
+        (Mode::Confirming(action), _) => {
+            let consequences =
+                board.consequences.as_deref().unwrap_or("asking the daemon what else would stop");
+            let consequences = board.pending_interruption().map(|_| style::wrap(consequences, width.max(1)));
+            let question = style::wrap(&format!("{} {}? y/n", action.command, action.path), width.max(1));
+            let consequences = consequences.into_iter().flatten().map(|line| Line::from(line).yellow());
+            return consequences.chain(question.into_iter().map(|line| Line::from(line).bold())).collect();
+        }
         (Mode::Reading(_), _) => Line::from("Up and Down scroll; any other key goes back").dim(),
         (_, Some(told)) => Line::from(told.clone()).bold(),
         // On a narrow terminal the last entries are cut off.
-        _ => Line::from("q quit  Enter why  r restart  s start  x stop  F3 search  F4 filter  F5 tree  F6 sort  space fold").dim(),
-    }
+        _ => Line::from("q quit  ? help  p problems  l logs  / search  s start  x stop  r restart").dim(),
+    };
+    vec![line]
 }
 
 fn paint(colour: Colour) -> Style {
@@ -165,7 +280,45 @@ mod tests {
             vec![ChildRow { row: blank("t/a"), verdict: Verdict::unknown(), cpu: None, memory: None }],
             None,
         );
-        assert!(summary(&board).to_string().contains(" 0% CPU"), "{}", summary(&board));
+        assert!(summary(&board, 0).to_string().contains(" 0% CPU"), "{}", summary(&board, 0));
+    }
+
+    fn screen(board: &Board, width: u16, height: u16) -> String {
+        let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("it has a size");
+        terminal.draw(|frame| draw(frame, board)).expect("it can be drawn");
+        terminal.backend().to_string()
+    }
+
+    fn child(path: &str, condition: Condition) -> ChildRow {
+        ChildRow {
+            row: blank(path),
+            verdict: Verdict { condition, ..Verdict::unknown() },
+            cpu: None,
+            memory: None,
+        }
+    }
+
+    #[test]
+    fn names_take_precedence_over_other_columns() {
+        for length in [8, 40, 70, 200] {
+            let name = format!("{}-1", "w".repeat(length));
+            let mut board = Board::new(true);
+            board.update(vec![child(&format!("site/data/pool/{name}"), Condition::Healthy)], None);
+            let screen = screen(&board, 80, 24);
+            assert!(screen.contains(&name[name.len().saturating_sub(70)..]), "{screen}");
+        }
+    }
+
+    #[test]
+    fn the_first_screen_shows_the_problems_among_a_thousand_services() {
+        let condition = |n| if n % 400 == 399 { Condition::Failed } else { Condition::Healthy };
+        let mut board = Board::new(true);
+        board.update((0..1000).map(|n| child(&format!("t/s{n}"), condition(n))).collect(), None);
+        let shown = screen(&board, 80, 24);
+        assert!(["2 problems", "t/s399", "t/s799"].iter().all(|text| shown.contains(text)), "{shown}");
+        for (width, height) in [(0, 0), (1, 1), (3, 30), (80, 2)] {
+            screen(&board, width, height);
+        }
     }
 
     #[test]
@@ -181,9 +334,7 @@ mod tests {
                 }],
                 None,
             );
-            let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("it has a size");
-            terminal.draw(|frame| draw(frame, &board)).expect("it can be drawn");
-            let screen = terminal.backend().to_string();
+            let screen = screen(&board, width, height);
             assert!(screen.contains("mount") && screen.contains("q quit"), "{width}x{height}:\n{screen}");
         }
     }

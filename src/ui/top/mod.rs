@@ -11,6 +11,7 @@
 mod board;
 mod daemons;
 mod draw;
+mod requests;
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -21,7 +22,6 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use hyper::Method;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use ratatui::crossterm::event::{self, Event, KeyEventKind};
@@ -29,12 +29,11 @@ use ratatui::crossterm::event::{self, Event, KeyEventKind};
 use self::board::{Action, Board, ChildRow, Mode};
 use self::daemons::DaemonPoller;
 use super::style::Style;
-use crate::control::client::{Client, encode};
-use crate::control::message::{Problem, Step};
+use crate::control::client::Client;
+use crate::control::message::Problem;
 use crate::control::places::Host;
 use crate::control::target::{self, Target};
-use crate::os::clock;
-use crate::record::why::Why;
+use crate::record::Line;
 use crate::report::{Code, Failure};
 
 /// The time between two polls of the daemons.
@@ -64,6 +63,10 @@ enum Update {
     Children(Vec<ChildRow>, Option<String>),
     /// The result of an action, as lines of text.
     Outcome(Vec<String>),
+    /// What else an action that awaits confirmation would do.
+    Consequences(Action, String),
+    /// The last output of a child, or why it is not available.
+    Output(String, Result<Vec<Line>, String>),
 }
 
 pub(crate) fn top(target: &Target) -> Result<Code, Failure> {
@@ -118,8 +121,27 @@ fn run_event_loop(
         let (place, news) = (place.clone(), news.clone());
         move || poll_daemons(&place, &news, &wanted)
     });
-    let mut outcomes = VecDeque::new();
+    let (follow, followed) = channel();
+    std::thread::spawn({
+        let (place, news) = (place.clone(), news.clone());
+        move || poll_output(&place, &news, &followed)
+    });
+    let (mut outcomes, mut following, mut confirming) = (VecDeque::new(), None, None);
     while !board.should_quit() {
+        if following != board.followed_path() {
+            following = board.followed_path();
+            let _ = follow.send(following.clone());
+        }
+        if confirming.as_ref() != board.pending_interruption() {
+            confirming = board.pending_interruption().cloned();
+            if let Some(action) = confirming.clone() {
+                let (place, news) = (place.clone(), news.clone());
+                std::thread::spawn(move || {
+                    let text = requests::consequences(&place, &action);
+                    let _ = news.send(Update::Consequences(action, text));
+                });
+            }
+        }
         // Hold back the result while the user is typing, confirming or reading.
         if board.mode == Mode::Browsing
             && let Some(told) = outcomes.pop_front()
@@ -138,15 +160,21 @@ fn run_event_loop(
                         action.command, action.path
                     )]);
                     let (place, news, look_now) = (place.clone(), news.clone(), look_now.clone());
+                    let unicode = board.unicode;
                     std::thread::spawn(move || {
                         // The receivers are gone once the user has quit.
-                        let _ = news.send(Update::Outcome(perform(&place, &action)));
+                        let _ = news.send(Update::Outcome(requests::perform(&place, &action, unicode)));
                         let _ = look_now.send(());
                     });
                 }
             }
             Ok(Update::Children(children, away)) => board.update(children, away),
             Ok(Update::Outcome(told)) => outcomes.push_back(told),
+            Ok(Update::Consequences(action, text)) if confirming.as_ref() == Some(&action) => {
+                board.consequences = Some(text);
+            }
+            Ok(Update::Consequences(..)) => {}
+            Ok(Update::Output(path, lines)) => board.output = Some((path, lines)),
             // Redraw anyway, to update the durations.
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {}
         }
@@ -170,27 +198,18 @@ fn poll_daemons(place: &DaemonLocator, news: &Sender<Update>, wanted: &Receiver<
     }
 }
 
-/// Performs an action and returns its result. That is one line, except for `why`.
-fn perform(place: &DaemonLocator, action: &Action) -> Vec<String> {
-    let answer = || -> Result<Vec<String>, Failure> {
-        let client = place.client()?;
-        let (endpoint, path) = client.locate(&action.path)?;
-        if action.command == "why" {
-            let zone = clock::zone(clock::wall());
-            let why: Why = client.get(endpoint, &format!("/v1/why?path={}&zone={zone}", encode(&path)))?;
-            return Ok(why.text().lines().map(str::to_owned).collect());
+/// Fetches the output of the child that `wanted` named last, at every refresh interval. `None` pauses it.
+fn poll_output(place: &DaemonLocator, news: &Sender<Update>, wanted: &Receiver<Option<String>>) {
+    let mut path: Option<String> = None;
+    loop {
+        match wanted.recv_timeout(REFRESH_INTERVAL) {
+            // Skip the children that the selection has only passed.
+            Ok(next) => path = wanted.try_iter().last().unwrap_or(next),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
         }
-        let uri = format!("/v1/{}?path={}&no_wait=true", action.command, encode(&path));
-        let mut refused = None;
-        client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
-            let step: Step = serde_json::from_str(text)
-                .map_err(|error| Problem::with_code(Code::Failed, error.to_string()))?;
-            if let Step::Outcome { problem: Some(problem), .. } = step {
-                refused = Some(problem.error);
-            }
-            Ok(())
-        })?;
-        Ok(vec![refused.unwrap_or_else(|| format!("{path}: {} requested", action.command))])
-    };
-    answer().unwrap_or_else(|failure| vec![failure.message])
+        if let Some(path) = &path {
+            let _ = news.send(Update::Output(path.clone(), requests::last_lines(place, path)));
+        }
+    }
 }

@@ -1,0 +1,95 @@
+//! The requests that `top` makes on behalf of the user. Each blocks, so it runs on a thread of its own.
+
+use hyper::Method;
+
+use super::DaemonLocator;
+use super::board::Action;
+use crate::control::client::encode;
+use crate::control::impact::Impact;
+use crate::control::message::{Problem, Step};
+use crate::os::clock;
+use crate::record::Line;
+use crate::record::format::{is_within, parent};
+use crate::record::incidents::Incidents;
+use crate::record::why::Why;
+use crate::report::Code;
+use crate::ui::incidents;
+use crate::ui::style::Style;
+
+/// The number of lines that are fetched for the log pane.
+const LOG_LINES: usize = 100;
+/// A confirmation names at most this many services in each list.
+const MAX_NAMED: usize = 6;
+
+/// Sends a query about `path`. `uri` is completed with the parameter `path`.
+fn get<T: serde::de::DeserializeOwned>(place: &DaemonLocator, uri: &str, path: &str) -> Result<T, Problem> {
+    let client = place.client()?;
+    let (endpoint, path) = client.locate(path)?;
+    client.get(endpoint, &format!("{uri}path={}", encode(&path)))
+}
+
+/// Performs an action and returns its result. That is one line, except for `why` and `incidents`.
+pub fn perform(place: &DaemonLocator, action: &Action, unicode: bool) -> Vec<String> {
+    let text = match action.command {
+        "why" => {
+            let uri = format!("/v1/why?zone={}&", clock::zone(clock::wall()));
+            get::<Why>(place, &uri, &action.path).map(|why| why.text())
+        }
+        "incidents" => get::<Incidents>(place, "/v1/incidents?", &action.path).map(|mut found| {
+            // The text is read from its top, so the newest incident comes first.
+            found.incidents.reverse();
+            incidents::page(&found, Style::plain(unicode))
+        }),
+        _ => command(place, action),
+    };
+    text.unwrap_or_else(|problem| problem.error).lines().map(str::to_owned).collect()
+}
+
+fn command(place: &DaemonLocator, action: &Action) -> Result<String, Problem> {
+    let client = place.client()?;
+    let (endpoint, path) = client.locate(&action.path)?;
+    let uri = format!("/v1/{}?path={}&no_wait=true", action.command, encode(&path));
+    let mut refused = None;
+    client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
+        let step: Step = serde_json::from_str(text)
+            .map_err(|error| Problem::with_code(Code::Failed, error.to_string()))?;
+        if let Step::Outcome { problem: Some(problem), .. } = step {
+            refused = Some(problem.error);
+        }
+        Ok(())
+    })?;
+    Ok(refused.unwrap_or_else(|| format!("{path}: {} requested", action.command)))
+}
+
+/// Returns the last output of a child and of everything below it.
+pub fn last_lines(place: &DaemonLocator, path: &str) -> Result<Vec<Line>, String> {
+    get(place, &format!("/v1/logs?n={LOG_LINES}&"), path).map_err(|problem| problem.error)
+}
+
+/// Describes which other services a stop or a restart interrupts.
+pub fn consequences(place: &DaemonLocator, action: &Action) -> String {
+    let Impact { path, stop, restart } = match get(place, "/v1/impact?", &action.path) {
+        Ok(impact) => impact,
+        Err(problem) => return format!("cannot tell what else would stop: {}", problem.error),
+    };
+    let lists = match action.command {
+        "stop" => [("also stops", stop.stops), ("leaves its dependents running:", stop.stays_up)],
+        _ => [("also restarts", restart.restarts), ("stops and does not restart", restart.stops)],
+    };
+    let above = parent(&path).unwrap_or(&path);
+    let describe = |(verb, mut others): (&str, Vec<String>)| {
+        others.retain(|other| *other != path);
+        let short = |other: &String| match is_within(other, above) {
+            true => other.get(above.len() + 1..).unwrap_or(other).to_owned(),
+            false => other.clone(),
+        };
+        let named = others.iter().take(MAX_NAMED).map(short).collect::<Vec<_>>().join(", ");
+        match others.len() {
+            0 => None,
+            1..=MAX_NAMED => Some(format!("{verb} {named}")),
+            all => Some(format!("{verb} {all} services: {named} and others")),
+        }
+    };
+    let parts: Vec<String> = lists.into_iter().filter_map(describe).collect();
+    if parts.is_empty() { "no other service is affected".to_owned() } else { parts.join("; ") }
+}
