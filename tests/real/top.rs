@@ -54,6 +54,39 @@ fn top_shows_the_tree_and_restarts_a_service_by_key() {
 }
 
 #[test]
+fn top_shows_output_problems_help_and_what_a_restart_takes_along() {
+    let bed = Bed::up(
+        r#"
+        id       = "t"
+        strategy = "rest_for_one"
+        child    = [
+            { id = "talker", command = ["sh", "-c", "echo good evening; exec sleep 1000"] },
+            { id = "listener", command = "sleep 1000" },
+            { id = "frail", command = "sleep 1000", restart = "temporary" },
+        ]
+        "#,
+    );
+    let terminal = Terminal(format!("woodward-panes-{}", std::process::id()));
+    let line = format!("{} top --socket {}", program().display(), bed.socket().display());
+    terminal.run(&["-f", "/dev/null", "new-session", "-d", "-x", "80", "-y", "24", &line]);
+    let press = |keys: &[&str], expected: &str| {
+        terminal.run(&[&["send-keys"][..], keys].concat());
+        bed.wait(expected, |_| terminal.shows(expected));
+    };
+    bed.wait("the tree on the screen", |_| terminal.shows("listener"));
+    press(&["j", "l"], "good evening");
+    press(&["r"], "also restarts listener; stops and does not restart frail");
+    press(&["n", "?"], "show only problems");
+    press(&["n", "p"], "no problems");
+    kill(bed.pid("t/frail"), libc::SIGKILL);
+    bed.wait("the problem", |_| terminal.shows("! t/frail"));
+    assert!(!terminal.shows("listener"));
+    press(&["i"], "t/frail: killed by SIGKILL");
+    drop(terminal);
+    bed.stop();
+}
+
+#[test]
 fn top_responds_to_keys_while_the_daemon_hangs() {
     let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     let terminal = Terminal(format!("woodward-hangs-{}", std::process::id()));
@@ -106,6 +139,28 @@ fn an_operator_comment_cannot_inject_terminal_escapes() {
     for verb in ["status", "why", "events"] {
         let said = bed.client_ok(&[verb, "t/a"]);
         assert!(said.contains("new title?") && !said.contains(['\x1b', '\x07']), "{verb}: {said:?}");
+    }
+    bed.stop();
+}
+
+#[test]
+fn the_pictures_show_strategies_dependencies_and_phases() {
+    let bed = Bed::up(
+        r#"
+        id       = "t"
+        strategy = "rest_for_one"
+        order    = "dependencies"
+        child    = [{ id = "a", command = "sleep 1000" }, { id = "b", command = "sleep 1000", after = ["a"] }]
+        "#,
+    );
+    let tree = bed.client_ok(&["plan", &bed.path().join("tree.toml").display().to_string(), "--svg"]);
+    assert!(tree.contains(">rest_for_one") && tree.contains(">starts after<"), "{tree}");
+    let before = bed.generation("t/b");
+    kill(bed.pid("t/a"), libc::SIGKILL);
+    bed.wait("the restart", |bed| bed.generation("t/b") > before && bed.state("t/b") == "up");
+    let timeline = bed.client_ok(&["why", "t/b", "--svg"]);
+    for phase in ["up", "down", "stopping", "starting"] {
+        assert!(timeline.contains(&format!(">{phase}<")), "{phase}: {timeline}");
     }
     bed.stop();
 }

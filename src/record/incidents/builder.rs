@@ -484,8 +484,10 @@ impl Builder {
         let is_selected = |path: &String| with_ancestors(path).any(|path| tops.contains(path));
         // A command that only led to a failure, such as a signal, is listed with that failure instead of on its own.
         let failures = self.drafts.iter().filter(|draft| draft.incident.kind == Kind::Failure);
-        let listed: HashSet<(u64, String)> =
-            failures.flat_map(|draft| &draft.incident.actions).map(|action| (action.at, action.path.clone())).collect();
+        let listed: HashSet<(u64, String)> = failures
+            .flat_map(|draft| &draft.incident.actions)
+            .map(|action| (action.at, action.path.clone()))
+            .collect();
         let is_wanted = |draft: &Draft| {
             let incident = &draft.incident;
             // A SIGHUP from log rotation is recorded as an apply that changes nothing.

@@ -31,7 +31,7 @@ use crate::record::view::Row;
 /// The number of output lines that are shown for the child that exited.
 const LAST_LINES: usize = super::last_lines::COUNT;
 /// The number of steps that are shown from the start and from the end of a long chain.
-const FIRST_STEPS: usize = 6;
+pub(crate) const FIRST_STEPS: usize = 6;
 const LAST_STEPS: usize = 18;
 
 /// The input to [`explain`].
