@@ -199,7 +199,7 @@ fn describe_service(child: &Child, is_template: bool) -> String {
         (child.significant, "significant"),
         (worker.manual && !worker.job, "manual start"),
     ];
-    let limit = worker.limit.as_ref().filter(|limit| !worker.is_external());
+    let limit = worker.limit.as_ref().filter(|_| !worker.is_external());
     let limit = limit.map(|limit| match limit.min_uptime {
         Some(_) => format!("up to {} failed starts", limit.intensity),
         None => describe_limit(limit.intensity, limit.period, limit.exhausted),
