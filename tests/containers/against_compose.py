@@ -16,9 +16,10 @@ import re
 import shlex
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 from typing import Any
+
+import tomllib
 
 Table = dict[str, Any]
 
@@ -36,6 +37,8 @@ LIST_FLAGS = {
     "group_add": "--group-add", "tmpfs": "--tmpfs", "security_opt": "--security-opt",
 }  # fmt: skip
 SWITCHES = {"init": "--init", "privileged": "--privileged", "read_only": "--read-only", "tty": "--tty"}
+# The default of tests/beds/docker/run.
+ENGINE_NOFILE = 1024
 RESTART = {"no": "temporary", "always": "permanent", "unless-stopped": "permanent", "on-failure": "transient"}
 
 
@@ -333,18 +336,20 @@ def inspect() -> Table:
     found = {}
     for container in json.loads(output("docker", "inspect", *output("docker", "ps", "--quiet").split())):
         config, host = container["Config"], container["HostConfig"]
-        keys = ["User", "Domainname", "Tty", "OpenStdin", "Cmd", "Entrypoint", "WorkingDir", "ExposedPorts", "Image"]
+        keys = ["User", "Domainname", "Tty", "OpenStdin", "Cmd", "Entrypoint", "WorkingDir", "Image"]
         settings = {key: config.get(key) for key in keys}
         keys = ["Memory", "CpuShares", "ShmSize", "PidsLimit", "ReadonlyRootfs", "Sysctls", "Tmpfs", "Devices", "Privileged"]
         settings |= {key: host.get(key) for key in keys}
         settings |= {key: sorted(name.removeprefix("CAP_") for name in host[key] or []) for key in ["CapAdd", "CapDrop", "ExtraHosts", "DnsSearch"]}
+        settings["ExposedPorts"] = sorted(port.removesuffix("/tcp") for port in config.get("ExposedPorts") or {})
         settings["Env"] = sorted(config["Env"])
         settings["Hostname"] = config["Hostname"].replace(container["Id"][:12], "")
         settings["Labels"] = {name: value for name, value in config["Labels"].items() if not re.match("com.docker.compose|woodward", name)}
         settings["Mounts"] = sorted([mount["Destination"], mount["Source"], mount["RW"]] for mount in container["Mounts"])
         own = {container["Id"][:12], container["Name"][1:]}
         settings["Networks"] = {name: sorted(set(one["Aliases"]) - own) for name, one in container["NetworkSettings"]["Networks"].items()}
-        settings |= {f"Ulimit {limit['Name']}": limit for limit in host["Ulimits"] or []}
+        # Where the file sets no limit, a container gets woodward's own instead of the engine's default.
+        settings |= {f"Ulimit {limit['Name']}": limit for limit in host["Ulimits"] or [] if limit["Hard"] != ENGINE_NOFILE}
         found[container["Name"]] = {key: value or None for key, value in settings.items()}
     for kind, keys in [("network", ["Driver", "Internal"]), ("volume", ["Driver", "Options"])]:
         names = output("docker", kind, "ls", "--format={{.Name}}").split()
