@@ -27,6 +27,14 @@ under_both!(
     a_compose_project_has_its_networks_terminals_and_ports
 );
 
+/// Waits until a command prints `text`, wherever it wraps its lines.
+fn wait_for_answer(host: &Host, arguments: &[&str], text: &str) {
+    host.bed.wait(text, |bed| {
+        let output = bed.client(arguments).stdout;
+        String::from_utf8_lossy(&output).split_whitespace().collect::<Vec<_>>().join(" ").contains(text)
+    });
+}
+
 fn limits_and_usage_are_those_of_the_container(mut host: Host) {
     host.start(
         r#"
@@ -86,8 +94,7 @@ container = false
     for (path, cause) in
         [("t/hog", "out of memory, memory_max 80M"), ("t/option", "out of memory, in its container")]
     {
-        host.bed
-            .wait(cause, |bed| String::from_utf8_lossy(&bed.client(&["why", path]).stdout).contains(cause));
+        wait_for_answer(&host, &["why", path], cause);
     }
     host.shut_down();
 }
@@ -119,9 +126,7 @@ ready     = {{ log = "it runs", within = "5s" }}
 container = {{ engine = "ENGINE", image = "127.0.0.1:{port}/slow", options = [{options}] }}
 "#
     ));
-    host.bed.wait("the status to name the pull", |bed| {
-        String::from_utf8_lossy(&bed.client(&["status", "t/s"]).stdout).contains("pulling the image")
-    });
+    wait_for_answer(&host, &["status", "t/s"], "pulling the image");
     host.wait_for_output("it runs");
     host.shut_down();
     registry.wait().expect("it exits when its input is closed");
@@ -167,9 +172,7 @@ fn a_compose_project_has_its_networks_terminals_and_ports(mut host: Host) {
     // docker's proxy accepts connections at once, whereas podman forwards them to a port that refuses.
     let refusal = if host.runtime == "docker" { "nothing listens on port 80" } else { "connection refused" };
     host.bed.wait("the container to start", |bed| bed.path().join("new/data").is_dir());
-    host.bed.wait(refusal, |bed| {
-        String::from_utf8_lossy(&bed.client(&["status", "shop/api"]).stdout).contains(refusal)
-    });
+    wait_for_answer(&host, &["status", "shop/api"], refusal);
     assert_eq!(host.bed.state("shop/api"), "starting");
     host.bed.write("new/data/go", "");
     host.bed.wait_until_up();
@@ -182,8 +185,8 @@ fn a_compose_project_has_its_networks_terminals_and_ports(mut host: Host) {
         !["up", "stopping"].contains(&bed.state("shop/first").as_str())
     });
     for name in ["api", "www"] {
-        let answer = host.sh(&format!("$RUNTIME exec shop-proxy-1 nslookup -type=a {name}. || :"));
-        assert!(answer.contains("Name:"), "{name}: {answer}");
+        let lookup = format!("$RUNTIME exec shop-proxy-1 nslookup -type=a {name}. || :");
+        wait::until(&format!("the name {name} to be found"), || host.sh(&lookup).contains("Name:"));
     }
     let networks = host.sh(
         "$RUNTIME inspect -f '{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}' shop-api-1",
