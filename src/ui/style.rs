@@ -68,7 +68,7 @@ impl Style {
     }
 
     /// Returns a style without colors.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "top"))]
     pub const fn plain(unicode: bool) -> Style {
         Style { unicode, colour: false }
     }
