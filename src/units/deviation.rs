@@ -81,6 +81,8 @@ pub enum Deviation {
     WaitsForParked,
     /// `units apply` restarts all changed units in one transaction.
     NoApplyFirst,
+    /// A log file in the service's `directories` is opened with the service's privileges.
+    LogOpenedByService,
 }
 
 /// An occurrence of a deviation at one child of the tree.
@@ -133,6 +135,7 @@ impl Deviation {
         Deviation::FailedOneShotRunsAgain,
         Deviation::WaitsForParked,
         Deviation::NoApplyFirst,
+        Deviation::LogOpenedByService,
     ];
 
     /// Returns the name used on the command line and in reports.
@@ -174,6 +177,7 @@ impl Deviation {
             Deviation::FailedOneShotRunsAgain => "failed-oneshot-runs-again",
             Deviation::WaitsForParked => "waits-for-parked",
             Deviation::NoApplyFirst => "no-apply-first",
+            Deviation::LogOpenedByService => "log-opened-by-service",
         }
     }
 
@@ -269,6 +273,9 @@ impl Deviation {
             Deviation::NoApplyFirst => {
                 "A one-shot with `apply_first` runs after the changed services have stopped, and its failure does not prevent the change."
             }
+            Deviation::LogOpenedByService => {
+                "The service opens a log file in its `directories` itself, and cannot start if its user may not write that file."
+            }
         }
     }
 
@@ -314,6 +321,7 @@ impl Deviation {
                 | Deviation::FailedAfterStop
                 | Deviation::FailedOneShotRunsAgain
                 | Deviation::WaitsForParked
+                | Deviation::LogOpenedByService
         )
     }
 

@@ -28,7 +28,7 @@ use crate::units::{Deviation, Scope, escape, names, readiness};
 use crate::values::quantities::{SIGRTMIN, signal_name};
 
 /// The `PATH` for woodward's own scripts, which must work regardless of the service's `PATH`.
-const SCRIPT_PATH: &str = "PATH=/usr/sbin:/usr/bin:/sbin:/bin";
+pub(super) const SCRIPT_PATH: &str = "PATH=/usr/sbin:/usr/bin:/sbin:/bin";
 /// The shell, at the path that every system has.
 const SHELL: &str = "/bin/sh";
 

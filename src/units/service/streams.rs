@@ -1,8 +1,9 @@
 //! Writes a service's standard input and output, its journal fields and its log rate limit.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::Writer;
+use super::command::SCRIPT_PATH;
 use crate::plan::{LogFile, Output, Stdin, WorkerPlan};
 use crate::units::{Deviation, escape};
 
@@ -32,15 +33,29 @@ pub(in crate::units) fn files_opened_by_systemd(plan: &WorkerPlan) -> Vec<(&Path
     files.collect()
 }
 
-/// Returns the shell statement that opens the log files that systemd cannot open, and the tree key that makes it necessary.
+/// Returns the shell statement that creates a missing log file and its directory, with the default modes of
+/// `woodward run`. The subshell keeps the umask and `PATH` from reaching the service.
+fn creation(file: &Path) -> String {
+    let quoted = |path: &Path| escape::shell(&path.display().to_string());
+    let (directory, file) = (quoted(file.parent().unwrap_or(file)), quoted(file));
+    format!("[ -e {file} ] || (umask 027; {SCRIPT_PATH}; mkdir -p {directory} && : >>{file}); ")
+}
+
+/// Returns the shell statements that create and open the log files that systemd cannot open, and the tree key that
+/// makes them necessary.
 pub(super) fn redirection(plan: &WorkerPlan) -> Option<(String, &'static str)> {
     let quoted = |output| Some(escape::shell(&log_in_own_directory(plan, output)?.display().to_string()));
-    Some(match (quoted(&plan.output), plan.error_output.as_ref().map(|errors| quoted(&errors.output))) {
+    let errors = plan.error_output.as_ref().map(|errors| &errors.output);
+    let (opening, key) = match (quoted(&plan.output), errors.map(quoted)) {
         (Some(file), None) => (format!("exec >>{file} 2>&1"), "output.file"),
         (Some(file), Some(None)) => (format!("exec >>{file}"), "output.file"),
         (Some(file), Some(Some(errors))) => (format!("exec >>{file} 2>>{errors}"), "output.file"),
         (None, errors) => (format!("exec 2>>{}", errors??), "stderr.file"),
-    })
+    };
+    let files =
+        std::iter::once(&plan.output).chain(errors).filter_map(|output| log_in_own_directory(plan, output));
+    let creations: String = files.map(|file| creation(file)).collect();
+    Some((creations + opening.as_str(), key))
 }
 
 /// The directive, the tree keys and the explanations for one output stream.
@@ -94,6 +109,13 @@ impl Writer<'_> {
                 if !is_own {
                     let file = escape::specifiers(&file.display().to_string());
                     self.set(directive, format!("append:{file}"), file_key, appended);
+                }
+                if let Some(user) = self.plan.identity.user.as_ref().filter(|_| is_own) {
+                    let text = format!(
+                        "{} belongs to the service; if it exists, {user} must be allowed to write it",
+                        file.display()
+                    );
+                    self.add_deviation(Deviation::LogOpenedByService, text);
                 }
                 if is_own && *log_file != LogFile::default() {
                     let text = format!(

@@ -190,6 +190,26 @@ fn importing_only_the_root_unit_gives_the_whole_tree() {
 }
 
 #[test]
+fn the_owner_and_mode_of_log_files_survive_a_round_trip_through_units() {
+    let plan = plan_of(
+        r#"id = "t"
+[[child]]
+id = "a"
+command = "/bin/sleep 1"
+user = "nobody"
+output = { file = "/var/log/out.log", group = "adm" }
+stderr = { file = "/var/log/errors.log", user = "games", mode = "0600" }
+"#,
+    );
+    for unit in [None, Some("t.target")] {
+        let text = import::import(&graph_requesting(&plan, unit), None).expect("a tree").text;
+        assert!(text.contains(r#"output = { file = "/var/log/out.log", group = "adm" }"#), "{text}");
+        let errors = r#"stderr = { file = "/var/log/errors.log", user = "games", mode = "0600" }"#;
+        assert!(text.contains(errors), "{text}");
+    }
+}
+
+#[test]
 fn random_trees_survive_a_round_trip_through_units() {
     let mut wrong = Vec::new();
     for seed in 1..=200 {

@@ -191,6 +191,17 @@ fn deviation_log_file() {
 }
 
 #[test]
+fn deviation_log_opened_by_service() {
+    let tree = script(
+        "umask; exec sleep infinity",
+        "user = \"games\"\numask = \"0002\"\ndirectories = [\"/run/a\"]\noutput = { file = \"/run/a/logs/a.log\" }",
+    );
+    let mut bed = start_with_deviation(Deviation::LogOpenedByService, "t/a", &tree);
+    bed.wait("grep -qx 0002 /run/a/logs/a.log");
+    assert_eq!(bed.sh("stat -c '%a %U' /run/a/logs /run/a/logs/a.log"), "750 games\n640 games");
+}
+
+#[test]
 fn deviation_log_rate() {
     let tree = script(
         "seq 100; exec sleep infinity",

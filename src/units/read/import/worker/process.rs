@@ -119,8 +119,9 @@ impl ServiceImporter<'_> {
                 if how != "append" {
                     self.ledger.remark(assignment, "a tree always appends to the file");
                 }
+                let access = self.log_file_access(path);
                 match self.expand_specifiers(path) {
-                    Ok(path) => self.set(key, table([("file", string(&path))])),
+                    Ok(path) => self.set(key, table([("file", string(&path))].into_iter().chain(access))),
                     Err(why) => self.skip_line(assignment, why),
                 }
             }
@@ -129,6 +130,27 @@ impl ServiceImporter<'_> {
                 "a tree can send output only to the journal, to a file or to /dev/null",
             ),
         }
+    }
+
+    /// Returns the `user`, `group` and `mode` of a log file, from the generated unit that creates the file.
+    fn log_file_access(&self, file: &str) -> Vec<(&'static str, String)> {
+        let graph = self.graph;
+        let required = graph.edges_from(self.at, &["Requires"]).filter_map(|edge| edge.to);
+        let commands = required.flat_map(|at| graph.units[at].loaded.commands("Service", "ExecStart"));
+        let mut access = Vec::new();
+        for (_, command) in commands {
+            let argv: Vec<&str> = command.argv.iter().map(|word| word.text.as_str()).collect();
+            if let [_, "units", "log-file", flags @ .., "--", created] = &argv[..]
+                && created.replace("$$", "$") == file
+            {
+                for (key, prefix) in [("user", "--user="), ("group", "--group="), ("mode", "--mode=")] {
+                    let value = flags.iter().find_map(|flag| flag.strip_prefix(prefix));
+                    access.extend(value.map(|value| (key, string(value))));
+                }
+                break;
+            }
+        }
+        access
     }
 
     pub(super) fn import_credentials(&mut self) {
