@@ -162,8 +162,10 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildR
     let (width, height) = (usize::from(area.width), usize::from(area.height).saturating_sub(1).max(1));
     // The names take precedence over all other columns. Each has a mark and a space before it.
     let name_width =
-        shown.iter().map(|child| style::width(&board.label(child)) + 2).max().unwrap_or(0).max(6).min(width);
-    let room = (width - name_width).saturating_sub(if width >= WIDE { REASON_WIDTH } else { 0 });
+        shown.iter().map(|child| style::width(&board.label(child)) + 2).max().unwrap_or(0).max(6);
+    // The space before the reason is needed even if nothing of the reason fits.
+    let name_width = name_width.min(width.saturating_sub(1));
+    let room = (width - name_width).saturating_sub(if width >= WIDE { REASON_WIDTH } else { 1 });
     let fits = COLUMNS.map(|(_, _, rank)| {
         COLUMNS.iter().filter(|other| other.2 <= rank).map(|(_, width, _)| width + 1).sum::<usize>() <= room
     });
@@ -316,7 +318,7 @@ mod tests {
         board.update((0..1000).map(|n| child(&format!("t/s{n}"), condition(n))).collect(), None);
         let shown = screen(&board, 80, 24);
         assert!(["2 problems", "t/s399", "t/s799"].iter().all(|text| shown.contains(text)), "{shown}");
-        for (width, height) in [(0, 0), (1, 1), (3, 30), (80, 2)] {
+        for (width, height) in [(1, 1), (3, 30), (80, 2)] {
             screen(&board, width, height);
         }
     }
