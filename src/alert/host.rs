@@ -100,6 +100,10 @@ struct Collector {
     runtime: Arc<OnceLock<Handle>>,
     /// The services that have just failed, with the time of the failure.
     suspects: BTreeMap<String, u64>,
+    /// The services whose last failure was seen by an earlier daemon, with the time of the failure.
+    earlier_suspects: BTreeMap<String, u64>,
+    /// The services that are being stopped because their health check failed.
+    unhealthy: BTreeSet<String>,
     /// When the conditions of the suspects are read next.
     check_at: Option<Instant>,
     problems: OpenProblems,
@@ -133,8 +137,7 @@ impl Collector {
         for fact in &known {
             match fact.seq > told && fact.at >= oldest {
                 true => gathered.handle_event(fact),
-                // Events that are not reported are still replayed, to learn what is still down.
-                false => drop(gathered.alert_for(fact)),
+                false => gathered.replay(fact),
             }
         }
         gathered.last_seq = last;
@@ -180,37 +183,75 @@ impl Collector {
             return;
         }
         self.last_seq = fact.seq;
-        let has_failed = match fact.kind() {
-            FactKind::Ended => {
-                !fact.flag("asked") || matches!(fact.word("reason"), Some("sick" | "not_ready"))
-            }
-            kind => kind == FactKind::StartFailed,
-        };
-        if has_failed {
+        if self.note_failure(fact) {
             self.suspects.insert(fact.path.clone(), fact.at);
-            self.check_at.get_or_insert_with(|| Instant::now() + DECISION_TIME);
         }
         if let Some(event) = self.alert_for(fact) {
             self.add(event);
         }
     }
 
+    /// Processes an event without reporting it, to learn what is still down.
+    fn replay(&mut self, fact: &FactLine) {
+        if self.note_failure(fact) {
+            self.earlier_suspects.insert(fact.path.clone(), fact.at);
+        }
+        self.alert_for(fact);
+    }
+
+    /// Returns whether an event is the failure of a service. If so, it schedules a check of the suspects.
+    fn note_failure(&mut self, fact: &FactLine) -> bool {
+        let has_failed = match fact.kind() {
+            FactKind::Starting => {
+                self.earlier_suspects.remove(&fact.path);
+                self.unhealthy.remove(&fact.path);
+                false
+            }
+            FactKind::Sick => {
+                self.unhealthy.insert(fact.path.clone());
+                false
+            }
+            // An unhealthy service that is not restarted exits with the reason `shutdown`, as after a manual stop.
+            FactKind::Ended => {
+                self.unhealthy.remove(&fact.path)
+                    || !fact.flag("asked")
+                    || matches!(fact.word("reason"), Some("sick" | "not_ready"))
+            }
+            kind => kind == FactKind::StartFailed,
+        };
+        if has_failed {
+            self.check_at.get_or_insert_with(|| Instant::now() + DECISION_TIME);
+        }
+        has_failed
+    }
+
     /// Reports the suspects that stay down. A failure that took its supervisor down is reported for the supervisor.
+    /// The suspects of an earlier daemon are not reported again, but their reminders and their recovery are sent.
     fn check_suspects(&mut self) {
+        let Some(runtime) = self.runtime.get().filter(|runtime| runtime.view().version > 0) else {
+            // The daemon is still taking over its trees.
+            self.check_at = Some(Instant::now() + DECISION_TIME);
+            return;
+        };
+        let conditions = runtime.conditions();
         self.check_at = None;
-        let suspects = std::mem::take(&mut self.suspects);
-        let Some(conditions) = self.runtime.get().map(Handle::conditions) else { return };
         let failed =
             |path: &str| conditions.at(path).filter(|verdict| verdict.condition == Condition::Failed);
-        for (path, at) in suspects {
+        let new = std::mem::take(&mut self.suspects).into_iter().map(|suspect| (suspect, true));
+        let earlier = std::mem::take(&mut self.earlier_suspects).into_iter().map(|suspect| (suspect, false));
+        for ((path, at), is_new) in new.chain(earlier) {
             if let Some(verdict) = failed(&path)
                 && format::parent(&path).is_some_and(|supervisor| failed(supervisor).is_none())
                 && self.reported_down.insert(path.clone())
             {
                 let summary = format!("{path} has failed. {}", verdict.reason);
                 let problems = vec![self.problems.begin(&FactKind::Ended, &path, &summary, at)];
-                let kind = FactKind::Ended.name().to_owned();
-                self.add(Alert { at, path, kind, summary, needs_action: true, problems });
+                if is_new {
+                    let kind = FactKind::Ended.name().to_owned();
+                    self.add(Alert { at, path, kind, summary, needs_action: true, problems });
+                } else {
+                    self.remind_at = self.remind_at.map(|due| due.min(Instant::now() + INCIDENT_TIME));
+                }
             }
         }
     }
