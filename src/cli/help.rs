@@ -57,7 +57,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("web", "Serve the web console on 127.0.0.1:8470", ""),
     ("web", "Add an account that can start and stop services", "--add-user ana --role operator"),
     ("availability", "Show the uptime of a tree's services in the last 24 hours", "shop --since 24h"),
-    ("metrics", "Write a file for the textfile collector of node_exporter", "> woodward.prom"),
+    ("metrics", "Write a file for the textfile collector of node_exporter", "--format prometheus > woodward.prom"),
     ("is-up", "Exit with 0 if everything is up", ""),
     ("is-up", "Wait up to 30 seconds for a service", "web --wait 30s"),
     ("start", "Start a stopped or parked service", "web"),

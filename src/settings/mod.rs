@@ -15,6 +15,7 @@
 //! reported with its position. The keeper, which is the parent of all other processes, reads no settings.
 
 pub mod file;
+pub(crate) mod headers;
 #[cfg(feature = "config")]
 pub(crate) mod hosts;
 pub mod keys;
@@ -233,6 +234,7 @@ impl Setting {
     pub(crate) fn masked(self) -> Setting {
         let value = match self.key.as_str() {
             "webhook" => secrets::hide_webhook(&self.value),
+            "webhook_headers" => headers::hide(&self.value),
             "smtp" | "webhook_proxy" => secrets::hide_login(&self.value),
             // Other settings name the file that holds a secret.
             key if keys::find(key).is_some() => secrets::hide(&[], &self.value),

@@ -264,7 +264,11 @@ fn read_file(
                     let text =
                         |value: &toml::Spanned<DeValue<'_>>| value.get_ref().as_str().map(str::to_owned);
                     let texts: Option<Vec<String>> = list.iter().map(text).collect();
-                    texts.ok_or_else(|| format!("{key}: expected a list of strings"))?.join(", ")
+                    let texts = texts.ok_or_else(|| format!("{key}: expected a list of strings"))?;
+                    if key == "webhook_headers" {
+                        super::headers::check_list(&texts).map_err(|why| format!("{key}: {why}"))?;
+                    }
+                    texts.join(", ")
                 }
                 _ => return Err(format!("{key}: wrong type of value; allowed: {}", known.takes.allowed())),
             };

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -145,4 +146,52 @@ fn the_alert_command_gets_a_real_alert_as_json_and_as_variables() {
     assert_eq!(variables, "$HOME|parked|critical|t/b");
     let alert: Value = serde_json::from_str(json).expect("JSON");
     assert!(alert["do"].to_string().contains("woodward start t/b"), "{alert}");
+}
+
+#[test]
+fn a_temporary_service_that_fails_its_health_check_raises_an_alert() {
+    let unhealthy = "restart = \"temporary\"\nhealth = { exec = \"false\", every = \"200ms\", misses = 1 }\n";
+    let bed = daemon("alert_command = \"DIR/alarm\"\n", &format!("{TREE}{unhealthy}"));
+    bed.wait("the alert", |bed| bed.read("alarm.log").ends_with("}\n"));
+    let log = bed.read("alarm.log");
+    assert!(log.starts_with("|ended|critical|t/a\n") && log.contains("health"), "{log}");
+}
+
+#[test]
+fn a_new_daemon_renews_the_alert_of_a_temporary_service_that_failed_earlier() {
+    let (port, requests) = server(|stream| http(stream, "200 OK"));
+    let bed = daemon("", &format!("{TREE}restart = \"temporary\"\n"));
+    bed.wait_until_up();
+    bed.client_ok(&["signal", "t/a", "KILL"]);
+    bed.wait("the failure", |bed| {
+        String::from_utf8_lossy(&bed.client(&["status"]).stdout).contains("parked")
+    });
+    bed.write(
+        "woodward.toml",
+        &format!("webhook = \"http://127.0.0.1:{port}\"\nwebhook_format = \"alertmanager\"\n"),
+    );
+    bed.client_ok(&["upgrade"]);
+    let request = requests.recv_timeout(Duration::from_secs(60)).expect("a reminder");
+    assert!(request.contains("woodward_ended") && request.contains("t/a has failed"), "{request}");
+}
+
+#[test]
+fn settings_fails_on_an_unusable_webhook_and_shows_no_header_value() {
+    let bed = daemon("", TREE);
+    for (headers, code, expected) in [
+        (r#"["X-Key: hush", "Tags: a,b"]"#, 0, "X-Key: (not shown), Tags: (not shown)"),
+        (r#"["Tags: a", "Authorization Bearer hush"]"#, 78, "entry 2 does not have the form"),
+        (r#"["Title: hush, node: a"]"#, 78, "entry 1 would be sent as two headers"),
+        (r#""Authorization Bearer hush""#, 78, "webhook alerts are disabled"),
+    ] {
+        bed.write(
+            "woodward.toml",
+            &format!("webhook = \"http://127.0.0.1:1\"\nwebhook_headers = {headers}\n"),
+        );
+        let out = bed.client(&["settings"]);
+        assert_eq!(out.status.code(), Some(code), "{headers}");
+        let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
+        assert!(text.contains(expected) && !text.contains("hush"), "{text}");
+    }
+    bed.stop();
 }

@@ -12,7 +12,7 @@ use base64ct::{Base64, Encoding};
 use http_body_util::BodyExt;
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderValue;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -190,11 +190,8 @@ fn basic(login: &str) -> String {
 fn parse_headers(text: &str) -> Result<Vec<(String, String)>, String> {
     let mut headers: Vec<(String, String)> = Vec::new();
     for part in text.split(',').filter(|part| !part.trim().is_empty()) {
-        // A comma starts another header only if a name follows. `https://` is the start of a URL, not a name.
-        let header = part.split_once(':').filter(|(_, value)| !value.starts_with("//"));
-        let header = header.and_then(|(name, value)| Some((name.trim().parse::<HeaderName>().ok()?, value)));
-        match (header, headers.last_mut()) {
-            (Some((name, value)), _) => headers.push((name.to_string(), value.trim().to_owned())),
+        match (crate::settings::headers::split(part), headers.last_mut()) {
+            (Some((name, value)), _) => headers.push((name.to_ascii_lowercase(), value.to_owned())),
             (None, Some((_, value))) => *value += &format!(",{}", part.trim_end()),
             (None, None) => return Err("webhook_headers must have the form \"NAME: VALUE\"".to_owned()),
         }
