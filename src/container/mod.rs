@@ -29,7 +29,8 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitCode, Output, Stdio};
-use std::time::{Duration, SystemTime};
+use std::sync::LazyLock;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
@@ -63,6 +64,15 @@ const MAX_ATTEMPTS: u32 = 20;
 const EXIT_NOT_STARTED: u8 = 125;
 /// The container label that identifies the service that owns the container.
 const OWNER_LABEL: &str = "woodward";
+/// The container label that holds [`START_ID`]. The name is not enough to recognize the container that this
+/// process starts, because another container may be running under that name.
+const START_LABEL: &str = "woodward.start";
+
+/// An ID that is different for each wrapper process.
+static START_ID: LazyLock<String> = LazyLock::new(|| {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    format!("{}-{}", std::process::id(), now.as_nanos())
+});
 
 /// Run a container as a child of a tree
 #[derive(clap::Args)]
@@ -200,9 +210,17 @@ impl Container {
         program
     }
 
-    /// Returns whether the runtime reports the container as running. Only used with docker.
+    /// Returns a command that prints `true` if the container is running and `condition`, a Go template
+    /// expression, is true of it.
+    fn running_query(&self, condition: &str) -> Vec<String> {
+        let format = format!("--format={{{{and .State.Running ({condition})}}}}");
+        self.runtime_command(&["container", "inspect", &format])
+    }
+
+    /// Returns whether a container that woodward created is running under this name. Only used with docker.
     fn is_running(&self) -> bool {
-        let asked = self.runtime_command(&["container", "inspect", "--format={{.State.Running}}"]);
+        // The owner may be empty, and a container that an older woodward created has no start ID.
+        let asked = self.running_query(&format!("ne (print {} {}) \"\"", label(OWNER_LABEL), label(START_LABEL)));
         let said = Command::new(&asked[0]).args(&asked[1..]).output();
         said.is_ok_and(|said| said.stdout.trim_ascii() == b"true")
     }
@@ -288,7 +306,7 @@ impl Container {
                     match found {
                         None => return Ok(decode_exit_code(i32::from(code))),
                         Some(false) => {
-                            let hint = "set `name` in `container` to use a different name";
+                            let hint = "stop that container, or set another `name` in `container`";
                             return Err(self
                                 .failure("start", "a running container with that name has another owner (another service or program)")
                                 .hint(hint));
@@ -296,7 +314,7 @@ impl Container {
                         // The runtime still has a record of an old container, for example after a power loss.
                         Some(true) => {
                             print_stderr(format_args!(
-                                "removing the container {} left by an earlier start",
+                                "removing the container {} left by an earlier start or by another program",
                                 self.name
                             ));
                             if !self.engine.is_runtime() {
@@ -449,7 +467,7 @@ impl Container {
     ) -> Result<StartOutcome, Failure> {
         let pid = Pid::from_raw(engine.pid());
         let running = async {
-            let asked = self.runtime_command(&["container", "inspect", "--format={{.State.Running}}"]);
+            let asked = self.running_query(&format!("eq {} \"{}\"", label(START_LABEL), *START_ID));
             while !self.stays_attached()
                 || !sidecar::asked(&asked).await.is_ok_and(|said| said.trim() == "true")
             {
@@ -606,6 +624,7 @@ impl Container {
         if self.engine.is_runtime() {
             return bundle::create(self.engine, &self.name, group, own.into_iter().chain(words));
         }
+        own.push(format!("--label={START_LABEL}={}", *START_ID));
         own.extend(["--rm".to_owned(), format!("--name={}", self.name)]);
         let is_given = |option: &String| {
             given.values("--ulimit").any(|limit| limit.split('=').next() == option.split('=').nth(1))
@@ -635,6 +654,11 @@ impl Container {
         }
         Ok(self.runtime_program().into_iter().chain(["run".to_owned()]).chain(own).collect())
     }
+}
+
+/// Returns the Go template expression for the value of a container's label, which is empty if it is not set.
+fn label(name: &str) -> String {
+    format!("(index .Config.Labels \"{name}\")")
 }
 
 /// Runs a runtime command for a container and returns its output, or `None` if the container does not exist.

@@ -133,6 +133,45 @@ container = {{ engine = "ENGINE", image = "127.0.0.1:{port}/slow", options = [{o
     assert_eq!(lines.collect::<Vec<_>>(), ["transfer"], "{}", host.bed.output());
 }
 
+#[test]
+fn a_foreign_container_with_the_same_name_does_not_make_a_service_ready() {
+    let mut host = Host::docker().with_networks();
+    let names = ["t.plain", "t.probed"];
+    for name in names {
+        host.sh(&format!("docker run --detach --network none --name {name} localhost/small sleep 1000"));
+    }
+    host.start(
+        r#"
+id    = "t"
+order = "dependencies"
+[defaults]
+restart   = "temporary"
+container = { engine = "ENGINE", image = "localhost/small", network = "none" }
+[[child]]
+id      = "plain"
+command = ["sleep", "1000"]
+[[child]]
+id      = "probed"
+command = ["sleep", "1000"]
+ready   = { exec = ["sh", "-c", ":"], within = "2m" }
+[[child]]
+id        = "outside"
+command   = ["sleep", "1000"]
+container = false
+"#,
+    );
+    for name in names {
+        host.wait_for_output(&format!("the container {name}: docker: a running container with that name"));
+    }
+    for path in ["t/plain", "t/probed"] {
+        wait_for_answer(&host, &["events", path], "exit 1");
+        let events = host.bed.client_ok(&["events", path]);
+        assert!(!events.contains("ready:"), "{events}");
+    }
+    host.shut_down();
+    assert_eq!(host.sh("docker ps --quiet").lines().count(), 2);
+}
+
 const PROJECT: &str = r#"
 name: shop
 x-common: &common
