@@ -220,7 +220,8 @@ impl Container {
     /// Returns whether a container that woodward created is running under this name. Only used with docker.
     fn is_running(&self) -> bool {
         // The owner may be empty, and a container that an older woodward created has no start ID.
-        let asked = self.running_query(&format!("ne (print {} {}) \"\"", label(OWNER_LABEL), label(START_LABEL)));
+        let asked =
+            self.running_query(&format!("ne (print {} {}) \"\"", label(OWNER_LABEL), label(START_LABEL)));
         let said = Command::new(&asked[0]).args(&asked[1..]).output();
         said.is_ok_and(|said| said.stdout.trim_ascii() == b"true")
     }

@@ -187,3 +187,12 @@ fn a_failed_health_check_cannot_stop_a_service_for_good() {
         "{temporary:?}"
     );
 }
+
+#[test]
+fn a_note_warns_that_an_anonymous_volume_starts_empty() {
+    let text = "services:\n  a: {image: a, volumes: [/short, 'data:/named', {type: volume, target: /long}]}\nvolumes: {data: }\n";
+    let notes = import(&project(), text, "docker").expect("it is valid").notes;
+    let warned = notes.iter().filter(|note| note.why.contains("starts without the data"));
+    let paths: Vec<&str> = warned.map(|note| note.what.as_str()).collect();
+    assert_eq!(paths, ["services.a.volumes[0]", "services.a.volumes[2]"]);
+}

@@ -8,6 +8,9 @@ use crate::tree::write::{Node, list};
 
 /// A script that creates each of its arguments as a directory, unless something exists there.
 const CREATE_MISSING: &str = "for path; do [ -e \"$path\" ] || mkdir -p \"$path\"; done";
+/// The note for an anonymous volume. Its name is random, so only Compose's container can identify it.
+const STARTS_EMPTY: &str = "an anonymous volume starts without the data that Compose has stored in it; to keep that data, \
+    look up the volume's name with `docker inspect` or `podman inspect`, and add it to `mounts`";
 
 impl<'a> Project<'a> {
     pub(super) fn convert_mounts(&mut self, service: &Service<'a>, run: &mut Run, node: &mut Node) {
@@ -34,7 +37,10 @@ impl<'a> Project<'a> {
                     );
                 }
                 // A volume without a source is an anonymous volume of the container runtime.
-                Some((text, _)) => run.options.push(format!("--volume={text}")),
+                Some((text, _)) => {
+                    self.report.note(volume.place, &path, STARTS_EMPTY);
+                    run.options.push(format!("--volume={text}"));
+                }
             }
         }
         // docker creates a missing source itself.
@@ -101,6 +107,9 @@ impl<'a> Project<'a> {
             fields.extend(detail("propagation").map(|mode| format!("bind-propagation={mode}")));
         } else {
             let source = volume.text_of("source").map(|source| self.named_volume(source, node));
+            if source.is_none() {
+                self.report.note(volume.place, path, STARTS_EMPTY);
+            }
             let subpath = detail("subpath");
             if let (Some(source), None) = (&source, subpath) {
                 modes.extend(is_set("nocopy").then(|| "nocopy".to_owned()));
