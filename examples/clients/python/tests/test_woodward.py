@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import pickle
+import shutil
 import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from threading import Thread
@@ -174,18 +176,52 @@ def test_events_and_logs_are_iterators(site: Tree) -> None:
 IDLE = 'id = "site"\n[[child]]\nid = "a"\ncommand = "sleep 1000"\n'
 
 
-def test_a_follower_fails_at_an_upgrade_and_ends_with_its_tree(woodward_tree: MakeTree) -> None:
+@pytest.mark.parametrize("cause", ["upgrade", "daemon killed", "keeper killed"])
+def test_a_follower_fails_if_the_daemon_is_lost(woodward_tree: MakeTree, cause: str) -> None:
     site = woodward_tree(IDLE)
-    with site.events(follow=True) as events, site.logs(follow=True) as lines:
-        program = os.environ.get("WOODWARD_PROGRAM", "woodward")
-        subprocess.run([program, "upgrade", "--socket", site.directory / "sock"], check=True)
-        for stream in (events, lines):
-            with pytest.raises(woodward.Error, match="cannot keep following") as raised:
-                list(stream)
-            assert raised.value.code == 75
-    with site.events(follow=True) as events:
-        site.close()
-        assert "tree_ended" in [event.kind for event in events]
+    program = os.environ.get("WOODWARD_PROGRAM", "woodward")
+    with site.events(follow=True) as events, site.logs(follow=True) as lines, ThreadPoolExecutor() as threads:
+        # One stream is being read when the daemon exits, and the other is read later.
+        reading = threads.submit(list, events)
+        if cause == "upgrade":
+            subprocess.run([program, "upgrade", "--socket", site.directory / "sock"], check=True)
+        else:
+            os.kill(site.daemons()[0].pid if cause == "daemon killed" else site._daemon.pid, signal.SIGKILL)
+        try:
+            for read in (reading.result, lambda: list(lines)):
+                with pytest.raises(woodward.Error, match="cannot keep following") as raised:
+                    read()
+                assert raised.value.code == 75
+        finally:
+            if cause == "keeper killed":
+                site._daemon.wait()
+                subprocess.run([program, "sweep", site.file, "--state", site.directory / "state"], check=True)
+            else:
+                site.wait_until_up()
+
+
+def test_every_follower_ends_normally_at_a_shutdown(woodward_tree: MakeTree) -> None:
+    site = woodward_tree(IDLE)
+    whole, one, lines = site.events(follow=True), site.events("a", follow=True), site.logs(follow=True)
+
+    async def main() -> None:
+        followed = await woodward.AsyncClient(site.directory / "sock").logs("a", follow=True)
+        # The keeper is not reaped yet when the streams end.
+        site._daemon.terminate()
+        assert [line async for line in followed] == []
+
+    asyncio.run(asyncio.wait_for(main(), site.within))
+    assert "ended" in [event.kind for event in one]
+    site.close()
+    assert "tree_ended" in [event.kind for event in whole] and list(lines) == []
+
+
+def test_services_find_a_program_that_is_not_in_the_search_path(woodward_tree: MakeTree, tmp_path: Path) -> None:
+    program = tmp_path / "woodward-under-test"
+    program.symlink_to(shutil.which(os.environ.get("WOODWARD_PROGRAM", "woodward")) or "")
+    child = "id = 't'\n[[child]]\nid = 'a'\ncommand = ['sh', '-c', '{}']\nready.log = '.'\n"
+    tree = woodward_tree(child.format(f"{program.name} --version; exec sleep 1000"), program=str(program))
+    assert next(tree.logs()).text.startswith("woodward ")
 
 
 def test_closing_a_stream_wakes_its_reader(woodward_tree: MakeTree) -> None:

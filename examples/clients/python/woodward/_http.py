@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
+import time
 from collections.abc import Awaitable, Coroutine, Mapping
 from contextlib import suppress
 from typing import Any, Callable, Optional, Protocol, TypeVar, Union
@@ -38,6 +39,9 @@ class Connection(Protocol):
     async def read(self, timeout: float | None) -> bytes:
         """Some; none: the end."""
 
+    async def sleep(self, seconds: float) -> None:
+        """Waits in the same way as `read` does."""
+
     def close(self) -> None:
         """No more is wanted."""
 
@@ -53,6 +57,9 @@ class _Plain:
     async def read(self, timeout: float | None) -> bytes:
         self._stream.settimeout(timeout)
         return self._stream.recv(65536)
+
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)  # noqa: ASYNC251
 
     def close(self) -> None:
         # Closing alone does not wake a thread that is blocked in `recv`. The call fails if the socket is closed already.
@@ -80,6 +87,9 @@ class _Looped:
 
     async def read(self, timeout: float | None) -> bytes:
         return await asyncio.wait_for(self._reader.read(65536), timeout)
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
 
     def close(self) -> None:
         self._writer.close()
@@ -143,6 +153,10 @@ class Answer:
             return json.loads(bytes(self._text))
         except ValueError:
             raise self.broken() from None
+
+    async def sleep(self, seconds: float) -> None:
+        """Waits without blocking the event loop, if there is one."""
+        await self._connection.sleep(seconds)
 
     def broken(self) -> Error:
         """It ended too early."""

@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar, Union
 
 from . import _http, _places
 from ._http import Answer, Connect, Value, run
+from ._shutdown import ShutdownWatch
 from .errors import NOT_PERMITTED, TRY_AGAIN, WRONG_USE, Error, NoDaemon, of_problem
 from .model import Daemon, Fact, Forecast, Line, Outcome, Row, Why, read
 
@@ -195,8 +196,8 @@ class AsyncClient:
 class Stream(Generic[T]):
     """An iterator over events or log lines, and a context manager that closes it.
 
-    A followed stream ends when it is closed, or when the daemon exits after the stream has reported the end of all its trees.
-    If the daemon closes the connection in any other case, such as an upgrade, the iterator raises `Error` with code 75.
+    A followed stream ends when it is closed, or when woodward shuts down in order. If the daemon is upgraded or crashes, the
+    iterator raises `Error` with code 75.
     """
 
     def __init__(self, source: _Source[T]) -> None:
@@ -265,11 +266,9 @@ class AsyncStream(Generic[T]):
 class _Source(Generic[T]):
     """The items of a stream: those that have been read already, and then those of a followed response."""
 
-    def __init__(self, kind: type[T], ready: list[T], followed: Answer | None, trees: int = 0) -> None:
+    def __init__(self, kind: type[T], ready: list[T], followed: Answer | None, watch: ShutdownWatch | None = None) -> None:
         self._kind, self._ready, self._followed = kind, ready[::-1], followed
-        # A followed stream is complete only if it has reported the end of this many trees.
-        self._trees = trees
-        self._ended_trees: set[str] = set()
+        self._watch = watch
         self.dropped = 0
 
     async def next(self) -> T | None:
@@ -286,18 +285,18 @@ class _Source(Generic[T]):
             if self._followed is None:
                 break
             if said is None:
+                was_shut_down = self._watch is None or self._watch.was_shut_down()
+                if was_shut_down is None:
+                    await followed.sleep(0.01)
+                    continue
                 self.close()
-                if not 0 < self._trees <= len(self._ended_trees):
+                if not was_shut_down:
                     what = "events" if self._kind is Fact else "logs"
-                    hint = "follow them again when the daemon is back; it may have been upgraded, stopped or killed"
+                    hint = "follow them again when the daemon is back; it may have been upgraded or killed"
                     raise Error(f"cannot keep following the {what}: the daemon closed the connection", hint, TRY_AGAIN)
             elif "dropped" in said:
                 self.dropped += int(said["dropped"])
             else:
-                if said.get("kind") == "tree_ended":
-                    self._ended_trees.add(said["path"])
-                elif said.get("kind") == "started":
-                    self._ended_trees.discard(said["path"].split("/")[0])
                 return read(self._kind, said)
         return None
 
@@ -493,10 +492,10 @@ class _Core:
             raise Error("cannot follow several daemons at once", "pass a path, or the socket of one daemon", WRONG_USE)
         (socket, full) = asked[0]
         given: dict[str, Value] = {**query, "path": full, "follow": True}
-        trees = 1 if full else len((await self._get(socket, "/v1"))["trees"])
+        watch = ShutdownWatch(socket, (await self._get(socket, "/v1"))["pid"])
         answer = await _http.ask(self._connect, socket, "GET", address, given, _PATIENCE)
         answer.timeout = None
-        return _Source(kind, [], answer, trees)
+        return _Source(kind, [], answer, watch)
 
 
 def _raise(outcome: Mapping[str, Any]) -> None:

@@ -70,6 +70,10 @@ class Tree(Client):
         # Services that ask a daemon ask this one.
         own = {"WOODWARD_SETTINGS": "/dev/null", "WOODWARD_SOCKET": str(socket)}
         self._environment = {**os.environ, **own, **(environment or {})}
+        # Services and hooks can run `woodward` even if it is in a virtual environment that is not activated.
+        if directory := os.path.dirname(self._program):
+            searched = self._environment.get("PATH", os.defpath)
+            self._environment["PATH"] = searched + os.pathsep + os.path.abspath(directory)
         # What it is ready for is the test's business, not that of who runs the test.
         self._environment.pop("NOTIFY_SOCKET", None)
         with open(self.directory / "output", "wb") as output:
