@@ -41,7 +41,10 @@ pub(super) async fn upgrade<H: DaemonApi>(
     let file = PathBuf::from(params.required("file")?);
     params.finish()?;
     let gone = || Problem::with_code(Code::TryAgain, "cannot upgrade: the daemon is shutting down");
-    let upgrades = server.upgrades.as_ref().ok_or_else(gone)?;
+    let upgrades = server.upgrades.as_ref().ok_or_else(|| {
+        Problem::with_code(Code::Usage, "cannot upgrade: woodward is embedded in another program")
+            .hint("restart that program with the new library")
+    })?;
     let (answer, answered) = oneshot::channel();
     upgrades.send(Upgrade { file, answer }).map_err(|_| gone())?;
     answered.await.map_err(|_| gone())??;
