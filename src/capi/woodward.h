@@ -99,11 +99,13 @@ void woodward_host_console(woodward_host *host, int enabled);
 /* Sets the control socket for `woodward status --socket FILE`, the other commands and libwoodward-client. */
 void woodward_host_socket(woodward_host *host, const char *file);
 
-/* Keeps services running after this program exits. The next program that specifies the same directory takes them over. */
+/* Keeps services running after this program exits. The next program that specifies the same directory takes them over.
+ * woodward_host_free() still stops the services, so exit without calling it. */
 void woodward_host_outlive(woodward_host *host, const char *directory);
 
 /* Starts the tree. On failure, returns -1, and `error` reports which child could not start and why. Nothing is then running, and
- * the only valid call is woodward_host_free(). */
+ * the only valid call is woodward_host_free(). A child's failed start is retried instead, and does not fail this function,
+ * unless the tree has `initial_start = "fail"`. */
 int woodward_host_start(woodward_host *host, char *error, size_t size);
 
 /* Waits until every child is up or has completed. Returns 1 on success, 0 on timeout and -1 if the tree has terminated.

@@ -88,6 +88,7 @@ class Host {
   void history(const std::string &directory) { woodward_host_history(host_, directory.c_str()); }
   void console(bool enabled = true) { woodward_host_console(host_, enabled); }
   void socket(const std::string &file) { woodward_host_socket(host_, file.c_str()); }
+  // The destructor still stops the services. To leave them running, exit without destroying the Host.
   void outlive(const std::string &directory) { woodward_host_outlive(host_, directory.c_str()); }
   void start() { done(woodward_host_start(host_, error_, sizeof error_)); }
   bool ready(double seconds = -1) { return woodward_host_ready(host_, seconds) == 1; }
