@@ -100,7 +100,7 @@ fn list_stored(args: &Args, query: &Query, failure: Failure) -> Result<Code, Fai
         match incidents::of_history(kept.history.as_deref(), kept.run.as_deref(), query) {
             Ok(incidents) => found.push(incidents),
             Err(error) => {
-                report::print_stderr(&format!("warning: cannot read the history of {name}: {error}"))
+                report::print_stderr(format!("warning: cannot read the history of {name}: {error}"))
             }
         }
     }

@@ -69,6 +69,7 @@ fn files_that_commits_change(root: &Path) -> Vec<PathBuf> {
 }
 
 /// Runs git in `root` and returns its output, or `None` if git fails or is not installed.
+#[allow(clippy::disallowed_methods, reason = "this runs in the compiler, not in the daemon")]
 fn git(root: &Path, args: &[&str]) -> Option<String> {
     let mut git = Command::new("git");
     // A build that runs in a git hook inherits these variables, and they may describe another repository.

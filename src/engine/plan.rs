@@ -34,6 +34,10 @@ pub(crate) struct SharedSpec {
 }
 
 #[derive(Debug, PartialEq)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "almost every child is a worker, and equal children share one value"
+)]
 pub(crate) enum ChildKind {
     /// A worker. Its key is stored in the [`ChildSpec`] instead, so that the rest can be shared.
     Worker(spec::Worker),

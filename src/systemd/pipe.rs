@@ -59,6 +59,7 @@ fn insert_pipes(is_main: bool) -> io::Result<()> {
 }
 
 /// Forwards each pipe to its descriptor until all writers have closed it.
+#[allow(clippy::disallowed_methods, reason = "it polls a condition, for which the forwarders have no signal")]
 fn forward(readers: Vec<(OwnedFd, RawFd)>, command: i32, drain_requests: Option<UnixListener>) {
     let passings: Vec<Passing> =
         readers.into_iter().filter_map(|(reader, to)| Passing::new(reader, to, command).ok()).collect();

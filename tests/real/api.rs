@@ -68,7 +68,7 @@ fn every_endpoint_is_documented_and_matches_its_schema() {
         if method == "get" {
             let may_refuse = operation["tags"][0] == "cluster";
             description.check(&bed, "get", &address, operation, may_refuse);
-        } else if operation["operationId"] != "shutdown" {
+        } else if operation["operationId"] != "shutdown" && operation["operationId"] != "testAlert" {
             // Use a path that does not exist, so that nothing happens. The daemon still validates every
             // parameter first.
             let (_, answer) = request(&bed, "POST", &address);

@@ -71,19 +71,15 @@ fn promtool(args: &[&str]) -> Output {
 }
 
 #[test]
-fn both_formats_can_be_read_by_the_classic_parser() {
+fn the_classic_format_can_be_read_by_the_classic_parser() {
     let bed = Bed::up(TREE);
     bed.client_ok(&["restart", "second"]);
-    for format in ["prometheus", "openmetrics"] {
-        let text = bed.client_ok(&["metrics", "--format", format]);
-        assert_eq!(text.contains("# TYPE woodward_restarts_total counter"), format == "prometheus");
-        assert_eq!(text.ends_with("# EOF\n"), format == "openmetrics");
-        let file = std::fs::File::open(bed.write("page", &text)).expect("it was written");
-        let checked =
-            Command::new("promtool").args(["check", "metrics"]).stdin(file).output().expect("it runs");
-        // The exit code 3 stands for remarks about style, and 1 for a page that cannot be read.
-        assert!(matches!(checked.status.code(), Some(0 | 3)), "{format}: {checked:?}");
-    }
+    let text = bed.client_ok(&["metrics", "--format", "prometheus"]);
+    assert!(text.contains("# TYPE woodward_restarts_total counter") && !text.contains("# EOF"), "{text}");
+    let file = std::fs::File::open(bed.write("page", &text)).expect("it was written");
+    let checked = Command::new("promtool").args(["check", "metrics"]).stdin(file).output().expect("it runs");
+    // The exit code 3 stands for remarks about style, and 1 for a page that cannot be read.
+    assert!(matches!(checked.status.code(), Some(0 | 3)), "{checked:?}");
     bed.stop();
 }
 

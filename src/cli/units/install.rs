@@ -110,6 +110,16 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     started?;
     if !args.json {
         report::print(&format_unit_states(&manager, &entries));
+        // The unit of a native tree is active as soon as it has queued the starts of its services.
+        let targets =
+            entries.iter().filter_map(|entry| Some(format!("{}.target", entry.strip_suffix(".service")?)));
+        for target in targets
+            .filter(|target| args.now && rendered.rendering.units.iter().any(|unit| unit.name == *target))
+        {
+            report::print(&format!(
+                "its services were not checked; run systemctl start {target} to wait for them, and then systemctl --failed\n"
+            ));
+        }
         templates.iter().for_each(|template| {
             let instance = template.replace("@.", "@INSTANCE.");
             report::print(&format!("{template} is a template; run systemctl enable --now {instance}\n"));

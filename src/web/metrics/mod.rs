@@ -118,10 +118,10 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
     );
     let missing = silent.as_ref().map_or(0, |silent| silent.error.lines().count());
     page.sample("", &[], missing as f64);
-    page.family("woodward_daemon_info", MetricType::Gauge, "Information about the daemon that runs a tree.");
+    page.family("woodward_daemon", MetricType::Info, "Information about the daemon that runs a tree.");
     for told in all {
         for tree in &told.daemon.trees {
-            page.sample("", &[("tree", tree), ("version", &told.daemon.woodward)], 1.0);
+            page.sample("_info", &[("tree", tree), ("version", &told.daemon.woodward)], 1.0);
         }
     }
     page.family(

@@ -37,12 +37,12 @@ impl Format {
     }
 }
 
-/// The types of metric families that woodward uses. OpenMetrics' type `info` is not among them, because a parser of the
-/// classic format would drop the whole page.
+/// The types of metric families that woodward uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MetricType {
     Gauge,
     Counter,
+    Info,
 }
 
 impl MetricType {
@@ -51,6 +51,7 @@ impl MetricType {
         match self {
             MetricType::Gauge => "",
             MetricType::Counter => "_total",
+            MetricType::Info => "_info",
         }
     }
 }
@@ -75,6 +76,9 @@ impl MetricsWriter {
         let kind = match kind {
             MetricType::Gauge => "gauge",
             MetricType::Counter => "counter",
+            // A parser of the classic format would drop the whole page for the type `info`.
+            MetricType::Info if self.format == Format::Prometheus => "gauge",
+            MetricType::Info => "info",
         };
         self.name = name;
         if self.format == Format::Prometheus {
