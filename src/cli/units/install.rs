@@ -109,7 +109,6 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     started?;
     if !args.json {
-        report::print(&format_unit_states(&manager, &entries));
         // The unit of a native tree is active as soon as it has queued the starts of its services.
         let targets =
             entries.iter().filter_map(|entry| Some(format!("{}.target", entry.strip_suffix(".service")?)));
@@ -117,9 +116,10 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
             .filter(|target| args.now && rendered.rendering.units.iter().any(|unit| unit.name == *target))
         {
             report::print(&format!(
-                "its services were not checked; run systemctl start {target} to wait for them, and then systemctl --failed\n"
+                "the services were not checked; run systemctl start {target} to wait for them, and then systemctl --failed\n"
             ));
         }
+        report::print(&format_unit_states(&manager, &entries));
         templates.iter().for_each(|template| {
             let instance = template.replace("@.", "@INSTANCE.");
             report::print(&format!("{template} is a template; run systemctl enable --now {instance}\n"));
