@@ -146,7 +146,7 @@ pub enum ServiceActionError {
     /// The dispatcher is not available.
     #[error(transparent)]
     Closed(#[from] Closed),
-    /// The path names a supervisor or does not exist.
+    /// The path names a supervisor or a task, or does not exist.
     #[error("cannot signal or reload {0}: it is not a service")]
     NoWorker(String),
     /// The service has no `reload` key in its tree file.

@@ -297,7 +297,7 @@ impl<H: DaemonApi> CommandTask<H> {
                     ServiceActionError::NoReload(_) => {
                         "add reload = { signal = \"SIGHUP\" } to the service in the tree file"
                     }
-                    _ => "name one of the services that woodward status lists under this supervisor",
+                    _ => "name a service that has a pid in woodward status",
                 };
                 Some(Problem::with_code(Code::Usage, error.to_string()).hint(hint))
             }

@@ -104,6 +104,10 @@ impl Dispatcher {
         if action == ServiceAction::Reload && reload.is_none() {
             return Err((ServiceActionError::NoReload(owned()), answer));
         }
+        if plan.is_some_and(|plan| plan.task) {
+            // A task has no process that could receive the signal.
+            return Err((ServiceActionError::NoWorker(owned()), answer));
+        }
         if action == ServiceAction::Reload && row.state == State::Starting {
             // It may not have installed its signal handler yet, and the signal would kill it.
             return Err((ServiceActionError::Failed { path: owned(), why: NOT_READY.to_owned() }, answer));
