@@ -164,10 +164,12 @@ async fn run<A: Actor>(
             biased;
             () = task.aborted() => {}
             () = task.stopped() => {
+                slot.withdraw();
                 cell.0.stop(None);
                 task.aborted().await;
             }
         }
+        slot.withdraw();
         cell.0.kill();
         std::future::pending().await
     };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ractor::{ActorRef, ActorStatus, Message, MessagingErr, RpcReplyPort};
@@ -10,7 +11,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::{Context, OwnCheck, check};
 
-/// The runs of the actor by path. An entry without a reference is an actor that is still starting.
+/// The runs of the actor by path. An entry without a reference is an actor that is starting or stopping.
 type Runs<M> = BTreeMap<Box<str>, Option<ActorRef<M>>>;
 
 /// A typed handle to an actor that is [a child of a tree](super::Task::actor). `M` is the actor's message type.
@@ -318,7 +319,7 @@ impl<M: Message> ActorHandle<M> {
             }
             task.status("");
         }
-        Slot { handle: self.clone(), path: path.into() }
+        Slot { handle: self.clone(), path: path.into(), is_withdrawn: AtomicBool::new(false) }
     }
 }
 
@@ -326,6 +327,7 @@ impl<M: Message> ActorHandle<M> {
 pub(super) struct Slot<M> {
     handle: ActorHandle<M>,
     path: Box<str>,
+    is_withdrawn: AtomicBool,
 }
 
 impl<M> Slot<M> {
@@ -337,7 +339,16 @@ impl<M> Slot<M> {
 
     /// Makes the started actor available through the handle.
     pub(super) fn publish(&self, actor: ActorRef<M>) {
-        self.handle.runs.send_modify(|runs| drop(runs.insert(self.path.clone(), Some(actor))));
+        if !self.is_withdrawn.load(Ordering::Relaxed) {
+            self.handle.runs.send_modify(|runs| drop(runs.insert(self.path.clone(), Some(actor))));
+        }
+    }
+
+    /// Makes senders wait for the next run. ractor keeps the mailbox of a stopping actor open until the current
+    /// handler returns, and then drops the messages that it has accepted.
+    pub(super) fn withdraw(&self) {
+        self.is_withdrawn.store(true, Ordering::Relaxed);
+        self.handle.runs.send_modify(|runs| drop(runs.insert(self.path.clone(), None)));
     }
 }
 

@@ -18,6 +18,8 @@ tests![
     an_actor_that_fails_panics_or_is_killed_has_crashed_with_its_cause,
     an_actor_that_stops_itself_is_done,
     a_forced_stop_ends_the_actor_and_frees_its_name,
+    a_request_to_a_stopping_actor_goes_to_the_next_run,
+    a_signal_to_an_actor_is_refused,
     an_orderly_stop_runs_post_stop,
     an_actor_is_ready_when_it_has_started,
     a_failed_pre_start_is_the_cause_of_the_failed_start,
@@ -190,6 +192,40 @@ async fn a_forced_stop_ends_the_actor_and_frees_its_name() {
         assert_eq!(log.take(), ["open", "close"].repeat(4));
         running.stop().await.expect("the tree stops");
     }
+}
+
+async fn a_request_to_a_stopping_actor_goes_to_the_next_run() {
+    let handle = ActorHandle::new();
+    let (running, _) = start(mount(&handle, &Log::default()).shutdown(Shutdown::Infinity)).await;
+    let before = generation(&handle).await;
+    let old = handle.get().expect("it is running");
+    handle.call(Message::Hang, timeout()).await.expect("the actor replies");
+    let request = async {
+        while handle.get().is_some() {
+            tokio::task::yield_now().await;
+        }
+        // The request is made first, while the old actor is still in its handler.
+        tokio::join!(generation(&handle), async { old.kill() }).0
+    };
+    let (restarted, after) = tokio::join!(running.restart("mount"), request);
+    restarted.expect("it restarts");
+    assert!(after > before);
+    running.stop().await.expect("the tree stops");
+}
+
+async fn a_signal_to_an_actor_is_refused() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let socket = directory.path().join("sock");
+    let tree = Supervisor::new("t").child(mount(&ActorHandle::new(), &Log::default()));
+    let running = Builder::new(tree).socket(&socket).start().await.expect("the tree starts");
+    assert!(running.ready().await);
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_woodward"));
+    command.args(["signal", "mount", "HUP"]);
+    command.env("WOODWARD_SOCKET", &socket).env("WOODWARD_SETTINGS", "/dev/null");
+    let output = command.output().await.expect("woodward runs");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && errors.contains("t/mount: it is not a service"), "{errors}");
+    running.stop().await.expect("the tree stops");
 }
 
 async fn an_orderly_stop_runs_post_stop() {
