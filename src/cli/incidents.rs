@@ -7,7 +7,7 @@ use super::logs::paths::{ResolvedScope, Scope};
 use crate::control::client::encode;
 use crate::control::offline;
 use crate::control::target::{self, Target, invalid_response, query_each};
-use crate::log_search::filter::parse_time;
+use crate::log_search::filter::{parse_time, parse_until};
 use crate::os::clock;
 use crate::record::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, MAX_COUNT, Query};
 use crate::report::{self, Code, Failure};
@@ -54,10 +54,9 @@ const NO_RESPONSE_NOTE: &str = "its incidents are missing";
 
 fn list(args: &Args) -> Result<Code, Failure> {
     let now = clock::wall();
-    let time =
-        |flag, text: &Option<String>| text.as_ref().map(|text| parse_time(flag, text, now)).transpose();
-    let until = time("--until", &args.until)?;
-    let since = time("--since", &args.since)?.unwrap_or(until.unwrap_or(now).saturating_sub(DEFAULT_RANGE));
+    let since = args.since.as_deref().map(|text| parse_time("--since", text, now)).transpose()?;
+    let until = args.until.as_deref().map(|text| parse_until(text, since.unwrap_or(0), now)).transpose()?;
+    let since = since.unwrap_or(until.unwrap_or(now).saturating_sub(DEFAULT_RANGE));
     if until.is_some_and(|until| until < since) {
         return Err(Failure::usage("cannot use this time range: --since is later than --until")
             .hint("swap the two values; note that a duration such as 10m means 10 minutes ago"));

@@ -39,12 +39,21 @@ pub fn parse_time(flag: &str, text: &str, now: u64) -> Result<u64, Failure> {
         .map_err(|why| Failure::usage(format!("cannot read {flag}: {why}")).hint(moments::SUCH_AS))
 }
 
+/// Parses `--until`. A time of day normally means its most recent occurrence. If that is before `since`, it
+/// means the next one, so that `--since 22:00 --until 07:00` also works during the night.
+pub(crate) fn parse_until(text: &str, since: u64, now: u64) -> Result<u64, Failure> {
+    const DAY_MS: u64 = 86_400_000;
+    let until = parse_time("--until", text, now)?;
+    let is_time_of_day = text.contains(':') && text.trim().bytes().all(|byte| b"0123456789:.".contains(&byte));
+    if is_time_of_day && until < since { parse_time("--until", text, now + DAY_MS) } else { Ok(until) }
+}
+
 impl Filter {
     /// Parses the options.
     pub fn new(options: &Options) -> Result<Filter, Failure> {
         let now = clock::wall();
         let since = options.since.as_ref().map_or(Ok(0), |text| parse_time("--since", text, now))?;
-        let until = options.until.as_ref().map_or(Ok(u64::MAX), |text| parse_time("--until", text, now))?;
+        let until = options.until.as_ref().map_or(Ok(u64::MAX), |text| parse_until(text, since, now))?;
         if since > until {
             return Err(Failure::usage("cannot use this time range: --since is later than --until")
                 .hint("swap the two values; note that a duration such as 10m means 10 minutes ago"));

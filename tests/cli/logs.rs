@@ -167,6 +167,22 @@ fn logs_and_events_take_patterns_several_paths_and_filters() {
 }
 
 #[test]
+fn a_range_between_two_times_of_day_may_include_the_present() {
+    const HOUR_MS: u64 = 3_600_000;
+    let bed = up("echo done", "");
+    bed.client_ok(&["stop", "a"]);
+    let time_of_day = |at: u64| woodward::record::format::rfc3339(at)[11..16].to_owned();
+    let now = woodward::os::clock::wall();
+    let (since, until) = (time_of_day(now - HOUR_MS), time_of_day(now + HOUR_MS));
+    for (command, text) in [("logs", "done"), ("events", "started"), ("incidents", "stopped by")] {
+        let args = [command, "--since", since.as_str(), "--until", until.as_str()];
+        let out = bed.command().env("TZ", "UTC").args(args).output().expect("woodward starts");
+        assert!(out.status.success() && String::from_utf8_lossy(&out.stdout).contains(text), "{out:?}");
+    }
+    bed.stop();
+}
+
+#[test]
 fn following_a_range_that_has_ended_returns() {
     let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     for command in ["logs", "events"] {
