@@ -44,7 +44,8 @@ pub fn parse_time(flag: &str, text: &str, now: u64) -> Result<u64, Failure> {
 pub(crate) fn parse_until(text: &str, since: u64, now: u64) -> Result<u64, Failure> {
     const DAY_MS: u64 = 86_400_000;
     let until = parse_time("--until", text, now)?;
-    let is_time_of_day = text.contains(':') && text.trim().bytes().all(|byte| b"0123456789:.".contains(&byte));
+    let is_time_of_day =
+        text.contains(':') && text.trim().bytes().all(|byte| b"0123456789:.".contains(&byte));
     if is_time_of_day && until < since { parse_time("--until", text, now + DAY_MS) } else { Ok(until) }
 }
 

@@ -224,6 +224,18 @@ fn an_apply_is_refused_unless_it_matches_its_preview_and_can_be_undone() {
 }
 
 #[test]
+fn dialogs_do_not_mistake_a_stopped_service_for_a_running_one() {
+    let tree =
+        TREE.replace("\"b\"\ncommand = [\"sleep\", \"1000\"]", "\"b\"\ncommand = [\"sleep\", \"1001\"]");
+    let bed = Bed::up(&tree);
+    let console = Console::start(&bed, &[]);
+    let file = bed.write("tree.toml", &tree);
+    run_scenario("stopped", &console, &[&file.to_string_lossy()]);
+    drop(console);
+    bed.stop();
+}
+
+#[test]
 fn the_page_reports_a_missing_daemon_and_reconnects() {
     let mut bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);

@@ -158,6 +158,7 @@ export async function perform(action, paths, onDone) {
   const fields = action === "hold" ? [{ label: "Duration", field: select("for", HOLD_TIMES) }]
     : action === "signal" ? [{ label: "Signal", field: select("signal", SIGNALS.map((name) => [name])) }] : [];
   const stopCount = new Set(impacts.flatMap((impact) => impact.stop.stops)).size;
+  const skipped = paths.filter((path) => !targets.some((target) => isWithin(path, target) || isWithin(target, path)));
   // Services stop in the reverse of their start order. A second attempt continues where the first one failed.
   const pending = new Set(action === "stop" ? targets.toReversed() : targets);
 
@@ -192,7 +193,8 @@ export async function perform(action, paths, onDone) {
   confirm({
     title: `${label} ${subject}`, fields, run, isDestructive: action === "stop",
     button: action === "stop" && stopCount > 1 ? `Stop ${plural(stopCount, "service")}` : label,
-    details: [effects, hasSiblings && el("label", { class: "inline" }, only, "Do not restart siblings")],
+    details: [effects, pathList(`Skipped, because there is nothing to ${action}`, skipped),
+      hasSiblings && el("label", { class: "inline" }, only, "Do not restart siblings")],
   });
 }
 

@@ -46,6 +46,9 @@ export class ApiError extends Error {
   }
 }
 
+/** How a daemon of release 0.1 refuses an endpoint or a parameter that was added later. */
+const TOO_OLD = /^cannot answer.*: (wrong method|no such address|unknown `\w+=` in the query)$/;
+
 /**
  * Converts an exception into a problem that can be displayed.
  *
@@ -53,7 +56,9 @@ export class ApiError extends Error {
  * @returns {Problem}
  */
 export function toProblem(error) {
-  return error instanceof ApiError ? error.problem : { error: `cannot reach the console: ${String(error)}` };
+  if (!(error instanceof ApiError)) return { error: `cannot reach the console: ${String(error)}` };
+  if (!TOO_OLD.test(error.problem.error)) return error.problem;
+  return { error: "cannot complete the request: the running daemon is older than this console", hint: "run `woodward upgrade`; services keep running" };
 }
 
 /** @type {Session | null} */

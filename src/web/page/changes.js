@@ -7,6 +7,7 @@ import { command, get, hasRole, toProblem } from "./api.js";
 import { confirm, inform, toast } from "./dialog.js";
 import { el, put, redraw } from "./dom.js";
 import { plural } from "./format.js";
+import { isDown, status } from "./status.js";
 import { button, problemText } from "./widgets.js";
 
 /** @typedef {import("./api.js").Problem} Problem */
@@ -25,6 +26,13 @@ export function affectedPaths(forecasts) {
   return forecasts.flatMap((forecast) => forecast.paths).filter((path) => path.what !== "stay" || path.changed.length > 0 || path.values);
 }
 
+/** Describes what happens to a path. A service that the apply leaves alone may be down. @param {PathChange} change */
+function outcomeOf({ path, what }) {
+  if (what !== "stay") return what;
+  const row = status.rows.get(path);
+  return row && isDown(row) ? "stay down" : "stay up";
+}
+
 /**
  * Renders the old and new value of a key.
  *
@@ -37,14 +45,17 @@ function renderValue(value, heading) {
 }
 
 /** @param {PathChange} change */
-function renderPath({ path, what, with: cause, changed, values = [] }) {
+function renderPath(change) {
+  const { path, what, with: cause, changed, values = [] } = change;
+  // Without a restart, a key that needs one takes effect later.
+  const effects = what === "stay" ? { ...EFFECTS, restart: EFFECTS.next_start } : EFFECTS;
   const belongsTo = (/** @type {ValueChange} */ value, /** @type {string} */ key) => value.key === key || value.key.startsWith(`${key}.`);
-  const keys = changed.map(({ key, effect, place }) => el("li", {}, el("code", {}, key), ` ${EFFECTS[effect]}`,
+  const keys = changed.map(({ key, effect, place }) => el("li", {}, el("code", {}, key), ` ${effects[effect]}`,
     place && el("span", { class: "muted" }, ` ${place}`), values.filter((value) => belongsTo(value, key)).map((value) => renderValue(value, key))));
   const others = values.filter((value) => !changed.some(({ key }) => belongsTo(value, key)));
   keys.push(...others.map((value) => el("li", {}, el("code", {}, value.key), renderValue(value, value.key))));
   const colour = { stay: "stopped", restart: "degraded", start: "healthy", stop: "failed" }[what];
-  return el("li", {}, el("strong", {}, path), " ", el("span", { class: `pill condition-${colour}` }, what === "stay" ? "stays up" : `will ${what}`),
+  return el("li", {}, el("strong", {}, path), " ", el("span", { class: `pill condition-${colour}` }, `will ${outcomeOf(change)}`),
     cause && ` with ${cause}`, keys.length > 0 && el("ul", {}, keys));
 }
 
@@ -53,9 +64,9 @@ function renderForecasts(forecasts) {
   const affected = affectedPaths(forecasts);
   if (affected.length === 0) return [el("p", {}, "Nothing would change.")];
   const services = forecasts.flatMap((forecast) => forecast.paths).filter((path) => !path.supervisor);
-  const totals = ["restart", "start", "stop", "stay"].flatMap((what) => {
-    const count = services.filter((path) => path.what === what).length;
-    return count > 0 ? `${plural(count, "service")} will ${what === "stay" ? "stay up" : what}` : [];
+  const totals = ["restart", "start", "stop", "stay up", "stay down"].flatMap((outcome) => {
+    const count = services.filter((path) => outcomeOf(path) === outcome).length;
+    return count > 0 ? `${plural(count, "service")} will ${outcome}` : [];
   });
   return [el("p", {}, totals.join(", ")), el("ul", { class: "forecast" }, affected.map(renderPath))];
 }

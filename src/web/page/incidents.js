@@ -136,7 +136,7 @@ function renderTimeline(incidents, since, onChoose) {
 }
 
 /**
- * Calls `load` now, after events, and regularly so that durations stay current.
+ * Calls `load` now, after events, after a reconnection, and regularly so that durations stay current.
  *
  * @param {() => Promise<void>} load
  * @param {AbortSignal} signal
@@ -144,6 +144,8 @@ function renderTimeline(incidents, since, onChoose) {
 function keepCurrent(load, signal) {
   const soon = throttled(() => signal.aborted || load(), 3000);
   on("event", soon, signal);
+  // A hidden tab reconnects regularly, only to update its title.
+  on("resync", () => document.hidden || soon(), signal);
   void poll(load, MINUTE, signal);
 }
 

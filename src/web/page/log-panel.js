@@ -58,7 +58,7 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
   let entries = [];
   /** The rendered entries are those from `first` up to `end`. */
   let [first, end] = [0, 0];
-  let [isPaused, isAtEnd, hasEarlier] = [false, true, false];
+  let [isPaused, isAtEnd, hasEarlier, hasFailed] = [false, true, false, false];
   /** Increases with each request, so that a late response is ignored. */
   let request = 0;
   let unsubscribe = () => {};
@@ -116,7 +116,7 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
     const own = ++request;
     showState(isPaused ? "" : "Searching …");
     if (isPaused || document.hidden || signal.aborted) return;
-    if (!isLive()) return void fetchLines({ n: FIRST_LINES }, own, showEnd);
+    if (!isLive()) return void fetchLines({ n: FIRST_LINES }, own, showEnd, showFailedSearch);
     unsubscribe = subscribe("/logs", { ...query(), n: FIRST_LINES, follow: true }, {
       found(/** @type {SearchResult} */ result) {
         replace(result);
@@ -125,8 +125,12 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
       lines: append,
       problem(/** @type {import("./api.js").Problem} */ problem) {
         // Repeating an invalid request is useless, but a missing daemon may come back.
-        if (problem.code === 64) unsubscribe();
-        put(error, problemText(problem));
+        if (problem.code === 64) {
+          unsubscribe();
+          showFailedSearch(problem);
+        } else {
+          put(error, problemText(problem));
+        }
       },
     }, () => showState("Not connected"));
   }
@@ -135,16 +139,30 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
    * @param {import("./api.js").Query} more
    * @param {number} own the number of this request
    * @param {() => void} show
+   * @param {(problem: import("./api.js").Problem) => void} showProblem
    */
-  async function fetchLines(more, own, show) {
+  async function fetchLines(more, own, show, showProblem) {
     try {
       const result = await get("/logs", { ...query(), ...more });
       if (own !== request) return;
       replace(result);
       show();
     } catch (failure) {
-      if (own === request) put(error, problemText(toProblem(failure)));
+      if (own === request) showProblem(toProblem(failure));
     }
+  }
+
+  /**
+   * Removes the lines of the previous search, which would otherwise pass for the result of this one.
+   *
+   * @param {import("./api.js").Problem} problem
+   */
+  function showFailedSearch(problem) {
+    replace({ lines: [], more: false, warnings: [] });
+    put(warnings);
+    put(error, problemText(problem));
+    hasFailed = true;
+    showEnd();
   }
 
   // Lines in files have no numbers, so this repeats the search for more lines instead of joining two results.
@@ -160,12 +178,15 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
       if (line instanceof HTMLElement) screen.scrollTop = line.offsetTop - screen.clientHeight / 2;
       isAtEnd = false;
       showState();
+    }, (problem) => {
+      put(error, problemText(problem));
+      showState();
     });
   }
 
   /** @param {SearchResult} result */
   function replace(result) {
-    hasEarlier = result.more;
+    [hasEarlier, hasFailed] = [result.more, false];
     highlight = highlightFor(filter.grep ?? "");
     put(error);
     put(warnings, result.warnings.map((text) => el("p", {}, text)), result.lines.length === 0 && el("p", { class: "no-lines" }, "No lines."));
@@ -282,7 +303,7 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
   /** @param {string} [text] */
   function showState(text) {
     const mode = !isLive() ? "" : isPaused ? "Paused · " : "Live · ";
-    setText(state, text || `${mode}${plural(entries.length, "line")}`);
+    setText(state, text || (hasFailed ? "Search failed" : `${mode}${plural(entries.length, "line")}`));
     setText(pause, isPaused ? "Resume" : "Pause");
     from.hidden = to.hidden = range.value !== "custom";
     pause.hidden = !isLive();

@@ -93,6 +93,8 @@ const scenarios = {
     assert.deepEqual(await positions(), before, "rows have moved");
     assert.match(await page.title(), /^\(1 failed\)/);
     assert.match(await page.locator("link[rel=icon]").getAttribute("href"), /icon-failed/);
+    const reasonWidth = await row(page, "t/fragile").locator(".summary").evaluate((reason) => reason.getBoundingClientRect().width);
+    assert.ok(reasonWidth > 120, `the reason for a failure has only ${reasonWidth} pixels`);
     await button(page, "1 failed").click();
     assert.deepEqual(await listedPaths(page), ["t/fragile"]);
     await page.keyboard.press("j");
@@ -181,6 +183,8 @@ const scenarios = {
 
     await search.fill("(");
     await page.getByRole("alert").getByText("cannot read the pattern").waitFor();
+    await page.getByText("Search failed").waitFor();
+    assert.equal(await page.locator(".log-line").count(), 0, "the lines of the previous search are still shown");
     await search.fill("^line 7$|error");
     await output.getByText("line 7", { exact: true }).waitFor();
     await page.getByLabel("Service to add").selectOption("t/tty");
@@ -281,6 +285,27 @@ const scenarios = {
     await dialog(page).locator("del", { hasText: "1002" }).waitFor();
     await confirmDialog(page);
     await page.locator("main ins", { hasText: "1002" }).waitFor();
+  },
+
+  /** Checks what the dialogs report about a stopped service, and the error for a daemon without incidents. */
+  async stopped(page, file) {
+    woodward("stop", "t/b");
+    writeFileSync(file, readFileSync(file, "utf8").replace("1001", "1002"));
+    await row(page, "t/b", "stopped").waitFor();
+    for (const path of ["t/a", "t/b"]) await page.getByLabel(`Select ${path}`, { exact: true }).click();
+    await button(page, "Stop").click();
+    await dialog(page).waitFor();
+    assert.deepEqual(await listedInDialog(page, "Skipped"), ["t/b"]);
+    await button(page, "Cancel").click();
+
+    await page.getByRole("link", { name: /Changes/ }).click();
+    await page.getByText("1 service will stay up, 1 service will stay down").waitFor();
+    await page.locator(".forecast").getByText("changes at its next start").waitFor();
+
+    // This is the response of release 0.1.
+    await page.route("**/v1/incidents*", (route) => route.fulfill({ status: 400, json: { error: "cannot answer GET /v1/incidents: wrong method" } }));
+    await page.getByRole("link", { name: "Incidents", exact: true }).click();
+    await page.getByText("the running daemon is older than this console").waitFor();
   },
 
   /** Waits for the banner about an unreachable daemon, prints `away`, and waits until the daemon is back. */
