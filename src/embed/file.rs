@@ -36,7 +36,7 @@ impl std::fmt::Display for ReadError {
 pub(super) fn read(file: &Path, variables: &[(&str, &str)]) -> Result<Plan, ReadError> {
     let vars = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let options = Options { vars, init: false, ..Options::of_this_process() };
-    let reading = tree::read_with_tasks(file, &options, false);
+    let reading = tree::read_embedded(file, &options);
     reading.plan.ok_or(ReadError { diagnostics: reading.diagnostics })
 }
 

@@ -96,7 +96,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
                 .hint("give this tree a different id than the tree of the remote service");
         }
     }
-    let without_etcd = match (cfg!(feature = "full"), vars.has_tasks) {
+    let without_etcd = match (cfg!(feature = "full"), vars.is_embedded) {
         (false, _) => "the small build",
         (true, true) => "a program that embeds woodward",
         (true, false) => return,

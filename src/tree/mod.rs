@@ -170,8 +170,15 @@ pub fn read(path: &Path, options: &Options) -> Reading {
     read_without_tasks(path, options, true)
 }
 
-/// Reads a tree that may contain tasks, for a program that embeds woodward or a command that runs nothing.
-/// `record_keys` fills [`Reading::said`].
+/// Reads a tree for a program that embeds woodward, so that the tree may contain tasks.
+pub(crate) fn read_embedded(path: &Path, options: &Options) -> Reading {
+    let mut vars = Variables::default();
+    (vars.has_tasks, vars.is_embedded) = (true, true);
+    read_with(vars, path, options, false)
+}
+
+/// Reads a tree that may contain tasks, for a command that runs nothing. `record_keys` fills [`Reading::said`].
+#[cfg(feature = "full")]
 pub(crate) fn read_with_tasks(path: &Path, options: &Options, record_keys: bool) -> Reading {
     let mut vars = Variables::default();
     vars.has_tasks = true;

@@ -107,8 +107,10 @@ pub struct Variables {
     pub host: String,
     /// The source of the files.
     pub files: Files,
-    /// Whether the tree is read by a program that embeds woodward and can run tasks.
+    /// Whether the tree may have tasks, because it is embedded or is only described.
     pub has_tasks: bool,
+    /// Whether the tree is read by a program that embeds woodward.
+    pub is_embedded: bool,
     /// The mapping of paths, if the tree will run from another directory.
     pub relocation: Option<Relocation>,
     /// The values of `${env.NAME}`.

@@ -11,7 +11,8 @@ use crate::support::bed::{Bed, kill};
 #[test]
 fn status_shows_the_tree() {
     let bed = Bed::up(TREE);
-    let page = check(&bed, &["status"], 0, &["t on ", "running, 3 of 3 up", "woodward 0.1", "rest_for_one"]);
+    let version = concat!("woodward ", env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
+    let page = check(&bed, &["status"], 0, &["t on ", "running, 3 of 3 up", version, "rest_for_one"]);
     assert!(page.lines().all(|line| line.chars().count() <= 80), "{page}");
     assert!(page.contains(&bed.pid("t/web").to_string()), "{page}");
     check(&bed, &["status", "pair"], 0, &["t/pair on ", "first", "second"]);
