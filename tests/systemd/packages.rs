@@ -6,6 +6,10 @@ use std::process::{Command, Output};
 use crate::sites::examples::{Array, count_logins_command};
 use crate::support::bed::{program, repository};
 
+/// The package of a tree requires at least the version that made it.
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const NEWER: &str = concat!(env!("CARGO_PKG_VERSION"), ".1");
+
 /// A test systemd with a directory of packages. Dropping it shuts everything down.
 struct Host(String);
 
@@ -72,13 +76,13 @@ fn build_package(command: &mut Command) -> PathBuf {
 #[test]
 fn a_package_is_installed_upgraded_under_running_services_and_removed() {
     let directory = tempfile::tempdir().expect("a directory can be made");
-    for version in ["0.1.0", "0.1.1"] {
+    for version in [VERSION, NEWER] {
         package("deb", version, directory.path());
     }
-    package("rpm", "0.1.0", directory.path());
+    package("rpm", VERSION, directory.path());
     let host = Host::up(directory.path());
     // The test machine's policy may forbid packages to start services.
-    host.sh("rm -f /usr/sbin/policy-rc.d; dpkg -i /packages/woodward_0.1.0_*.deb 2>&1");
+    host.sh(&format!("rm -f /usr/sbin/policy-rc.d; dpkg -i /packages/woodward_{VERSION}_*.deb 2>&1"));
     host.sh("systemctl start woodward; test \"$(systemctl is-failed woodward)\" != failed");
     let page = host.sh(
         "zcat /usr/share/man/man1/woodward-run.1.gz; bash -n /usr/share/bash-completion/completions/woodward",
@@ -91,7 +95,7 @@ fn a_package_is_installed_upgraded_under_running_services_and_removed() {
     host.sh(&run);
     let service = host.sh("pgrep -x sleep");
     let daemon = host.sh("pgrep -f 'woodward daemon'");
-    host.sh("dpkg -i /packages/woodward_0.1.1_*.deb 2>&1; woodward is-up --wait 60s");
+    host.sh(&format!("dpkg -i /packages/woodward_{NEWER}_*.deb 2>&1; woodward is-up --wait 60s"));
     assert_eq!(host.sh("pgrep -x sleep"), service, "it does not notice");
     assert_ne!(host.sh("pgrep -f 'woodward daemon'"), daemon, "the new program runs");
     host.sh("rm /etc/woodward/trees/t.toml; systemctl stop woodward");
@@ -104,7 +108,7 @@ fn a_package_is_installed_upgraded_under_running_services_and_removed() {
     assert_eq!(host.sh("ls /etc/woodward/trees"), "t.toml", "a person's files stay");
 
     // Repeat with rpm, using a database that contains no other package.
-    host.sh(&format!("{RPM} -i --nodeps /packages/woodward-0.1.0-*.rpm; {run}"));
+    host.sh(&format!("{RPM} -i --nodeps /packages/woodward-{VERSION}-*.rpm; {run}"));
     host.sh(&format!("{RPM} -e woodward"));
     assert_eq!(host.sh(left), "");
 }
@@ -120,12 +124,12 @@ fn lintian_and_rpmlint_find_no_error() {
         command.args(["units", "package", kind, "--maintainer", "site <site@packages.invalid>", "-o"]);
         build_package(command.arg(directory.path()).arg(&tree))
     };
-    for package in [package("deb", "0.1.0", directory.path()), of_tree("--deb")] {
+    for package in [package("deb", VERSION, directory.path()), of_tree("--deb")] {
         let out = Command::new("lintian").args(["--allow-root", "--fail-on", "error"]).arg(package).output();
         let out = out.expect("lintian is installed");
         assert!(out.status.success(), "{}", text(&out));
     }
-    for package in [package("rpm", "0.1.0", directory.path()), of_tree("--rpm")] {
+    for package in [package("rpm", VERSION, directory.path()), of_tree("--rpm")] {
         let out = Command::new("rpmlint").arg(package).output().expect("rpmlint is installed");
         let found = text(&out);
         // Signing is left to the publisher of the package.
@@ -158,7 +162,7 @@ fn the_package_installs_and_uninstalls_on_a_minimal_system() {
         let out = Command::new(repository("tests/package-roots/make")).arg(kind).arg(&root).output();
         let out = out.expect("it can be started");
         assert!(out.status.success(), "{}", text(&out));
-        std::fs::copy(package(kind, "0.1.0", directory.path()), root.join("package")).expect("copied");
+        std::fs::copy(package(kind, VERSION, directory.path()), root.join("package")).expect("copied");
         // Ignore directories, which belong to the `filesystem` package that is not installed here.
         let files = "find . -xdev ! -path './var/*' ! -type d | sort";
         let before = sh(files);
@@ -241,7 +245,7 @@ fn an_array_of_antennas_is_one_package() {
         package.args(["--var", &format!("{name}={value}")]);
     }
     build_package(package.arg(&array.tree));
-    self::package("deb", "0.1.0", &packages);
+    self::package("deb", VERSION, &packages);
     let host = Host::with_mounts("array", &packages, &[&repository("")]);
     host.sh("rm -f /usr/sbin/policy-rc.d; dpkg -i --force-depends /packages/*.deb 2>&1");
     let all = format!(
