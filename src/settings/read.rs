@@ -90,7 +90,9 @@ impl Sources {
         let drop_ins = |file: &PathBuf| file.with_extension("toml.d").is_dir();
         let there = |file: &&PathBuf| self.named.is_some() || file.exists() || drop_ins(file);
         let files = self.named.as_ref().map_or(self.files.as_slice(), std::slice::from_ref);
-        wrong.fatal.extend(files.iter().filter(there).map(|file| {
+        // Naming /dev/null is the usual way to ask for no settings file at all.
+        let has_settings = |file: &&PathBuf| file.as_os_str() != "/dev/null";
+        wrong.fatal.extend(files.iter().filter(there).filter(has_settings).map(|file| {
             format!(
                 "{}: this build of woodward does not read settings files; use WOODWARD_* variables or --set",
                 file.display()
