@@ -49,7 +49,42 @@ pub(crate) fn hide_value(name: &str, value: &str) -> String {
 
 /// Masks the value of a key in a tree file. `credentials` has only names and paths, whatever the names are.
 pub(crate) fn hide_key(key: &str, value: &str) -> String {
-    if key == "credentials" { value.to_owned() } else { hide_value(key, value) }
+    match key.strip_prefix("ready.headers.").or_else(|| key.strip_prefix("health.headers.")) {
+        Some(name) if is_secret_header(name) => HIDDEN.to_owned(),
+        _ if key == "credentials" => value.to_owned(),
+        _ => hide_value(key, value),
+    }
+}
+
+/// Returns whether the value of a request header is a secret. A server can expect its key in a header of any name, so
+/// only a few common headers are public.
+pub(crate) fn is_secret_header(name: &str) -> bool {
+    const PUBLIC: &[&str] = &[
+        "accept",
+        "accept-encoding",
+        "accept-language",
+        "cache-control",
+        "content-type",
+        "host",
+        "origin",
+        "user-agent",
+        "x-forwarded-for",
+        "x-forwarded-host",
+        "x-forwarded-proto",
+    ];
+    !PUBLIC.iter().any(|public| name.eq_ignore_ascii_case(public))
+}
+
+/// Returns whether a line of a tree file may contain the value of a request header. `before` is the text of the file up
+/// to a position in that line.
+pub(crate) fn may_show_headers(before: &str, line: &str) -> bool {
+    let has_key = line.match_indices("headers").any(|(at, key)| {
+        (at == 0 || line[..at].ends_with([' ', '\t', '.', ',', '{']))
+            && line[at + key.len()..].trim_start().starts_with(['=', '.'])
+    });
+    let opens = |line: &str| line.contains(".headers]") || line.ends_with('{') && line.contains("headers");
+    let mut lines = before.lines().rev().map(str::trim);
+    has_key || lines.find(|line| line.starts_with(['[', '}']) || opens(line)).is_some_and(opens)
 }
 
 /// Masks every string in a JSON value.

@@ -13,6 +13,7 @@ use super::params::Params;
 use super::server::{Path, Response, ServerState, State, json, resolve_one, run_blocking};
 use super::siblings;
 use crate::os::clock;
+use crate::plan::probe_options::ProbeOptions;
 use crate::plan::resources::LIMITS;
 use crate::plan::{Check, Health, Plan, WorkerPlan};
 use crate::record::condition::{Conditions, Status};
@@ -164,13 +165,14 @@ impl<'a> ChildPlan<'a> {
                         .map(|time| format!("; counts only runs shorter than {}", span(time)));
                     say("limit", text + &counts.unwrap_or_default());
                 }
-                if let Some(probe) = self.worker.and_then(|worker| worker.ready.as_ref()) {
+                if let Some((plan, probe)) = self.worker.and_then(|plan| Some((plan, plan.ready.as_ref()?))) {
+                    let options = plan.probing().ready.describe();
                     let within = worker.ready.within.map(|time| format!(", within {}", span(time)));
-                    say("ready", format!("{}{}", fact::probe(probe), within.unwrap_or_default()));
+                    say("ready", format!("{}{options}{}", fact::probe(probe), within.unwrap_or_default()));
                 }
             }
-            if let Some(health) = self.worker.and_then(|worker| worker.health.as_ref()) {
-                say("checks", describe_health_check(health));
+            if let Some((plan, health)) = self.worker.and_then(|plan| Some((plan, plan.health.as_ref()?))) {
+                say("checks", describe_health_check(health, plan.probing()));
             }
             if let Some(worker) = self.worker.filter(|worker| !worker.credentials.is_empty()) {
                 let sources = worker
@@ -230,13 +232,14 @@ fn restart_type_name(restart: &spec::Restart) -> String {
 }
 
 /// Describes a health check, such as `tcp 127.0.0.1:3201 every 10s, 3 misses`.
-fn describe_health_check(health: &Health) -> String {
+fn describe_health_check(health: &Health, options: &ProbeOptions) -> String {
     let what = match &health.check {
         Check::Watchdog(time) => return format!("watchdog {}", span(*time)),
-        Check::Probe(probe) => fact::probe(probe),
+        Check::Probe(probe) => fact::probe(probe) + &options.health.describe(),
         Check::Fresh { path, max_age } => format!("{} written within {}", path.display(), span(*max_age)),
     };
-    format!("{what} every {}, {} misses", span(health.every), health.misses)
+    let retry = options.retry_every.map(|time| format!(" ({} after a miss)", span(time))).unwrap_or_default();
+    format!("{what} every {}{retry}, {} misses", span(health.every), health.misses)
 }
 
 /// Returns the last runs of `path` itself, reconstructed from its events.

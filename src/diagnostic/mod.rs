@@ -240,7 +240,11 @@ impl Report {
             diagnostic.place = Some(self.sources.place(span));
             diagnostic.excerpt = (severity == Severity::Error)
                 .then(|| self.sources.line(span))
-                .filter(|(line, _)| line.len() <= MAX_EXCERPT);
+                .filter(|(line, _)| line.len() <= MAX_EXCERPT)
+                .filter(|(line, _)| {
+                    let before = self.sources.text(Span { start: 0, end: span.start, ..span });
+                    !crate::secrets::may_show_headers(before, line)
+                });
         }
         self.diagnostics.push((span, diagnostic));
         let last = self.diagnostics.len() - 1;

@@ -63,7 +63,7 @@ pub(crate) mod real {
     use tokio_rustls::rustls::client::danger::{
         HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
     };
-    use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
+    use tokio_rustls::rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
     use tokio_rustls::rustls::crypto::ring;
     use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
     use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -136,6 +136,26 @@ pub(crate) mod real {
             Ok(Tls(TlsConnector::from(Arc::new(config))))
         }
 
+        /// Returns a client that accepts any server certificate.
+        pub(crate) fn unverified() -> Result<Tls, TlsError> {
+            let provider = Arc::new(ring::default_provider());
+            let verifier = AcceptAny(provider.signature_verification_algorithms.supported_schemes());
+            let config = ClientConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()
+                .map_err(|error| unusable(Path::new("ring"), error))?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(verifier));
+            Ok(Tls(TlsConnector::from(Arc::new(config.with_no_client_auth()))))
+        }
+
+        /// Returns a client that verifies the certificate on every connection. A resumed session would hide a
+        /// certificate that has expired or been replaced.
+        pub(crate) fn without_resumption(self) -> Tls {
+            let mut config = ClientConfig::clone(self.0.config());
+            config.resumption = Resumption::disabled();
+            Tls(TlsConnector::from(Arc::new(config)))
+        }
+
         /// Performs the TLS handshake. The server's certificate must be valid for `host`, a name or an IP
         /// address.
         pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
@@ -198,6 +218,68 @@ pub(crate) mod real {
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
             self.standard.supported_verify_schemes()
         }
+    }
+
+    /// Accepts any server. Signatures are not checked either, because they prove nothing about a certificate that
+    /// anyone could have made. The field lists the signature schemes to offer.
+    #[derive(Debug)]
+    struct AcceptAny(Vec<SignatureScheme>);
+
+    impl ServerCertVerifier for AcceptAny {
+        fn verify_server_cert(
+            &self,
+            _: &CertificateDer<'_>,
+            _: &[CertificateDer<'_>],
+            _: &ServerName<'_>,
+            _: &[u8],
+            _: UnixTime,
+        ) -> Result<ServerCertVerified, Error> {
+            Ok(ServerCertVerified::assertion())
+        }
+
+        fn verify_tls12_signature(
+            &self,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            Ok(HandshakeSignatureValid::assertion())
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            Ok(HandshakeSignatureValid::assertion())
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.0.clone()
+        }
+    }
+
+    /// Explains why the handshake with the server `name` failed. Returns `None` if the cause is not in TLS.
+    pub(crate) fn describe_handshake_error(error: &io::Error, name: &str) -> Option<String> {
+        use CertificateError::*;
+        let why = match error.get_ref()?.downcast_ref::<Error>()? {
+            Error::InvalidCertificate(why) => why,
+            Error::InvalidMessage(_) => return Some("the response is not TLS".to_owned()),
+            other => return Some(format!("the TLS handshake failed: {other}")),
+        };
+        Some(match why {
+            Expired | ExpiredContext { .. } => "the certificate has expired".to_owned(),
+            NotValidYet | NotValidYetContext { .. } => "the certificate is not valid yet".to_owned(),
+            NotValidForName | NotValidForNameContext { .. } => {
+                format!("the certificate is not valid for the name {name}")
+            }
+            UnknownIssuer => "the certificate has an unknown issuer".to_owned(),
+            Other(why) if why.to_string() == "CaUsedAsEndEntity" => {
+                "the certificate has an unknown issuer: it is self-signed or belongs to a CA".to_owned()
+            }
+            other => format!("the certificate is invalid: {other}"),
+        })
     }
 
     fn unusable(file: &Path, error: impl std::fmt::Display) -> TlsError {

@@ -82,6 +82,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         calm_ends,
         stop,
         health,
+        probe_options: _,
         reload,
         resources,
         sandbox,
@@ -149,7 +150,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     record(*separate_errors != new.separate_errors || *error_output != new.error_output, "stderr", Restart);
     record(*credentials != new.credentials, "credentials", Restart);
     record(*log_rate_limit != new.log_rate_limit, "log_rate_limit", Restart);
-    record(*ready != new.ready, "ready", NextStart);
+    record(*ready != new.ready || old.probing().ready != new.probing().ready, "ready", NextStart);
     record(*bound != new.bound, "failover.isolate", Restart);
     record(*listen != new.listen, "listen", Restart);
     record(*lazy != new.lazy, "lazy", Restart);
@@ -162,7 +163,8 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         health.as_ref().is_some_and(|health| matches!(health.check, Check::Watchdog(_)))
     };
     let told = watchdog(health) || watchdog(&new.health);
-    record(*health != new.health, "health", if told { Restart } else { Now });
+    let differs = *health != new.health || !old.probing().has_same_health(new.probing());
+    record(differs, "health", if told { Restart } else { Now });
     record(*reload != new.reload, "reload", Now);
     for limit in LIMITS.iter() {
         let differs = resources.text(limit.key) != new.resources.text(limit.key);

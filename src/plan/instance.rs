@@ -31,6 +31,8 @@ pub fn instantiate(template: &WorkerPlan, args: &[(String, String)]) -> Result<W
         let near = near.map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
         return Err(format!("{} takes no argument `{name}`{near}", template.path));
     }
+    plan.probing().ready.check_headers()?;
+    plan.probing().health.check_headers()?;
     Ok(plan)
 }
 
@@ -121,6 +123,11 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
         Some(Check::Probe(asked)) => for_each_probe_string(asked, fill, &path),
         Some(Check::Fresh { path: file, .. }) => path(file, fill),
         Some(Check::Watchdog(_)) | None => {}
+    }
+    for options in plan.probe_options.iter_mut().flat_map(|options| [&mut options.ready, &mut options.health])
+    {
+        options.headers.iter_mut().for_each(|(_, value)| fill(value));
+        options.ca_file.iter_mut().for_each(|file| path(file, fill));
     }
     if let Some(Reload::Command(command)) = &mut plan.reload {
         command.iter_mut().for_each(&mut *fill);

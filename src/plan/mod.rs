@@ -14,6 +14,7 @@ pub mod failover;
 mod instance;
 pub mod outline;
 pub mod patience;
+pub(crate) mod probe_options;
 pub mod programs;
 pub mod resources;
 pub mod sandbox;
@@ -187,6 +188,8 @@ pub struct WorkerPlan {
     pub stop: Stop,
     /// The health check.
     pub health: Option<Health>,
+    /// Further settings of `ready` and `health`, if any is set.
+    pub probe_options: Option<Box<probe_options::ProbeOptions>>,
     /// How `woodward reload` makes the service reread its configuration.
     pub reload: Option<Reload>,
     /// The names, never the values, of the variables that came from an `environment_file`.
@@ -438,7 +441,7 @@ pub enum Probe {
     Unix(PathBuf),
     /// An HTTP GET returns `status`, or any 2xx or 3xx status if none is given.
     Http {
-        /// The URL, of the form `http://host:port/path`.
+        /// The URL, of the form `http://host:port/path`. With the features `full` and `tls`, it can begin with `https://`.
         url: String,
         /// The required status code.
         status: Option<u16>,

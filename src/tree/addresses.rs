@@ -44,20 +44,24 @@ pub fn http(text: &str) -> Result<String, Misread> {
     if parts(text.split_once("://").map_or(text, |(_, rest)| rest)).0.contains('@') {
         // The message leaves the URL out, because it probably contains a password.
         return Err(Misread::new(
-            "an http probe cannot send a user name or password; use an `exec` probe such as curl".to_owned(),
+            "the URL of a probe cannot contain a user name or password; set `Authorization` in `headers`"
+                .to_owned(),
         ));
     }
-    if let Some(rest) = text.strip_prefix("https://") {
+    if let Some(rest) =
+        text.strip_prefix("https://").filter(|_| !cfg!(all(feature = "full", feature = "tls")))
+    {
         let (host, _) = parts(rest);
         let address = if has_port(&host) { host } else { format!("{host}:443") };
         let address = tcp(&address).ok().filter(|_| !rest.starts_with(['/', ':']));
-        return Err(wrong("cannot be probed: only plain http is supported").instead(address).under("tcp"));
+        let why = "cannot be probed: this build of woodward has no TLS support";
+        return Err(wrong(why).instead(address).under("tcp"));
     }
-    let Some(rest) = text.strip_prefix("http://") else {
+    let Some((scheme @ ("http" | "https"), rest)) = text.split_once("://") else {
         if !text.contains("://") && !text.starts_with('/') && has_port(&parts(text).0) {
             return http(&format!("http://{text}"));
         }
-        return Err(wrong("does not begin with http://"));
+        return Err(wrong("does not begin with http:// or https://"));
     };
     let (host, path) = parts(rest);
     if path.contains(|c: char| c == ' ' || c.is_control()) {
@@ -67,7 +71,7 @@ pub fn http(text: &str) -> Result<String, Misread> {
         return Ok(text.to_owned());
     }
     match tcp(&host) {
-        Ok(address) if has_port(&host) => Ok(format!("http://{address}{path}")),
+        Ok(address) if has_port(&host) => Ok(format!("{scheme}://{address}{path}")),
         _ => Err(wrong("has no valid host and port")),
     }
 }
@@ -142,8 +146,11 @@ mod tests {
             ("http://[::1]/x", "http://[::1]/x"),
             ("localhost:80/health", "http://localhost:80/health"),
             ("http://:80/health", "http://127.0.0.1:80/health"),
-            ("https://localhost:8443/", "tcp = localhost:8443"),
+            #[cfg(all(feature = "full", feature = "tls"))]
+            ("https://:8443/", "https://127.0.0.1:8443/"),
+            #[cfg(not(all(feature = "full", feature = "tls")))]
             ("https://localhost/x", "tcp = localhost:443"),
+            ("https://user:password@a/", "wrong"),
             ("/health", "wrong"),
             ("http:///x", "wrong"),
             ("http://a:99999/", "wrong"),

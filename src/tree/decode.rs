@@ -12,6 +12,7 @@ use super::addresses;
 use super::decoded::{DecodedEntry, DecodedTable, TypedValue};
 use super::health;
 use super::hints;
+use super::http_options;
 use super::keys::{self, Key, Keys, Kind};
 use super::shorthand;
 use super::sockets;
@@ -110,6 +111,9 @@ pub fn value(
             decoder.table(value, keys, at).map(TypedValue::Table)
         }
         Kind::ChoiceOrTable(words, _) | Kind::Choice(words) => decoder.choice(words),
+        Kind::Environment if key.name == "headers" => {
+            http_options::decode_headers(decoder.vars, value, context)
+        }
         Kind::Environment => decoder.environment(at),
         Kind::Id => decoder.id(),
         Kind::Text | Kind::Path => decoder.text().map(TypedValue::Text),
@@ -663,6 +667,9 @@ impl Decoder<'_, '_> {
                 let message =
                     format!("`{}` takes one probe, and `{}` is already set", self.key.name, first.key);
                 self.vars.report.error(second.key_span, message);
+            }
+            if whole {
+                http_options::check(self.vars, settings);
             }
             for (detail, probe) in keys::PROBE_DETAILS {
                 if let Some(entry) = written.entry(detail).filter(|_| whole && !written.has(probe)) {

@@ -138,6 +138,10 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
     let external = External { provider: provider(settings), lost_timeout: settings.duration("lost_timeout") };
     // Without a health check, nothing would notice that the external service has gone.
     let repeated = whole.ready.clone().filter(|probe| probe.repeats() && settings.get("health").is_none());
+    let mut probe_options = whole.probe_options;
+    if let (Some(options), Some(_)) = (&mut probe_options, &repeated) {
+        options.health = options.ready.clone();
+    }
     let health = whole.health.or_else(|| repeated.map(health::with_defaults));
     let runs_commands = matches!(whole.ready, Some(Probe::Exec(_)))
         || matches!(health, Some(Health { check: Check::Probe(Probe::Exec(_)), .. }));
@@ -148,6 +152,7 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
         output: Output::Null,
         ready: whole.ready,
         health,
+        probe_options,
         ..WorkerPlan::default()
     };
     if !runs_commands {

@@ -6,7 +6,7 @@
 //!   an error, because the author clearly wanted a check.
 //! * `class` is a preset for `every`, taken from the Grid paper. If both are set at different levels, the
 //!   innermost one wins.
-//! * A watchdog is not probed, so `every`, `timeout` and `misses` do not apply to it.
+//! * A watchdog is not probed, so `every`, `retry_every`, `timeout` and `misses` do not apply to it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,10 +14,12 @@ use std::time::Duration;
 use woodward_engine::spec::Shutdown;
 
 use super::decoded::{DecodedTable, TypedValue};
+use super::http_options;
 use super::keys;
 use super::supervisor;
 use super::value::{Data, Table, Value};
 use super::variables::Variables;
+use crate::plan::probe_options::ProbeOptions;
 use crate::plan::{Check, Health, Probe, Reload};
 
 /// The check interval of each `class`.
@@ -68,6 +70,32 @@ pub fn read_health(
     })
 }
 
+/// Returns the options of a service's readiness probe and health check. `at` resolves a path.
+pub fn read_options(
+    settings: &DecodedTable,
+    ready: Option<&Probe>,
+    health: Option<&Health>,
+    at: impl Fn(&str) -> PathBuf,
+) -> Option<Box<ProbeOptions>> {
+    let http = |key: &str| {
+        let table = settings.table(key).filter(|table| table.get("http").is_some())?;
+        Some(http_options::read(table, &at))
+    };
+    let mut options = ProbeOptions::default();
+    if matches!(ready, Some(Probe::Http { .. })) {
+        options.ready = http("ready").unwrap_or_default();
+    }
+    if let Some(health) = health.filter(|health| !matches!(health.check, Check::Watchdog(_))) {
+        if matches!(health.check, Check::Probe(Probe::Http { .. })) {
+            options.health = http("health").unwrap_or_else(|| options.ready.clone());
+        }
+        // An inherited `retry_every` must not slow down a service that is checked more often than that.
+        let retry_every = settings.table("health").and_then(|table| table.duration("retry_every"));
+        options.retry_every = retry_every.filter(|time| *time < health.every);
+    }
+    options.boxed()
+}
+
 /// Returns the stop timeout for an unhealthy service, if it overrides the service's `shutdown`.
 pub fn shutdown(settings: &DecodedTable) -> Option<Shutdown> {
     let written = settings.table("health")?.get("shutdown")?;
@@ -91,7 +119,7 @@ pub fn check_health_table(vars: &mut Variables, written: &Table, settings: &Deco
         report
             .error(class.key_span, "`class` and `every` cannot both be set: `class` is a preset for `every`");
     }
-    for key in ["every", "timeout", "max_age", "watchdog"] {
+    for key in ["every", "retry_every", "timeout", "max_age", "watchdog"] {
         if let (Some(Duration::ZERO), Some(span)) = (settings.duration(key), settings.span(key)) {
             report.error(span, format!("`{key}` cannot be \"0ms\""));
         }
@@ -142,7 +170,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
             ));
     }
     if let (Some(_), Some(written)) = (table.get("watchdog"), entry.value.table()) {
-        for key in ["every", "class", "timeout", "misses"] {
+        for key in ["every", "retry_every", "class", "timeout", "misses"] {
             if let Some(entry) = written.entry(key) {
                 vars.report.error(
                     entry.key_span,

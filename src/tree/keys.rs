@@ -669,6 +669,21 @@ pub const RATE: &[Key] = &[
     key("per", Kind::Duration, "1s", "The length of the interval."),
 ];
 
+const HEADERS: Key = key(
+    "headers",
+    Kind::Environment,
+    "",
+    "With http: request headers, as names and values. Host also sets the name that the certificate must have.",
+);
+const CA_FILE: Key = key(
+    "ca_file",
+    Kind::Path,
+    "",
+    "With an https URL: a PEM file with the CA certificates to trust. Default: those of the system.",
+);
+const INSECURE_SKIP_VERIFY: Key =
+    key("insecure_skip_verify", Kind::Boolean, "", "With an https URL: accept any server certificate.");
+
 /// Keys of `ready`.
 pub const READY: &[Key] = &[
     key("notify", Kind::OnlyTrue, "", "Ready when the service sends READY=1 to NOTIFY_SOCKET."),
@@ -682,6 +697,9 @@ pub const READY: &[Key] = &[
         "Ready when a GET request returns 2xx or 3xx, or the code given in status.",
     ),
     key("status", Kind::Integer(100, 599), "", "With http: the required status code."),
+    HEADERS,
+    CA_FILE,
+    INSECURE_SKIP_VERIFY,
     key("exec", Kind::Command, "", "Ready when this command exits with 0."),
     key("log", Kind::Text, "", "Ready when a line of output contains this text."),
     key("file", Kind::Path, "", "Ready when this file is written after the start."),
@@ -717,7 +735,14 @@ pub const PROBES: &[&str] =
 pub const REPEATABLE_PROBES: &[&str] = &["tcp", "unix", "http", "exec", "corbaloc"];
 
 /// The keys that apply only to one probe, each with that probe's key.
-pub const PROBE_DETAILS: &[(&str, &str)] = &[("status", "http"), ("contains", "file"), ("max_age", "file")];
+pub const PROBE_DETAILS: &[(&str, &str)] = &[
+    ("status", "http"),
+    ("headers", "http"),
+    ("ca_file", "http"),
+    ("insecure_skip_verify", "http"),
+    ("contains", "file"),
+    ("max_age", "file"),
+];
 
 /// Keys of `health`.
 pub const HEALTH: &[Key] = &[
@@ -730,6 +755,9 @@ pub const HEALTH: &[Key] = &[
         "Healthy if a GET request returns 2xx or 3xx, or the code given in status.",
     ),
     key("status", Kind::Integer(100, 599), "", "With http: the required status code."),
+    HEADERS,
+    CA_FILE,
+    INSECURE_SKIP_VERIFY,
     key("exec", Kind::Command, "", "Healthy if this command exits with 0."),
     key("corbaloc", Kind::Corbaloc, "", "Healthy if this CORBA object exists."),
     key("file", Kind::Path, "", "Healthy if this file is no older than max_age."),
@@ -747,6 +775,12 @@ pub const HEALTH: &[Key] = &[
         "A preset for the check interval (`every`): critical is 20s, not_so_critical is 40s and not_critical is 60s.",
     ),
     key("every", Kind::Duration, "10s", "The interval between checks."),
+    key(
+        "retry_every",
+        Kind::Duration,
+        "",
+        "A shorter interval between checks that applies after a failed check. Default: the same as every.",
+    ),
     key("timeout", Kind::Duration, "3s", "The timeout for one check."),
     key(
         "misses",

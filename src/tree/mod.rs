@@ -32,6 +32,7 @@ pub mod failover;
 pub mod files;
 mod health;
 mod hints;
+mod http_options;
 pub(crate) mod keys;
 mod layers;
 mod paths;

@@ -21,6 +21,8 @@ const PATHS: &[&str] = &[
     "stderr.file",
     "ready.unix",
     "ready.file",
+    "ready.ca_file",
+    "health.ca_file",
     "health.unix",
     "health.file",
     "listen.unix",

@@ -99,6 +99,7 @@ pub fn worker(
             output: Output::Null,
             ready: plan.ready,
             health: plan.health,
+            probe_options: plan.probe_options,
             ..WorkerPlan::default()
         };
     }
@@ -233,6 +234,7 @@ fn build_plan(
     let ready = ready.or_else(|| stands.then_some(Probe::Notify));
     let directories: Vec<PathBuf> =
         settings.strings("directories").unwrap_or_default().iter().map(|path| at(path)).collect();
+    let health = health::read_health(settings, ready.as_ref(), health_probe, at).filter(|_| !oneshot);
     let error_output = error_output(settings, at);
     let after_stop = after_stop(settings, unit.as_deref());
     WorkerPlan {
@@ -280,7 +282,8 @@ fn build_plan(
         resources: Resources::of(settings),
         listen: sockets::listen(settings, &id, at),
         stop: stop(settings.table("stop")),
-        health: health::read_health(settings, ready.as_ref(), health_probe, at).filter(|_| !oneshot),
+        probe_options: health::read_options(settings, ready.as_ref(), health.as_ref(), at),
+        health,
         reload: health::reload(settings),
         ready,
         secret_names: environment.iter().filter_map(secret).collect(),

@@ -86,6 +86,13 @@ fn push_written(
         match &setting.typed {
             // `record_environment` lists the variables.
             TypedValue::Pairs(_) if setting.key == "environment" => {}
+            // Each header is a key of its own, so that only the secret ones are masked.
+            TypedValue::Pairs(headers) if setting.key == "headers" => {
+                for (name, value) in headers {
+                    let (key, place) = (format!("{key}.{name}"), Some(sources.place(setting.span)));
+                    list.push(WrittenKey { path: path.to_owned(), key, value: quoted(value), place });
+                }
+            }
             TypedValue::Table(table) => push_written(list, sources, path, table, &format!("{key}.")),
             typed => {
                 let (value, place) = (typed.to_string(), Some(sources.place(setting.span)));

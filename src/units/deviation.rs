@@ -42,7 +42,7 @@ pub enum Deviation {
     LogFile,
     /// journald scales its rate limit with the free disk space, and files have no rate limit.
     LogRate,
-    /// Values from an environment file can be read in the unit and over D-Bus.
+    /// Values from an environment file, or secret headers of a probe, can be read in the unit and over D-Bus.
     SecretInUnit,
     /// systemd does not number starts.
     NoGeneration,
@@ -228,7 +228,9 @@ impl Deviation {
             Deviation::LogRate => {
                 "journald allows more lines than `log_rate_limit` when more disk space is free. The limit does not apply to log files."
             }
-            Deviation::SecretInUnit => "Values from an environment_file are copied into the unit.",
+            Deviation::SecretInUnit => {
+                "Values from an environment_file, or secret headers of a probe, are copied into the unit."
+            }
             Deviation::NoGeneration => "WOODWARD_GENERATION is not set.",
             Deviation::UserManager => {
                 "A user's systemd instance cannot change the user, raise priorities or grant capabilities."

@@ -22,6 +22,7 @@ pub mod manifest;
 pub mod model;
 pub mod names;
 pub mod native;
+mod probe_options;
 pub mod read;
 pub mod readiness;
 mod refuse;

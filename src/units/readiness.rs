@@ -23,7 +23,8 @@ use std::time::Duration;
 
 use woodward_engine::spec::{self, Kind, Shutdown};
 
-use super::{Deviates, Deviation, Options, Section, Unit, escape};
+use super::{Deviates, Deviation, Options, Section, Unit, escape, probe_options};
+use crate::plan::probe_options::{HttpOptions, ProbeOptions};
 use crate::plan::{Check, Health, Probe, WorkerPlan};
 use crate::tree::{self, units};
 
@@ -115,6 +116,7 @@ pub fn lines(
             ),
         });
     }
+    probe_options::add_headers(unit, plan, deviates);
     add_readiness_probe(unit, plan, worker, form, options);
     add_health_check(unit, plan, child, form, options, deviates);
 }
@@ -141,10 +143,14 @@ pub fn wrap(plan: &WorkerPlan, child: &spec::Child, options: &Options, command: 
         return command.to_vec();
     }
     let mut words = ready_command(options);
-    words.extend(plan.ready.iter().flat_map(|probe| probe_args("", probe)));
+    words.extend(plan.ready.iter().flat_map(|probe| probe_args("", probe, &plan.probing().ready)));
     words.extend(settle_args(worker));
     if plan.after_ready.is_empty() {
-        words.extend(helper_health_check(plan, form).iter().flat_map(|health| health_check_args(health)));
+        words.extend(
+            helper_health_check(plan, form)
+                .iter()
+                .flat_map(|health| health_check_args(health, plan.probing())),
+        );
     }
     add_secret_flags(plan, &mut words);
     words.push("--".to_owned());
@@ -202,14 +208,16 @@ fn add_readiness_probe(
     match form {
         Detection::Polled => {
             let mut words = ready_command(options);
-            words.extend(plan.ready.iter().flat_map(|probe| probe_args("", probe)));
+            words.extend(plan.ready.iter().flat_map(|probe| probe_args("", probe, &plan.probing().ready)));
             words.extend(
                 worker.ready.within.iter().flat_map(|time| ["--within".to_owned(), units::show(*time)]),
             );
             words.extend(settle_args(worker));
             if plan.after_ready.is_empty() {
                 words.extend(
-                    helper_health_check(plan, form).iter().flat_map(|health| health_check_args(health)),
+                    helper_health_check(plan, form)
+                        .iter()
+                        .flat_map(|health| health_check_args(health, plan.probing())),
                 );
             }
             add_secret_flags(plan, &mut words);
@@ -282,7 +290,7 @@ fn add_health_check(
         .filter(|_| form == Detection::BySystemd || !plan.after_ready.is_empty())
     {
         let mut words = ready_command(options);
-        words.extend(health_check_args(health));
+        words.extend(health_check_args(health, plan.probing()));
         add_secret_flags(plan, &mut words);
         let rule = "runs the health checks, and reports a failure through systemd's watchdog";
         unit.set(Section::Service, "ExecStartPost", escape::command("", &words), "health", rule);
@@ -345,7 +353,7 @@ fn settle_args(worker: &spec::Worker) -> Vec<String> {
 
 /// Returns the `woodward ready` arguments for a probe. `of` is the prefix of each option name: empty or
 /// `health-`.
-fn probe_args(of: &str, probe: &Probe) -> Vec<String> {
+fn probe_args(of: &str, probe: &Probe, options: &HttpOptions) -> Vec<String> {
     let one = |name: &str, value: String| vec![format!("--{of}{name}={value}")];
     match probe {
         Probe::Notify => Vec::new(),
@@ -355,6 +363,7 @@ fn probe_args(of: &str, probe: &Probe) -> Vec<String> {
         Probe::Http { url, status } => {
             let mut words = one("http", url.clone());
             words.extend(status.iter().flat_map(|status| one("status", status.to_string())));
+            words.extend(probe_options::arguments(of, options));
             words
         }
         Probe::Exec(command) => {
@@ -384,9 +393,9 @@ fn as_shell_script(command: &[String]) -> String {
 }
 
 /// Returns the `woodward ready` arguments for a health check.
-fn health_check_args(health: &Health) -> Vec<String> {
+fn health_check_args(health: &Health, options: &ProbeOptions) -> Vec<String> {
     let mut words = match &health.check {
-        Check::Probe(probe) => probe_args("health-", probe),
+        Check::Probe(probe) => probe_args("health-", probe, &options.health),
         Check::Fresh { path, max_age } => {
             vec![format!("--health-file={}", path.display()), "--max-age".to_owned(), units::show(*max_age)]
         }
@@ -402,6 +411,9 @@ fn health_check_args(health: &Health) -> Vec<String> {
     .filter(|_| asked)
     {
         words.extend([name.to_owned(), value]);
+    }
+    if let Some(time) = options.retry_every {
+        words.extend(["--retry-every".to_owned(), units::show(time)]);
     }
     if !health.start_after.is_zero() {
         words.extend(["--start-after".to_owned(), units::show(health.start_after)]);

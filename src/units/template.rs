@@ -34,6 +34,8 @@ const USER_TEXT_KEYS: &[&str] = &[
     "environment",
     "ready.exec",
     "health.exec",
+    "ready.headers",
+    "health.headers",
     "description",
 ];
 /// The systemd keys in which `%i` is expanded.

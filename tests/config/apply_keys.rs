@@ -121,6 +121,9 @@ worker | log_rate_limit.lines | restart | | log_rate_limit.lines = 9
 worker | log_rate_limit.per | restart | log_rate_limit.lines = 9 | log_rate_limit = { lines = 9, per = "9s" }
 worker | ready.* | next_start | | ready = { KEY }
 worker | ready.status | next_start | | ready = { http = "http://127.0.0.1:9/", status = 204 }
+worker | ready.headers | next_start | ready.http = "https://127.0.0.1:9/" | ready = { http = "https://127.0.0.1:9/", headers = { Accept = "x" } }
+worker | ready.ca_file | next_start | ready.http = "https://127.0.0.1:9/" | ready = { http = "https://127.0.0.1:9/", ca_file = "/x" }
+worker | ready.insecure_skip_verify | next_start | ready.http = "https://127.0.0.1:9/" | ready = { http = "https://127.0.0.1:9/", insecure_skip_verify = true }
 worker | ready.contains | next_start | | ready = { file = "x", contains = "y" }
 worker | health.* | now | health.exec = "true" | health = { exec = "true", KEY }
 worker | health.exec | now | | health.exec = "true"
@@ -128,6 +131,9 @@ worker | health.tcp | now | | health.tcp = "127.0.0.1:9"
 worker | health.unix | now | | health.unix = "x"
 worker | health.http | now | | health.http = "http://127.0.0.1:9/"
 worker | health.status | now | | health = { http = "http://127.0.0.1:9/", status = 204 }
+worker | health.headers | now | health.http = "https://127.0.0.1:9/" | health = { http = "https://127.0.0.1:9/", headers = { Accept = "x" } }
+worker | health.ca_file | now | health.http = "https://127.0.0.1:9/" | health = { http = "https://127.0.0.1:9/", ca_file = "/x" }
+worker | health.insecure_skip_verify | now | health.http = "https://127.0.0.1:9/" | health = { http = "https://127.0.0.1:9/", insecure_skip_verify = true }
 worker | health.corbaloc | now | | health.corbaloc = "corbaloc::127.0.0.1:9/x"
 worker | health.file | now | | health = { file = "x", max_age = "1h" }
 worker | health.max_age | now | health = { file = "x", max_age = "1h" } | health = { file = "x", max_age = "2h" }
@@ -159,7 +165,7 @@ immediate = 9; first = "9s"; factor = 9; max = "9s"; jitter = "9%"; reset_after 
 exhausted = "escalate"; retry_after = "9s"; min_uptime = "9s"; max_size = "9M"; keep = 9; user = "nobody"; group = 1; mode = "0600"; stamp = "time"
 notify = true; fd = 9; tcp = "127.0.0.1:9"; unix = "x"; http = "http://127.0.0.1:9/"; exec = "true"; log = "x"; file = "x"
 corbaloc = "corbaloc::127.0.0.1:9/x"; within = "9s"; settle = "9s"; class = "critical"; every = "9s"; timeout = "2s"; misses = 9
-start_after = "9s"; shutdown = "9s"; command = "true"; signal = "SIGUSR1"; name = "other"; backlog = 9; lazy = true
+retry_every = "2s"; start_after = "9s"; shutdown = "9s"; command = "true"; signal = "SIGUSR1"; name = "other"; backlog = 9; lazy = true
 mounts = ["/usr:/x"]; ports = ["9:9"]; network = "none"; read_only = true; options = ["--x"]
 "#;
 

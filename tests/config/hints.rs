@@ -209,7 +209,7 @@ fn hints_turn_the_syntax_of_other_tools_into_a_valid_tree() {
         "output = \"/var/log/web.log\"",
         "ready = \"http://127.0.0.1:80/\"",
         "ready.tcp = \"localhost:8080/health\"",
-        "ready = { http = \"https://localhost/\" }",
+        "health = { tcp = \"127.0.0.1:80\", fastinter = \"2s\" }",
         "health = 8080",
         "reload = \"HUP\"",
         "stop = \"SIGINT\"",

@@ -258,7 +258,10 @@ impl Dispatcher {
         let row = self.engine.find(&worker.path).and_then(|id| self.engine.row(id));
         row.is_some_and(|row| {
             let plan = row.key.and_then(|key| self.table.worker(key)).map(|entry| &entry.plan);
-            row.state == State::Starting && plan.is_some_and(|plan| plan.ready != worker.ready)
+            row.state == State::Starting
+                && plan.is_some_and(|plan| {
+                    plan.ready != worker.ready || plan.probing().ready != worker.probing().ready
+                })
         })
     }
 

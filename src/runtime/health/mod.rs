@@ -139,7 +139,8 @@ impl HealthMonitor {
         secrets: &[String],
     ) -> Option<Box<Watched>> {
         let health = effective_check(plan.health.as_ref(), announced)?;
-        let watch = Watch::new(&health, self.watches_started, clock::now());
+        let watch =
+            Watch::new(&health, self.watches_started, clock::now()).retrying(plan.probing().retry_every);
         self.watches_started = self.watches_started.wrapping_add(1);
         self.schedule.set(generation, None, Some(watch.next_due()));
         Some(Box::new(Watched {
@@ -270,9 +271,7 @@ impl HealthMonitor {
         let mut outcomes = Vec::new();
         for todo in todo {
             match todo {
-                WatchAction::StartCheck(n) => {
-                    watched.running_check = Some(spawn_check(worker, health, &watched.last_observation, n))
-                }
+                WatchAction::StartCheck(n) => watched.running_check = Some(spawn_check(worker, watched, n)),
                 WatchAction::CancelCheck => {
                     if let Some(asking) = watched.running_check.take() {
                         asking.abort();
@@ -331,7 +330,7 @@ impl Watched {
 
     /// Returns whether `plan` has the health check that this watch was started with.
     pub(super) fn matches_plan(&self, plan: &WorkerRef) -> bool {
-        self.plan.health == plan.health
+        self.plan.health == plan.health && self.plan.probing().has_same_health(plan.probing())
     }
 
     fn record_success(&mut self) {
@@ -385,16 +384,12 @@ pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
 }
 
 /// Runs check number `n` in a task, which sends the result to the dispatcher.
-fn spawn_check(
-    worker: &Arc<WorkerState>,
-    health: &Health,
-    last_look: &LastObservation,
-    n: u32,
-) -> AbortHandle {
-    let (worker, check, last_look) = (worker.clone(), health.check.clone(), last_look.clone());
+fn spawn_check(worker: &Arc<WorkerState>, watched: &Watched, n: u32) -> AbortHandle {
+    let (worker, check) = (worker.clone(), watched.health.check.clone());
+    let (options, last_look) = (watched.plan.probing().health.clone(), watched.last_observation.clone());
     let task = tokio::spawn(async move {
         let answer = match &check {
-            Check::Probe(probe) => probe_once(&worker, probe).await,
+            Check::Probe(probe) => probe_once(&worker, probe, &options).await,
             Check::Fresh { path, max_age } => still_fresh(path, *max_age, &last_look).await,
             Check::Watchdog(_) => return,
         };

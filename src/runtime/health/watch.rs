@@ -14,6 +14,8 @@
 //! * An *episode* lasts from the first miss to the next success. It has at most one grace period, which
 //!   allows the same number of misses again. A service that still fails after that is unhealthy, even if it
 //!   is starved.
+//! * After a miss, checks follow each other at the retry interval, if there is one. A grace period uses the normal
+//!   interval, because its purpose is to give an overloaded host time.
 //! * Checks are *suspended* while a dependency is down. Earlier misses are forgotten, and the suspension and
 //!   the resumption are each recorded once.
 //! * While a dependency is failing its own checks, the verdict is deferred. Otherwise one hung service would
@@ -38,6 +40,9 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 /// The health state machine of one generation.
 pub(crate) struct Watch {
     every: Duration,
+    retry_every: Option<Duration>,
+    /// When the latest check started.
+    last_start: Time,
     timeout: Duration,
     misses: u32,
     /// The keep-alive interval, if the check is a watchdog.
@@ -107,6 +112,8 @@ impl Watch {
         let first = watchdog.map_or_else(|| phase.next(from, health.every), |time| from + time);
         Watch {
             every: health.every,
+            retry_every: None,
+            last_start: now,
             timeout: health.timeout,
             misses: if watchdog.is_some() { 1 } else { health.misses },
             watchdog,
@@ -119,6 +126,11 @@ impl Watch {
             suspended: false,
             last_success: now,
         }
+    }
+
+    /// Sets the interval from the start of a failed check to the start of the next one.
+    pub(crate) fn retrying(self, retry_every: Option<Duration>) -> Watch {
+        Watch { retry_every, ..self }
     }
 
     /// Returns when [`Watch::handle_due`] must be called next.
@@ -182,6 +194,7 @@ impl Watch {
         let mut todo = self.resume();
         self.checks_started = self.checks_started.wrapping_add(1);
         let n = self.checks_started;
+        self.last_start = moment.now;
         self.state = State::Checking { n, until: moment.now + self.timeout };
         todo.push(WatchAction::StartCheck(n));
         todo
@@ -211,7 +224,7 @@ impl Watch {
     pub(crate) fn check_not_run(&mut self, n: u32, now: Time) {
         if matches!(self.state, State::Checking { n: open, .. } if open == n) {
             self.timed_out = None;
-            self.state = State::Waiting(self.next_check_time(now));
+            self.state = State::Waiting(self.next_retry_time(now));
         }
     }
 
@@ -244,8 +257,9 @@ impl Watch {
 
     fn finish_failed_check(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
         self.timed_out = None;
-        self.state = State::Waiting(self.next_check_time(moment.now));
-        self.count_miss(why, moment)
+        let todo = self.count_miss(why, moment);
+        self.state = State::Waiting(self.next_retry_time(moment.now));
+        todo
     }
 
     fn count_miss(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
@@ -294,6 +308,14 @@ impl Watch {
     fn resume(&mut self) -> Vec<WatchAction> {
         let ends = std::mem::replace(&mut self.suspended, false);
         if ends { vec![WatchAction::Resumed] } else { Vec::new() }
+    }
+
+    /// Returns when the check after an unsuccessful one is due.
+    fn next_retry_time(&self, now: Time) -> Time {
+        match self.retry_every.filter(|_| self.missed > 0 && !self.grace_used) {
+            Some(interval) => (self.last_start + interval).max(now + Duration::from_millis(1)),
+            None => self.next_check_time(now),
+        }
     }
 
     fn next_check_time(&self, now: Time) -> Time {
@@ -387,6 +409,73 @@ mod tests {
         ] {
             assert_eq!(round(&mut watch, bad, plain), expected);
         }
+    }
+
+    #[test]
+    fn the_retry_interval_applies_from_a_miss_until_a_success_or_a_grace_period() {
+        let starts = |retry_every: Option<u64>, results: &[bool], pressure: &'static dyn Fn() -> Pressure| {
+            let mut watch = tcp().retrying(retry_every.map(Duration::from_secs));
+            let start = |bad: &bool| {
+                let second = watch.next_due().0 / 1000;
+                round(&mut watch, *bad, |moment| moment.pressure = pressure);
+                second
+            };
+            results.iter().map(start).collect::<Vec<_>>()
+        };
+        let results = [false, true, true, false, true, true, true];
+        assert_eq!(starts(None, &results, &|| IDLE), [10, 20, 30, 40, 50, 60, 70]);
+        assert_eq!(starts(Some(2), &results, &|| IDLE), [10, 20, 22, 24, 30, 32, 34]);
+        assert_eq!(starts(Some(2), &[true; 6], &|| PRESSED), [10, 12, 14, 20, 30, 40]);
+    }
+
+    /// Returns how long a watch takes to find a service that hangs right after a successful check.
+    fn time_to_find_a_hang(mut watch: Watch) -> Duration {
+        let hang = watch.next_due();
+        assert_eq!(round(&mut watch, false, plain), "good");
+        loop {
+            let now = watch.next_due();
+            if watch.handle_due(&at(now.0)).contains(&WatchAction::Unhealthy) {
+                return now.since(hang);
+            }
+        }
+    }
+
+    #[test]
+    fn a_hung_service_of_the_grid_site_is_gone_within_its_interval_plus_ten_seconds() {
+        use woodward_engine::spec::{Kind, Shutdown};
+        /// The time that is left for stopping the healthy dependents and starting the new process.
+        const RESTART: Duration = Duration::from_millis(1500);
+        let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("supervisors/grid.toml");
+        let plan = crate::tree::load(&file, &Default::default()).expect("it is a tree").0;
+        let (mut supervisors, mut checked) = (vec![&plan.tree.root], 0);
+        while let Some(supervisor) = supervisors.pop() {
+            for child in crate::plan::outline::children(supervisor) {
+                let spec = match &child.kind {
+                    Kind::Worker(spec) => spec,
+                    Kind::Supervisor(inner) => {
+                        supervisors.push(inner);
+                        continue;
+                    }
+                };
+                let worker = &plan.workers[spec.key.0 as usize];
+                let Some(health) = &worker.health else { continue };
+                let Shutdown::Time(stop) = spec.shutdown_if_sick.unwrap_or(child.shutdown) else {
+                    panic!("{} has no stop timeout", worker.path)
+                };
+                let evidence = worker.before_kill.as_ref().map(|hook| hook.within).unwrap_or_default();
+                for (every, limit) in [(20, 30), (40, 50), (60, 70)] {
+                    let health = Health { every: Duration::from_secs(every), ..health.clone() };
+                    for phase in 0..20 {
+                        let watch =
+                            Watch::new(&health, phase, Time(0)).retrying(worker.probing().retry_every);
+                        let total = time_to_find_a_hang(watch) + evidence + stop + RESTART;
+                        assert!(total <= Duration::from_secs(limit), "{}: {total:?}", worker.path);
+                    }
+                }
+                checked += 1;
+            }
+        }
+        assert_eq!(checked, 4);
     }
 
     #[test]

@@ -3,10 +3,11 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{NotReady, net};
+use crate::plan::probe_options::HttpOptions;
+use crate::secrets::is_secret_header;
 
 /// The longest response head that is read.
 const MAX_HEAD: usize = 32 << 10;
@@ -18,17 +19,23 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_REDIRECTS: usize = 10;
 
 /// Succeeds if a GET of `url` returns 2xx or 3xx, or exactly `status` if that is given. Redirects to the same host are followed.
-pub(crate) async fn http(url: &str, status: Option<u16>) -> Result<(), NotReady> {
-    let Some(mut target) = Target::of(url) else {
-        return Err(NotReady::new(format!("{url}: not an http:// URL")));
+pub(crate) async fn http(url: &str, status: Option<u16>, options: &HttpOptions) -> Result<(), NotReady> {
+    let Some(first) = Target::of(url) else {
+        return Err(NotReady::new(format!("{url}: not an http:// or https:// URL")));
     };
+    options.check_headers().map_err(|why| NotReady::new(format!("{url}: {why}")))?;
+    let mut target = first.clone();
     let mut what = url.to_owned();
     for _ in 0..=MAX_REDIRECTS {
         let follows =
             |got| matches!(got, 301..=303 | 307 | 308) && status.is_none_or(|wanted| wanted / 100 != 3);
-        let (got, location) =
-            get(&target, follows).await.map_err(|error| NotReady::from_io_error(&what, &error))?;
-        if let Some(next) = location.and_then(|location| target.redirected(&location)) {
+        // Another port may belong to another service.
+        let request = target.request(options, target.host_and_port().1 == first.host_and_port().1);
+        let (got, location) = get(&target, &request, options, follows)
+            .await
+            .map_err(|error| NotReady::from_io_error(&what, &error))?;
+        if let Some(next) = location.and_then(|location| target.redirected(&location, options.header("host")))
+        {
             let authority = if next.authority == target.authority { "" } else { &next.authority };
             // The query may contain a token.
             what = format!("{url}: redirected to {authority}{}", next.path_without_query());
@@ -42,8 +49,9 @@ pub(crate) async fn http(url: &str, status: Option<u16>) -> Result<(), NotReady>
 }
 
 /// The parts of a URL that a request needs.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Target {
+    is_https: bool,
     /// `host` or `host:port`.
     authority: String,
     /// The path with its query.
@@ -52,48 +60,104 @@ struct Target {
 
 impl Target {
     fn of(url: &str) -> Option<Target> {
-        let rest = url.strip_prefix("http://")?.split('#').next()?;
+        let (scheme @ ("http" | "https"), rest) = url.split('#').next()?.split_once("://")? else {
+            return None;
+        };
+        let is_https = scheme == "https";
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-        (!authority.is_empty()).then(|| Target { authority: authority.to_owned(), path })
+        (!authority.is_empty()).then(|| Target { is_https, authority: authority.to_owned(), path })
     }
 
     fn host_and_port(&self) -> (&str, &str) {
-        self.authority
-            .rsplit_once(':')
-            .filter(|(_, port)| !port.contains(']'))
-            .unwrap_or((&self.authority, "80"))
+        self.split(&self.authority)
+    }
+
+    /// Splits `host` or `host:port`. The default port is that of this URL's scheme.
+    fn split<'a>(&self, authority: &'a str) -> (&'a str, &'a str) {
+        let default = if self.is_https { "443" } else { "80" };
+        authority.rsplit_once(':').filter(|(_, port)| !port.contains(']')).unwrap_or((authority, default))
+    }
+
+    /// Returns the text of the request. The configured headers replace the default ones of the same name.
+    fn request(&self, options: &HttpOptions, with_secrets: bool) -> String {
+        let defaults = [("Host", &*self.authority), ("User-Agent", "woodward"), ("Connection", "close")];
+        let defaults = defaults.into_iter().filter(|(name, _)| options.header(name).is_none());
+        let own = options.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let mut request = format!("GET {} HTTP/1.1\r\n", self.path);
+        for (name, value) in defaults.chain(own.filter(|(name, _)| with_secrets || !is_secret_header(name))) {
+            request.extend([name, ": ", value, "\r\n"]);
+        }
+        request + "\r\n"
     }
 
     fn path_without_query(&self) -> &str {
         self.path.split('?').next().unwrap_or_default()
     }
 
-    /// Resolves a `Location` header. Returns `None` if it points to another host or another scheme.
-    fn redirected(&self, location: &str) -> Option<Target> {
+    /// Resolves a `Location` header. Returns `None` if it points to another host or another scheme. `alias` is
+    /// the configured `Host` header, which the server uses as its own name.
+    fn redirected(&self, location: &str, alias: Option<&str>) -> Option<Target> {
+        let scheme = if self.is_https { "https" } else { "http" };
         let (authority, path) = (&self.authority, self.path_without_query());
         let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
         let url = match location.as_bytes() {
             _ if location.contains(char::is_control) => return None,
             _ if has_scheme => location.to_owned(),
-            [b'/', b'/', ..] => format!("http:{location}"),
-            [b'/', ..] => format!("http://{authority}{location}"),
-            [b'?', ..] => format!("http://{authority}{path}{location}"),
-            _ => format!("http://{authority}{}/{location}", path.rsplit_once('/')?.0),
+            [b'/', b'/', ..] => format!("{scheme}:{location}"),
+            [b'/', ..] => format!("{scheme}://{authority}{location}"),
+            [b'?', ..] => format!("{scheme}://{authority}{path}{location}"),
+            _ => format!("{scheme}://{authority}{}/{location}", path.rsplit_once('/')?.0),
         };
-        let next = Target::of(&url.replace(' ', "%20"))?;
-        next.host_and_port().0.eq_ignore_ascii_case(self.host_and_port().0).then_some(next)
+        let next = Target::of(&url.replace(' ', "%20")).filter(|next| next.is_https == self.is_https)?;
+        let ((own_host, _), (host, port)) = (self.host_and_port(), next.host_and_port());
+        let alias = alias.map(|alias| self.split(alias)).filter(|(name, _)| name.eq_ignore_ascii_case(host));
+        let authority = match alias {
+            _ if next.authority == self.authority => return Some(next),
+            Some((_, alias_port)) if alias_port == port => self.authority.clone(),
+            Some(_) => format!("{own_host}:{port}"),
+            None => return host.eq_ignore_ascii_case(own_host).then_some(next),
+        };
+        Some(Target { authority, ..next })
     }
 }
 
+/// A connection with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Connects to the target. The certificate must be valid for the name that is sent in the `Host` header.
+async fn connect(target: &Target, options: &HttpOptions) -> io::Result<Box<dyn Stream>> {
+    let (host, port) = target.host_and_port();
+    let stream = net::connect(&format!("{host}:{port}")).await?;
+    if !target.is_https {
+        return Ok(Box::new(stream));
+    }
+    let name = options.header("host").map_or(host, |alias| target.split(alias).0).trim_matches(['[', ']']);
+    #[cfg(all(feature = "full", feature = "tls"))]
+    return Ok(Box::new(super::https::connect(name, stream, options).await?));
+    #[cfg(not(all(feature = "full", feature = "tls")))]
+    Err(io::Error::other(format!("cannot use https with {name}: this build of woodward has no TLS support")))
+}
+
 /// Returns the status of the response, and its `Location` header if `follows` accepts the status.
-async fn get(target: &Target, follows: impl Fn(u16) -> bool) -> io::Result<(u16, Option<String>)> {
-    let (Target { authority, path }, (host, port)) = (target, target.host_and_port());
-    let mut stream = net::connect(&format!("{host}:{port}")).await?;
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: {authority}\r\nUser-Agent: woodward\r\nConnection: close\r\n\r\n"
-    );
+async fn get(
+    target: &Target,
+    request: &str,
+    options: &HttpOptions,
+    follows: impl Fn(u16) -> bool,
+) -> io::Result<(u16, Option<String>)> {
+    let mut stream = connect(target, options).await?;
     stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
+    read_response(stream, follows).await
+}
+
+/// Reads the response to a request from any stream. It returns the same as [`get`].
+async fn read_response(
+    stream: Box<dyn Stream>,
+    follows: impl Fn(u16) -> bool,
+) -> io::Result<(u16, Option<String>)> {
     let mut response = Response { stream, bytes: Vec::new() };
     let mut status = response.status().await?;
     // An interim response, such as 103 Early Hints, precedes the real one.
@@ -113,7 +177,7 @@ async fn get(target: &Target, follows: impl Fn(u16) -> bool) -> io::Result<(u16,
 
 /// A response and the bytes of it that have been read.
 struct Response {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
     bytes: Vec<u8>,
 }
 
@@ -190,7 +254,7 @@ mod tests {
             stream.write_all(answer.as_bytes()).await.unwrap();
             String::from_utf8_lossy(&request[..n]).into_owned()
         });
-        let outcome = http(&url, wanted).await;
+        let outcome = http(&url, wanted, &HttpOptions::default()).await;
         assert_eq!(outcome, expected.map_err(|why| NotReady::new(format!("{url}: {why}"))));
         assert!(server.await.unwrap().starts_with("GET /healthz HTTP/1.1\r\n"));
     }
@@ -222,7 +286,8 @@ mod tests {
         check("http://a:81/b?c", Some(("a:81", "a:81", "/b?c")));
         check("http://[::1]/x", Some(("[::1]:80", "[::1]", "/x")));
         check("http://[::1]:8080", Some(("[::1]:8080", "[::1]:8080", "/")));
-        check("https://a", None);
+        check("https://a", Some(("a:443", "a", "/")));
+        check("ftp://a", None);
         check("http:///x", None);
         check("http://a:81?x=1#top", Some(("a:81", "a:81", "/?x=1")));
     }
@@ -239,7 +304,23 @@ mod tests {
             ("http://other:81/x", None),
             ("https://a:81/x", None),
         ] {
-            let next = from.redirected(location).map(|next| next.authority + &next.path);
+            let next = from.redirected(location, None).map(|next| next.authority + &next.path);
+            assert_eq!(next.as_deref(), expected, "{location}");
+        }
+    }
+
+    #[test]
+    fn a_redirect_to_the_name_in_the_host_header_stays_at_the_same_address() {
+        let from = Target::of("https://a:81/").unwrap();
+        for (location, expected) in [
+            ("/x", Some("a:81/x")),
+            ("https://Shop/x", Some("a:81/x")),
+            ("https://shop:81/x", Some("a:81/x")),
+            ("//shop:82/x", Some("a:82/x")),
+            ("http://shop/x", None),
+            ("https://other/x", None),
+        ] {
+            let next = from.redirected(location, Some("shop")).map(|next| next.authority + &next.path);
             assert_eq!(next.as_deref(), expected, "{location}");
         }
     }

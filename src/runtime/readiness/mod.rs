@@ -10,12 +10,15 @@
 mod corbaloc;
 mod file;
 mod http;
+#[cfg(all(feature = "full", feature = "tls"))]
+mod https;
 mod net;
 
 use std::future::Future;
 use std::time::Duration;
 
 use crate::plan::Probe;
+use crate::plan::probe_options::HttpOptions;
 
 use corbaloc::corbaloc;
 #[cfg(feature = "full")]
@@ -77,11 +80,11 @@ pub(crate) fn is_resource_shortage(error: &std::io::Error) -> bool {
 }
 
 /// Runs one attempt of a network probe. Returns `None` for any other kind of probe.
-pub(crate) async fn try_network_probe(probe: &Probe) -> Option<Result<(), NotReady>> {
+pub(crate) async fn try_network_probe(probe: &Probe, options: &HttpOptions) -> Option<Result<(), NotReady>> {
     Some(match probe {
         Probe::Tcp(address) => tcp(address).await,
         Probe::Unix(path) => unix(path).await,
-        Probe::Http { url, status } => http(url, *status).await,
+        Probe::Http { url, status } => http(url, *status, options).await,
         Probe::Corbaloc(reference) => corbaloc(reference).await,
         Probe::Exec(_) | Probe::Notify | Probe::Fd(_) | Probe::Log(_) | Probe::File { .. } => return None,
     })

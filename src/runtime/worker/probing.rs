@@ -13,6 +13,7 @@ use super::commands::ExtraVariables;
 use super::probe_output::ProbeOutput;
 use super::state::WorkerState;
 use crate::os::{ProcessEvent, SpawnError};
+use crate::plan::probe_options::HttpOptions;
 use crate::plan::{Probe, container};
 use crate::record::format;
 use crate::runtime::apply::HOOK_TIMEOUT;
@@ -39,6 +40,7 @@ pub(super) fn start_readiness_probe(
         return None;
     }
     let task = tokio::spawn(async move {
+        let options = &worker.child.plan.probing().ready;
         let tell = |why: &NotReady| worker.mark_not_ready(&why.why);
         match &probe {
             Probe::Notify => {}
@@ -61,9 +63,11 @@ pub(super) fn start_readiness_probe(
                 };
                 poll_until_ready(ATTEMPT_TIMEOUT, attempt, tell).await;
             }
-            Probe::Exec(_) => poll_until_ready(COMMAND_TIMEOUT, || probe_once(&worker, &probe), tell).await,
+            Probe::Exec(_) => {
+                poll_until_ready(COMMAND_TIMEOUT, || probe_once(&worker, &probe, options), tell).await
+            }
             Probe::Tcp(_) | Probe::Unix(_) | Probe::Http { .. } | Probe::Corbaloc(_) => {
-                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(&worker, &probe), tell).await;
+                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(&worker, &probe, options), tell).await;
             }
         }
         worker.mark_ready();
@@ -72,7 +76,11 @@ pub(super) fn start_readiness_probe(
 }
 
 /// Runs one attempt of a probe. It fails for the kinds of probe that cannot be repeated.
-pub(in crate::runtime) async fn probe_once(worker: &Arc<WorkerState>, probe: &Probe) -> Result<(), NotReady> {
+pub(in crate::runtime) async fn probe_once(
+    worker: &Arc<WorkerState>,
+    probe: &Probe,
+    options: &HttpOptions,
+) -> Result<(), NotReady> {
     if let (Probe::Tcp(address), Some(container), Some(wrapper)) =
         (probe, &worker.child.plan.container, worker.pid())
         && let Some(port) = container.port_behind(address)
@@ -84,7 +92,7 @@ pub(in crate::runtime) async fn probe_once(worker: &Arc<WorkerState>, probe: &Pr
             worker.context.tasks.run_check(&worker.child.path, &command[0]).await.map_err(NotReady::new)
         }
         Probe::Exec(command) => run_probe(worker, command).await,
-        _ => match readiness::try_network_probe(probe).await {
+        _ => match readiness::try_network_probe(probe, options).await {
             // Linux accepts connections for a stopped process until its backlog is full.
             Some(Ok(())) if matches!(probe, Probe::Tcp(_) | Probe::Unix(_)) && worker.is_suspended() => {
                 Err(NotReady::new(

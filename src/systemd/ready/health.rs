@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use super::probe::{Prober, probe_once};
 use crate::os::{clock, pressure, sidecar};
+use crate::plan::probe_options::HttpOptions;
 use crate::plan::{Check, Health};
 use crate::report::print_stderr;
 use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
@@ -46,7 +47,7 @@ pub(super) async fn run_health_checks(asking: &Prober, health: &Health) {
     }
     let found = health.start_after + health.every * health.misses + health.timeout + LEEWAY;
     asking.notify(&format!("WATCHDOG_USEC={}", found.as_micros()));
-    let mut watch = Watch::new(health, std::process::id(), clock::now());
+    let mut watch = Watch::new(health, std::process::id(), clock::now()).retrying(asking.options.retry_every);
     let last_look = LastObservation::default();
     let mut open: Option<(u32, CheckFuture<'_>)> = None;
     let (mut why, mut suspended) = (String::new(), false);
@@ -95,7 +96,9 @@ pub(super) async fn run_health_checks(asking: &Prober, health: &Health) {
         };
         for todo in todo {
             match todo {
-                WatchAction::StartCheck(n) => open = Some((n, start_check(&health.check, &last_look))),
+                WatchAction::StartCheck(n) => {
+                    open = Some((n, start_check(&health.check, &asking.options.health, &last_look)))
+                }
                 WatchAction::CancelCheck => open = None,
                 WatchAction::Passed => {
                     if !why.is_empty() {
@@ -207,10 +210,14 @@ impl Dependencies {
 
 /// Starts one health check. `last_look` keeps the previous observation of the file for a `--health-file`
 /// check.
-fn start_check<'a>(check: &'a Check, last_look: &'a LastObservation) -> CheckFuture<'a> {
+fn start_check<'a>(
+    check: &'a Check,
+    options: &'a HttpOptions,
+    last_look: &'a LastObservation,
+) -> CheckFuture<'a> {
     Box::pin(async move {
         match check {
-            Check::Probe(probe) => probe_once(probe).await,
+            Check::Probe(probe) => probe_once(probe, options).await,
             Check::Fresh { path, max_age } => still_fresh(path, *max_age, last_look).await,
             Check::Watchdog(_) => Ok(()),
         }
@@ -255,10 +262,10 @@ mod tests {
         let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3600));
         let check = Check::Fresh { path: beat.path().to_owned(), max_age: minute };
         let last_look = LastObservation::default();
-        assert_eq!(start_check(&check, &last_look).await, Ok(()));
+        assert_eq!(start_check(&check, &HttpOptions::default(), &last_look).await, Ok(()));
         let written = beat.as_file().metadata().unwrap().modified().unwrap();
         beat.as_file().set_modified(written - hour).unwrap();
         last_look.set_forward(hour);
-        assert_eq!(start_check(&check, &last_look).await, Ok(()));
+        assert_eq!(start_check(&check, &HttpOptions::default(), &last_look).await, Ok(()));
     }
 }

@@ -26,6 +26,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::os::sidecar::{self, Manager, Passing, Process, Side, State};
+use crate::plan::probe_options::{HttpOptions, ProbeOptions, check_header};
 use crate::plan::{Check, Health, Probe};
 use crate::report::{Code, Failure, print_stderr};
 use crate::runtime::readiness::FileStamp;
@@ -110,6 +111,15 @@ struct ReadinessArgs {
     /// Require this HTTP status
     #[arg(long, value_name = "NUMBER", requires = "http")]
     status: Option<u16>,
+    /// Send the header in this environment variable, which contains NAME: VALUE
+    #[arg(long, value_name = "VARIABLE", requires = "http")]
+    header_from: Vec<String>,
+    /// Trust the CA certificates in this file instead of the system's
+    #[arg(long, value_name = "PATH", requires = "http")]
+    ca_file: Option<PathBuf>,
+    /// Accept any server certificate
+    #[arg(long, requires = "http", conflicts_with = "ca_file")]
+    insecure_skip_verify: bool,
     /// Require the file to contain this text
     #[arg(long, value_name = "TEXT", requires = "file")]
     contains: Option<String>,
@@ -148,12 +158,24 @@ struct HealthArgs {
     /// Require this HTTP status in health checks
     #[arg(long, value_name = "NUMBER", requires = "health_http")]
     health_status: Option<u16>,
+    /// Like --header-from, for health checks
+    #[arg(long, value_name = "VARIABLE", requires = "health_http")]
+    health_header_from: Vec<String>,
+    /// Like --ca-file, for health checks
+    #[arg(long, value_name = "PATH", requires = "health_http")]
+    health_ca_file: Option<PathBuf>,
+    /// Like --insecure-skip-verify, for health checks
+    #[arg(long, requires = "health_http", conflicts_with = "health_ca_file")]
+    health_insecure_skip_verify: bool,
     /// Maximum age of the --health-file
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     max_age: Option<Duration>,
     /// Interval between health checks
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = quantities::duration)]
     every: Duration,
+    /// Shorter interval between health checks after a failed one
+    #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
+    retry_every: Option<Duration>,
     /// Timeout of one health check
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = quantities::duration)]
     timeout: Duration,
@@ -209,6 +231,29 @@ impl HealthArgs {
     }
 }
 
+/// Returns the options of the probes, with the headers from the environment.
+fn probe_options(ready: &ReadinessArgs, checks: &HealthArgs) -> Result<ProbeOptions, Failure> {
+    let header = |variable: &String| -> Result<(String, String), Failure> {
+        let wrong = |why: &str| Failure::usage(format!("cannot read a header from {variable}: {why}"));
+        let text = std::env::var(variable).map_err(|_| wrong("the variable is not set"))?;
+        let (name, value) =
+            text.split_once(':').ok_or_else(|| wrong("it does not have the form NAME: VALUE"))?;
+        let value = value.trim_matches([' ', '\t']);
+        check_header(name, value).map_err(|why| wrong(&why))?;
+        Ok((name.to_owned(), value.to_owned()))
+    };
+    let http =
+        |variables: &[String], ca_file: &Option<PathBuf>, skip_verify| -> Result<HttpOptions, Failure> {
+            let headers = variables.iter().map(header).collect::<Result<_, _>>()?;
+            Ok(HttpOptions { headers, ca_file: ca_file.clone(), skip_verify })
+        };
+    Ok(ProbeOptions {
+        ready: http(&ready.header_from, &ready.ca_file, ready.insecure_skip_verify)?,
+        health: http(&checks.health_header_from, &checks.health_ca_file, checks.health_insecure_skip_verify)?,
+        retry_every: checks.retry_every.filter(|time| *time < checks.every),
+    })
+}
+
 /// Runs the command in the mode that the arguments select.
 pub fn run(args: Args) -> ExitCode {
     if args.drain {
@@ -216,13 +261,17 @@ pub fn run(args: Args) -> ExitCode {
         return Code::Done.into();
     }
     let Args { condition, within, settle, checks, command, secret, .. } = args;
+    let options = match probe_options(&condition, &checks) {
+        Ok(options) => options,
+        Err(failure) => return crate::report::end(Err(failure)),
+    };
     let (probe, health) = (condition.probe(), checks.health());
     let secrets = secrets::collect(probe.as_ref(), health.as_ref(), &secret);
     let settle = settle.unwrap_or_default();
     let outcome = if command.is_empty() {
-        run_after_start(probe, within, settle, health, secrets)
+        run_after_start(probe, options, within, settle, health, secrets)
     } else {
-        run_command(probe, within, settle, health, secrets, &command)
+        run_command(probe, options, within, settle, health, secrets, &command)
     };
     crate::report::end(outcome.map(|()| Code::Done))
 }
@@ -231,6 +280,7 @@ pub fn run(args: Args) -> ExitCode {
 /// it.
 fn run_after_start(
     probe: Option<Probe>,
+    options: ProbeOptions,
     within: Option<Duration>,
     settle: Duration,
     health: Option<Health>,
@@ -243,8 +293,16 @@ fn run_after_start(
         ));
     }
     let main = probe::main_process().map_err(|why| Failure::new(Code::Failed, why))?;
-    let asking =
-        Prober { probe, file_before_start: None, within, settle, main, manager: Manager::find(), secrets };
+    let asking = Prober {
+        probe,
+        options,
+        file_before_start: None,
+        within,
+        settle,
+        main,
+        manager: Manager::find(),
+        secrets,
+    };
     let Some(health) = health else {
         return runtime()?.block_on(asking.until_ready(None)).map_err(|why| Failure::new(Code::Failed, why));
     };
@@ -285,6 +343,7 @@ fn run_after_start(
 /// Forks a sidecar and executes `command`, for `ExecStart=`. Returns only on an error.
 fn run_command(
     probe: Option<Probe>,
+    options: ProbeOptions,
     within: Option<Duration>,
     settle: Duration,
     health: Option<Health>,
@@ -297,7 +356,8 @@ fn run_command(
     };
     let main = Process::own().map_err(|error| cannot("inspect its own process", &error))?;
     let manager = Manager::find();
-    let asking = Prober { probe, file_before_start, within, settle, main: Some(main), manager, secrets };
+    let asking =
+        Prober { probe, options, file_before_start, within, settle, main: Some(main), manager, secrets };
     let taps =
         ProbePipes::for_probe(asking.probe.as_ref()).map_err(|error| cannot("create a pipe", &error))?;
     let meeting = taps.forwards_output(&asking).then(sidecar::meet).flatten();

@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use crate::os::clock;
 use crate::os::sidecar::{self, Manager, Process};
 use crate::plan::Probe;
+use crate::plan::probe_options::{HttpOptions, ProbeOptions};
 use crate::record::format::span;
 use crate::runtime::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, poll_until_ready,
@@ -26,6 +27,8 @@ const MIN_PROBE_TIME: Duration = Duration::from_millis(500);
 pub(super) struct Prober {
     /// The probe. With `None`, the service only has to run for `settle`.
     pub(super) probe: Option<Probe>,
+    /// The options of the probe and of the health check.
+    pub(super) options: ProbeOptions,
     /// The state of the probed file before the start, or `None` if it was not recorded.
     pub(super) file_before_start: Option<FileStamp>,
     pub(super) within: Option<Duration>,
@@ -144,18 +147,20 @@ impl Prober {
                 poll_until_ready(ATTEMPT_TIMEOUT, attempt, tell).await;
             }
             (Some(probe @ Probe::Exec(_)), _) => {
-                poll_until_ready(COMMAND_TIMEOUT, || probe_once(probe), tell).await
+                poll_until_ready(COMMAND_TIMEOUT, || probe_once(probe, &self.options.ready), tell).await
             }
-            (Some(probe), _) => poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(probe), tell).await,
+            (Some(probe), _) => {
+                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(probe, &self.options.ready), tell).await
+            }
         }
     }
 }
 
 /// Runs a probe once.
-pub(super) async fn probe_once(probe: &Probe) -> Result<(), NotReady> {
+pub(super) async fn probe_once(probe: &Probe, options: &HttpOptions) -> Result<(), NotReady> {
     match probe {
         Probe::Exec(command) => sidecar::run(command).await.map_err(NotReady::new),
-        _ => match readiness::try_network_probe(probe).await {
+        _ => match readiness::try_network_probe(probe, options).await {
             Some(answer) => answer,
             None => Err(NotReady::new("the probe cannot be run".to_owned())),
         },

@@ -103,6 +103,12 @@ const SAMPLES: &[(&str, &str)] = &[
     ("ready.unix", "ready = { unix = \"/x\" }"),
     ("ready.http", "ready = { http = \"http://127.0.0.1:7/\" }"),
     ("ready.status", "ready = { http = \"http://127.0.0.1:7/\", status = 204 }"),
+    ("ready.headers", "ready = { http = \"https://127.0.0.1:7/\", headers = { Accept = \"x\" } }"),
+    ("ready.ca_file", "ready = { http = \"https://127.0.0.1:7/\", ca_file = \"/x\" }"),
+    (
+        "ready.insecure_skip_verify",
+        "ready = { http = \"https://127.0.0.1:7/\", insecure_skip_verify = true }",
+    ),
     ("ready.exec", "ready = { exec = \"another\" }"),
     ("ready.log", "ready = { log = \"words\" }"),
     ("ready.file", "ready = { file = \"/x\" }"),
@@ -114,6 +120,12 @@ const SAMPLES: &[(&str, &str)] = &[
     ("health.unix", "health = { unix = \"/x\" }"),
     ("health.http", "health = { http = \"http://127.0.0.1:7/\" }"),
     ("health.status", "health = { http = \"http://127.0.0.1:7/\", status = 204 }"),
+    ("health.headers", "health = { http = \"https://127.0.0.1:7/\", headers = { Accept = \"x\" } }"),
+    ("health.ca_file", "health = { http = \"https://127.0.0.1:7/\", ca_file = \"/x\" }"),
+    (
+        "health.insecure_skip_verify",
+        "health = { http = \"https://127.0.0.1:7/\", insecure_skip_verify = true }",
+    ),
     ("health.exec", "health = { exec = \"another\" }"),
     ("health.corbaloc", "health = { corbaloc = \"corbaloc::127.0.0.1:7/X\" }"),
     ("health.file", "health = { file = \"/x\", max_age = \"1m\" }"),
@@ -121,6 +133,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("health.watchdog", "health = { watchdog = \"7s\" }"),
     ("health.class", "health = { exec = \"another\", class = \"critical\" }"),
     ("health.every", "health = { exec = \"another\", every = \"7s\" }"),
+    ("health.retry_every", "health = { exec = \"another\", retry_every = \"7s\" }"),
     ("health.timeout", "health = { exec = \"another\", timeout = \"7s\" }"),
     ("health.misses", "health = { exec = \"another\", misses = 7 }"),
     ("health.start_after", "health = { exec = \"another\", start_after = \"7s\" }"),
@@ -198,6 +211,13 @@ fn sample_without(key: &str, own: &str) -> String {
         _ if key.starts_with("stderr.") && key != "stderr.file" => "stderr = { file = \"/x.log\" }",
         "log_rate_limit.per" => "log_rate_limit = { lines = 7 }",
         "ready.status" => "ready = { http = \"http://127.0.0.1:7/\" }",
+        "ready.headers" | "ready.ca_file" | "ready.insecure_skip_verify" => {
+            "ready = { http = \"https://127.0.0.1:7/\" }"
+        }
+        "health.headers" | "health.ca_file" | "health.insecure_skip_verify" => {
+            "health = { http = \"https://127.0.0.1:7/\" }"
+        }
+        "health.retry_every" => written("health.exec").unwrap_or_default(),
         "ready.contains" => "ready = { file = \"/x\" }",
         "health.status" => "health = { http = \"http://127.0.0.1:7/\" }",
         "health.max_age" => "health = { file = \"/x\", max_age = \"1m\" }",

@@ -246,6 +246,11 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     while let Some(word) = argv.get(at).filter(|word| *word != "--") {
         at += 1;
         let Some(option) = word.strip_prefix("--") else { continue };
+        if option.ends_with("insecure-skip-verify") && !option.contains('=') {
+            let table = if option.starts_with("health-") { "health" } else { "ready" };
+            keys.push((format!("{table}.insecure_skip_verify"), "true".to_owned()));
+            continue;
+        }
         let (name, value) = match option.split_once('=') {
             Some((name, value)) => (name, value.to_owned()),
             None => {
@@ -257,6 +262,11 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
         let key = match name {
             // A tree already knows which variables come from an `environment_file`.
             "secret" => continue,
+            // The headers are imported from their variables.
+            "header-from" | "health-header-from" => continue,
+            "ca-file" => "ready.ca_file".to_owned(),
+            "health-ca-file" => "health.ca_file".to_owned(),
+            "retry-every" => "health.retry_every".to_owned(),
             "within" | "settle" => format!("ready.{name}"),
             "every" | "timeout" => format!("health.{name}"),
             "misses" => {

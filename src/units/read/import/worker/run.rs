@@ -126,6 +126,9 @@ impl<'s> ServiceImporter<'s> {
             let (name, value) = text.split_once('=').filter(|(name, _)| escape::is_variable(name, ""))?;
             Some((name.to_owned(), value.to_owned()))
         });
+        for (key, headers) in crate::units::probe_options::take_headers(&mut pairs) {
+            self.set(key, headers);
+        }
         pairs.retain(|(name, _)| !self.generated || !name.starts_with("WOODWARD_"));
         pairs
     }

@@ -1,0 +1,100 @@
+//! The settings of probes and health checks that are not part of [`Probe`](super::Probe) and
+//! [`Health`](super::Health). Programs construct those two types, so they cannot gain fields.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::WorkerPlan;
+use crate::secrets::is_secret_header;
+
+/// Further settings of a service's readiness probe and health check.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProbeOptions {
+    /// The options of the readiness probe, if that is an `http` probe.
+    pub ready: HttpOptions,
+    /// The options of the health check, if that is an `http` probe.
+    pub health: HttpOptions,
+    /// The interval from the start of a failed health check to the start of the next one.
+    pub retry_every: Option<Duration>,
+}
+
+/// The request headers and the TLS settings of an `http` probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HttpOptions {
+    /// The request headers, as names and values.
+    pub headers: Vec<(String, String)>,
+    /// The CA certificates to trust, or `None` for those of the system.
+    pub ca_file: Option<PathBuf>,
+    /// Whether any server certificate is accepted.
+    pub skip_verify: bool,
+}
+
+impl ProbeOptions {
+    /// Returns the value for [`WorkerPlan::probe_options`], which takes no memory if no option is set.
+    pub(crate) fn boxed(self) -> Option<Box<ProbeOptions>> {
+        (self != ProbeOptions::default()).then(|| Box::new(self))
+    }
+
+    /// Returns whether the health checks that run with both options are the same.
+    pub(crate) fn has_same_health(&self, other: &ProbeOptions) -> bool {
+        (&self.health, self.retry_every) == (&other.health, other.retry_every)
+    }
+}
+
+impl WorkerPlan {
+    /// Returns the options of the probes, or the defaults if the service has none.
+    pub(crate) fn probing(&self) -> &ProbeOptions {
+        const PLAIN: HttpOptions = HttpOptions { headers: Vec::new(), ca_file: None, skip_verify: false };
+        static DEFAULTS: ProbeOptions = ProbeOptions { ready: PLAIN, health: PLAIN, retry_every: None };
+        self.probe_options.as_deref().unwrap_or(&DEFAULTS)
+    }
+}
+
+impl HttpOptions {
+    /// Returns the value of a request header.
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+    }
+
+    /// Checks every header with [`check_header`].
+    pub(crate) fn check_headers(&self) -> Result<(), String> {
+        self.headers.iter().try_for_each(|(name, value)| check_header(name, value))
+    }
+
+    /// Describes the options for `status`, as in ` (header Authorization; CA file /ca.pem)`. The values of
+    /// secret headers are left out.
+    pub(crate) fn describe(&self) -> String {
+        let headers = self.headers.iter().map(|(name, value)| match is_secret_header(name) {
+            true => format!("header {name}"),
+            false => format!("header {name}: {value}"),
+        });
+        let ca_file = self.ca_file.iter().map(|file| format!("CA file {}", file.display()));
+        let unverified = self.skip_verify.then(|| "certificate not verified".to_owned());
+        let parts: Vec<String> = headers.chain(ca_file).chain(unverified).collect();
+        if parts.is_empty() { String::new() } else { format!(" ({})", parts.join("; ")) }
+    }
+}
+
+/// Checks that a probe can send a header as it is. The error quotes neither the value nor an invalid name, because
+/// either may contain a secret.
+pub(crate) fn check_header(name: &str, value: &str) -> Result<(), String> {
+    let is = |other: &str| name.eq_ignore_ascii_case(other);
+    let is_in_name = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
+    if name.is_empty() || !name.chars().all(is_in_name) {
+        return Err(
+            "a header name can contain only letters, digits and punctuation such as - and _".to_owned()
+        );
+    }
+    let why = if value.contains(|c: char| c.is_control() && c != '\t') {
+        "its value contains a line break or another control character"
+    } else if is("connection") || is("content-length") || is("transfer-encoding") {
+        "a probe has no body and closes its connection"
+    } else if is("host") && (value.is_empty() || value.contains([' ', '\t', '/', '@'])) {
+        "its value must be a host name with an optional port"
+    } else {
+        return Ok(());
+    };
+    Err(format!("cannot send the header {name}: {why}"))
+}
