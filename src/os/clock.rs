@@ -9,10 +9,16 @@ const MAX_READ_TIME: Duration = Duration::from_millis(20);
 /// Returns the monotonic clock in milliseconds. It stops during a suspend, and its values are valid only
 /// within one boot.
 pub fn now() -> Time {
+    let now = precise();
+    Time(now.as_secs() * 1000 + u64::from(now.subsec_millis()))
+}
+
+/// Returns the same clock as [`now`] in its full resolution.
+pub(crate) fn precise() -> Duration {
     let mut t = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `t` is a valid place to write to; CLOCK_MONOTONIC exists everywhere.
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut t) };
-    Time(t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000)
+    Duration::new(t.tv_sec as u64, t.tv_nsec as u32)
 }
 
 /// Returns `CLOCK_BOOTTIME` in milliseconds. This clock keeps running during a suspend, so the cluster uses

@@ -46,6 +46,8 @@ use super::client::Client;
 #[derive(Debug)]
 pub struct LogPipe {
     fifo: OwnedFd,
+    /// The capacity of the FIFO in bytes.
+    capacity: i32,
     writer: Arc<OwnedFd>,
     segment: File,
     /// The offset of the first unread byte.
@@ -149,7 +151,8 @@ impl LogPipe {
         let reader = OwnedFd::from(reader);
         let writer = Arc::new(OwnedFd::from(open(true, OFlag::empty())?));
         // This fails if an unprivileged user has many pipes. The default capacity is then kept.
-        let _ = fcntl(&reader, FcntlArg::F_SETPIPE_SZ(CAPACITY));
+        let capacity = fcntl(&reader, FcntlArg::F_SETPIPE_SZ(CAPACITY))
+            .or_else(|_| fcntl(&reader, FcntlArg::F_GETPIPE_SZ))?;
         let mut options = OpenOptions::new();
         let segment =
             options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&segment)?;
@@ -160,6 +163,7 @@ impl LogPipe {
         let writer_start = writer_start.min(segment.metadata()?.len());
         let pipe = LogPipe {
             fifo: reader,
+            capacity,
             writer,
             segment,
             next: consumed,
@@ -263,6 +267,11 @@ impl LogPipe {
     /// Returns a descriptor that is readable when [`LogPipe::pump`] has something to move.
     pub fn reader(&self) -> BorrowedFd<'_> {
         self.fifo.as_fd()
+    }
+
+    /// Returns the fraction of the FIFO that `bytes` bytes occupy.
+    pub(crate) fn fill(&self, bytes: usize) -> f32 {
+        bytes as f32 / self.capacity as f32
     }
 
     /// Returns whether this daemon may pump. The keeper does it instead while the daemon is starting, or

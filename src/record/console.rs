@@ -81,6 +81,16 @@ impl Console {
         }
     }
 
+    fn write(&self, out: StdStream, text: &[u8]) {
+        match out {
+            StdStream::Output => write_all(&std::io::stdout(), text),
+            StdStream::Error => {
+                write_all(&std::io::stderr(), text);
+                self.rotate();
+            }
+        }
+    }
+
     /// Returns whether standard error is a terminal.
     pub(super) fn is_terminal(&self) -> bool {
         self.terminal
@@ -93,12 +103,12 @@ impl Console {
 
     fn format_lines(&self, batch: &Batch) -> Vec<u8> {
         let path = &*batch.source.path;
-        let mut text = Vec::with_capacity(batch.bytes.len() + batch.lines as usize * (path.len() + 16));
-        let time = self.timestamp(batch.at);
+        let (on, off) = if self.colour { ("\x1b[36m", "\x1b[0m") } else { ("", "") };
+        let prefix = format!("{}{on}{path}{off}: ", self.timestamp(batch.at));
+        let mut text = Vec::with_capacity(batch.bytes.len() + batch.lines as usize * prefix.len());
         batch.for_each_line(|seq, line| match self.format {
             Format::Text => {
-                let (on, off) = if self.colour { ("\x1b[36m", "\x1b[0m") } else { ("", "") };
-                text.extend_from_slice(format!("{time}{on}{path}{off}: ").as_bytes());
+                text.extend_from_slice(prefix.as_bytes());
                 text.extend_from_slice(line);
                 text.push(b'\n');
             }
@@ -140,6 +150,9 @@ impl JobHandler for Console {
         // The job is dropped only after the write, because dropping a batch marks its lines as delivered.
         let (out, text) = match &job {
             Job::Lines(out, batch) => (*out, self.format_lines(batch)),
+            Job::Raw(out, batch) if self.raw.is_whole(batch.source.token, batch.offset, &batch.bytes) => {
+                return self.write(*out, &batch.bytes);
+            }
             Job::Raw(out, batch) => (*out, self.raw.push(batch.source.token, batch.offset, &batch.bytes)),
             Job::Facts(lines) => {
                 let shown = lines.iter().filter(|line| is_shown(line));
@@ -149,13 +162,7 @@ impl JobHandler for Console {
                 (StdStream::Error, (self.timestamp(crate::os::clock::wall()) + text).into_bytes())
             }
         };
-        match out {
-            StdStream::Output => write_all(&std::io::stdout(), &text),
-            StdStream::Error => {
-                write_all(&std::io::stderr(), &text);
-                self.rotate();
-            }
-        }
+        self.write(out, &text);
     }
 }
 

@@ -90,12 +90,12 @@ struct Losses {
 }
 
 /// The result of [`LineSplitter::poll`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum PollResult {
     /// There was no new output.
     Idle,
-    /// Some output was processed, and there may be more.
-    Progress,
+    /// Some output was processed, and there may be more. The amount is a fraction of the pipe's capacity.
+    Progress(f32),
     /// Output is waiting for a sink; see [`LineSplitter::next_deadline`].
     Blocked,
 }
@@ -138,22 +138,24 @@ impl LineSplitter {
                 self.free_space(&mut intake.pipe, generation)
             }
         };
+        let fill = intake.pipe.fill(moved);
         if intake.read_origin() != self.origin {
             let turn = intake.read_origin();
             drop(intake);
             self.switch_origin(turn);
-            return PollResult::Progress;
+            return PollResult::Progress(fill);
         }
         if self.has_to_wait() {
-            return if moved > 0 { PollResult::Progress } else { PollResult::Blocked };
+            return if moved > 0 { PollResult::Progress(fill) } else { PollResult::Blocked };
         }
         let mut bytes = std::mem::take(&mut self.unfinished);
         let mut before = bytes.len();
         let piece = intake.read(&mut bytes);
+        let fill = fill.max(intake.pipe.fill(bytes.len() - before));
         drop(intake);
         let Some(piece) = piece.ok().filter(|piece| piece.len > 0 || !piece.marks.is_empty()) else {
             self.unfinished = bytes;
-            return if moved > 0 { PollResult::Progress } else { PollResult::Idle };
+            return if moved > 0 { PollResult::Progress(fill) } else { PollResult::Idle };
         };
         let start = piece.position - piece.len as u64;
         let mut done = 0;
@@ -165,7 +167,7 @@ impl LineSplitter {
         }
         self.process_bytes(bytes, piece.position);
         source.reader.locked().pending = !self.unfinished.is_empty() || self.report_at.is_some();
-        PollResult::Progress
+        PollResult::Progress(fill)
     }
 
     /// Accounts for the output that the keeper had to discard.

@@ -227,11 +227,14 @@ impl LogFileHandle {
             return Cow::Borrowed(bytes);
         }
         let mut out = Vec::with_capacity(bytes.len() + (batch.lines as usize + 1) * stamp.len());
-        for (at, line) in bytes.split_inclusive(|byte| *byte == b'\n').enumerate() {
-            if at > 0 || !goes_on {
+        let mut start = 0;
+        while start < bytes.len() {
+            let end = memchr::memchr(b'\n', &bytes[start..]).map_or(bytes.len(), |newline| start + newline + 1);
+            if start > 0 || !goes_on {
                 out.extend_from_slice(stamp.as_bytes());
             }
-            out.extend_from_slice(line);
+            out.extend_from_slice(&bytes[start..end]);
+            start = end;
         }
         Cow::Owned(out)
     }

@@ -4,16 +4,20 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use tokio::sync::oneshot;
 
 use super::line_splitter::{LineSplitter, PollResult};
+use super::pacing::{Pacing, TARGET_FILL};
 use crate::os::clock;
 use crate::sync::Locked;
 
@@ -135,7 +139,7 @@ struct LoggerThread {
     commands: Receiver<Command>,
     /// The splitters are boxed, because a hash table allocates up to twice as many slots as it uses.
     splitters: HashMap<u64, Box<LineSplitter>>,
-    /// The pipes that had more output when their turn ended.
+    /// The pipes that may have had more output when their turn ended.
     backlogged: HashSet<u64>,
     /// The pipes that have a deadline: they have losses to report, or wait for a full sink.
     with_deadline: HashSet<u64>,
@@ -147,6 +151,7 @@ struct LoggerThread {
 impl LoggerThread {
     fn run(&mut self) {
         let mut events = [EpollEvent::empty(); 64];
+        let mut pacing = Pacing::default();
         loop {
             let found = match self.epoll.wait(&mut events, self.timeout()) {
                 Ok(found) => found,
@@ -162,8 +167,12 @@ impl LoggerThread {
             if ready.is_empty() && !rung && !self.settling.is_empty() && !self.is_waiting_for_sink() {
                 self.settle();
             }
+            // A request is answered when the pipes are found empty, which a pause would prevent.
+            let may_pause = self.draining.is_empty() && self.settling.is_empty();
+            let (began, mut fill) = (clock::precise(), 0.0f32);
+            let is_paced = may_pause && pacing.is_continuous(began);
             for token in ready {
-                self.poll_pipe(token);
+                fill = fill.max(self.poll_pipe(token, is_paced));
                 if !self.backlogged.contains(&token) {
                     for (tokens, _) in &mut self.draining {
                         tokens.remove(&token);
@@ -175,7 +184,17 @@ impl LoggerThread {
                 let _ = done.send(());
             }
             self.handle_deadlines();
+            let pause = pacing.pause_after(began, clock::precise(), fill);
+            if may_pause && !pause.is_zero() {
+                self.pause(pause);
+            }
         }
+    }
+
+    /// Lets output accumulate in the pipes. A command ends the pause early.
+    fn pause(&self, duration: Duration) {
+        let mut command = [PollFd::new(self.waker.event.as_fd(), PollFlags::POLLIN)];
+        let _ = ppoll(&mut command, Some(duration.into()), None);
     }
 
     /// Returns the epoll timeout, which is infinite unless work or a deadline is pending.
@@ -231,7 +250,7 @@ impl LoggerThread {
                 }
                 Command::Remove(token) => {
                     let Some(mut splitter) = self.splitters.remove(&token) else { continue };
-                    while splitter.poll() == PollResult::Progress {}
+                    while let PollResult::Progress(_) = splitter.poll() {}
                     // Other services must not keep waiting for the end of its last line.
                     splitter.source.set_line_open(false);
                     let _ = self.epoll.delete(splitter.source.reader.locked().pipe.reader());
@@ -257,18 +276,26 @@ impl LoggerThread {
         true
     }
 
-    fn poll_pipe(&mut self, token: u64) {
-        let Some(splitter) = self.splitters.get_mut(&token) else { return };
-        let looks = (0..PIECES_PER_TURN).take_while(|_| splitter.poll() == PollResult::Progress).count();
+    /// Gives one pipe its turn, and returns the amount of output as a fraction of the pipe's capacity. If `is_paced` is set, the turn
+    /// ends with the first small chunk, because the next one would be even smaller.
+    fn poll_pipe(&mut self, token: u64, is_paced: bool) -> f32 {
+        let Some(splitter) = self.splitters.get_mut(&token) else { return 0.0 };
+        let mut total = 0.0;
+        for piece in 1..=PIECES_PER_TURN {
+            let PollResult::Progress(fill) = splitter.poll() else { break };
+            total += fill;
+            if piece == PIECES_PER_TURN || (is_paced && fill < 2.0 * TARGET_FILL) {
+                self.backlogged.insert(token);
+                break;
+            }
+        }
         if splitter.next_deadline().is_some() {
             self.with_deadline.insert(token);
-        }
-        if looks == PIECES_PER_TURN {
-            self.backlogged.insert(token);
         }
         if splitter.take_line_ended() {
             self.backlogged.extend(self.with_deadline.iter().filter(|other| **other != token));
         }
+        total
     }
 
     /// Reports the losses that are due, and polls the pipes whose wait has timed out.
@@ -282,7 +309,9 @@ impl LoggerThread {
             let Some(splitter) = self.splitters.get_mut(&token) else { continue };
             splitter.report_losses_if_due(now);
             match splitter.next_deadline() {
-                Some(due) if due <= now => self.poll_pipe(token),
+                Some(due) if due <= now => {
+                    self.poll_pipe(token, false);
+                }
                 Some(_) => drop(self.with_deadline.insert(token)),
                 None => {}
             }

@@ -39,6 +39,7 @@ mod log_file;
 mod logger;
 mod loss_tracking;
 mod mounts;
+mod pacing;
 mod packed;
 mod rate;
 mod raw_lines;

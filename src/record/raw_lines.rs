@@ -20,6 +20,11 @@ struct Incomplete {
 }
 
 impl RawLines {
+    /// Returns whether a batch consists of whole lines within the length limit, so that it can be written without [`RawLines::push`].
+    pub(super) fn is_whole(&self, token: u64, offset: u64, bytes: &[u8]) -> bool {
+        offset == 0 && bytes.ends_with(b"\n") && bytes.len() <= RAW_LINE.max && !self.0.contains_key(&token)
+    }
+
     /// Returns the complete lines to write for a batch. `offset` bytes of its first line were in earlier batches.
     pub(super) fn push(&mut self, token: u64, offset: u64, mut bytes: &[u8]) -> Vec<u8> {
         let mut line = self.0.remove(&token).filter(|line| line.received == offset).unwrap_or_default();
@@ -67,6 +72,16 @@ mod tests {
         assert_eq!(lines.push(1, 0, b"ab"), b"");
         assert_eq!(lines.push(1, 0, b"kept\n"), b"kept\n");
         assert!(lines.0.is_empty());
+    }
+
+    #[test]
+    fn only_whole_lines_are_written_directly() {
+        let mut lines = RawLines::default();
+        assert!(lines.is_whole(1, 0, b"one\ntwo\n"));
+        assert!(!lines.is_whole(1, 0, b"begin") && !lines.is_whole(1, 5, b"end\n"));
+        assert!(!lines.is_whole(1, 0, &[&vec![b'x'; RAW_LINE.max + 1][..], b"\n"].concat()));
+        assert_eq!(lines.push(1, 0, b"begin"), b"");
+        assert!(!lines.is_whole(1, 0, b"one\n") && lines.is_whole(2, 0, b"one\n"));
     }
 
     #[test]

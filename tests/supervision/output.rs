@@ -1,4 +1,4 @@
-//! Raw output, and standard error with a destination of its own.
+//! Raw output, floods of output, and standard error with a destination of its own.
 
 use std::fs::{self, File};
 use std::process::Child;
@@ -178,4 +178,33 @@ fn credentials_and_error_logs_survive_the_round_trip_through_a_unit() {
         "\"null\"",
     ];
     assert!(parts.iter().all(|part| imported.contains(part)), "{imported}");
+}
+
+#[test]
+fn a_flood_of_single_lines_arrives_complete_and_in_order_at_every_destination() {
+    // All lines fit into one queue, so none may be dropped however slow the machine is.
+    const LINES: usize = 20_000;
+    let service = |id: &str, keys: &str| {
+        format!("[[child]]\nid = \"{id}\"\ncommand = [\"sh\", \"flood\"]\n{keys}\n")
+    };
+    let tree = [
+        "id = \"t\"\n".to_owned(),
+        service("plain", "output.file = \"plain\""),
+        service("stamped", "output = { file = \"stamped\", stamp = \"stream\" }"),
+        service("raw", "output = \"raw\""),
+        service("named", "output = \"auto\""),
+    ];
+    let bed = Bed::new();
+    bed.write("flood", &format!("i=0; while [ $i -lt {LINES} ]; do echo $i; i=$((i + 1)); done; exec sleep 1000"));
+    bed.write("tree.toml", &tree.concat());
+    let run = Run::start(bed);
+    for (file, prefix) in [("plain", ""), ("stamped", "stdout "), ("out", ""), ("err", "t/named: ")] {
+        let text = || fs::read_to_string(run.bed.path().join(file)).unwrap_or_default();
+        // The services keep running, so neither an exit nor later output pushes the last line out.
+        wait::until(file, || text().contains(&format!("{prefix}{}\n", LINES - 1)));
+        let text = text();
+        let lines = text.lines().filter(|line| !line.starts_with("woodward:"));
+        let numbers = lines.filter_map(|line| line.strip_prefix(prefix)?.parse::<usize>().ok());
+        assert!(numbers.eq(0..LINES), "{file}");
+    }
 }
