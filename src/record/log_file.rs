@@ -229,7 +229,8 @@ impl LogFileHandle {
         let mut out = Vec::with_capacity(bytes.len() + (batch.lines as usize + 1) * stamp.len());
         let mut start = 0;
         while start < bytes.len() {
-            let end = memchr::memchr(b'\n', &bytes[start..]).map_or(bytes.len(), |newline| start + newline + 1);
+            let end =
+                memchr::memchr(b'\n', &bytes[start..]).map_or(bytes.len(), |newline| start + newline + 1);
             if start > 0 || !goes_on {
                 out.extend_from_slice(stamp.as_bytes());
             }

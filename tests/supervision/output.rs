@@ -184,9 +184,8 @@ fn credentials_and_error_logs_survive_the_round_trip_through_a_unit() {
 fn a_flood_of_single_lines_arrives_complete_and_in_order_at_every_destination() {
     // All lines fit into one queue, so none may be dropped however slow the machine is.
     const LINES: usize = 20_000;
-    let service = |id: &str, keys: &str| {
-        format!("[[child]]\nid = \"{id}\"\ncommand = [\"sh\", \"flood\"]\n{keys}\n")
-    };
+    let service =
+        |id: &str, keys: &str| format!("[[child]]\nid = \"{id}\"\ncommand = [\"sh\", \"flood\"]\n{keys}\n");
     let tree = [
         "id = \"t\"\n".to_owned(),
         service("plain", "output.file = \"plain\""),
@@ -195,7 +194,10 @@ fn a_flood_of_single_lines_arrives_complete_and_in_order_at_every_destination() 
         service("named", "output = \"auto\""),
     ];
     let bed = Bed::new();
-    bed.write("flood", &format!("i=0; while [ $i -lt {LINES} ]; do echo $i; i=$((i + 1)); done; exec sleep 1000"));
+    bed.write(
+        "flood",
+        &format!("i=0; while [ $i -lt {LINES} ]; do echo $i; i=$((i + 1)); done; exec sleep 1000"),
+    );
     bed.write("tree.toml", &tree.concat());
     let run = Run::start(bed);
     for (file, prefix) in [("plain", ""), ("stamped", "stdout "), ("out", ""), ("err", "t/named: ")] {
