@@ -13,6 +13,7 @@
 //! | final exits and essential children | `final_exit` |
 //! | one-shots that run on a schedule | `job` |
 //! | graceful stops, kills and subtree deadlines | `stop` |
+//! | timeouts of children that wait to be launched | `queued` |
 //! | OTP's supervisor API | `request` |
 //! | operator commands, and state stored per path | `hold`, `paths` |
 //! | adding and removing trees | `forest` |
@@ -25,6 +26,7 @@ use crate::fact::Incident;
 use crate::forest::{Tree, forest_node};
 use crate::node::{NodeIx, Nodes, SharedReply};
 use crate::paths::PathTable;
+use crate::queued::Queued;
 use crate::timers::{Alarm, TimerId, Timers};
 use crate::trial::Trial;
 use crate::{Effect, Time};
@@ -42,6 +44,7 @@ pub struct Engine {
     /// The child of each current generation.
     pub(crate) generations: HashMap<Gen, ChildIx, BuildHasherDefault<GenHasher>>,
     pub(crate) timers: Timers,
+    pub(crate) queued: Queued,
     /// Supervisors that have been woken and have not run yet.
     pub(crate) runnable: VecDeque<NodeIx>,
     /// The incident to which the current decisions belong.
@@ -68,6 +71,7 @@ impl Default for Engine {
             trees: Vec::new(),
             generations: HashMap::default(),
             timers: Timers::default(),
+            queued: Queued::default(),
             runnable: VecDeque::new(),
             current_incident: Incident::default(),
             effects: Vec::new(),
@@ -127,6 +131,9 @@ impl Engine {
                 if let Some(c) = alarm.child() {
                     self.child[c].timer = TimerId::default();
                     self.mark_dirty(c);
+                    if self.continue_pause(c, timer) {
+                        continue;
+                    }
                 }
                 self.current_incident = self.new_incident();
                 self.handle_alarm(alarm);

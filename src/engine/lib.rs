@@ -33,6 +33,7 @@ mod node;
 mod outcome;
 mod paths;
 mod plan;
+mod queued;
 mod request;
 mod restart;
 mod restore;
@@ -57,4 +58,6 @@ pub use fact::{ByApply, Fact, Incident, What};
 /// Exported for the daemon, whose plans also contain many equal values.
 #[doc(hidden)]
 pub use plan::share;
+#[doc(hidden)]
+pub use queued::QUEUE_STALL;
 pub use time::Time;

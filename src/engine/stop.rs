@@ -112,9 +112,11 @@ impl Engine {
     /// stay as configured.
     pub(crate) fn extend_timeout(&mut self, c: ChildIx, by: Duration) {
         let end = self.now + by;
-        let earlier = self.has_timer(c) && self.child[c].deadline < end;
-        let alarm = if earlier { self.timers.alarm(self.child[c].timer) } else { None };
-        if let Some(alarm @ (Alarm::ReadyTimeout(_) | Alarm::StopTimeout(_))) = alarm {
+        if let Some(alarm @ (Alarm::ReadyTimeout(_) | Alarm::StopTimeout(_))) =
+            self.child[c].timer.timeout_of(c)
+            && !self.extend_pause(c, by)
+            && self.child[c].deadline < end
+        {
             self.set_timer(c, end, alarm);
         }
     }
@@ -132,7 +134,7 @@ impl Engine {
     #[doc(hidden)]
     pub fn move_stop_deadline(&mut self, generation: crate::Gen, to: crate::Time, killed: bool) {
         let Some(&c) = self.generations.get(&generation) else { return };
-        let alarm = if self.has_timer(c) { self.timers.alarm(self.child[c].timer) } else { None };
+        let alarm = self.child[c].timer.timeout_of(c);
         if let (Some(alarm @ Alarm::StopTimeout(_)), false) | (Some(alarm @ Alarm::RepeatKill(_)), true) =
             (alarm, killed)
         {

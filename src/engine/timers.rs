@@ -30,7 +30,8 @@ pub(crate) enum Alarm {
     Release(PathId),
 }
 
-/// Identifies a child's valid timer. 0 means that it has none.
+/// Identifies a child's valid timer. 0 means that it has none. The lowest two bits are the kind of timeout, so
+/// that finding it needs no search of the heap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TimerId(u64);
 
@@ -56,10 +57,28 @@ impl Alarm {
     }
 }
 
+impl TimerId {
+    /// Returns the alarm of this timer of `c`, if it is the timeout of a worker.
+    pub fn timeout_of(self, c: ChildIx) -> Option<Alarm> {
+        match self.0 & 3 {
+            1 => Some(Alarm::ReadyTimeout(c)),
+            2 => Some(Alarm::StopTimeout(c)),
+            3 => Some(Alarm::RepeatKill(c)),
+            _ => None,
+        }
+    }
+}
+
 impl Timers {
     pub fn set(&mut self, at: Time, alarm: Alarm) -> TimerId {
         self.last += 1;
-        let timer = TimerId(self.last);
+        let kind = match alarm {
+            Alarm::ReadyTimeout(_) => 1,
+            Alarm::StopTimeout(_) => 2,
+            Alarm::RepeatKill(_) => 3,
+            _ => 0,
+        };
+        let timer = TimerId((self.last << 2) | kind);
         self.heap.push(Reverse((at, timer, alarm)));
         timer
     }
@@ -71,11 +90,6 @@ impl Timers {
 
     pub fn first(&self) -> Option<(Time, TimerId, Alarm)> {
         self.heap.peek().map(|Reverse(entry)| *entry)
-    }
-
-    /// Returns the alarm of a timer. This scans the whole heap, but is rarely needed.
-    pub fn alarm(&self, timer: TimerId) -> Option<Alarm> {
-        self.heap.iter().find(|Reverse((_, of, _))| *of == timer).map(|Reverse((.., alarm))| *alarm)
     }
 
     pub fn pop(&mut self) {

@@ -3,6 +3,7 @@
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant, SystemTime};
 
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
@@ -15,9 +16,7 @@ fn sleepers(table: &str, services: usize) -> String {
 /// Returns a tree of this many independent services, each with these keys.
 fn tree(services: usize, keys: &str) -> String {
     let children = sleepers("child", services);
-    format!(
-        "id = \"t\"\norder = \"dependencies\"\nintensity = 10000\n[defaults]\nshutdown = \"2m\"\n{keys}\n{children}"
-    )
+    format!("id = \"t\"\norder = \"dependencies\"\nintensity = 10000\n[defaults]\n{keys}\n{children}")
 }
 
 /// Limits a command to `most` descriptors, in a way that even root cannot raise.
@@ -60,11 +59,17 @@ fn simultaneous_starts_and_hooks_stay_within_the_descriptor_limit_as_root() {
     assert_eq!(wrong, None);
 }
 
+/// Starts this many services below `t/many`, each with these keys.
+fn up_below_many(services: usize, keys: &str) -> Bed {
+    let head =
+        format!("id = \"t\"\n[defaults]\n{keys}\n[[child]]\nid = \"many\"\norder = \"dependencies\"\n");
+    Bed::up(&(head + &sleepers("child.child", services)))
+}
+
 /// Starts and stops this many services below `t/many`, and then pauses the keeper, which handles no requests
 /// until SIGCONT.
 fn with_paused_keeper(services: usize) -> Bed {
-    let head = "id = \"t\"\n[[child]]\nid = \"many\"\norder = \"dependencies\"\n";
-    let bed = Bed::up(&(head.to_owned() + &sleepers("child.child", services)));
+    let bed = up_below_many(services, "");
     bed.client_ok(&["stop", "t/many"]);
     kill(bed.keeper_pid(), libc::SIGSTOP);
     bed
@@ -114,6 +119,54 @@ fn the_next_daemon_runs_queued_starts_without_counting_a_crash() {
     assert_eq!(facts.lines().find(|fact| fact.contains("restart") || fact.contains("failed")), None);
     let rows = bed.status();
     assert_eq!(rows.iter().filter(|row| row["pid"].is_number()).count(), SERVICES);
+    bed.stop();
+}
+
+/// Returns the stop deadlines of the services that have one, in the order of the tree.
+fn deadlines(bed: &Bed) -> Vec<SystemTime> {
+    bed.status().iter().filter_map(|row| humantime::parse_rfc3339(row["next"].as_str()?).ok()).collect()
+}
+
+#[test]
+fn the_timeout_of_a_queued_stop_command_counts_from_its_launch() {
+    const SERVICES: usize = 200;
+    let keys = "output = \"null\"\nshutdown = \"1h\"\n\
+                stop = { command = [\"sh\", \"-c\", \"exec < gate; echo >> ran; read line; true\"] }";
+    let bed = up_below_many(SERVICES, keys);
+    // The stop commands run until this pipe is closed.
+    let gate = bed.path().join("gate");
+    nix::unistd::mkfifo(&gate, nix::sys::stat::Mode::S_IRWXU).expect("a named pipe");
+    let gate = std::fs::File::options().read(true).write(true).open(gate).expect("it opens");
+    kill(bed.keeper_pid(), libc::SIGSTOP);
+    let mut stop = spawn_command(&bed, "stop");
+    bed.wait("all to be stopping", |bed| deadlines(bed).len() == SERVICES);
+    let before = deadlines(&bed);
+    kill(bed.keeper_pid(), libc::SIGCONT);
+    bed.wait("all stop commands", |bed| bed.read("ran").len() == SERVICES);
+    // Timestamps are rounded, so a difference of one millisecond means nothing.
+    let has_moved = |(now, before): &(SystemTime, &SystemTime)| *now > **before + Duration::from_millis(2);
+    bed.wait("the deadlines to move", |bed| {
+        deadlines(bed).into_iter().zip(&before).filter(has_moved).count() > SERVICES / 2
+    });
+    drop(gate);
+    assert!(stop.wait().expect("it ends").success());
+    bed.stop();
+}
+
+#[test]
+fn a_stuck_queue_does_not_keep_stops_from_timing_out() {
+    const SERVICES: usize = 200;
+    let bed =
+        up_below_many(SERVICES, "output = \"null\"\nshutdown = \"300ms\"\nstop = { command = [\"true\"] }");
+    kill(bed.keeper_pid(), libc::SIGSTOP);
+    let began = Instant::now();
+    let mut stop = spawn_command(&bed, "stop");
+    bed.wait("all to be killed", |bed| {
+        bed.client_ok(&["events", "t/many", "--json"]).matches("\"kind\":\"killed\"").count() == SERVICES
+    });
+    assert!(began.elapsed() > Duration::from_millis(540), "the first 250 ms in the queue do not count");
+    kill(bed.keeper_pid(), libc::SIGCONT);
+    assert!(stop.wait().expect("it ends").success());
     bed.stop();
 }
 

@@ -10,6 +10,8 @@ mod external;
 mod operator;
 #[path = "common/play.rs"]
 mod play;
+#[path = "rules/queued.rs"]
+mod queued;
 #[path = "rules/reload.rs"]
 mod reload;
 #[path = "rules/steps.rs"]

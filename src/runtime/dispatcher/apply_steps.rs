@@ -66,7 +66,7 @@ impl Dispatcher {
         self.children.insert(child.path.clone(), child.clone());
         let worker = WorkerState::new(self.context.clone(), child, generation, true, Incident::default());
         self.register_worker(worker, key, Incident::default());
-        self.queue_start(generation);
+        self.queue_first(generation);
     }
 
     fn kill_first(&mut self, generation: Gen) {

@@ -62,6 +62,9 @@ impl Dispatcher {
                 if let Some(live) = self.live.get(&generation) {
                     match kills {
                         true => live.worker.kill(),
+                        false if live.worker.prepare_stop_command() => {
+                            return self.queue_helper(generation, self.engine.now());
+                        }
                         false => live.worker.request_stop(),
                     }
                     self.advance_worker(generation);

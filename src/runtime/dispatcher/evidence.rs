@@ -68,6 +68,14 @@ impl Dispatcher {
         true
     }
 
+    /// Gives a `before_kill` hook that has just been executed its whole time, `within`.
+    pub(super) fn evidence_hook_started(&mut self, generation: Gen, within: Duration) {
+        if let Some(ending) = self.live.get_mut(&generation).and_then(|live| live.details_mut().evidence.then)
+        {
+            self.restart_stop_timer(generation, ending, within + KILL_TIME);
+        }
+    }
+
     /// Stops or kills a service whose `before_kill` hook is over.
     pub(super) fn evidence_collected(&mut self, generation: Gen) {
         let Some(live) = self.live.get_mut(&generation) else { return };

@@ -271,6 +271,7 @@ impl Dispatcher {
                 groups: groups.clone(),
                 tasks: tasks.clone(),
                 consoles: Default::default(),
+                queue_moved: Default::default(),
             }),
             tasks,
             record,
@@ -438,6 +439,7 @@ impl Dispatcher {
             Input::KillAll => {
                 self.trees.shutdown = ShutdownState::Killing;
                 self.live.values().for_each(|live| live.worker.kill());
+                self.end_all_pauses();
             }
             #[cfg(test)]
             Input::PanicDispatcher { path } => {

@@ -4,15 +4,17 @@
 //! environment, so ten thousand of them would exceed the limits of a process. A generation therefore gets its
 //! worker at once, but that worker waits here until the keeper has capacity. If it is stopped meanwhile, it
 //! finishes without a process. A worker that later finds no capacity for a hook or a stop command joins the
-//! same queue.
+//! same queue. The engine is told who enters and leaves the queue, because it pauses their timeouts.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use woodward_engine::{Gen, Time};
 
 use super::{Dispatcher, RETAINED_CAPACITY};
+use crate::os::clock;
 use crate::runtime::worker::WorkerState;
 
 /// The polling interval while starts are queued. Polling is needed because the start of a hook frees capacity
@@ -25,6 +27,8 @@ pub(super) struct StartQueue {
     waiting: VecDeque<Gen>,
     /// Workers that have left the queue. Capacity is reserved for them until their actors have run.
     admitted: Vec<Arc<WorkerState>>,
+    /// Whether a queued generation may have a paused timeout. A start that is admitted at once never has one.
+    is_backed_up: bool,
 }
 
 impl StartQueue {
@@ -35,10 +39,43 @@ impl StartQueue {
 }
 
 impl Dispatcher {
-    /// Queues a generation, so that its worker continues after those ahead of it.
+    /// Queues a generation that the engine has just started.
     pub(super) fn queue_start(&mut self, generation: Gen) {
         self.starts.waiting.push_back(generation);
         self.admit_waiting();
+        if !self.starts.waiting.is_empty() {
+            self.pause_timeout(generation, self.engine.now());
+        }
+    }
+
+    /// Queues a generation that has needed to launch a hook or a stop command `since` the given time.
+    pub(super) fn queue_helper(&mut self, generation: Gen, since: Time) {
+        self.pause_timeout(generation, since);
+        self.starts.waiting.push_back(generation);
+        self.admit_waiting();
+    }
+
+    /// Puts a generation at the head of the queue, because its timeout is not the engine's and cannot be paused.
+    pub(super) fn queue_first(&mut self, generation: Gen) {
+        self.starts.waiting.push_front(generation);
+        self.admit_waiting();
+    }
+
+    fn pause_timeout(&mut self, generation: Gen, since: Time) {
+        self.starts.is_backed_up = true;
+        if !self.stop_means_kill(generation) {
+            self.engine.enter_queue(clock::now(), generation, since);
+            self.collect_effects();
+        }
+    }
+
+    /// Lets the timeouts of all queued generations run, so that a forced shutdown does not wait for the queue.
+    pub(super) fn end_all_pauses(&mut self) {
+        let now = clock::now();
+        for &generation in &self.starts.waiting {
+            self.engine.leave_queue(now, generation);
+        }
+        self.collect_effects();
     }
 
     /// Resumes as many queued workers as the keeper has capacity for.
@@ -48,11 +85,19 @@ impl Dispatcher {
             && self.starts.admitted.len() < self.context.os.start_capacity()
         {
             self.starts.waiting.pop_front();
+            if self.starts.is_backed_up {
+                let now = clock::now();
+                self.context.queue_moved.store(now.0, Ordering::Relaxed);
+                if self.engine.leave_queue(now, generation) {
+                    self.collect_effects();
+                }
+            }
             self.resume_worker(generation);
             let worker = self.live.get(&generation).map(|live| &live.worker);
             self.starts.admitted.extend(worker.filter(|worker| worker.is_about_to_resume()).cloned());
         }
         if self.starts.waiting.is_empty() {
+            self.starts.is_backed_up = false;
             self.starts.waiting.shrink_to(RETAINED_CAPACITY);
         }
     }

@@ -154,9 +154,14 @@ impl Dispatcher {
                 self.finish_generation(generation, path);
                 self.feed_engine(Event::Ended { generation, exit });
             }
+            WorkerEvent::EvidenceHookStarted(within) => self.evidence_hook_started(generation, within),
             WorkerEvent::EvidenceCollected => self.evidence_collected(generation),
             WorkerEvent::Crashed { pid, signal } => live.details_mut().evidence.crash = Some((pid, signal)),
-            WorkerEvent::KeeperBusy => self.queue_start(generation),
+            WorkerEvent::KeeperBusy(since) => self.queue_helper(generation, since),
+            WorkerEvent::LaunchedLate(waited) => {
+                self.engine.refund_launch_time(generation, waited);
+                self.collect_effects();
+            }
             WorkerEvent::ExitCause(text) => live.details_mut().error = Some(text.into()),
             WorkerEvent::Note(kind, text) => {
                 let (incident, path) = (live.incident.0, &live.worker.child.path);

@@ -31,7 +31,7 @@ use super::inbox::Input;
 use super::readiness::{LastObservation, NotReady, still_fresh};
 use super::running_plan::WorkerRef;
 use super::view::{Failure, HealthRecord};
-use super::worker::{WorkerEvent, WorkerState, probe_once};
+use super::worker::{ProbeStart, WorkerEvent, WorkerState, probe_once};
 use crate::os::clock;
 use crate::plan::{Check, Health};
 use crate::record::fact;
@@ -179,6 +179,10 @@ impl HealthMonitor {
     ) -> Vec<Outcome> {
         if worker.pid().is_none() && !worker.is_task() && worker.child.plan.external().is_none() {
             self.skip(worker.generation, watched);
+            return Vec::new();
+        }
+        if watched.excuse_late_probe(worker) {
+            self.schedule.set(worker.generation, None, Some(watched.watch.next_due()));
             return Vec::new();
         }
         self.run_step(engine, worker, watched, None, late, |watch, moment| watch.handle_due(moment))
@@ -331,6 +335,23 @@ impl Watched {
     /// Returns whether `plan` has the health check that this watch was started with.
     pub(super) fn matches_plan(&self, plan: &WorkerRef) -> bool {
         self.plan.health == plan.health && self.plan.probing().has_same_health(plan.probing())
+    }
+
+    /// Keeps a probe command from timing out because it has waited for the keeper. Returns whether the check
+    /// has been given more time or has been dropped.
+    fn excuse_late_probe(&mut self, worker: &WorkerState) -> bool {
+        let is_command = matches!(self.health.check, Check::Probe(crate::plan::Probe::Exec(_)));
+        let Some(n) = self.watch.running_check().filter(|_| is_command) else { return false };
+        match worker.probe_start() {
+            Some(ProbeStart::At(start)) => self.watch.count_timeout_from(start),
+            Some(ProbeStart::Requested(_)) if worker.context.os.start_capacity() == 0 => {
+                self.running_check.take().inspect(AbortHandle::abort);
+                self.watch.check_not_run(n, clock::now());
+                self.set_last_failure("not checked: too many other processes were being started");
+                true
+            }
+            _ => false,
+        }
     }
 
     fn record_success(&mut self) {

@@ -219,6 +219,22 @@ impl Watch {
         }
     }
 
+    /// Returns the number of the check whose result is awaited.
+    pub(super) fn running_check(&self) -> Option<u32> {
+        if let State::Checking { n, .. } = self.state { Some(n) } else { None }
+    }
+
+    /// Counts the timeout of the running check from `start`, when its command was executed. Returns whether that
+    /// postpones it.
+    pub(super) fn count_timeout_from(&mut self, start: Time) -> bool {
+        let State::Checking { until, .. } = &mut self.state else { return false };
+        let is_later = start + self.timeout > *until;
+        if is_later {
+            (*until, self.timed_out) = (start + self.timeout, None);
+        }
+        is_later
+    }
+
     /// Handles a check that woodward could not run. It counts as neither success nor failure, and the next
     /// one runs on schedule.
     pub(crate) fn check_not_run(&mut self, n: u32, now: Time) {

@@ -72,7 +72,11 @@ impl WorkerState {
             tokio::select! {
                 biased;
                 event = events.recv() => match event {
-                    Some(ProcessEvent::Started { .. }) => {}
+                    Some(ProcessEvent::Started { .. }) => {
+                        // The hook may have waited for the keeper.
+                        timeout.set(tokio::time::sleep(hook.within));
+                        self.report(WorkerEvent::EvidenceHookStarted(hook.within));
+                    }
                     Some(ProcessEvent::Exited(status)) => break format::exit(to_engine_exit(status)),
                     Some(ProcessEvent::Failed(error)) => break StartError::from(&error).text,
                     Some(ProcessEvent::Emptied) | None => break "killed with the service".to_owned(),

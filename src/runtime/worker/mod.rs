@@ -42,14 +42,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::{ActorProcessingErr, ActorRef};
-use woodward_engine::Exit;
+use woodward_engine::{Exit, Time};
 
 use super::health::WatchdogMessage;
 use super::readiness::NotReady;
 use crate::os::SpawnError;
 pub(crate) use execution::{Execution, Streams};
 pub(super) use probing::{probe_once, run_reload_command};
-pub(super) use state::{Child, WorkerContext, WorkerState};
+pub(super) use state::{Child, ProbeStart, WorkerContext, WorkerState};
 
 /// The message that tells a worker's actor that its state has changed. It is the unit type for the same
 /// reason as [`Turn`](super::inbox::Turn).
@@ -66,8 +66,12 @@ pub(super) enum WorkerEvent {
     Failed(StartError),
     /// The generation has exited, and no process is left. This is a final event.
     Ended(Exit),
-    /// The worker has a process to start, but the keeper has no capacity for it.
-    KeeperBusy,
+    /// The worker has a process to start, but the keeper had no capacity for it at this time.
+    KeeperBusy(Time),
+    /// The keeper has executed a hook or a stop command, this long after the request.
+    LaunchedLate(Duration),
+    /// The `before_kill` hook has been executed, and has this timeout.
+    EvidenceHookStarted(Duration),
     /// The `before_kill` hook is over.
     EvidenceCollected,
     /// The main process was killed by a signal that may have dumped core.

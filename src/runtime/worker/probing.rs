@@ -109,7 +109,10 @@ pub(in crate::runtime) async fn probe_once(
 async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), NotReady> {
     let (mut output, writer) = ProbeOutput::new(worker.diagnostics_pipe())
         .map_err(|error| NotReady { why: format!("cannot create a pipe: {error}"), is_inconclusive: true })?;
-    let Err(mut failure) = output.read_until(run(worker, command, Vec::new(), Some(writer))).await else {
+    let number = worker.next_helper();
+    worker.probe_requested(number);
+    let Err(mut failure) = output.read_until(run(worker, number, command, Vec::new(), Some(writer))).await
+    else {
         output.discard();
         return Ok(());
     };
@@ -131,7 +134,7 @@ pub(in crate::runtime) async fn run_reload_command(
         return Err(NotReady::new("the process has exited".to_owned()));
     }
     let name = container::inside(command).first().map_or("", String::as_str);
-    with_hook_timeout(name, run(worker, command, additions, worker.log_pipe())).await
+    with_hook_timeout(name, run(worker, worker.next_helper(), command, additions, worker.log_pipe())).await
 }
 
 /// Fails a reload command that takes longer than [`HOOK_TIMEOUT`].
@@ -145,20 +148,22 @@ async fn with_hook_timeout(
     })
 }
 
-/// Runs a command as a helper process of the service. Dropping the future kills it.
+/// Runs a command as helper `number` of the service. Dropping the future kills it.
 async fn run(
     worker: &Arc<WorkerState>,
+    number: u32,
     command: &[String],
     additions: ExtraVariables,
     output: Option<Arc<OwnedFd>>,
 ) -> Result<(), NotReady> {
-    let number = worker.next_helper();
+    let owner = worker.clone();
     let (tell, told) = oneshot::channel();
     let mut tell = Some(tell);
     let name = container::inside(command).first().map_or("", String::as_str);
     worker.launch_helper(number, command, additions, output, move |event| {
         let outcome = match event {
-            ProcessEvent::Started { .. } | ProcessEvent::Emptied => return,
+            ProcessEvent::Started { .. } => return owner.helper_started(number),
+            ProcessEvent::Emptied => return,
             ProcessEvent::Failed(error) => {
                 Err(NotReady { is_inconclusive: is_spawn_shortage(&error), why: error.to_string() })
             }

@@ -10,6 +10,8 @@
 //! | `found a=ready b=ended` | instead of `boot`: a new engine adopts these processes |
 //! | `a started`, `a ready`, `a declined`, `a failed`, `a sick` | an outcome of the current generation |
 //! | `a extended 500` | the child asks for 500 ms more |
+//! | `a queued`, `a launched` | the child enters or leaves the embedder's launch queue |
+//! | `a waited 50` | its command was executed 50 ms after it left that queue |
 //! | `a exit 1`, `a signal 9` | the child exits |
 //! | `apply of NAME` | applies a named plan |
 //! | `at 500` | advances the clock to 500 ms and fires all timers on the way |
@@ -139,6 +141,15 @@ impl ScriptRunner {
             ["found", found @ ..] => return self.adopt(found),
             ["apply", "of", plan] => self.apply(plan),
             ["at", ms] => return self.advance_to(Time(ms.parse().expect("milliseconds"))),
+            [who, "queued"] => return self.engine.enter_queue(self.now, generation(who), self.now),
+            [who, "launched"] => {
+                self.engine.leave_queue(self.now, generation(who));
+                return;
+            }
+            [who, "waited", ms] => {
+                let waited = Duration::from_millis(ms.parse().expect("milliseconds"));
+                return self.engine.refund_launch_time(generation(who), waited);
+            }
             [who, "started"] => Event::Started { generation: generation(who) },
             [who, "ready"] => Event::Ready { generation: generation(who) },
             [who, "declined"] => Event::Declined { generation: generation(who) },

@@ -10,7 +10,7 @@ use woodward_engine::Exit;
 
 use super::{Helper, MainProcess, Step, WorkerState};
 use crate::os::notify::Notice;
-use crate::os::{Launch, ProcessEvent, Program, Role, Scope, SpawnError};
+use crate::os::{Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
 use crate::plan::container::{OUT_OF_MEMORY, PULLING};
 use crate::plan::{Check, Health, Output, Probe};
 use crate::record::Stream;
@@ -168,7 +168,7 @@ impl WorkerState {
     pub(super) fn has_start_capacity(&self) -> bool {
         let has_room = self.context.os.start_capacity() > 0;
         if !has_room {
-            self.report(WorkerEvent::KeeperBusy);
+            self.report(WorkerEvent::KeeperBusy(clock::now()));
         }
         has_room
     }
@@ -180,17 +180,24 @@ impl WorkerState {
         command: &[String],
         additions: ExtraVariables,
     ) -> Option<Step> {
-        if !self.has_start_capacity() {
-            return None;
-        }
+        let must_wait = !self.has_start_capacity();
         let number = {
             let mut progress = self.lock();
+            if matches!(progress.step, Step::AfterStopHook(_)) && (must_wait || progress.rare.is_some()) {
+                progress.rare().queue_time.set_waiting(must_wait);
+            }
+            if must_wait {
+                return None;
+            }
             progress.helpers += 1;
             progress.helper = Helper::Running(progress.helpers);
             progress.helpers
         };
-        let worker = self.clone();
+        let (worker, requested) = (self.clone(), clock::now());
         self.launch_helper(number, command, additions, self.log_pipe(), move |event| {
+            if let ProcessEvent::Started { .. } = event {
+                return worker.refund_launch_time(number, clock::now().since(requested));
+            }
             worker.update(|progress| {
                 if !matches!(progress.helper, Helper::Running(current) if current == number) {
                     return;

@@ -10,6 +10,7 @@
 //! * `task` does the same for a generation that is a future instead of a process.
 //! * `external` has the generation of an external child, which runs nothing.
 //! * `terminal` manages the pseudo-terminal of a service that has a console.
+//! * `timeouts` keeps waits for the keeper out of the timeouts of hooks and probes.
 
 mod credentials;
 mod external;
@@ -17,7 +18,9 @@ mod launch;
 mod steps;
 mod task;
 mod terminal;
+mod timeouts;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -43,6 +46,7 @@ use crate::runtime::readiness::{ATTEMPT_TIMEOUT, FileStamp};
 use crate::runtime::running_plan::WorkerRef;
 use crate::runtime::task::{TaskHandle, Tasks};
 use crate::sync::Locked;
+pub(in crate::runtime) use timeouts::ProbeStart;
 
 /// The services that all workers share.
 pub(in crate::runtime) struct WorkerContext {
@@ -60,6 +64,8 @@ pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) tasks: Tasks,
     /// The consoles of the services that have one.
     pub(in crate::runtime) consoles: Consoles,
+    /// The [`Time`] at which a generation that had to wait last left the start queue.
+    pub(in crate::runtime) queue_moved: AtomicU64,
 }
 
 /// The data that all generations of one child share.
@@ -177,6 +183,8 @@ struct Rare {
     oom_kills: Option<u64>,
     /// Whether the wrapper of a container has reported an OOM kill.
     has_container_oom_kill: bool,
+    queue_time: timeouts::QueueTime,
+    probe_start: Option<ProbeStart>,
 }
 
 /// The steps of a generation. They are described in [`super`].
@@ -468,6 +476,21 @@ impl WorkerState {
     /// Requests an orderly stop: first the stop command, then the stop signal.
     pub(in crate::runtime) fn request_stop(self: &Arc<WorkerState>) {
         self.update(|progress| progress.goal = progress.goal.max(Goal::Stop));
+    }
+
+    /// Requests an orderly stop without waking the worker, if its next step would be to launch the stop command.
+    /// Returns whether it did, in which case the caller must queue the worker.
+    pub(in crate::runtime) fn prepare_stop_command(&self) -> bool {
+        if self.plan().stop.command.is_none() {
+            return false;
+        }
+        let mut progress = self.lock();
+        let is_serving = (progress.step, progress.goal) == (Step::Serving, Goal::Run)
+            && matches!(progress.main, MainProcess::Running { .. });
+        if is_serving {
+            progress.goal = Goal::Stop;
+        }
+        is_serving
     }
 
     /// Kills all processes of the generation. The kill is delayed while an internal cleanup hook is running.

@@ -282,21 +282,11 @@ impl WorkerState {
         let own = plan.after_stop.iter().any(|command| is_internal_hook(command));
         if own || progress.rare.is_some() {
             progress.rare().cleanup_deadline = own.then(|| clock::now() + TIDYING);
+            progress.rare().queue_time = Default::default();
         }
         if let (Goal::Run, true, Some(time)) = (progress.goal, hooks, self.child.shutdown) {
             let time = if own { time.max(TIDYING) } else { time };
-            let (worker, began) = (Arc::downgrade(self), progress.lazy.since);
-            tokio::spawn(async move {
-                tokio::time::sleep(time).await;
-                if let Some(worker) = worker.upgrade() {
-                    worker.update(|progress| {
-                        // A lazy service may have run again in the meantime, and its later hooks have their
-                        // own timeout.
-                        progress.hooks_timed_out |=
-                            matches!(progress.step, Step::AfterStopHook(_)) && progress.lazy.since == began;
-                    });
-                }
-            });
+            self.start_hook_timeout(time, progress.lazy.since);
         }
         Some(if hooks { Step::AfterStopHook(0) } else { Step::Closing })
     }
