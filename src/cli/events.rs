@@ -1,6 +1,7 @@
 //! `woodward events`: prints the event log.
 
 use std::collections::HashSet;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -14,8 +15,9 @@ use crate::control::target::{Target, invalid_response, query_each};
 use crate::log_search::filter::{self, Filter};
 use crate::os::clock;
 use crate::record::fact::FactLine;
+use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
-use crate::record::{format, history};
+use crate::record::{format, history, history_tail};
 use crate::report::{self, Code, Failure};
 use crate::settings::Setting;
 use crate::ui::style::Style;
@@ -81,7 +83,7 @@ struct Output<'a> {
 }
 
 impl Output<'_> {
-    /// Without options, only the events of the current run are shown. With any option, the whole history is searched.
+    /// Without options, only the events of the current run are shown. With any option, the history is searched.
     fn searches_history(&self) -> bool {
         self.filter.is_set() || self.args.lines.is_some_and(|lines| lines > 0)
     }
@@ -89,9 +91,10 @@ impl Output<'_> {
     fn show_running(&mut self, client: &Client, queries: &[Query<'_>]) -> Result<(), Failure> {
         let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
             // All events are requested, because a change of the clock has no path.
-            let recent: Vec<FactLine> = client.get(endpoint, "/v1/events")?;
-            let history = if self.searches_history() { read_history(client, endpoint) } else { Vec::new() };
-            Ok(merged(history, recent, paths))
+            let mut recent: Vec<FactLine> = client.get(endpoint, "/v1/events")?;
+            let directory = self.searches_history().then(|| history_directory(client, endpoint)).flatten();
+            let history = directory.and_then(|directory| self.read_needed(&directory, paths, &mut recent).ok());
+            Ok(merged(history.unwrap_or_default(), recent, paths))
         })?;
         let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
         facts.sort_by_key(|fact| (fact.at, fact.seq));
@@ -130,6 +133,28 @@ impl Output<'_> {
             Code::TryAgain,
             "cannot keep following the events: the daemon closed the connection",
         ))
+    }
+
+    /// Reads the history back to `--since`, or until it has the last `-n` events. The older events in `recent` are removed.
+    fn read_needed(&self, directory: &Path, paths: &[String], recent: &mut Vec<FactLine>) -> io::Result<Vec<FactLine>> {
+        // A follower recognizes the events that `-n` has left out by having read them.
+        let mut missing = self.args.lines.filter(|_| !self.args.follow).unwrap_or(usize::MAX);
+        let (mut is_clock_set, mut is_partial) = (false, false);
+        let mut is_first = |fact: &FactLine| {
+            // The times before a change of the clock can be corrected only with all events.
+            is_clock_set |= fact.is(FactKind::ClockSet);
+            let is_counted = paths::contains(paths, &fact.path) && self.is_shown(fact);
+            missing = missing.saturating_sub(usize::from(is_counted));
+            is_partial = !is_clock_set && (fact.at < self.filter.since || missing == 0);
+            is_partial
+        };
+        let tail = history_tail::read_back_to(Some(directory), None, &mut is_first)?;
+        if is_partial {
+            let known: HashSet<(u64, u64)> = tail.iter().map(|fact| (fact.seq, fact.at)).collect();
+            let older = recent.iter().position(|fact| known.contains(&(fact.seq, fact.at)));
+            recent.drain(..older.unwrap_or(0));
+        }
+        Ok(tail)
     }
 
     fn show_stored(&mut self, known: Vec<LastKnown>, paths: &[String]) {
@@ -188,10 +213,13 @@ fn merged(mut all: Vec<FactLine>, recent: Vec<FactLine>, paths: &[String]) -> Ve
 /// Reads a daemon's history, which reaches further back than its memory. The result is empty if the caller may not read it,
 /// as is the case for a member of `socket_group`.
 pub(super) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<FactLine> {
+    history_directory(client, endpoint).and_then(|directory| history::read(&directory).ok()).unwrap_or_default()
+}
+
+fn history_directory(client: &Client, endpoint: &Endpoint) -> Option<PathBuf> {
     let settings: Vec<Setting> = client.get(endpoint, "/v1/settings").unwrap_or_default();
     let history = settings.into_iter().find(|setting| setting.key == "history" && !setting.value.is_empty());
-    let Some(history) = history else { return Vec::new() };
-    history::read(Path::new(&history.value)).unwrap_or_default()
+    Some(history?.value.into())
 }
 
 /// Parses the value of `--since`.

@@ -317,7 +317,7 @@ fn show_last_known(
     absent: Failure,
     unknown: Failure,
 ) -> Result<StatusOutput, Failure> {
-    let mut known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
+    let mut known = offline::last_runs(args.state.as_deref(), args.target.has_explicit_socket());
     known.retain(|last| last.rows.first().is_some_and(|root| !running.contains(&root.path)));
     if known.is_empty() {
         return Err(unknown);

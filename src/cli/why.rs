@@ -218,7 +218,7 @@ fn explain_unknown_path(
     unknown: Failure,
     output: Output<'_>,
 ) -> Result<Code, Failure> {
-    let known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
+    let known = offline::last_runs(args.state.as_deref(), args.target.has_explicit_socket());
     match offline::locate(&known, asked) {
         Ok((_, path)) if unknown.code == Code::Usage => {
             explain_from_history(args, Some(asked), zone, offline::path_not_running(client, &path), output)
@@ -236,7 +236,7 @@ fn explain_from_history(
     failure: Failure,
     output: Output<'_>,
 ) -> Result<Code, Failure> {
-    let known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
+    let known = offline::last_runs(args.state.as_deref(), args.target.has_explicit_socket());
     let Some(seen) = known.iter().map(|last| last.last_seen).max() else {
         return Err(offline::with_history_hint(
             failure,

@@ -14,7 +14,7 @@ use crate::record::condition::{self, Condition, GAVE_UP, Report};
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
-use crate::record::{format, history};
+use crate::record::{format, history, history_tail};
 use crate::report::{Code, Failure};
 pub(crate) use crate::runtime::view::blank;
 use crate::runtime::view::{Held, Kind, Row, State};
@@ -48,13 +48,22 @@ pub(crate) struct RowBuilder {
 /// `elsewhere` means that a socket was given explicitly. The default histories may then belong to another
 /// daemon, so only the history in `state` is used.
 pub fn known_trees(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown> {
+    read_trees(state, elsewhere, read_events)
+}
+
+/// Like [`known_trees`], but the events before the last run of each tree may be missing.
+pub(crate) fn last_runs(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown> {
+    read_trees(state, elsewhere, |kept| read_last_run(kept, 0))
+}
+
+fn read_trees(state: Option<&Path>, elsewhere: bool, read: fn(&Kept) -> Option<Vec<FactLine>>) -> Vec<LastKnown> {
     if elsewhere && state.is_none() {
         return Vec::new();
     }
     target::host()
         .kept(state)
         .into_values()
-        .filter_map(|kept| Some(LastKnown::split_by_tree(read_events(&kept)?, kept.run.as_deref())))
+        .filter_map(|kept| Some(LastKnown::split_by_tree(read(&kept)?, kept.run.as_deref())))
         .flatten()
         .collect()
 }
@@ -69,17 +78,19 @@ pub(crate) fn with_history_hint(failure: Failure, state: Option<&Path>, elsewher
     )
 }
 
-/// Returns the trees that ran lately and are not among `running`. Histories of running trees are not read.
+/// Returns the trees that ran lately and are not among `running`. Histories of running trees are not read, and
+/// the events before the last run of each tree may be missing.
 pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: &[String]) -> Vec<LastKnown> {
     if elsewhere && state.is_none() {
         return Vec::new();
     }
     let is_running = |id: &str| running.iter().any(|tree| format::is_within(tree, id));
     let kept = host.kept(state).into_iter().filter(|(id, _)| !is_running(id));
-    kept.filter_map(|(_, kept)| Some(LastKnown::split_by_tree(read_events(&kept)?, kept.run.as_deref())))
+    let oldest = clock::wall().saturating_sub(MAX_TREE_AGE);
+    kept.filter_map(|(_, kept)| Some(LastKnown::split_by_tree(read_last_run(&kept, oldest)?, kept.run.as_deref())))
         .flatten()
         .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
-        .filter(|last| clock::wall().saturating_sub(last.last_seen) <= MAX_TREE_AGE)
+        .filter(|last| last.last_seen >= oldest)
         .collect()
 }
 
@@ -94,6 +105,18 @@ pub fn failed<'a>(trees: impl IntoIterator<Item = &'a LastKnown>) -> Report {
 /// Reads all stored events of a tree, with their times corrected for changes of the clock.
 pub fn read_events(kept: &Kept) -> Option<Vec<FactLine>> {
     history::read_with(kept.history.as_deref(), kept.run.as_deref()).ok().map(steady)
+}
+
+/// Like [`read_events`], but goes back only to the first daemon of the last boot in which a tree was started. If the
+/// last event is older than `oldest`, only that event is read.
+fn read_last_run(kept: &Kept, oldest: u64) -> Option<Vec<FactLine>> {
+    let (mut is_last, mut has_start) = (true, false);
+    let mut is_first = |fact: &FactLine| {
+        has_start |= fact.is(FactKind::Starting) && !fact.path.contains('/');
+        std::mem::take(&mut is_last) && fact.at < oldest
+            || has_start && fact.is(FactKind::DaemonStarted) && !fact.flag("follows")
+    };
+    history_tail::read_back_to(kept.history.as_deref(), kept.run.as_deref(), &mut is_first).ok().map(steady)
 }
 
 /// Returns the error for a known tree whose daemon is not running, although other daemons are.

@@ -1,5 +1,5 @@
 //! `GET /v1/availability`, `/v1/stretches` and `/v1/strips`: availability figures and timelines. They are
-//! computed from the whole history, on a separate thread.
+//! computed from the history, on a separate thread.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -11,7 +11,8 @@ use super::message::Problem;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one, resolve_one_or_all};
 use crate::os::clock;
-use crate::record::availability::{self, Asked};
+use crate::record::availability::timeline::{self, Timelines};
+use crate::record::availability::{self, Asked, cache};
 use crate::record::steady::steady;
 use crate::report::Code;
 
@@ -22,7 +23,7 @@ pub(super) async fn availability<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let asked = params.take("path");
     let path = resolve_one_or_all(&server.daemon, asked)?;
-    compute_from_history(&server.daemon, path, params, availability::availability).await
+    compute_from_history(&server.daemon, path, params, availability::availability_in).await
 }
 
 /// `GET /v1/stretches?path=&since=`: returns the intervals in which one path was up or down.
@@ -31,7 +32,7 @@ pub(super) async fn stretches<H: DaemonApi>(
     mut params: Params,
 ) -> Result<Response, Problem> {
     let path = resolve_one(&server.daemon, &params.required("path")?)?;
-    compute_from_history(&server.daemon, path, params, availability::stretches).await
+    compute_from_history(&server.daemon, path, params, availability::stretches_in).await
 }
 
 /// `GET /v1/strips?path=&since=`: returns a coarse timeline for each path.
@@ -47,17 +48,27 @@ async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(
     daemon: &H,
     path: String,
     mut params: Params,
-    compute: fn(&Asked<'_>) -> T,
+    compute: fn(&Timelines, &Asked<'_>) -> T,
 ) -> Result<Response, Problem> {
     let since = params.parsed("since", "milliseconds since 1970", |text| text.parse::<u64>().ok())?;
     params.finish()?;
-    let facts = steady(daemon.history().await);
-    let compute =
-        move || compute(&Asked { facts: &facts, path: &path, since, now: clock::wall(), live: true });
-    match tokio::task::spawn_blocking(compute).await {
-        Ok(found) => Ok(json(StatusCode::OK, &found)),
-        Err(error) => {
-            Err(Problem::with_code(Code::Failed, format!("cannot compute the availability: {error}")))
-        }
+    let (timelines, now) = read_timelines(daemon, since).await?;
+    let compute = move || compute(&timelines, &Asked { facts: &[], path: &path, since, now, live: true });
+    Ok(json(StatusCode::OK, &tokio::task::spawn_blocking(compute).await.map_err(cannot_compute)?))
+}
+
+/// Returns timelines that cover at least the time from `since`, and their end.
+async fn read_timelines<H: DaemonApi>(daemon: &H, since: Option<u64>) -> Result<(Timelines, u64), Problem> {
+    if let Some(runtime) = daemon.runtime()
+        && let Some(found) = cache::timelines(runtime.record(), since).await
+    {
+        return Ok(found);
     }
+    let (facts, now) = (steady(daemon.history().await), clock::wall());
+    let build = move || (timeline::build(&facts, now, true), now);
+    tokio::task::spawn_blocking(build).await.map_err(cannot_compute)
+}
+
+fn cannot_compute(error: tokio::task::JoinError) -> Problem {
+    Problem::with_code(Code::Failed, format!("cannot compute the availability: {error}"))
 }

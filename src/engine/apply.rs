@@ -74,6 +74,12 @@ pub(crate) struct PendingSwap {
 }
 
 impl Engine {
+    /// Returns whether an apply is in progress, so that a supervisor may still follow its previous plan.
+    #[doc(hidden)]
+    pub fn is_applying(&self) -> bool {
+        self.trees.iter().any(|tree| tree.applying.is_some())
+    }
+
     /// Handles an `Apply` request for the tree at `path`.
     pub(crate) fn apply(&mut self, id: ReqId, path: &str, apply: Apply) {
         let root = match self.validate_apply(path, &apply) {

@@ -293,6 +293,17 @@ impl Os {
         self.client.forget(path, None);
     }
 
+    /// Like [`Os::forget`], but also for a supervisor whose children have been forgotten.
+    pub(crate) fn forget_subtree(&self, path: &str) {
+        self.forget(path);
+        self.client.remove_subtree_cgroup(path);
+    }
+
+    /// Returns whether the cgroups of a stopped service show that it has left no processes behind.
+    pub(crate) fn is_known_to_be_empty(&self, path: &str) -> bool {
+        self.client.is_known_to_be_empty(path)
+    }
+
     /// Like [`Os::forget`], but does nothing if another generation has started since.
     pub(crate) fn forget_generation(&self, path: &str, generation: u64) {
         self.client.forget(path, Some(generation));

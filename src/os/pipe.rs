@@ -196,6 +196,11 @@ impl LogPipe {
         let _ = (fs::remove_file(fifo), fs::remove_file(segment));
     }
 
+    /// Removes the directory of a supervisor that no longer exists, if it is empty.
+    pub(crate) fn remove_directory(dir: &Path, path: &str) {
+        let _ = fs::remove_dir(dir.join("log").join(path));
+    }
+
     /// Returns the descriptor to use as the service's stdout and stderr.
     pub fn writer(&self) -> Arc<OwnedFd> {
         self.writer.clone()

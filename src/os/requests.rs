@@ -630,6 +630,20 @@ impl Client {
         }
     }
 
+    /// Removes the cgroup of a supervisor, unless it contains processes.
+    pub fn remove_subtree_cgroup(&self, path: &str) {
+        if let Some(cgroups) = &self.cgroups {
+            cgroups.subtree(path).remove();
+        }
+    }
+
+    /// See [`super::Os::is_known_to_be_empty`].
+    pub fn is_known_to_be_empty(&self, path: &str) -> bool {
+        let latest = self.lock().children.get(path).and_then(|child| child.group.clone());
+        self.cgroups.as_ref().is_some_and(|cgroups| cgroups.subtree(path).is_empty())
+            && latest.is_none_or(|group| group.is_empty())
+    }
+
     /// See [`super::Os::exit`].
     pub fn exit(&self, code: u8) {
         let remover = self.lock().remover.take();

@@ -8,13 +8,14 @@
 //! loses only the last moment's events. `history.jsonl` is rotated by size.
 
 use std::fs::{DirBuilder, File};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use crc32fast::hash as crc32;
 
 use super::fact::FactLine;
+use super::history_tail;
 use super::recent;
 use super::rotate::RotatingFile;
 use super::rotated_files;
@@ -53,17 +54,9 @@ pub(super) fn count_already_written(last: Option<&FactLine>, recent: &[(u64, u64
     same.map_or_else(|| recent.iter().take_while(|(_, at)| *at <= last.at).count(), |at| at + 1)
 }
 
-/// Returns the last event of a history. Normally only the end of the file is read.
+/// Returns the last event of a history. Only the end of the history is read.
 pub(super) fn last_event(directory: &Path) -> Option<FactLine> {
-    const TAIL: u64 = 256 << 10;
-    let mut file = File::open(history_file(directory)).ok()?;
-    let len = file.metadata().ok()?.len();
-    file.seek(SeekFrom::Start(len.saturating_sub(TAIL))).ok()?;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes).ok()?;
-    let found = bytes.rsplit(|byte| *byte == b'\n').find_map(|line| Some(decode(line)?.0));
-    // If the file was just rotated or its whole tail is damaged, read the entire history.
-    found.or_else(|| read(directory).ok()?.pop())
+    history_tail::read_back_to(Some(directory), None, &mut |_| true).ok()?.pop()
 }
 
 pub(super) use rotated_files::files;

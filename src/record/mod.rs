@@ -30,6 +30,7 @@ pub use format as words;
 mod diagnostics;
 mod event_store;
 pub mod history;
+pub(crate) mod history_tail;
 #[cfg(feature = "full")]
 pub(crate) mod incidents;
 mod journal;
@@ -175,6 +176,8 @@ struct Inner {
     store: Mutex<EventStore>,
     #[cfg(feature = "full")]
     tally: Mutex<Tally>,
+    #[cfg(feature = "full")]
+    timelines: Mutex<Option<availability::cache::Cache>>,
     recent: Mutex<RecentEvents>,
     /// Events that are in memory but have not been passed to the sinks yet.
     pending: Mutex<PendingEvents>,
@@ -241,6 +244,8 @@ impl Record {
             store: Mutex::new(ledger),
             #[cfg(feature = "full")]
             tally: Mutex::default(),
+            #[cfg(feature = "full")]
+            timelines: Mutex::default(),
             recent: Mutex::new(recent),
             pending: Mutex::default(),
             streams: Mutex::new(Streams { saved: LineTimes::take(&places.run), ..Streams::default() }),
@@ -409,6 +414,12 @@ impl Record {
                 LogPipe::remove(&self.0.places.run, &pipe);
             }
         }
+    }
+
+    /// Like [`Record::forget`], but also for a supervisor whose children have been forgotten.
+    pub(crate) fn forget_subtree(&self, path: &str) {
+        self.forget(path);
+        LogPipe::remove_directory(&self.0.places.run, path);
     }
 
     /// Resolves when [`Record::lines`] has everything that these children have written so far, even if they

@@ -14,7 +14,7 @@ use woodward_engine::{Key, Reason, share, spec, view};
 
 use super::branch::{renumber, renumber_all};
 use super::running_plan::{RunningPlan, WorkerRef};
-use crate::plan::{WorkerPlan, diff};
+use crate::plan::{KillMode, WorkerPlan, diff};
 
 /// All workers that can be started, by key, and all supervisors, by path.
 #[derive(Default)]
@@ -25,10 +25,21 @@ pub(super) struct WorkerTable {
     after: HashMap<Box<str>, Vec<String>>,
     /// The current plans, each with the keys of its workers.
     plans: Vec<KeyedPlan>,
-    /// Every path that has ever been in a plan.
+    /// The paths of the current plans, and the removed paths that have not been forgotten yet.
     paths: HashMap<Arc<str>, PlannedPath>,
-    /// The unused indexes in `workers`, which removed instances have left.
+    /// The unused indexes in `workers`, which removed children have left.
     free: BTreeSet<usize>,
+    /// The paths that have left the plans since [`WorkerTable::take_unplanned`] was last called.
+    unplanned: Vec<Unplanned>,
+}
+
+/// A path that an apply has removed.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Unplanned {
+    pub(super) path: Arc<str>,
+    pub(super) is_supervisor: bool,
+    /// Whether processes may have outlived the service.
+    pub(super) spares_processes: bool,
 }
 
 #[derive(Default)]
@@ -89,7 +100,7 @@ impl Deref for WorkerEntry {
 /// How long a key is kept.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Retention {
-    /// The key belongs to a path of a plan or to an added subtree, and is never freed.
+    /// The key belongs to a path of a plan or to an added subtree, and is freed only with that path.
     Permanent,
     /// The key has not been seen in use yet, so it must not be freed.
     AwaitingUse,
@@ -126,7 +137,7 @@ impl WorkerTable {
         plan: Arc<RunningPlan>,
         fresh: impl Fn(&WorkerRef) -> bool,
     ) -> KeyedPlan {
-        let mut next = self.workers.len();
+        let mut unused = self.free.iter().copied().chain(self.workers.len()..).map(key);
         let mut keys = Vec::with_capacity(plan.workers.len());
         for worker in &plan.workers {
             let known = self.paths.get(&worker.path).into_iter().flat_map(|path| &path.keys).rev();
@@ -135,13 +146,7 @@ impl WorkerTable {
             let same = known.clone().copied().find(same).filter(|_| !fresh(worker));
             let planned = self.find(&worker.path);
             let idle = |key: &Key| Some(*key) != planned && !self.is_used(*key);
-            match same.or_else(|| known.copied().find(idle)) {
-                Some(key) => keys.push(key),
-                None => {
-                    keys.push(key(next));
-                    next += 1;
-                }
-            }
+            keys.extend(same.or_else(|| known.copied().find(idle)).or_else(|| unused.next()));
         }
         KeyedPlan { plan, keys }
     }
@@ -149,12 +154,13 @@ impl WorkerTable {
     /// Makes this the current plan of its tree.
     pub(super) fn commit(&mut self, renewal: KeyedPlan) {
         let KeyedPlan { plan, keys } = &renewal;
-        self.unplan(&plan.tree.id);
+        let before = self.unplan(&plan.tree.id);
         for (worker, key) in plan.workers.iter().zip(keys) {
             let at = key.0 as usize;
             while self.workers.len() <= at {
                 self.workers.push(WorkerEntry::new(worker));
             }
+            self.free.remove(&at);
             self.workers[at].replan(worker);
             let path = self.paths.entry(worker.path.clone()).or_default();
             path.keys.retain(|old| old != key);
@@ -164,6 +170,8 @@ impl WorkerTable {
         self.release_unused_plans();
         let tree = renewal.tree();
         self.index_supervisor(&tree.id, &tree.root, &mut Vec::new());
+        let gone: Vec<Unplanned> = before.into_iter().filter(|old| !self.is_planned(&old.path)).collect();
+        self.unplanned.extend(gone);
         match self.plans.iter_mut().find(|old| old.plan.tree.id == tree.id) {
             Some(old) => *old = renewal,
             None => self.plans.push(renewal),
@@ -172,15 +180,48 @@ impl WorkerTable {
 
     /// Removes the plan of a tree.
     pub(super) fn remove(&mut self, tree: &str) {
-        self.unplan(tree);
+        let gone = self.unplan(tree);
+        self.unplanned.extend(gone);
         self.plans.retain(|old| *old.plan.tree.id != *tree);
     }
 
-    fn unplan(&mut self, tree: &str) {
+    /// Takes all paths of a tree out of the current plans, and returns them.
+    fn unplan(&mut self, tree: &str) -> Vec<Unplanned> {
         let is_mine = |path: &str| path.split('/').next() == Some(tree);
-        self.supervisors.retain(|path, _| !is_mine(path));
+        let mut before = Vec::new();
+        for (path, _) in self.supervisors.extract_if(|path, _| is_mine(path)) {
+            before.push(Unplanned { path: path.into(), is_supervisor: true, spares_processes: false });
+        }
         self.after.retain(|path, _| !is_mine(path));
-        self.paths.iter_mut().filter(|(path, _)| is_mine(path)).for_each(|(_, path)| path.planned = false);
+        for (path, known) in self.paths.iter_mut().filter(|(path, _)| is_mine(path)) {
+            known.planned = false;
+            let spares = |key: &Key| self.workers[key.0 as usize].plan.stop.kill == KillMode::Process;
+            let spares_processes = known.keys.iter().any(spares);
+            before.push(Unplanned { path: path.clone(), is_supervisor: false, spares_processes });
+        }
+        before
+    }
+
+    /// Returns the paths that have left the plans since the last call.
+    pub(super) fn take_unplanned(&mut self) -> Vec<Unplanned> {
+        std::mem::take(&mut self.unplanned)
+    }
+
+    /// Returns whether a current plan has a worker or a supervisor at `path`.
+    pub(super) fn is_planned(&self, path: &str) -> bool {
+        self.find(path).is_some() || self.supervisors.contains_key(path)
+    }
+
+    /// Returns whether anything besides this table refers to a plan of `path`.
+    pub(super) fn is_path_used(&self, path: &str) -> bool {
+        self.paths.get(path).is_some_and(|path| path.keys.iter().any(|key| self.is_used(*key)))
+    }
+
+    /// Frees the keys of a removed path. The engine must not hold any of them.
+    pub(super) fn forget(&mut self, path: &str) {
+        for key in self.paths.remove(path).unwrap_or_default().keys {
+            self.remove_instance(key);
+        }
     }
 
     /// Frees the earlier plans that are no longer in use. The old keys of a path stay valid and resolve to
@@ -475,6 +516,18 @@ mod tests {
         apply(&mut table, false, 100);
         let says = |entry: &WorkerEntry| entry.plan.command.to_argv() == ["sleep", "100"];
         assert!(table.workers.iter().all(says), "nothing is left of what nothing runs by");
+    }
+
+    #[test]
+    fn the_keys_of_forgotten_paths_are_reused() {
+        let mut table = WorkerTable::default();
+        for n in 0..100 {
+            table.add(plan(&format!("id = \"t\"\n[[child]]\nid = \"a{n}\"\ncommand = \"sleep {n}\"\n")));
+            table.take_unplanned().iter().for_each(|old| table.forget(&old.path));
+            let entry = table.find(&format!("t/a{n}")).and_then(|key| table.worker(key)).expect("it is planned");
+            assert_eq!(entry.plan.command.to_argv(), ["sleep".to_owned(), n.to_string()]);
+        }
+        assert_eq!((table.workers.len(), table.paths.len()), (2, 1));
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod exec;
 mod external;
 mod health;
 mod incidents;
+mod long_running;
 mod many;
 pub mod notify;
 mod operator;

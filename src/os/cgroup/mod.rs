@@ -197,6 +197,11 @@ impl Cgroups {
         dir
     }
 
+    /// Returns the cgroup of a supervisor, or of all generations of a service in the nested layout.
+    pub fn subtree(&self, path: &str) -> Group {
+        Group::new(self.parent_dir(path).join(escape(last_component(path))))
+    }
+
     /// Returns the cgroup of a whole tree.
     pub fn tree(&self, tree: &str) -> Group {
         Group::new(self.root.join(escape(tree)))

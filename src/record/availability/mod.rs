@@ -17,12 +17,14 @@
 //! its worst child, in the order down, unknown, planned. An interruption is one continuous period of being
 //! down, and is attributed to the cause that began it.
 
+#[cfg(feature = "full")]
+pub(crate) mod cache;
 mod figures;
 #[cfg(feature = "full")]
 pub(crate) mod strips;
 #[cfg(test)]
 mod tests;
-mod timeline;
+pub(crate) mod timeline;
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -143,25 +145,33 @@ pub struct Goal {
 
 /// Computes the availability figures for a query.
 pub fn availability(asked: &Asked<'_>) -> Availability {
-    let begin = asked.facts.first().map_or(asked.now, |fact| fact.at.min(asked.now));
-    let lines = timeline::build(asked.facts, asked.now, asked.live);
+    availability_in(&timeline::build(asked.facts, asked.now, asked.live), asked)
+}
+
+/// Like [`availability`], but uses timelines instead of the query's events.
+pub(crate) fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availability {
+    let begin = lines.begin;
     let since = asked.since.unwrap_or(begin).clamp(begin, asked.now.max(begin));
     let mut rows = Vec::new();
-    for path in paths_in_tree_order(&lines) {
+    for path in paths_in_tree_order(lines) {
         if !is_within(path, asked.path) {
             continue;
         }
         let supervisor = !lines.spans.contains_key(path);
-        rows.push(figures_with_goals(path, supervisor, &timeline_for(&lines, path), since, begin, asked.now));
+        rows.push(figures_with_goals(path, supervisor, &timeline_for(lines, path), since, begin, asked.now));
     }
     Availability { records_since: begin, since, until: asked.now, rows }
 }
 
 /// Returns the successive availability states of the queried path.
 pub fn stretches(asked: &Asked<'_>) -> Vec<Stretch> {
-    let lines = timeline::build(asked.facts, asked.now, asked.live);
+    stretches_in(&timeline::build(asked.facts, asked.now, asked.live), asked)
+}
+
+/// Like [`stretches`], but uses timelines instead of the query's events.
+pub(crate) fn stretches_in(lines: &Timelines, asked: &Asked<'_>) -> Vec<Stretch> {
     let since = asked.since.unwrap_or(0);
-    let spans = timeline_for(&lines, asked.path);
+    let spans = timeline_for(lines, asked.path);
     let counted = spans.iter().filter(|span| span.until > since && span.until > span.from);
     let stretch = |span: &Span| Stretch {
         from: span.from.max(since),

@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 
-use super::timeline::{self, Condition, Span};
+use super::timeline::{Condition, Span, Timelines};
 use super::{Asked, figures, paths_in_tree_order, timeline_for};
 use crate::record::format::is_within;
 
@@ -25,16 +25,15 @@ pub(crate) struct Strip {
 }
 
 /// Returns the strips of the queried path and of everything below it.
-pub(crate) fn strips(asked: &Asked<'_>) -> Vec<Strip> {
-    let timelines = timeline::build(asked.facts, asked.now, asked.live);
+pub(crate) fn strips(timelines: &Timelines, asked: &Asked<'_>) -> Vec<Strip> {
     let since = asked.since.unwrap_or(asked.now.saturating_sub(DAY)).min(asked.now);
     let strip = |path: &str| {
-        let spans = timeline_for(&timelines, path);
+        let spans = timeline_for(timelines, path);
         let figures = figures::summarize(path, &spans, since, asked.now);
         let slots = slots(&spans, since, asked.now);
         Strip { path: figures.path, slots, ratio: figures.ratio, interruptions: figures.interruptions }
     };
-    paths_in_tree_order(&timelines)
+    paths_in_tree_order(timelines)
         .into_iter()
         .filter(|path| is_within(path, asked.path))
         .map(strip)
@@ -66,14 +65,14 @@ fn slots(spans: &[Span], since: u64, until: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::rc::Rc;
+    use std::sync::Arc;
 
-    use super::timeline::Cause;
+    use super::super::timeline::Cause;
     use super::*;
 
     #[test]
     fn a_slot_shows_the_shortest_outage_but_not_a_brief_planned_stop() {
-        let cause = Rc::new(Cause { path: String::new(), text: String::new() });
+        let cause = Arc::new(Cause { path: String::new(), text: String::new() });
         let span = |from, until, condition| Span { from, until, condition, cause: cause.clone() };
         let spans = [
             span(1200, 1201, Condition::Planned),

@@ -16,7 +16,7 @@
 //! daemon.
 
 use std::collections::{HashMap, HashSet};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use super::super::fact::FactLine;
 use super::super::format::{is_within, leaf};
@@ -67,11 +67,13 @@ pub(super) struct Span {
     /// The end (exclusive).
     pub(super) until: u64,
     pub(super) condition: Condition,
-    pub(super) cause: Rc<Cause>,
+    pub(super) cause: Arc<Cause>,
 }
 
 /// The timelines of all services.
-pub(super) struct Timelines {
+pub(crate) struct Timelines {
+    /// The time of the first event, or the end of the timelines if that is earlier.
+    pub(super) begin: u64,
     /// The paths of all supervisors and services, in order of first appearance.
     pub(super) order: Vec<String>,
     /// The spans of each service. They have no gaps from the first span onwards.
@@ -80,20 +82,25 @@ pub(super) struct Timelines {
 
 /// Builds the timelines from `facts`, oldest first, up to `now`. If `live` is set, a daemon is running, so
 /// the state after the last event still applies.
-pub(super) fn build(facts: &[FactLine], now: u64, live: bool) -> Timelines {
+pub(crate) fn build(facts: &[FactLine], now: u64, live: bool) -> Timelines {
     let mut reader = TimelineBuilder::new(facts.first().map_or(now, |fact| fact.at));
     facts.iter().filter(|fact| fact.at <= now).for_each(|fact| reader.handle_event(fact));
     reader.finish(now, live)
 }
 
-struct TimelineBuilder {
+/// The number of recent incidents whose origins are kept even if no child's latest event belongs to them.
+const RECENT_INCIDENTS: u64 = 1024;
+
+/// Turns events into timelines, one event at a time. Its size grows with the outages, and not with the events.
+pub(super) struct TimelineBuilder {
+    begin: u64,
     /// The time of the latest event. It never decreases, even if the wall clock was set back.
     at: u64,
     order: Vec<String>,
     tracks: HashMap<String, Track>,
     /// The origin of each incident in the current numbering.
     origins: HashMap<u64, Origin>,
-    held: HashMap<String, Rc<Cause>>,
+    held: HashMap<String, Arc<Cause>>,
     /// The trees that have ended, so that their state is known without a daemon.
     ended_trees: HashSet<String>,
     gap: Option<Gap>,
@@ -101,7 +108,9 @@ struct TimelineBuilder {
     boot: Option<String>,
     /// The time of the first event of the current daemon.
     daemon_start: u64,
-    no_cause: Rc<Cause>,
+    no_cause: Arc<Cause>,
+    /// The causes so far. A service in a crash loop has the same one in thousands of spans.
+    causes: HashSet<Arc<Cause>>,
 }
 
 /// The timeline of one child while it is being built.
@@ -109,8 +118,10 @@ struct Track {
     spans: Vec<Span>,
     since: u64,
     condition: Condition,
-    cause: Rc<Cause>,
+    cause: Arc<Cause>,
     generation: u64,
+    /// The incident of its latest event.
+    incident: u64,
     /// Whether it has exited normally by itself. That is an interruption only if it is restarted.
     exited_normally: bool,
     /// Whether it has completed. Running it again is then not an interruption.
@@ -133,11 +144,11 @@ struct Gap {
 #[derive(Clone)]
 struct Origin {
     condition: Condition,
-    cause: Rc<Cause>,
+    cause: Arc<Cause>,
 }
 
 impl Track {
-    fn set(&mut self, at: u64, condition: Condition, cause: Rc<Cause>) {
+    fn set(&mut self, at: u64, condition: Condition, cause: Arc<Cause>) {
         if condition == self.condition {
             return;
         }
@@ -160,8 +171,11 @@ impl Track {
 }
 
 impl TimelineBuilder {
-    fn new(daemon_start: u64) -> TimelineBuilder {
+    /// Creates a builder for events that begin at `daemon_start`.
+    pub(super) fn new(daemon_start: u64) -> TimelineBuilder {
         TimelineBuilder {
+            begin: daemon_start,
+            causes: HashSet::new(),
             at: daemon_start,
             order: Vec::new(),
             tracks: HashMap::new(),
@@ -175,7 +189,28 @@ impl TimelineBuilder {
         }
     }
 
-    fn handle_event(&mut self, fact: &FactLine) {
+    /// Returns a copy without the spans that end before `from`.
+    #[cfg(feature = "full")]
+    pub(super) fn copy_from(&self, from: u64) -> TimelineBuilder {
+        let copy = |(path, track): (&String, &Track)| {
+            let spans = track.spans[track.spans.partition_point(|span| span.until < from)..].to_vec();
+            (path.clone(), Track { spans, cause: track.cause.clone(), ..*track })
+        };
+        TimelineBuilder {
+            order: self.order.clone(),
+            tracks: self.tracks.iter().map(copy).collect(),
+            origins: self.origins.clone(),
+            held: self.held.clone(),
+            ended_trees: self.ended_trees.clone(),
+            boot: self.boot.clone(),
+            no_cause: self.no_cause.clone(),
+            causes: HashSet::new(),
+            ..*self
+        }
+    }
+
+    /// Adds the next event.
+    pub(super) fn handle_event(&mut self, fact: &FactLine) {
         let before = self.at;
         self.at = self.at.max(fact.at);
         if fact.is(FactKind::DaemonStarted) {
@@ -261,6 +296,12 @@ impl TimelineBuilder {
 
     /// Returns the origin of this event's incident. The first event of an incident defines it.
     fn origin(&mut self, fact: &FactLine) -> Origin {
+        // Each run of a job is an incident, so the origins of those that are over must be dropped.
+        if self.origins.len() > 2 * (self.tracks.len() + RECENT_INCIDENTS as usize) {
+            let latest: HashSet<u64> = self.tracks.values().map(|track| track.incident).collect();
+            let newest = self.origins.keys().copied().max().unwrap_or(0);
+            self.origins.retain(|number, _| newest - number < RECENT_INCIDENTS || latest.contains(number));
+        }
         let origin = self.origins.entry(fact.incident).or_insert_with(|| {
             let (condition, text) = match fact.kind() {
                 FactKind::Ended if !fact.flag("asked") => (Condition::Down, describe_exit(fact)),
@@ -282,7 +323,7 @@ impl TimelineBuilder {
                 }
                 _ => (Condition::Planned, "stopped as planned".to_owned()),
             };
-            Origin { condition, cause: new_cause(&fact.path, &text) }
+            Origin { condition, cause: shared(&mut self.causes, new_cause(&fact.path, &text)) }
         });
         origin.clone()
     }
@@ -291,6 +332,7 @@ impl TimelineBuilder {
     /// event about that path.
     fn ensure_track(&mut self, fact: &FactLine) -> bool {
         if let Some(track) = self.tracks.get_mut(&fact.path) {
+            track.incident = fact.incident;
             track.supervisor |= fact.flag("supervisor");
             return !std::mem::replace(&mut track.mentioned, true);
         }
@@ -308,6 +350,7 @@ impl TimelineBuilder {
             condition,
             cause: self.no_cause.clone(),
             generation: fact.generation,
+            incident: fact.incident,
             exited_normally: false,
             done: false,
             mentioned: true,
@@ -407,11 +450,12 @@ impl TimelineBuilder {
     }
 
     /// Marks a child as down because of a fault. If it is already down, the first cause is kept.
-    fn mark_down(&mut self, path: &str, cause: Rc<Cause>) {
+    fn mark_down(&mut self, path: &str, cause: Arc<Cause>) {
+        let cause = shared(&mut self.causes, cause);
         self.set(path, Condition::Down, cause);
     }
 
-    fn set(&mut self, path: &str, condition: Condition, cause: Rc<Cause>) {
+    fn set(&mut self, path: &str, condition: Condition, cause: Arc<Cause>) {
         let at = self.at;
         if let Some(track) = self.tracks.get_mut(path) {
             track.set(at, condition, cause);
@@ -426,7 +470,7 @@ impl TimelineBuilder {
     }
 
     /// Turns the current downtime at or below `path` into planned downtime from now on.
-    fn mark_planned(&mut self, path: &str, cause: &Rc<Cause>) {
+    fn mark_planned(&mut self, path: &str, cause: &Arc<Cause>) {
         let at = self.at;
         let below = self.tracks.iter_mut().filter(|(key, _)| is_within(key, path));
         for (_, track) in below.filter(|(_, track)| track.condition == Condition::Down) {
@@ -447,7 +491,8 @@ impl TimelineBuilder {
         }
     }
 
-    fn finish(mut self, now: u64, live: bool) -> Timelines {
+    /// Ends the timelines at `now`. `live` is as in [`build`].
+    pub(super) fn finish(mut self, now: u64, live: bool) -> Timelines {
         let mut spans = HashMap::new();
         let supervisors: HashSet<&str> =
             self.order.iter().filter_map(|path| path.rsplit_once('/')).map(|(above, _)| above).collect();
@@ -468,12 +513,20 @@ impl TimelineBuilder {
             }
             spans.insert(path, track.spans);
         }
-        Timelines { order: self.order, spans }
+        Timelines { begin: self.begin.min(now), order: self.order, spans }
     }
 }
 
-fn new_cause(path: &str, text: &str) -> Rc<Cause> {
-    Rc::new(Cause { path: path.to_owned(), text: text.to_owned() })
+/// Returns the equal cause from `known`, to which a new one is added.
+fn shared(known: &mut HashSet<Arc<Cause>>, cause: Arc<Cause>) -> Arc<Cause> {
+    known.get(&cause).cloned().unwrap_or_else(|| {
+        known.insert(cause.clone());
+        cause
+    })
+}
+
+fn new_cause(path: &str, text: &str) -> Arc<Cause> {
+    Arc::new(Cause { path: path.to_owned(), text: text.to_owned() })
 }
 
 /// Returns a clause such as `stopped by ana`.

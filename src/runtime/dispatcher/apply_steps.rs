@@ -149,6 +149,12 @@ impl Dispatcher {
         self.trees.not_ready.retain(|tree| Some(*tree) != root);
         // A failure of the removed tree no longer decides the daemon's exit code.
         self.trees.ends.retain(|(tree, how)| tree != id || *how == TreeEnd::Stopped);
+        // Only the latest stop of a removed tree matters: it keeps the daemon from exiting.
+        let is_removed = |tree: &str| !self.table.is_planned(tree);
+        let latest = self.trees.ends.iter().rposition(|(tree, _)| is_removed(tree));
+        let mut at = 0..;
+        self.trees.ends.retain(|(tree, _)| at.next() == latest || !is_removed(tree));
+        self.trees.failed_start_status.remove(id);
         self.save_everything();
         self.publish();
         true

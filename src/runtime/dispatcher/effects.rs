@@ -105,6 +105,8 @@ impl Dispatcher {
                 }
                 let how = self.resolve_exit_status(id, &path, how);
                 self.persistence.uncommitted.add_tree_end(path.clone(), how.into());
+                // A tree may be stopped and started any number of times, and only its failures add up.
+                self.trees.ends.retain(|(tree, earlier)| *tree != path || *earlier != TreeEnd::Stopped);
                 self.trees.ends.push((path, how));
             }
         }

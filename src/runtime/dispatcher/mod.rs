@@ -28,6 +28,7 @@ mod group;
 mod monitoring;
 mod persist;
 mod providing;
+mod removed;
 mod reporting;
 mod requests;
 mod scheduling;
@@ -178,6 +179,7 @@ struct Dispatcher {
     table: WorkerTable,
     children: HashMap<Arc<str>, Arc<Child>>,
     live: HashMap<Gen, LiveGeneration>,
+    removed: removed::RemovedChildren,
     starts: StartQueue,
     requests: Requests,
     annotations: Annotations,
@@ -278,6 +280,7 @@ impl Dispatcher {
             table: WorkerTable::default(),
             children: HashMap::new(),
             live: HashMap::new(),
+            removed: Default::default(),
             starts: StartQueue::default(),
             requests: Requests::default(),
             annotations: Annotations::default(),
@@ -378,6 +381,7 @@ impl Dispatcher {
         } else {
             self.publish();
             self.last_published = now;
+            again |= self.release_removed();
         }
         if all_ready {
             // Notify after publishing, so that a client that reacts to the notification sees the same state.

@@ -277,8 +277,8 @@ impl Dispatcher {
         }
     }
 
-    /// Drops all data of a child that no longer exists. A child from a tree file is kept, because its output
-    /// and history can still be queried and it may come back.
+    /// Drops all data of a child that no longer exists. A child from a tree file may come back with its
+    /// supervisor, and is left to [`Dispatcher::release_removed`].
     pub(super) fn forget(&mut self, path: &str) {
         if self.children.get(path).is_none_or(|child| child.is_planned()) {
             return;
