@@ -1,6 +1,6 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs programs bench bench-parts units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
+.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs programs bench bench-parts soak units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
 
 help:
 	@echo "Build and install"
@@ -37,6 +37,7 @@ help:
 	@echo "  make packages-check  make packages, then install and run them (root)"
 	@echo "  make aarch64-check   cross-compile for aarch64 and test the program in an emulated machine (root)"
 	@echo "  make pip-source-check  let pip compile and install woodward from a git URL"
+	@echo "  make soak            an hour of crashes, applies and clients; fails if the use of a resource grows (SEED=1 FOR=1h; root)"
 	@echo "  make bench           the benchmarks (root, 20 minutes, an idle machine)"
 	@echo "  make bench-parts     micro-benchmarks of decisions, starts, log lines and rendering"
 	@echo "make clean             remove everything that was built"
@@ -295,6 +296,10 @@ units-newer:
 	tests/beds/systemd/newer target/debug/woodward
 	UNITS_ROOT=$(CURDIR)/target/roots/trixie UNITS_RELEASE=257 UNITS_TREES=48 \
 		cargo test --package woodward --test main -- units::random_trees units::the_example_trees
+
+soak: FOR ?= 1h
+soak: build
+	benches/soak target/release/woodward --for $(FOR) --seed $(SEED) --samples target/soak.csv
 
 bench: build small
 	benches/run

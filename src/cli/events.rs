@@ -93,7 +93,8 @@ impl Output<'_> {
             // All events are requested, because a change of the clock has no path.
             let mut recent: Vec<FactLine> = client.get(endpoint, "/v1/events")?;
             let directory = self.searches_history().then(|| history_directory(client, endpoint)).flatten();
-            let history = directory.and_then(|directory| self.read_needed(&directory, paths, &mut recent).ok());
+            let history =
+                directory.and_then(|directory| self.read_needed(&directory, paths, &mut recent).ok());
             Ok(merged(history.unwrap_or_default(), recent, paths))
         })?;
         let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
@@ -136,7 +137,12 @@ impl Output<'_> {
     }
 
     /// Reads the history back to `--since`, or until it has the last `-n` events. The older events in `recent` are removed.
-    fn read_needed(&self, directory: &Path, paths: &[String], recent: &mut Vec<FactLine>) -> io::Result<Vec<FactLine>> {
+    fn read_needed(
+        &self,
+        directory: &Path,
+        paths: &[String],
+        recent: &mut Vec<FactLine>,
+    ) -> io::Result<Vec<FactLine>> {
         // A follower recognizes the events that `-n` has left out by having read them.
         let mut missing = self.args.lines.filter(|_| !self.args.follow).unwrap_or(usize::MAX);
         let (mut is_clock_set, mut is_partial) = (false, false);
@@ -213,7 +219,9 @@ fn merged(mut all: Vec<FactLine>, recent: Vec<FactLine>, paths: &[String]) -> Ve
 /// Reads a daemon's history, which reaches further back than its memory. The result is empty if the caller may not read it,
 /// as is the case for a member of `socket_group`.
 pub(super) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<FactLine> {
-    history_directory(client, endpoint).and_then(|directory| history::read(&directory).ok()).unwrap_or_default()
+    history_directory(client, endpoint)
+        .and_then(|directory| history::read(&directory).ok())
+        .unwrap_or_default()
 }
 
 fn history_directory(client: &Client, endpoint: &Endpoint) -> Option<PathBuf> {

@@ -56,7 +56,11 @@ pub(crate) fn last_runs(state: Option<&Path>, elsewhere: bool) -> Vec<LastKnown>
     read_trees(state, elsewhere, |kept| read_last_run(kept, 0))
 }
 
-fn read_trees(state: Option<&Path>, elsewhere: bool, read: fn(&Kept) -> Option<Vec<FactLine>>) -> Vec<LastKnown> {
+fn read_trees(
+    state: Option<&Path>,
+    elsewhere: bool,
+    read: fn(&Kept) -> Option<Vec<FactLine>>,
+) -> Vec<LastKnown> {
     if elsewhere && state.is_none() {
         return Vec::new();
     }
@@ -87,11 +91,13 @@ pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: 
     let is_running = |id: &str| running.iter().any(|tree| format::is_within(tree, id));
     let kept = host.kept(state).into_iter().filter(|(id, _)| !is_running(id));
     let oldest = clock::wall().saturating_sub(MAX_TREE_AGE);
-    kept.filter_map(|(_, kept)| Some(LastKnown::split_by_tree(read_last_run(&kept, oldest)?, kept.run.as_deref())))
-        .flatten()
-        .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
-        .filter(|last| last.last_seen >= oldest)
-        .collect()
+    kept.filter_map(|(_, kept)| {
+        Some(LastKnown::split_by_tree(read_last_run(&kept, oldest)?, kept.run.as_deref()))
+    })
+    .flatten()
+    .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
+    .filter(|last| last.last_seen >= oldest)
+    .collect()
 }
 
 /// Returns the rows of those trees that gave up.

@@ -43,7 +43,11 @@ pub(super) fn open(directory: Option<&Path>) -> io::Result<Files> {
 }
 
 /// Calls `each` with the events of the run state that have not reached `stored`, newest first, until it returns `Break`.
-pub(super) fn unwritten(stored: &Files, run: Option<&Path>, each: Visitor<'_>) -> io::Result<ControlFlow<()>> {
+pub(super) fn unwritten(
+    stored: &Files,
+    run: Option<&Path>,
+    each: Visitor<'_>,
+) -> io::Result<ControlFlow<()>> {
     let mut last_stored = None;
     let _ = backwards(stored, &mut |mark, _| {
         last_stored = Some(mark);

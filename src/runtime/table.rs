@@ -524,7 +524,8 @@ mod tests {
         for n in 0..100 {
             table.add(plan(&format!("id = \"t\"\n[[child]]\nid = \"a{n}\"\ncommand = \"sleep {n}\"\n")));
             table.take_unplanned().iter().for_each(|old| table.forget(&old.path));
-            let entry = table.find(&format!("t/a{n}")).and_then(|key| table.worker(key)).expect("it is planned");
+            let entry =
+                table.find(&format!("t/a{n}")).and_then(|key| table.worker(key)).expect("it is planned");
             assert_eq!(entry.plan.command.to_argv(), ["sleep".to_owned(), n.to_string()]);
         }
         assert_eq!((table.workers.len(), table.paths.len()), (2, 1));

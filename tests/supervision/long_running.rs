@@ -36,10 +36,13 @@ fn tree_with(name: &str) -> String {
 
 /// Returns the open files of the keeper and the daemon, and the entries of `directories`, that have `name` in their path.
 fn traces(bed: &Bed, directories: &[&Path], name: &str) -> Vec<String> {
-    let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let entries =
+        |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let pids = [bed.keeper_pid(), daemon_pid(bed).expect("a daemon runs")];
-    let open = pids.into_iter().flat_map(|pid| entries(Path::new(&format!("/proc/{pid}/fd"))).collect::<Vec<_>>());
-    let all = open.filter_map(|fd| fs::read_link(fd).ok()).chain(directories.iter().copied().flat_map(entries));
+    let open =
+        pids.into_iter().flat_map(|pid| entries(Path::new(&format!("/proc/{pid}/fd"))).collect::<Vec<_>>());
+    let all =
+        open.filter_map(|fd| fs::read_link(fd).ok()).chain(directories.iter().copied().flat_map(entries));
     all.map(|path| path.display().to_string()).filter(|path| path.contains(name)).collect()
 }
 
@@ -164,7 +167,8 @@ fn with_long_history(between: impl FnOnce(&mut History)) -> (Bed, u64) {
 fn figures(json: &str) -> [u64; 3] {
     let report: Value = serde_json::from_str(json).unwrap_or_else(|_| panic!("no JSON: {json}"));
     let row = &report[0]["rows"][1];
-    [&report[0]["records_since"], &row["interruptions"], &row["down_ms"]].map(|n| n.as_u64().expect("a number"))
+    [&report[0]["records_since"], &row["interruptions"], &row["down_ms"]]
+        .map(|n| n.as_u64().expect("a number"))
 }
 
 #[test]
@@ -182,7 +186,10 @@ fn questions_about_the_present_do_not_read_the_old_history() {
 
     let check = |bed: &Bed, args: &[&str], expected: &str| {
         let (text, bytes) = run_counted(bed, args);
-        assert!(text.contains(expected) && bytes < file_size, "{args:?} read {bytes} bytes and printed {text}");
+        assert!(
+            text.contains(expected) && bytes < file_size,
+            "{args:?} read {bytes} bytes and printed {text}"
+        );
     };
     check(&bed, &["events", "--since", "1h"], "SIGKILL");
     check(&bed, &["events", "-n", "10"], "SIGKILL");

@@ -10,8 +10,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 
 use memchr::memmem::Finder;
 
-use super::timeline::{TimelineBuilder, Timelines};
 use super::WINDOWS;
+use super::timeline::{TimelineBuilder, Timelines};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::history_tail::{self, BLOCK_SIZE, Files, Mark};
@@ -81,7 +81,9 @@ fn advance(earlier: Option<Cache>, files: &Files, now: u64) -> io::Result<Option
         length >= read && file.metadata().is_ok_and(|metadata| metadata.ino() == *inode)
     };
     let mut earlier = earlier.filter(|cache| {
-        cache.first == first && cache.read.len() <= files.len() && files.iter().zip(&cache.read).all(is_unchanged)
+        cache.first == first
+            && cache.read.len() <= files.len()
+            && files.iter().zip(&cache.read).all(is_unchanged)
     });
     let mut shifts = corrections(files, earlier.as_ref().map_or(&[], |cache| &cache.read))?;
     if earlier.is_some() && shifts.iter().any(|(_, by)| *by != 0) {

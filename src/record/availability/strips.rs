@@ -33,11 +33,7 @@ pub(crate) fn strips(timelines: &Timelines, asked: &Asked<'_>) -> Vec<Strip> {
         let slots = slots(&spans, since, asked.now);
         Strip { path: figures.path, slots, ratio: figures.ratio, interruptions: figures.interruptions }
     };
-    paths_in_tree_order(timelines)
-        .into_iter()
-        .filter(|path| is_within(path, asked.path))
-        .map(strip)
-        .collect()
+    paths_in_tree_order(timelines).into_iter().filter(|path| is_within(path, asked.path)).map(strip).collect()
 }
 
 fn slots(spans: &[Span], since: u64, until: u64) -> String {
