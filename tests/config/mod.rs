@@ -9,6 +9,7 @@ mod import_lines;
 mod limits;
 mod manual;
 mod moving_in;
+mod probe_options;
 mod schedules;
 mod settings;
 mod simulate;

@@ -201,7 +201,7 @@ fn a_hung_service_is_restarted_in_every_health_check_class() {
     let classes = ["critical", "not_so_critical", "not_critical"];
     let child = |(at, class): (usize, &&str)| {
         let often = match is_full_size() {
-            true => format!("class = \"{class}\""),
+            true => format!("class = \"{class}\", retry_every = \"2s\""),
             false => format!("every = \"{}ms\"", 200 * (at + 1)),
         };
         format!(

@@ -263,3 +263,16 @@ fn reload_and_signal_follow_the_tree_file() {
     assert_eq!(facts(&bed, "t/a", "reloaded").len() + facts(&bed, "t/a", "signalled").len(), 2);
     bed.stop();
 }
+
+#[test]
+fn checks_follow_each_other_at_the_retry_interval_after_a_miss() {
+    // At the normal interval, the misses would take longer than any timeout of the tests.
+    let bed = Bed::started(
+        "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\nrestart = \"temporary\"\n\
+         health = { unix = \"missing\", every = \"1s\", retry_every = \"1ms\", misses = 500 }\n\
+         [[child]]\nid = \"b\"\ncommand = \"sleep 1000\"\n",
+    );
+    // A busy host gets a grace period, which uses the normal interval.
+    bed.wait("a verdict", |bed| ["sick", "starved"].iter().any(|kind| !facts(bed, "t/a", kind).is_empty()));
+    bed.stop();
+}
