@@ -60,6 +60,9 @@ pub struct Applied {
     at: Option<String>,
     sources: Vec<Source>,
     seen: Seen,
+    /// For each tree, the paths in `seen` that it may need. A tree without an entry may need all of them.
+    #[serde(default)]
+    needed: BTreeMap<String, BTreeSet<String>>,
     /// The runtime overrides from `woodward set`: for each tree file, the text of its override layer.
     #[serde(default)]
     set: BTreeMap<PathBuf, String>,
@@ -90,6 +93,7 @@ impl Applied {
             at: options.at.clone(),
             sources,
             seen: options.files.seen(),
+            needed: BTreeMap::new(),
             set: BTreeMap::new(),
             beneath: BTreeMap::new(),
             before: None,
@@ -245,6 +249,16 @@ impl Applied {
             self.set.remove(&file);
             self.beneath.remove(&file);
         }
+        self.needed.remove(tree);
+        self.drop_unneeded_files();
+    }
+
+    /// Drops the copies of files that no tree reads any more, such as those of earlier releases. An undo has its own copies.
+    fn drop_unneeded_files(&mut self) {
+        for source in &self.sources {
+            self.needed.entry(source.id.clone()).or_insert_with(|| self.seen.paths());
+        }
+        self.seen.retain(&|path| self.needed.values().any(|paths| paths.contains(path)));
     }
 
     /// Returns the options for reading the saved copies of the files.
@@ -264,11 +278,14 @@ impl Applied {
 
     /// Stores a new tree, or a new plan of a known one, as it was read with `options`.
     pub(super) fn store_tree(&mut self, source: Source, options: &Options) {
+        let read = options.files.seen();
+        self.needed.insert(source.id.clone(), read.paths());
         match self.sources.iter_mut().find(|old| old.id == source.id) {
             Some(old) => *old = source,
             None => self.sources.push(source),
         }
-        self.seen.go_on(options.files.seen());
+        self.drop_unneeded_files();
+        self.seen.go_on(read);
     }
 
     /// Records that a generation runs an earlier plan.

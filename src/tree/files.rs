@@ -3,7 +3,7 @@
 //! Every read records the file contents, the names of the layers and the targets of links. An applied tree
 //! can therefore be planned again, even if the files on disk have changed since.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -173,6 +173,18 @@ impl Seen {
         self.files.extend(later.files);
         self.layers.extend(later.layers);
         self.links.extend(later.links);
+    }
+
+    /// Returns every path about which the snapshot has an entry.
+    pub(crate) fn paths(&self) -> BTreeSet<String> {
+        self.files.keys().chain(self.layers.keys()).chain(self.links.keys()).cloned().collect()
+    }
+
+    /// Drops the entries about the paths that `is_needed` rejects.
+    pub(crate) fn retain(&mut self, is_needed: &dyn Fn(&str) -> bool) {
+        self.files.retain(|path, _| is_needed(path));
+        self.layers.retain(|path, _| is_needed(path));
+        self.links.retain(|path, _| is_needed(path));
     }
 }
 

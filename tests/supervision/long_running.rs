@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::support::bed::{Bed, is_alive, kill, program};
-use crate::support::daemon::daemon_pid;
+use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 const SLEEPER: &str = "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n";
 const HOUR: u64 = 3_600_000;
@@ -96,6 +96,28 @@ fn a_spared_process_of_a_removed_service_can_still_write() {
     let spared = bed.read("spared").trim().parse().expect("a PID");
     bed.write("go", "");
     bed.wait("its output and exit", |bed| bed.read("b.log").contains("still here") && !is_alive(spared));
+    bed.stop();
+}
+
+#[test]
+fn the_run_state_keeps_only_the_files_of_the_last_two_releases() {
+    let bed = Bed::up(SLEEPER);
+    for release in 0..4 {
+        bed.write(&format!("release-{release}.env"), &format!("RELEASE={release}\n"));
+        let tree = SLEEPER.replace("\"t\"", "\"u\"") + &format!("environment_file = \"release-{release}.env\"\n");
+        bed.write("other.toml", &tree);
+        bed.client_ok(&["apply", "other.toml"]);
+    }
+    let saved = bed.read("state/t/run/applied.json");
+    assert_eq!([0, 1, 2, 3].map(|n| saved.contains(&format!("RELEASE={n}"))), [false, false, true, true]);
+    // The next daemon and an undo must find all that they need among the copies.
+    for file in ["tree.toml", "other.toml", "release-2.env", "release-3.env"] {
+        fs::remove_file(bed.path().join(file)).expect("it exists");
+    }
+    kill_the_daemon(&bed);
+    bed.client_ok(&["apply", "--undo"]);
+    assert_eq!(bed.client_ok(&["exec", "u/a", "--", "printenv", "RELEASE"]), "2\n");
+    assert_eq!(bed.state("t/a"), "up");
     bed.stop();
 }
 
