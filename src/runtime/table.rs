@@ -212,16 +212,16 @@ impl WorkerTable {
         self.find(path).is_some() || self.supervisors.contains_key(path)
     }
 
-    /// Returns whether anything besides this table refers to a plan of `path`.
-    pub(super) fn is_path_used(&self, path: &str) -> bool {
-        self.paths.get(path).is_some_and(|path| path.keys.iter().any(|key| self.is_used(*key)))
-    }
-
-    /// Frees the keys of a removed path. The engine must not hold any of them.
-    pub(super) fn forget(&mut self, path: &str) {
+    /// Frees the keys of a removed path. Returns `false` and keeps them if one is still in use, as by an
+    /// instance of a template.
+    pub(super) fn forget(&mut self, path: &str) -> bool {
+        if self.paths.get(path).is_some_and(|path| path.keys.iter().any(|key| self.is_used(*key))) {
+            return false;
+        }
         for key in self.paths.remove(path).unwrap_or_default().keys {
             self.remove_instance(key);
         }
+        true
     }
 
     /// Frees the earlier plans that are no longer in use. The old keys of a path stay valid and resolve to
@@ -523,7 +523,7 @@ mod tests {
         let mut table = WorkerTable::default();
         for n in 0..100 {
             table.add(plan(&format!("id = \"t\"\n[[child]]\nid = \"a{n}\"\ncommand = \"sleep {n}\"\n")));
-            table.take_unplanned().iter().for_each(|old| table.forget(&old.path));
+            assert!(table.take_unplanned().iter().all(|old| table.forget(&old.path)));
             let entry =
                 table.find(&format!("t/a{n}")).and_then(|key| table.worker(key)).expect("it is planned");
             assert_eq!(entry.plan.command.to_argv(), ["sleep".to_owned(), n.to_string()]);

@@ -104,7 +104,8 @@ fn the_run_state_keeps_only_the_files_of_the_last_two_releases() {
     let bed = Bed::up(SLEEPER);
     for release in 0..4 {
         bed.write(&format!("release-{release}.env"), &format!("RELEASE={release}\n"));
-        let tree = SLEEPER.replace("\"t\"", "\"u\"") + &format!("environment_file = \"release-{release}.env\"\n");
+        let tree =
+            SLEEPER.replace("\"t\"", "\"u\"") + &format!("environment_file = \"release-{release}.env\"\n");
         bed.write("other.toml", &tree);
         bed.client_ok(&["apply", "other.toml"]);
     }

@@ -15,7 +15,8 @@ const PER_TURN: usize = 32;
 pub(super) struct RemovedChildren {
     /// The children that are looked at after each turn. Supervisors precede their children.
     stopping: Vec<Unplanned>,
-    /// The children whose spared processes may still write output. They are looked at after the next removal.
+    /// The children whose spared processes may still write output, or whose plan is still in use. They are
+    /// looked at after the next removal.
     lingering: Vec<Unplanned>,
 }
 
@@ -48,31 +49,24 @@ impl Dispatcher {
             let contains_any = |others: &[Unplanned]| {
                 child.is_supervisor && others.iter().any(|other| is_within(&other.path, path))
             };
-            if contains_any(&waiting) || !self.has_stopped(path) {
+            if contains_any(&waiting) || self.engine.find(path).and_then(|id| self.engine.row(id)).is_some() {
                 waiting.push(child);
-            } else if contains_any(&self.removed.lingering)
-                || child.spares_processes && !self.context.os.is_known_to_be_empty(path)
-            {
+            } else if child.spares_processes && !self.context.os.is_known_to_be_empty(path) {
                 self.removed.lingering.push(child);
             } else {
                 // The function of a task stays registered, because a later apply may bring the task back.
-                self.table.forget(path);
+                self.children.remove(path);
                 self.annotations.forget(path);
                 self.context.os.forget_subtree(path);
                 self.record.forget_subtree(path);
+                // This comes last, because the slot of the last generation refers to the plan.
+                if !self.table.forget(path) || contains_any(&self.removed.lingering) {
+                    self.removed.lingering.push(child);
+                }
                 released += 1;
             }
         }
         self.removed.stopping.extend(waiting.into_iter().rev());
         released == PER_TURN
-    }
-
-    /// Returns whether nothing runs at `path` or with its plan, as the instances of a template do.
-    fn has_stopped(&mut self, path: &str) -> bool {
-        if self.engine.find(path).and_then(|id| self.engine.row(id)).is_some() {
-            return false;
-        }
-        self.children.remove(path);
-        !self.table.is_path_used(path)
     }
 }
