@@ -87,6 +87,13 @@ impl Engine {
         true
     }
 
+    /// Notes that the embedder itself has just been too busy to serve the queue for this `time`, which therefore
+    /// does not count as a stuck queue.
+    #[doc(hidden)]
+    pub fn excuse_queue(&mut self, now: Time, time: Duration) {
+        self.queued.last_move = now.min(self.queued.last_move + time);
+    }
+
     /// Gives back the time that a process has `waited` between leaving the queue and being executed. That time
     /// is not paused in advance, because a program whose execution hangs must time out.
     #[doc(hidden)]

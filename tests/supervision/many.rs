@@ -41,8 +41,9 @@ fn simultaneous_starts_and_hooks_stay_within_the_descriptor_limit_as_root() {
     let mut bed = Bed::new();
     let log = bed.path().join("ran");
     let note = |what: &str| format!("[\"sh\", \"-c\", \"echo {what} >> {}\"]", log.display());
+    // The timeout is long because two commands must run within it, however little CPU time the test gets.
     let keys = format!(
-        "output = \"null\"\nbefore_start = [{}]\nstop = {{ command = {} }}\nafter_stop = [{}]",
+        "shutdown = \"2m\"\noutput = \"null\"\nbefore_start = [{}]\nstop = {{ command = {} }}\nafter_stop = [{}]",
         note("before"),
         note("stop"),
         note("after")

@@ -343,6 +343,7 @@ impl Dispatcher {
                     self.commit();
                     self.recovery.current_input = CurrentInput::Deadlines;
                     self.requests.requester = None;
+                    self.excuse_late_poll();
                     self.feed_engine(Event::Tick);
                     self.run_effects(&mut left);
                     again = !self.queues.effects.is_empty();

@@ -21,6 +21,9 @@ use crate::runtime::worker::WorkerState;
 /// without producing an input.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// If the queue has not been served for longer than this, the daemon was busy or had no CPU.
+const LATE_POLL: Duration = Duration::from_millis(50);
+
 /// The generations that are waiting to start a process.
 #[derive(Default)]
 pub(super) struct StartQueue {
@@ -29,6 +32,8 @@ pub(super) struct StartQueue {
     admitted: Vec<Arc<WorkerState>>,
     /// Whether a queued generation may have a paused timeout. A start that is admitted at once never has one.
     is_backed_up: bool,
+    /// When the queue was last served while it was backed up.
+    last_poll: Time,
 }
 
 impl StartQueue {
@@ -62,10 +67,22 @@ impl Dispatcher {
     }
 
     fn pause_timeout(&mut self, generation: Gen, since: Time) {
-        self.starts.is_backed_up = true;
+        self.excuse_late_poll();
+        if !std::mem::replace(&mut self.starts.is_backed_up, true) {
+            self.starts.last_poll = clock::now();
+        }
         if !self.stop_means_kill(generation) {
             self.engine.enter_queue(clock::now(), generation, since);
             self.collect_effects();
+        }
+    }
+
+    /// Keeps a delay of the daemon itself from being taken for a stuck queue.
+    pub(super) fn excuse_late_poll(&mut self) {
+        if self.starts.is_backed_up {
+            let now = clock::now();
+            let gap = now.since(std::mem::replace(&mut self.starts.last_poll, now));
+            self.engine.excuse_queue(now, gap.saturating_sub(LATE_POLL));
         }
     }
 
@@ -80,6 +97,7 @@ impl Dispatcher {
 
     /// Resumes as many queued workers as the keeper has capacity for.
     pub(super) fn admit_waiting(&mut self) {
+        self.excuse_late_poll();
         self.starts.admitted.retain(|worker| worker.is_about_to_resume());
         while let Some(&generation) = self.starts.waiting.front()
             && self.starts.admitted.len() < self.context.os.start_capacity()

@@ -1,5 +1,9 @@
 //! Timeouts do not run while a child waits in a launch queue that is moving.
 
+use std::time::Duration;
+
+use woodward_engine::Time;
+
 use crate::play::{ScriptRunner, check};
 
 const THREE: &str = "supervisor t order=dependencies
@@ -60,6 +64,21 @@ fn the_time_for_which_a_queue_was_stuck_stays_counted() {
                   at 549 =>
                   at 550 => kill a, kill b, kill c";
     check(THREE, &format!("{ALL_QUEUED}\n{script}"));
+}
+
+#[test]
+fn a_delay_of_the_embedder_is_not_a_stuck_queue() {
+    let mut runner = ScriptRunner::new(THREE);
+    for input in ["boot", "a: stop", "a queued"] {
+        runner.input(input);
+    }
+    runner.take_output();
+    runner.now = Time(2000);
+    runner.engine.excuse_queue(runner.now, Duration::from_millis(1950));
+    for (input, output) in [("at 2000", ""), ("a launched", ""), ("at 2299", ""), ("at 2300", "kill a")] {
+        runner.input(input);
+        assert_eq!(runner.take_output(), output, "after {input}");
+    }
 }
 
 #[test]
