@@ -132,8 +132,7 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
         let saved = fs::read(site.state().join("slurm/state/job_state")).unwrap_or_default();
         String::from_utf8_lossy(&saved).contains("job.sh")
     });
-    let element = ["munge", "controller", "node"].map(|id| format!("grid/computing-element/{id}"));
-    let element: Vec<&str> = element.iter().map(String::as_str).collect();
+    let element = ["grid/munge", "grid/computing-element/controller", "grid/computing-element/node"];
     // Slurm keeps a job that was just starting or ending as *running*, possibly for minutes, and then
     // requeues it. That job is late but not lost.
     //

@@ -459,13 +459,14 @@ mod tests {
     #[test]
     fn a_hung_service_of_the_grid_site_is_gone_within_its_interval_plus_ten_seconds() {
         use woodward_engine::spec::{Kind, Shutdown};
-        /// The time that is left for stopping the healthy dependents and starting the new process.
-        const RESTART: Duration = Duration::from_millis(1500);
+        /// The time that is left for starting the new process.
+        const RESTART: Duration = Duration::from_millis(500);
         let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("supervisors/grid.toml");
         let plan = crate::tree::load(&file, &Default::default()).expect("it is a tree").0;
         let (mut supervisors, mut checked) = (vec![&plan.tree.root], 0);
         while let Some(supervisor) = supervisors.pop() {
-            for child in crate::plan::outline::children(supervisor) {
+            let children = crate::plan::outline::children(supervisor);
+            for (child, group) in children.iter().zip(crate::plan::outline::groups(supervisor)) {
                 let spec = match &child.kind {
                     Kind::Worker(spec) => spec,
                     Kind::Supervisor(inner) => {
@@ -475,9 +476,14 @@ mod tests {
                 };
                 let worker = &plan.workers[spec.key.0 as usize];
                 let Some(health) = &worker.health else { continue };
-                let Shutdown::Time(stop) = spec.shutdown_if_sick.unwrap_or(child.shutdown) else {
-                    panic!("{} has no stop timeout", worker.path)
+                // The siblings that restart too are stopped first, and may be waiting for the hung service.
+                let siblings = group.iter().map(|at| &children[*at]).filter(|other| other.id != child.id);
+                let own = spec.shutdown_if_sick.unwrap_or(child.shutdown);
+                let timeout = |shutdown| match shutdown {
+                    Shutdown::Time(time) => time,
+                    _ => panic!("{} needs a stop timeout", worker.path),
                 };
+                let stop: Duration = siblings.map(|other| other.shutdown).chain([own]).map(timeout).sum();
                 let evidence = worker.before_kill.as_ref().map(|hook| hook.within).unwrap_or_default();
                 for (every, limit) in [(20, 30), (40, 50), (60, 70)] {
                     let health = Health { every: Duration::from_secs(every), ..health.clone() };
