@@ -106,6 +106,8 @@ mod secrets;
 pub mod settings;
 #[cfg(feature = "full")]
 mod simulate;
+mod sort;
+mod spawn;
 #[cfg(feature = "full")]
 #[doc(hidden)]
 pub mod store;

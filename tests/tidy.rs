@@ -12,6 +12,8 @@ const MODULES: [&str; 42] = [
     "engine",
     "keeper",
     "sync",
+    "sort",
+    "spawn",
     "atomic_file",
     "secrets",
     "input",

@@ -13,6 +13,7 @@ use super::existing;
 use super::model::{Component, Container, Deployment, Host, Lang, ProjectContainer};
 use super::{Options, model::Project};
 use crate::diagnostic::{Report, Severity};
+use crate::sort::StableSort;
 
 /// The number of container ports per host: for instance 0, and for every other instance.
 const PORTS_PER_HOST: [usize; 2] = [500, 25];
@@ -140,7 +141,7 @@ fn ordered_containers(deployment: &Deployment) -> Vec<&Container> {
     let order: BTreeMap<&str, usize> =
         listed.enumerate().map(|(at, container)| (container.name.as_str(), at)).collect();
     let mut all: Vec<&Container> = deployment.containers.iter().collect();
-    all.sort_by_key(|container| {
+    all.order_by_key(|container| {
         (order.get(container.name.as_str()).copied().unwrap_or(usize::MAX), &container.name)
     });
     all

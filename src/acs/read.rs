@@ -10,6 +10,7 @@ use super::xml::{self, Element};
 use super::{File, Input};
 use crate::diagnostic::Report;
 use crate::diagnostic::source::Span;
+use crate::sort::StableSort;
 
 /// Container attributes that ACS applies itself and that do not affect the tree.
 const CONTAINER_LEFT_TO_ACS: [&str; 5] = ["Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
@@ -29,7 +30,7 @@ pub(super) const STANDARD_CHANNELS: [&str; 4] = ["Notify", "LoggingNotify", "Arc
 /// Reads all records into `deployment`.
 pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut Deployment) {
     let mut records: Vec<&File> = input.records.iter().collect();
-    records.sort_by(|a, b| a.path.cmp(&b.path));
+    records.order_by(|a, b| a.path.cmp(&b.path));
     let mut managers = 0;
     for file in records {
         let parts: Vec<&str> = file.path.split('/').collect();

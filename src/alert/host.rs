@@ -23,6 +23,7 @@ use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::record::{Record, format, kinds};
 use crate::runtime::Handle;
+use crate::spawn::spawn;
 
 /// How long the first alert is delayed. Most incidents are over after this time.
 const INCIDENT_TIME: Duration = Duration::from_secs(3);
@@ -58,7 +59,7 @@ impl AlertWatcher {
         let facts = record.follow_facts();
         let mut gathered = Collector::restore(&record, clustered);
         let (own, runtime) = (record.clone(), gathered.runtime.clone());
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             gathered.run(&post, facts, &own, ended).await;
             (post, gathered)
         });

@@ -29,11 +29,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::os::{Os, clock};
 use crate::settings::WebhookFormat;
+use crate::spawn::{spawn, spawn_blocking};
 use crate::sync::Locked;
 use delivery::{QUEUE_CAPACITY, deliver};
 use notification::Notification;
@@ -121,7 +122,7 @@ impl Tester {
         let notification = Notification::test(&self.node, operator, clock::wall());
         let start = |transport: &Transport| {
             let (transport, notification) = (transport.clone(), notification.clone());
-            tokio::spawn(async move { transport.send(&notification, &mut Vec::new()).await })
+            spawn(async move { transport.send(&notification, &mut Vec::new()).await })
         };
         let attempts: Vec<_> = self.transports.iter().map(start).collect();
         let mut results = self.disabled.clone();
@@ -196,8 +197,7 @@ impl Alerter {
         let channels = transports.into_iter().map(|transport| {
             let (queue, notifications) = channel(QUEUE_CAPACITY);
             let lost = Arc::new(AtomicU64::new(0));
-            let delivery =
-                tokio::spawn(deliver(transport.clone(), notifications, lost.clone(), in_flight.clone()));
+            let delivery = spawn(deliver(transport.clone(), notifications, lost.clone(), in_flight.clone()));
             Channel { transport, queue, lost, delivery: Mutex::new(Some(delivery)) }
         });
         let channels = Arc::new(channels.collect());
@@ -235,7 +235,7 @@ impl Alerter {
         let reminder = Notification { problems, fields, ..Notification::default() };
         for channel in self.channels.iter().filter(|channel| channel.transport.needs_reminders()) {
             let (transport, reminder) = (channel.transport.clone(), reminder.clone());
-            tokio::spawn(async move {
+            spawn(async move {
                 if let Err(why) = transport.send(&reminder, &mut Vec::new()).await {
                     tracing::warn!(way = transport.name(), %why, "cannot renew the alerts that still apply");
                 }

@@ -26,6 +26,7 @@ use crate::record::why::Why;
 use crate::report::{Code, Failure};
 use crate::runtime::faults::{Done, Kind};
 use crate::runtime::view::{self, Row, State};
+use crate::sort::StableSort;
 use invariants::InvariantChecker;
 use printer::ChaosPrinter;
 use schedule::{ChaosPlan, PlannedFault, schedule};
@@ -130,7 +131,7 @@ fn eligible_targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
         Some(schedule::Target { path, budget_owner, intensity: limit.intensity, period: limit.period })
     };
     let mut targets: Vec<_> = rows.iter().filter(wanted).filter_map(target).collect();
-    targets.sort_by(|one, other| one.path.cmp(&other.path));
+    targets.order_by(|one, other| one.path.cmp(&other.path));
     targets
 }
 

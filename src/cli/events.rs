@@ -20,6 +20,7 @@ use crate::record::steady::steady;
 use crate::record::{format, history, history_tail};
 use crate::report::{self, Code, Failure};
 use crate::settings::Setting;
+use crate::sort::StableSort;
 use crate::ui::style::Style;
 use crate::values::durations::compact;
 
@@ -98,7 +99,7 @@ impl Output<'_> {
             Ok(merged(history.unwrap_or_default(), recent, paths))
         })?;
         let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
-        facts.sort_by_key(|fact| (fact.at, fact.seq));
+        facts.order_by_key(|fact| (fact.at, fact.seq));
         self.print(&facts);
         if !self.args.follow || self.filter.has_ended() {
             return Ok(());
@@ -112,7 +113,7 @@ impl Output<'_> {
             (*endpoint, format!("/v1/events?path={path}&follow=true"))
         });
         let closed =
-            client.stream_for(self.filter.time_to_follow(), &Method::GET, requests.collect(), |text| {
+            client.stream_for(self.filter.time_to_follow(), &Method::GET, requests.collect(), &mut |text| {
                 match serde_json::from_str::<FactLine>(text) {
                     Ok(fact) if seen.contains(&key(&fact)) || !paths::contains(&paths, &fact.path) => {}
                     Ok(fact) if self.is_shown(&fact) => report::print(&self.format(&fact)),
@@ -170,7 +171,7 @@ impl Output<'_> {
         };
         let mut facts: Vec<FactLine> = known.into_iter().flat_map(of).collect();
         facts.retain(|fact| paths::contains(paths, &fact.path));
-        facts.sort_by_key(|fact| (fact.at, fact.seq));
+        facts.order_by_key(|fact| (fact.at, fact.seq));
         // Each tree has a copy of the events about woodward itself.
         facts.dedup();
         self.print(&facts);

@@ -19,6 +19,8 @@ use crate::plan::failover::Agent;
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
+use crate::sort::StableSort;
+use crate::spawn::spawn;
 
 /// A new node or agent is checked within this time.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
@@ -129,7 +131,7 @@ impl AgentChecks {
         let (plans, view) = (self.dispatcher.plan_headers(), self.view.load());
         let listed = failovers(&plans).filter(|failover| !failover.agents.is_empty());
         let mut nodes: Vec<Name> = listed.flat_map(|failover| failover.group.nodes.iter().cloned()).collect();
-        nodes.sort();
+        nodes.order();
         nodes.dedup();
         let beats = |node: &Name| {
             view.seen.iter().any(|(of, sight)| of == node && matches!(sight, Sight::Fresh { .. }))
@@ -148,7 +150,7 @@ impl AgentChecks {
         for (at, level) in fence::levels(node, &agents).into_iter().enumerate() {
             for agent in level {
                 let (os, agent, node) = (self.os.clone(), agent.clone(), node.to_owned());
-                asked.push(tokio::spawn(async move {
+                asked.push(spawn(async move {
                     let answer = fence::is_on(&os, &node, &agent, TIMEOUT).await;
                     let on = answer.as_ref().ok().copied();
                     let fault = match answer {

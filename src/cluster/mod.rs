@@ -70,6 +70,8 @@ use crate::plan::failover::{Failover, Site};
 use crate::record::Record;
 use crate::runtime::groups::token;
 use crate::runtime::groups::{Groups, News, Token};
+use crate::sort::StableSort;
+use crate::spawn::spawn;
 use crate::store::Store;
 pub use handle::Handle;
 use mail::Mail;
@@ -257,8 +259,8 @@ impl Prepared {
         let (task, view) = task::Task::new(self, kernel, record, store, mail);
         let looks = looks::AgentChecks::new(os, of_kernel, of_record, node.clone(), view.clone());
         let handle = Handle { node, requests, refreshes, view, store: members, agent_checks: looks.clone() };
-        tokio::spawn(conditions::publish(handle.clone(), observed));
-        (handle, tokio::spawn(task.run(asked, wanted, looks)))
+        spawn(conditions::publish(handle.clone(), observed));
+        (handle, spawn(task.run(asked, wanted, looks)))
     }
 }
 
@@ -277,6 +279,6 @@ fn config<P: Borrow<Plan>>(node: &Name, plans: &[P], after: Term, settings: &Nam
     if !settings.is_empty() {
         versions.push((Name::default(), settings.clone()));
     }
-    versions.sort();
+    versions.order();
     Config { me: node.clone(), timing, groups, after, versions, lasting: false }
 }

@@ -14,6 +14,7 @@ use crate::os::net::address::{self, AddressSnapshot};
 use crate::os::net::{Net, NetError, Presence};
 use crate::os::{TreeGroup, clock};
 use crate::plan::failover::{Address, Failover};
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If the
@@ -240,7 +241,7 @@ impl Network {
                 }
             }
             if announce {
-                tokio::spawn(group.presence.clone().announce());
+                spawn(group.presence.clone().announce());
             }
             if group.bound.as_ref() != Some(&renewals) {
                 if let Err(error) = self.0.lease.bind(name, term, &renewals) {
@@ -305,7 +306,7 @@ impl Network {
             self.0.lease.bind(name, term, &renewals).map_err(|error| error.to_string())?;
             group.bound = Some(renewals);
         }
-        tokio::spawn(group.presence.clone().announce());
+        spawn(group.presence.clone().announce());
         self.restore_all(&mut groups).iter().for_each(|(group, text)| tracing::warn!(%group, "{text}"));
         Ok(())
     }

@@ -36,6 +36,7 @@ use crate::os::{Os, TreeGroup};
 use crate::plan::failover::Failover;
 use crate::runtime::Handle;
 use crate::runtime::groups::{Happening, News, Token};
+use crate::spawn::spawn;
 
 /// Processes that have not exited this long after being killed are reported as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
@@ -244,7 +245,7 @@ impl GroupRunner {
         let (network, events) = (self.context.network.clone(), self.context.events.clone());
         let (group, node) = (self.group.clone(), self.context.node.clone());
         let (directory, failover) = (directory.clone(), failover.clone());
-        let waits = tokio::spawn(async move {
+        let waits = spawn(async move {
             // The channel closes when the daemon exits.
             while !events.is_closed() {
                 sleep(POLL_INTERVAL * 2).await;

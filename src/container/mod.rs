@@ -45,6 +45,7 @@ use crate::plan::Plan;
 use crate::plan::container::{Engine, LIMIT, MAX_PIDS, Root, SPEAKS, name_of, own_words};
 use crate::plan::resources::{Controller, Home};
 use crate::report::{Code, Failure, print_stderr};
+use crate::spawn::{boxed, spawn_blocking};
 use crate::systemd::attend::{UnitExit, exit_by_signal};
 use crate::values::quantities;
 use volumes::RunArguments;
@@ -885,14 +886,14 @@ fn receive_signals(deadline: Option<(Signal, Duration)>) -> nix::Result<mpsc::Un
     signals.thread_block()?;
     let (sender, receiver) = mpsc::unbounded_channel();
     let runtime = tokio::runtime::Handle::current();
-    tokio::task::spawn_blocking(move || {
+    spawn_blocking(move || {
         loop {
             let signal = signals.wait();
             if let Some((_, time)) = deadline.filter(|(asks, _)| signal == Ok(*asks)) {
-                runtime.spawn(async move {
+                runtime.spawn(boxed(async move {
                     tokio::time::sleep(time).await;
                     exit_by_signal(Signal::SIGKILL as i32)
-                });
+                }));
             }
             match signal {
                 Ok(signal) if sender.send(signal).is_ok() => {}

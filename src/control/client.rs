@@ -23,6 +23,7 @@ use super::places::Host;
 use super::resolve;
 use super::transport::{self, Incoming, TransportError};
 use crate::report::Code;
+use crate::spawn::{BoxFuture, boxed, spawn};
 
 /// A daemon that does not respond within this time is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -150,14 +151,17 @@ impl Client {
 
     /// Sends a GET request to one daemon and parses the JSON response.
     pub fn get<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
-        let answer = get(Method::GET, &endpoint.socket, uri);
-        self.runtime.block_on(answer).map_err(|miss| miss.into_problem(&endpoint.socket))
+        self.request(Method::GET, &endpoint.socket, uri)
     }
 
     /// Sends a POST request that completes immediately, and parses the JSON response.
     pub fn post<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
-        let answer = get(Method::POST, &endpoint.socket, uri);
-        self.runtime.block_on(answer).map_err(|miss| miss.into_problem(&endpoint.socket))
+        self.request(Method::POST, &endpoint.socket, uri)
+    }
+
+    fn request<T: DeserializeOwned>(&self, method: Method, socket: &Path, uri: &str) -> Result<T, Problem> {
+        let body = self.runtime.block_on(fetch(method, socket, uri));
+        body.and_then(|body| parse(&body)).map_err(|miss| miss.into_problem(socket))
     }
 
     /// Sends requests to several daemons at once, and calls `line` for each JSON line of their responses.
@@ -166,9 +170,9 @@ impl Client {
         &self,
         method: &Method,
         questions: Vec<(&Endpoint, String)>,
-        line: impl FnMut(&str) -> Result<(), Problem>,
+        mut line: impl FnMut(&str) -> Result<(), Problem>,
     ) -> Result<(), Problem> {
-        self.stream_for(Duration::MAX, method, questions, line).unwrap_or(Ok(()))
+        self.stream_for(Duration::MAX, method, questions, &mut line).unwrap_or(Ok(()))
     }
 
     /// Like [`Client::stream`], but returns `None` once `time` has passed.
@@ -177,13 +181,13 @@ impl Client {
         time: Duration,
         method: &Method,
         questions: Vec<(&Endpoint, String)>,
-        mut line: impl FnMut(&str) -> Result<(), Problem>,
+        line: &mut dyn FnMut(&str) -> Result<(), Problem>,
     ) -> Option<Result<(), Problem>> {
         let streaming = async {
             let (sender, mut receiver) = mpsc::channel(64);
             for (endpoint, uri) in questions {
                 let (sender, method, socket) = (sender.clone(), method.clone(), endpoint.socket.clone());
-                tokio::spawn(async move {
+                spawn(async move {
                     if let Err(miss) = stream(method, &socket, &uri, &sender).await {
                         // The receiver is dropped after the first error, so this send may fail.
                         let _ = sender.send(Err(miss.into_problem(&socket))).await;
@@ -450,7 +454,7 @@ async fn query_concurrently<
     let mut asked = JoinSet::new();
     for (at, socket) in sockets.iter().cloned().enumerate() {
         let answer = ask(socket);
-        asked.spawn(async move { (at, answer.await) });
+        asked.spawn(boxed(async move { (at, answer.await) }));
     }
     let mut answers = BTreeMap::new();
     let mut until = None;
@@ -491,15 +495,23 @@ async fn identify(socket: &Path) -> Result<Endpoint, RequestError> {
 }
 
 async fn get<T: DeserializeOwned>(method: Method, socket: &Path, uri: &str) -> Result<T, RequestError> {
-    let answer = async {
-        let response = send(method, socket, uri).await?;
-        serde_json::from_slice(&read_body(response).await?)
-            .map_err(|error| RequestError::InvalidResponse(error.to_string()))
-    };
-    match timeout(TIMEOUT, answer).await {
-        Ok(answer) => answer,
-        Err(_) => Err(RequestError::TimedOut(TIMEOUT, replaceable_daemon_pid(socket).await)),
-    }
+    parse(&fetch(method, socket, uri).await?)
+}
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RequestError> {
+    serde_json::from_slice(body).map_err(|error| RequestError::InvalidResponse(error.to_string()))
+}
+
+/// Sends a request and returns the body of the response. The future is boxed, so that its code is not repeated
+/// for every type of response.
+fn fetch<'a>(method: Method, socket: &'a Path, uri: &'a str) -> BoxFuture<'a, Result<Vec<u8>, RequestError>> {
+    boxed(async move {
+        let answer = async { read_body(send(method, socket, uri).await?).await };
+        match timeout(TIMEOUT, answer).await {
+            Ok(answer) => answer,
+            Err(_) => Err(RequestError::TimedOut(TIMEOUT, replaceable_daemon_pid(socket).await)),
+        }
+    })
 }
 
 async fn stream(

@@ -22,6 +22,7 @@ use super::server::{Response, ServerState, State, json, resolve_one, resolve_one
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
+use crate::spawn::spawn;
 
 /// The size in bytes at which a batch is sent.
 const BATCH_SIZE: usize = 64 * 1024;
@@ -121,7 +122,7 @@ fn stream<T: Serialize + Send + Sync + 'static>(
     dropped: Arc<AtomicU64>,
 ) -> Response {
     let (sender, body) = json_lines_response();
-    tokio::spawn(async move {
+    spawn(async move {
         let mut batch = Batch::default();
         for item in &first {
             batch.push(&**item);

@@ -11,6 +11,7 @@ use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{Peer, ServerState};
 use crate::report::Code;
+use crate::spawn::spawn;
 
 pub(super) async fn shut_down<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
@@ -37,7 +38,7 @@ pub(super) async fn shut_down<H: DaemonApi>(
     // A cluster node hands its failover groups over before it stops anything.
     server.daemon.end(Some(who).filter(|_| server.cluster.is_none()));
     let (sender, response) = follow::json_lines_response();
-    tokio::spawn(async move {
+    spawn(async move {
         loop {
             match facts.recv().await {
                 // If the client disconnects, the stream ends but the shutdown continues.

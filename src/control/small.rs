@@ -23,6 +23,7 @@ use super::{commands, follow, show};
 use crate::input::limits::SMALL_REQUEST;
 use crate::report::Code;
 use crate::runtime::Handle;
+use crate::spawn::spawn;
 
 /// The time that a client has for sending its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +80,7 @@ pub async fn serve(handle: Handle, listener: UnixListener, config: ServerConfig)
     loop {
         match listener.accept().await {
             // An error of the task means that the client has disconnected, and is ignored.
-            Ok((stream, _)) => drop(tokio::spawn(serve_connection(server.clone(), stream, group))),
+            Ok((stream, _)) => drop(spawn(serve_connection(server.clone(), stream, group))),
             Err(_) => tokio::time::sleep(ACCEPT_DELAY).await,
         }
     }
@@ -109,9 +110,9 @@ async fn serve_connection(
             };
         }
         // The handler has its own task, so that a panic produces a response instead of closing the connection.
-        Ok(peer) => tokio::spawn(route(server, peer, request))
-            .await
-            .unwrap_or_else(|error| Ok(internal_error(&error))),
+        Ok(peer) => {
+            spawn(route(server, peer, request)).await.unwrap_or_else(|error| Ok(internal_error(&error)))
+        }
         Err(problem) => Err(problem),
     };
     write_response(stream, response.unwrap_or_else(|problem| problem_response(&problem)), accepts_chunks)

@@ -15,6 +15,7 @@ use crate::record::availability::timeline::{self, Timelines};
 use crate::record::availability::{self, Asked, cache};
 use crate::record::steady::steady;
 use crate::report::Code;
+use crate::spawn::spawn_blocking;
 
 /// `GET /v1/availability?path=&since=`. `since` is in milliseconds since the Unix epoch.
 pub(super) async fn availability<H: DaemonApi>(
@@ -54,7 +55,7 @@ async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(
     params.finish()?;
     let (timelines, now) = read_timelines(daemon, since).await?;
     let compute = move || compute(&timelines, &Asked { facts: &[], path: &path, since, now, live: true });
-    Ok(json(StatusCode::OK, &tokio::task::spawn_blocking(compute).await.map_err(cannot_compute)?))
+    Ok(json(StatusCode::OK, &spawn_blocking(compute).await.map_err(cannot_compute)?))
 }
 
 /// Returns timelines that cover at least the time from `since`, and their end.
@@ -66,7 +67,7 @@ async fn read_timelines<H: DaemonApi>(daemon: &H, since: Option<u64>) -> Result<
     }
     let (facts, now) = (steady(daemon.history().await), clock::wall());
     let build = move || (timeline::build(&facts, now, true), now);
-    tokio::task::spawn_blocking(build).await.map_err(cannot_compute)
+    spawn_blocking(build).await.map_err(cannot_compute)
 }
 
 fn cannot_compute(error: tokio::task::JoinError) -> Problem {

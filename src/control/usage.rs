@@ -16,6 +16,7 @@ use crate::record::format::is_within;
 use crate::record::tally::Restarted;
 use crate::report::Code;
 use crate::runtime::view::Row;
+use crate::spawn::spawn_blocking;
 
 /// The resource usage and counters of one service or supervisor.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -52,7 +53,7 @@ pub(super) async fn usage<H: DaemonApi>(
         let rows = view.rows().filter(|row| is_within(&row.path, &top));
         rows.map(|row| server.daemon.usage(row)).collect::<Vec<_>>()
     };
-    match tokio::task::spawn_blocking(read).await {
+    match spawn_blocking(read).await {
         Ok(found) => Ok(json(StatusCode::OK, &found)),
         Err(error) => Err(Problem::with_code(Code::Failed, format!("cannot read resource usage: {error}"))),
     }

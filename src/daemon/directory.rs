@@ -20,6 +20,7 @@ use crate::report::{Code, Failure};
 use crate::runtime::Handle;
 use crate::runtime::directory::{Offer, Topic, Update, Wanted, claim_key, offer_key};
 use crate::settings::Settings;
+use crate::spawn::spawn;
 use crate::store::StoreError;
 use crate::store::etcd::Etcd;
 use crate::store::etcd::keys::{Expiry, KeyEvent, KeyWrite};
@@ -124,7 +125,7 @@ pub(super) fn connect(
         rewrite: Arc::default(),
     };
     let (finish, finished) = oneshot::channel();
-    Some(Connected { finish, task: tokio::spawn(writer.run(wanted, finished)) })
+    Some(Connected { finish, task: spawn(writer.run(wanted, finished)) })
 }
 
 impl Connected {
@@ -204,8 +205,7 @@ impl Writer {
         for topic in &wanted.topics {
             self.watches.entry(topic.clone()).or_insert_with(|| {
                 let (directory, dispatcher) = (self.directory.clone(), self.dispatcher.clone());
-                tokio::spawn(follow(directory, topic.clone(), dispatcher, self.rewrite.clone()))
-                    .abort_handle()
+                spawn(follow(directory, topic.clone(), dispatcher, self.rewrite.clone())).abort_handle()
             });
         }
     }

@@ -50,6 +50,7 @@ use crate::runtime::own_unit::OwnUnit;
 use crate::runtime::task::Tasks;
 use crate::runtime::{self, Ends, KernelConfig};
 use crate::settings::{Chaos, Flag};
+use crate::spawn::spawn;
 use member::{Joined, Member};
 use signals::handle_signals;
 use startup::{
@@ -246,11 +247,11 @@ async fn supervise(
         #[cfg(feature = "full")]
         alert_tester,
     };
-    let server = tokio::spawn(serve(handle.clone(), listener, server_config));
+    let server = spawn(serve(handle.clone(), listener, server_config));
     let leave = cluster.map(|cluster| Box::pin(Joined::leave(cluster)));
     let signal_handler = handle_signals(handle.clone(), signals, os.clone(), args.trees.init, leave, known);
-    tokio::spawn(trim_memory_after_changes(handle.clone()));
-    let notifier = args.notified.then(|| tokio::spawn(notify_service_manager(handle.clone(), os.clone())));
+    spawn(trim_memory_after_changes(handle.clone()));
+    let notifier = args.notified.then(|| spawn(notify_service_manager(handle.clone(), os.clone())));
 
     let end = tokio::select! {
         // If the trees have terminated, their result takes precedence over any other branch that is ready.

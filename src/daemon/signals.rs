@@ -30,6 +30,7 @@ use crate::report::print_stderr;
 use crate::runtime::view::State;
 use crate::runtime::{Handle, Who};
 use crate::settings::{self, Flag, Loaded, Setting};
+use crate::spawn::{spawn, spawn_blocking};
 
 /// SIGRTMIN+3 as container runtimes number it, regardless of this libc's SIGRTMIN. It is the stop signal of
 /// images that run systemd.
@@ -99,7 +100,7 @@ pub(super) async fn handle_signals(
                 if init {
                     forward(&handle, libc::SIGHUP).await;
                 }
-                drop(tokio::spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone())));
+                drop(spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone())));
             }
             Some(signal) if forward(&handle, signal).await => break,
             Some(_) => {}
@@ -184,7 +185,7 @@ async fn apply_on_sighup(handle: Handle, os: Os, known: Arc<(Vec<Flag>, Vec<Sett
             handle.record().keep();
         }
     }
-    let warned = tokio::task::spawn_blocking(move || warn_about_changed_settings(&known.0, &known.1));
+    let warned = spawn_blocking(move || warn_about_changed_settings(&known.0, &known.1));
     // The task only reads the settings files.
     let _ = warned.await;
     os.notify(&[NotifyState::Ready]);

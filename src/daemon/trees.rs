@@ -9,6 +9,7 @@ use crate::plan::failover::{self, Site};
 use crate::plan::{Plan, sockets, together};
 use crate::report::{Code, Failure, print_stderr};
 use crate::settings::{Refused, Settings};
+use crate::sort::StableSort;
 use crate::tree::{self, Options};
 use crate::values::encoding;
 
@@ -195,7 +196,7 @@ pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure
         files => files.unwrap_or_default(),
     };
     files.retain(|file| is_toml(file));
-    files.sort();
+    files.order();
     match files.is_empty() {
         false => Ok(files),
         true => {

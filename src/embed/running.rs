@@ -39,6 +39,7 @@ use crate::record::{Places, Record, Who};
 use crate::runtime::faults::Faults;
 use crate::runtime::groups::Groups;
 use crate::runtime::{self, Ends, Handle, KernelConfig};
+use crate::spawn::{spawn, spawn_blocking};
 
 /// How long a service that was found running but is not in the tree may take to stop before it is killed.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -284,7 +285,7 @@ impl Hosted {
             // Wait for the dispatcher's first turn, which publishes the tree.
             handle.wait_for_new_view(0).await;
         }
-        let serve = |listener| tokio::spawn(serve(handle.clone(), listener, ServerConfig::default()));
+        let serve = |listener| spawn(serve(handle.clone(), listener, ServerConfig::default()));
         let server = listener.map(serve);
         let begun = Started { handle: handle.clone(), last_old_event, fingerprints };
         Ok((Hosted { os, handle, ended, server, forwarded }, begun))
@@ -332,7 +333,7 @@ impl Hosted {
                 let state = state.to_owned();
                 // Kill the services, which are now unsupervised. The task fails only if this program is
                 // exiting.
-                let _ = tokio::task::spawn_blocking(move || os::sweep(&state)).await;
+                let _ = spawn_blocking(move || os::sweep(&state)).await;
             }
             // Flush first, because the program may exit as soon as it gets the result.
             handle.record().flush().await;

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 use super::preamble::{MAX_LINE, Preamble, format_response, is_name};
 use crate::report::{Code, Failure, print_stderr};
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// The timeout for receiving the preamble, and for connecting to the resource.
@@ -74,7 +75,7 @@ async fn serve(listen: &str, to: String, newest: TokenStore) -> Result<ExitCode,
     let shared = Arc::new((to, Mutex::new(newest)));
     loop {
         match listener.accept().await {
-            Ok((client, from)) => _ = tokio::spawn(handle_connection(client, from, Arc::clone(&shared))),
+            Ok((client, from)) => _ = spawn(handle_connection(client, from, Arc::clone(&shared))),
             // The process is out of file descriptors until a connection closes.
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }

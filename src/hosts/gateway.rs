@@ -25,6 +25,7 @@ use crate::control::json_lines_response;
 use crate::control::message::Problem;
 use crate::control::places::Host;
 use crate::report::{Code, Failure};
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 const DIRECTORY_PREFIX: &str = "woodward-hosts-";
@@ -185,7 +186,7 @@ impl Forwarded {
                 )
                 .hint("set TMPDIR to a writable directory with a short path")
             })?;
-            servers.push(tokio::spawn(self.clone().serve(listener, number)));
+            servers.push(spawn(self.clone().serve(listener, number)));
         }
         Ok(())
     }
@@ -211,7 +212,7 @@ impl Forwarded {
         }
         while let Ok((mut stream, _)) = listener.accept().await {
             let Ok((link, socket)) = self.daemon(number) else { continue };
-            tokio::spawn(async move {
+            spawn(async move {
                 let mut channel = link.request(&Request::Connect(socket)).await;
                 let _ = tokio::io::copy_bidirectional(&mut stream, &mut channel).await;
             });
@@ -230,7 +231,7 @@ impl Forwarded {
         let channel = TokioIo::new(link.request(&Request::Connect(socket)).await);
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(channel).await.map_err(|error| failed(&error))?;
-        tokio::spawn(connection);
+        spawn(connection);
         let request = hyper::Request::builder()
             .method(request.method)
             .uri(rename::request(&request.uri.to_string(), &prefix))
@@ -246,7 +247,7 @@ impl Forwarded {
         if let Some(kind) = head.headers.get(hyper::header::CONTENT_TYPE) {
             response.headers_mut().insert(hyper::header::CONTENT_TYPE, kind.clone());
         }
-        tokio::spawn(async move {
+        spawn(async move {
             let mut rest = Vec::new();
             loop {
                 let frame = tokio::select! { frame = body.frame() => frame, () = lines.closed() => return };

@@ -24,6 +24,7 @@ use crate::plan::{Plan, diff};
 use crate::report::Code;
 use crate::runtime::applied::Applied;
 use crate::settings::Setting;
+use crate::sort::StableSort;
 use crate::tree::files::Overlay;
 use crate::tree::{self, Options, describe_io_error};
 
@@ -263,7 +264,7 @@ fn describe_services(old: Option<&Plan>, new: &Plan) -> Vec<String> {
         }
     }
     let mut removed: Vec<String> = old.keys().map(|path| format!("remove {path}")).collect();
-    removed.sort();
+    removed.order();
     [lines, removed].concat()
 }
 

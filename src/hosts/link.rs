@@ -20,6 +20,7 @@ use crate::control::message::Problem;
 use crate::record::format::{printable, span};
 use crate::report::{Code, Failure};
 use crate::settings::Settings;
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// How much a login script may print before the greeting.
@@ -103,7 +104,7 @@ impl Transport {
         // When this program exits, ssh sees the end of its input and exits too. Killing it would also cut the other sessions
         // of a shared connection.
         let child = ssh.process.0.take();
-        tokio::spawn(async move {
+        spawn(async move {
             let error = watched.mux.receive(reader, silence, drop).await;
             ssh.process.0 = child;
             let why = match error.kind() {
@@ -134,7 +135,7 @@ impl Transport {
         let mut errors = pipe::Receiver::from_owned_fd(errors.into())?;
         let stderr = Arc::new(Mutex::new(Vec::new()));
         let kept = stderr.clone();
-        let reading = tokio::spawn(async move {
+        let reading = spawn(async move {
             let mut buffer = [0; 1024];
             while let Ok(length @ 1..) = errors.read(&mut buffer).await {
                 let mut kept = kept.locked();

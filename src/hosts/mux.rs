@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Semaphore, mpsc};
 
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 const OPEN: u8 = 1;
@@ -43,7 +44,7 @@ impl Mux {
     /// Starts the task that writes frames. The caller must also run [`Mux::receive`].
     pub(crate) fn new(mut writer: impl AsyncWrite + Send + Unpin + 'static) -> Arc<Mux> {
         let (frames, mut queue) = mpsc::unbounded_channel::<Vec<u8>>();
-        tokio::spawn(async move {
+        spawn(async move {
             while let Some(mut batch) = queue.recv().await {
                 while batch.len() < MAX_FRAME
                     && let Ok(more) = queue.try_recv()
@@ -124,7 +125,7 @@ impl Mux {
         let window = Arc::new(Semaphore::new(WINDOW));
         self.channels.locked().insert(id, Channel { incoming: Some(incoming), window: window.clone() });
         let mux = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let (mut reader, mut writer) = tokio::io::split(ours);
             let outbound = async {
                 let mut buffer = vec![0; MAX_FRAME];

@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 use super::tls::Tls;
+use crate::spawn::spawn;
 
 /// The maximum size of a response body in bytes. No valid response is larger.
 const MAX_BODY: usize = 64 << 20;
@@ -151,7 +152,7 @@ impl Connection {
             (true, None) => return Err(io::Error::other("TLS is not configured for this https:// URL")),
         };
         let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        let driver = tokio::spawn(async move {
+        let driver = spawn(async move {
             // Errors also reach the caller through the request.
             let _ = connection.await;
         });

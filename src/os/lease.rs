@@ -33,6 +33,7 @@ use super::client::Client;
 use super::socket::Descriptor;
 use super::tree_group::TreeGroup;
 use super::{Os, process_tree};
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// If a timer fires this much too late, this process was stalled. It then waits once more before it blames
@@ -550,7 +551,7 @@ impl Lease {
         self.pass_watchdog();
         let hold = self.tracker().lock().hold;
         if hold < Duration::MAX {
-            tokio::spawn(await_confirmation(Arc::downgrade(&self.client), term.0, number, hold));
+            spawn(await_confirmation(Arc::downgrade(&self.client), term.0, number, hold));
         }
     }
 

@@ -12,6 +12,7 @@ use super::client::{Client, LocalEvent};
 use super::slots::Table;
 use super::{Launch, Program, Role, SpawnError, program};
 use crate::input::hang::{self, Task};
+use crate::spawn::boxed;
 use crate::values::encoding;
 
 /// A start that waits for a file system.
@@ -98,9 +99,9 @@ impl Client {
         let (inbox, its_path) = (self.inbox.clone(), path.clone());
         // The lock keeps the result from being delivered before the start is in the table.
         let mut table = self.lock();
-        let task = self.runtime.spawn(async move {
+        let task = self.runtime.spawn(boxed(async move {
             let _ = inbox.send(LocalEvent::Prepared(its_path, generation, role, unfinished.await));
-        });
+        }));
         table
             .waiting
             .entry(path)

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use crate::sort::StableSort;
+
 /// The environment variable that marks the processes of a generation. Its value is `path#generation`.
 pub(super) use woodward_keeper::wire::MARK;
 
@@ -72,7 +74,7 @@ impl ProcessTree {
             members.retain(|pid| *pid > 0);
             members.extend(woodward_keeper::process_tree(&[self.leader], &[]));
         }
-        members.sort_unstable();
+        members.order();
         members.dedup();
         members
     }
@@ -138,7 +140,7 @@ fn is_marked(pid: i32, mark: &str) -> bool {
 /// exiting.
 pub(super) fn describe(mut pids: Vec<i32>) -> Option<String> {
     pids.retain(|&pid| !is_zombie(pid));
-    pids.sort_unstable();
+    pids.order();
     let first = *pids.first()?;
     let name = fs::read(format!("/proc/{first}/comm")).ok()?;
     let name = String::from_utf8_lossy(&name);

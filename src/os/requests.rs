@@ -17,6 +17,7 @@ use super::socket::{Descriptor, sealed_memfd, send};
 use super::{Launch, Role, Scope, Sink, SpawnError, clock, limits, stage};
 use crate::plan::KillMode;
 use crate::plan::resources::Resources;
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// The number of starts that should wait for the keeper at once. It is more than can hang in exec there. Any
@@ -101,7 +102,7 @@ impl Client {
     pub fn launch(&self, launch: Launch) {
         if let Some(left) = self.previous_leftovers(&launch) {
             let inbox = self.inbox.clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 left.wait_until_empty(true).await;
                 let _ = inbox.send(LocalEvent::Launch(launch));
             });
@@ -426,7 +427,7 @@ impl Client {
         let group = child.group.clone().filter(|_| everything);
         if everything && group.is_none() {
             // The keeper can signal the process group only while the main process is alive.
-            tokio::spawn(self.process_set(path, child).wait_until_empty(true));
+            spawn(self.process_set(path, child).wait_until_empty(true));
         }
         if let Some(slot) = table.find(path, Role::Main) {
             let signal = libc::SIGKILL as u8;
@@ -539,7 +540,7 @@ impl Client {
                 let _ = inbox.send(LocalEvent::Call(done));
             }
             Some(left) => {
-                tokio::spawn(async move {
+                spawn(async move {
                     left.wait_until_empty(true).await;
                     let _ = inbox.send(LocalEvent::Call(done));
                 });

@@ -7,6 +7,7 @@ use super::Line;
 use super::fact::FactLine;
 use super::stream::{Source, Stream};
 use crate::os::clock;
+use crate::sort::StableSort;
 use crate::sync::Locked;
 
 /// The number of lines that are stored with a crash.
@@ -22,7 +23,7 @@ impl FactLine {
         // Output that the tree discards must not end up in the history.
         let sources = stream.sources().filter(|source| !source.sinks.is_empty());
         let mut lines: Vec<Line> = sources.flat_map(|source| final_lines(source, self.generation)).collect();
-        lines.sort_by_key(|line| line.at);
+        lines.order_by_key(|line| line.at);
         lines.drain(..lines.len().saturating_sub(COUNT));
         for line in &mut lines {
             line.text = mask(&line.text);

@@ -74,6 +74,8 @@ use crate::os::pipe::LogPipe;
 use crate::os::{Os, clock};
 use crate::plan::{Output, Probe, WorkerPlan};
 use crate::settings::Settings;
+use crate::sort::StableSort;
+use crate::spawn::{spawn, spawn_blocking};
 use crate::sync::Locked;
 use event_store::EventStore;
 use fact::FactLine;
@@ -258,7 +260,7 @@ impl Record {
         let follows = !earlier.is_empty();
         inner.sinks.catch_up_history(earlier);
         if let Some(os) = &inner.os {
-            tokio::spawn(resume_after_keeper(os.clone(), Arc::downgrade(&inner.logger)));
+            spawn(resume_after_keeper(os.clone(), Arc::downgrade(&inner.logger)));
         }
         let text = format!("daemon started, woodward {}, pid {}", crate::version::own(), std::process::id());
         let started = FactLine::note(clock::wall(), 0, "", 0, FactKind::DaemonStarted.name(), text);
@@ -304,7 +306,7 @@ impl Record {
             Some(dir) => {
                 // Events that have not reached a full or slow disk are still in the run state.
                 let run = self.0.places.run.clone();
-                tokio::task::spawn_blocking(move || history::read_with(Some(&dir), Some(&run))).await.ok()
+                spawn_blocking(move || history::read_with(Some(&dir), Some(&run))).await.ok()
             }
             None => None,
         };
@@ -435,7 +437,7 @@ impl Record {
         let (mut lines, mut since) = (Vec::new(), 0);
         let keep_last = |lines: &mut Vec<(ring::ReadTime, Line)>| {
             // Sort by monotonic time first, because the wall clock may have been set back.
-            lines.sort_by_key(|(read, line)| (*read, line.at));
+            lines.order_by_key(|(read, line)| (*read, line.at));
             lines.drain(..lines.len().saturating_sub(n));
         };
         for source in streams.within(paths) {

@@ -14,6 +14,7 @@ use super::worker::StartError;
 use crate::os::clock;
 use crate::record::condition::GAVE_UP;
 use crate::record::format::{exit, leaf, parent, signal, span};
+use crate::sort::StableSort;
 
 /// The details of each path's row that are derived from facts.
 #[derive(Default)]
@@ -229,7 +230,7 @@ impl Annotations {
         if all {
             changed = self.by_path.keys().cloned().collect();
         }
-        changed.sort_unstable();
+        changed.order();
         changed.dedup();
         let to_saved = |path: Box<str>| {
             let annotation = self.by_path.get(&path)?;

@@ -32,6 +32,7 @@ use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::span;
 use crate::record::view::{Row, State};
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// The maximum duration of a fault.
@@ -216,7 +217,7 @@ impl Faults {
         self.check_allowed()?;
         let (name, path) = (fault.kind.name(), &fault.path);
         if fault.kind == Kind::Daemon {
-            tokio::spawn(async {
+            spawn(async {
                 tokio::time::sleep(REPLY_DELAY).await;
                 // If this succeeds, it does not return.
                 let _ = nix::sys::signal::raise(nix::sys::signal::Signal::SIGKILL);
@@ -351,7 +352,7 @@ impl Faults {
         }
         self.0.os.signal(path, generation, Role::Main, libc::SIGSTOP, Scope::Main);
         let (faults, path) = (self.clone(), path.to_owned());
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::time::sleep(time).await;
             faults.0.os.signal(&path, generation, Role::Main, libc::SIGCONT, Scope::Main);
             faults.lock().paused.remove(&path);
@@ -377,7 +378,7 @@ impl Faults {
         table.at_start.insert(path.to_owned(), (what, until));
         self.0.waiting.store(table.at_start.len(), Ordering::Relaxed);
         let (faults, path) = (self.clone(), path.to_owned());
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::time::sleep(MAX_WAIT).await;
             let mut table = faults.lock();
             // A newer fault may be waiting for the same path by now.
@@ -393,7 +394,7 @@ impl Faults {
         let portion = line.repeat(LINES_PER_WRITE);
         self.lock().flooded.push(path.to_owned());
         let (faults, path) = (self.clone(), path.to_owned());
-        tokio::spawn(async move {
+        spawn(async move {
             let end = clock::now() + time;
             while clock::now() < end {
                 for _ in 0..WRITES_PER_INTERVAL {

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle};
 
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// The result of a task. `Ok` is a normal exit, and an error is a crash. The error and its
@@ -138,7 +139,7 @@ impl Tasks {
     fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
         match self.0.runtime.get() {
             Some(runtime) => runtime.spawn(future),
-            None => tokio::spawn(future),
+            None => spawn(future),
         }
     }
 
@@ -408,7 +409,7 @@ pub(super) fn start(
     // Call the function inside the spawned task, so that a panic before it returns a future is also a crash.
     let task = tasks.spawn(async move { body(context).await });
     let abort = task.abort_handle();
-    tokio::spawn(async move {
+    spawn(async move {
         let result = task.await;
         let requested = *requested.borrow();
         on_exit(match result {

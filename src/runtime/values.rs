@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{Forecast, PathForecast, What};
 use crate::secrets::{HIDDEN, hide_key};
+use crate::sort::StableSort;
 use crate::tree::WrittenKey;
 
 /// A key whose value has changed.
@@ -49,7 +50,7 @@ fn by_path(written: &[WrittenKey]) -> BTreeMap<&str, Keys<'_>> {
 fn differing(old: &Keys<'_>, new: &Keys<'_>) -> Vec<ChangedValue> {
     let text = |keys: &Keys<'_>, key: &str| keys.get(key).map(|written| written.value.clone());
     let mut keys: Vec<&str> = old.keys().chain(new.keys()).copied().collect();
-    keys.sort_unstable();
+    keys.order();
     keys.dedup();
     let differing = keys.into_iter().filter_map(|key| {
         let (from, to) = (text(old, key), text(new, key));

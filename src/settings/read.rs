@@ -9,6 +9,7 @@ use super::layers::Layer;
 use super::{Refused, Setting, keys};
 #[cfg(feature = "config")]
 use crate::diagnostic::source::is_toml;
+use crate::sort::StableSort;
 #[cfg(feature = "config")]
 use crate::values::encoding;
 use crate::values::nearest;
@@ -120,7 +121,7 @@ impl Sources {
                 Vec::new()
             });
             files.retain(|file| is_toml(file));
-            files.sort();
+            files.order();
             layers.extend(files.iter().filter_map(|file| read_file(file, true, wrong, groups)));
         }
         layers
@@ -241,7 +242,7 @@ fn read_file(
         return None;
     }
     let mut entries: Vec<_> = table.get_ref().iter().collect();
-    entries.sort_by_key(|(key, _)| key.span().start);
+    entries.order_by_key(|(key, _)| key.span().start);
     let mut layer = Layer::default();
     for (key, value) in entries {
         let ((line, column), key) = (place(key.span().start), key.get_ref().as_ref());

@@ -29,6 +29,7 @@ use tokio::task::JoinHandle;
 
 use crate::os::sidecar::{self, Manager, Process};
 use crate::report::{Code, Failure};
+use crate::spawn::spawn_blocking;
 use crate::values::quantities;
 
 /// How often to poll a unit that has no main process, or that an operator has stopped.
@@ -309,7 +310,7 @@ fn wait_for_stop_signal() -> nix::Result<JoinHandle<nix::Result<Signal>>> {
     let mut signals = SigSet::empty();
     [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP].into_iter().for_each(|signal| signals.add(signal));
     signals.thread_block()?;
-    Ok(tokio::task::spawn_blocking(move || signals.wait()))
+    Ok(spawn_blocking(move || signals.wait()))
 }
 
 /// Terminates this process with the given signal, so that its parent sees the same status as that of the

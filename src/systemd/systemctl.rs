@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::report::{Code, Failure};
+use crate::sort::StableSort;
 use crate::units::{Release, Scope};
 use std::collections::BTreeSet;
 
@@ -129,7 +130,7 @@ pub(crate) fn slices_of<'t>(units: impl IntoIterator<Item = &'t str>) -> Vec<Str
         }
     }
     let mut slices: Vec<String> = slices.into_iter().collect();
-    slices.sort_by_key(|slice| std::cmp::Reverse(slice.len()));
+    slices.order_by_key(|slice| std::cmp::Reverse(slice.len()));
     slices
 }
 

@@ -6,6 +6,7 @@ use super::decoded::{DecodedTable, TypedValue};
 use super::environment::{EnvSource, Environment};
 use super::variables::{Variables, quoted};
 use crate::plan::credentials::VARIABLE;
+use crate::sort::StableSort;
 use crate::values::encoding;
 
 fn pairs(settings: &DecodedTable) -> &[(String, String)] {
@@ -19,7 +20,7 @@ fn pairs(settings: &DecodedTable) -> &[(String, String)] {
 pub fn read(settings: &DecodedTable) -> Vec<(String, PathBuf)> {
     let mut all: Vec<_> =
         pairs(settings).iter().map(|(name, source)| (name.clone(), encoding::to_path(source))).collect();
-    all.sort();
+    all.order();
     all
 }
 

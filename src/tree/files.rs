@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::diagnostic::source::is_toml;
 use crate::input::{self, hang};
+use crate::sort::StableSort;
 use crate::sync::Locked;
 use crate::values::encoding::{from_path, to_path};
 
@@ -141,7 +142,7 @@ impl Files {
             Err(_) => return whole(vec![dir]),
         };
         layers.retain(|path| is_toml(path));
-        layers.sort();
+        layers.order();
         whole(layers)
     }
 

@@ -9,6 +9,7 @@ use toml::de::{DeTable, DeValue};
 
 use crate::diagnostic::source::{FileId, Span};
 use crate::diagnostic::{self, Report};
+use crate::sort::StableSort;
 use crate::values::encoding;
 
 /// A TOML value and its position.
@@ -249,7 +250,7 @@ impl Converter<'_> {
                 TableEntry { key_span, key, value: self.value(value) }
             })
             .collect();
-        entries.sort_by_key(|entry| entry.key_span.start);
+        entries.order_by_key(|entry| entry.key_span.start);
         Table { span: span(self.file, range), entries, overlays: Vec::new() }
     }
 

@@ -19,6 +19,7 @@ use super::{
     Choice, Deviates, Error, Mode, Options, Rendering, Section, Unit, escape, native, refuse, supervised,
 };
 use crate::plan::{Plan, Probe, WorkerPlan, cut};
+use crate::sort::StableSort;
 
 /// The `[Service]` keys that the parent supervisor sets on a supervised subtree's unit. All others are
 /// replaced.
@@ -120,7 +121,7 @@ fn format_reason(all: &[&Deviates]) -> String {
     let Some(first) = all.first() else { return String::new() };
     let mut others: Vec<&str> = all.iter().map(|d| d.deviation.name()).collect();
     others.retain(|name| *name != first.deviation.name());
-    others.sort_unstable();
+    others.order();
     others.dedup();
     let also = if others.is_empty() {
         String::new()
@@ -211,7 +212,7 @@ fn finish(
         reason: reason.clone(),
     }));
     let place = |path: &str| plan.supervisors.iter().position(|supervisor| supervisor.path == path);
-    choices.sort_by_key(|choice| place(&choice.path));
+    choices.order_by_key(|choice| place(&choice.path));
     Rendering { choices, ..rendering }
 }
 
@@ -220,7 +221,7 @@ fn deviation_names(path: &str, rendering: &Rendering) -> String {
     let of_it = |at: &str| at == path || at.rsplit_once('/').is_some_and(|(above, _)| above == path);
     let mut names: Vec<&str> =
         rendering.deviations.iter().filter(|d| of_it(&d.path)).map(|d| d.deviation.name()).collect();
-    names.sort_unstable();
+    names.order();
     names.dedup();
     names.join(", ")
 }

@@ -17,6 +17,7 @@ use crate::record::fact::FactLine;
 use crate::record::format::{is_within, rfc3339};
 use crate::record::kinds::FactKind;
 use crate::record::view::{Kind, Row, State, blank};
+use crate::spawn::spawn_blocking;
 use crate::sync::Locked;
 
 /// The history is read again after this time, and whenever a tree comes or goes.
@@ -126,7 +127,7 @@ impl AbsentTrees {
             return reports.clone();
         }
         let ids = running.to_vec();
-        let reports = tokio::task::spawn_blocking(move || history(&ids)).await.unwrap_or_default();
+        let reports = spawn_blocking(move || history(&ids)).await.unwrap_or_default();
         self.memory().cached_history = Some((Instant::now(), running.to_vec(), reports.clone()));
         reports
     }

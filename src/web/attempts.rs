@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex as Turn, Semaphore};
 
 use crate::report::print_stderr;
+use crate::spawn::{spawn, spawn_blocking};
 use crate::sync::Locked;
 
 /// The delay after a wrong password.
@@ -48,8 +49,8 @@ impl LoginThrottle {
         let guard = turn.lock_owned().await;
         let place = self.verifications.clone().acquire_owned().await;
         // Use a separate task, so that a client cannot skip the delay by disconnecting.
-        let attempt = tokio::spawn(async move {
-            let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);
+        let attempt = spawn(async move {
+            let is_right = spawn_blocking(check).await.unwrap_or(false);
             drop(place);
             if !is_right {
                 // This line is for tools that count failed logins. It omits the name, which may be a password

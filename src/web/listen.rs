@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use crate::report::{Code, Failure};
+use crate::spawn::spawn;
 
 /// The time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,7 +66,7 @@ impl Connections {
         let listener = TcpListener::bind(listen).await.map_err(cannot)?;
         let local_address = listener.local_addr().map_err(cannot)?;
         let (sender, ready) = mpsc::channel(16);
-        tokio::spawn(accept(listener, tls, sender));
+        spawn(accept(listener, tls, sender));
         Ok(Connections { local_address, ready })
     }
 
@@ -89,7 +90,7 @@ async fn accept(
         // Without keepalive, the connection of a suspended laptop would hold its descriptor forever.
         let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
         let (tls, ready) = (tls.clone(), ready.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             let stream: Box<dyn Stream> = match tls {
                 None => Box::new(stream),
                 Some(tls) => match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {

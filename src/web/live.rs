@@ -39,6 +39,7 @@ use crate::os::clock;
 use crate::record::condition::{Report, Status};
 use crate::record::view::{Health, Row};
 use crate::report::Code;
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// Events come in bursts, so the status is refreshed only after collecting them for this long.
@@ -325,7 +326,7 @@ impl Live {
     ) -> Response {
         let (sender, body) = Channel::<Bytes, Infallible>::new(16);
         let (live, frames) = (self.clone(), self.frames.subscribe());
-        tokio::spawn(async move {
+        spawn(async move {
             // An error means that the page was closed.
             let _ = live.serve(sender, frames, path, &is_let_in).await;
         });

@@ -28,6 +28,8 @@ use crate::record::stores::Store;
 use crate::record::{Line, history};
 use crate::report::Code;
 use crate::settings::Setting;
+use crate::sort::StableSort;
+use crate::spawn::{spawn, spawn_blocking};
 
 const DEFAULT_LINES: usize = 1000;
 /// The most lines that one search returns.
@@ -161,7 +163,7 @@ impl LogQuery {
             let _permit = permit;
             last_matches(&filter, &stores, memory, &histories, count)
         };
-        let mut found = tokio::task::spawn_blocking(run)
+        let mut found = spawn_blocking(run)
             .await
             .map_err(|error| Problem::with_code(Code::Failed, format!("cannot search the logs: {error}")))?;
         found.warnings.extend(warnings);
@@ -176,7 +178,7 @@ impl LogQuery {
         is_let_in: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Response {
         let (page, body) = Channel::<Bytes, Infallible>::new(2);
-        tokio::spawn(async move {
+        spawn(async move {
             // An error means that the page was closed.
             let _ = self.serve(page, answers, &is_let_in).await;
         });
@@ -267,7 +269,7 @@ fn last_matches(
 ) -> Found {
     let newest: HashMap<StreamKey, &Line> = memory.iter().map(|line| (stream_key(line), line)).collect();
     let newest = newest.into_iter().map(|(key, line)| (key, line.clone())).collect();
-    memory.sort_by_key(|line| line.at);
+    memory.order_by_key(|line| line.at);
     let read = |directory: &String| history::read(Path::new(directory)).unwrap_or_default();
     let mut search = Search::new(filter, stores, memory, || histories.iter().map(read).collect());
     if !filter.is_set() {

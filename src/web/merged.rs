@@ -20,6 +20,8 @@ use crate::record::availability::Availability;
 use crate::record::fact::FactLine;
 use crate::record::incidents::Incidents;
 use crate::record::steady::steady;
+use crate::sort::StableSort;
+use crate::spawn::spawn;
 
 /// The default number of output lines.
 const DEFAULT_LINES: usize = 10;
@@ -65,7 +67,7 @@ impl MergedQuery<'_> {
     /// Sorts the items of all daemons by time, and keeps the requested number of the latest.
     fn merge(&self, told: impl Iterator<Item = TimedItems>) -> Vec<Value> {
         let mut all: TimedItems = told.flatten().collect();
-        all.sort_by_key(|(at, _)| *at);
+        all.order_by_key(|(at, _)| *at);
         let asked = self.params.iter().find(|(name, _)| name == "n").and_then(|(_, n)| n.parse().ok());
         let most = asked.unwrap_or(if self.address == "logs" { DEFAULT_LINES } else { usize::MAX });
         let from = all.len().saturating_sub(most);
@@ -130,7 +132,7 @@ impl MergedQuery<'_> {
         let mut text: String =
             self.merge(first.into_iter()).iter().map(|value| format!("{value}\n")).collect();
         let (reader, response) = json_lines_response();
-        tokio::spawn(async move {
+        spawn(async move {
             // Dropping the set when this task ends aborts the followers.
             let _followers = followers;
             while is_let_in() && reader.send(Bytes::from(std::mem::take(&mut text))).await.is_ok() {

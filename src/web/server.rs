@@ -31,6 +31,7 @@ use super::{metrics, page, relay};
 use crate::control::client::MISSING;
 use crate::control::message::Problem;
 use crate::report::Code;
+use crate::spawn::spawn;
 
 /// The content security policy: nothing from other hosts, no inline scripts or styles, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -47,8 +48,8 @@ type HandlerResult = Result<Response, Refusal>;
 
 /// Serves the console until the program exits.
 pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) -> std::io::Result<()> {
-    tokio::spawn(live.clone().watch());
-    tokio::spawn(live.clone().remember());
+    spawn(live.clone().watch());
+    spawn(live.clone().remember());
     let console = Console { access: Arc::new(access), live };
     let known = Router::new()
         .route("/session", get(session))

@@ -14,7 +14,6 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 use tokio::net::{TcpStream, lookup_host};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use url::Position;
 
@@ -27,6 +26,7 @@ use crate::net::tls::{Files, Tls};
 use crate::os::clock;
 use crate::secrets::{HIDDEN, hide_webhook};
 use crate::settings::WebhookFormat;
+use crate::spawn::spawn_blocking;
 use proxy::Proxy;
 
 /// After this time the next address of the host is tried.

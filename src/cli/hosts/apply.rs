@@ -10,6 +10,7 @@ use crate::diagnostic::source::is_toml;
 use crate::hosts::bundle::Bundle;
 use crate::hosts::protocol::{Request, Survey};
 use crate::report::{Code, Failure};
+use crate::sort::StableSort;
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let source = site.invocation.arguments.first().map(Path::new);
@@ -139,6 +140,6 @@ fn files_for(source: &Path, host: &str, survey: &Survey) -> Result<Vec<PathBuf>,
     let mut files = crate::input::list(&dir)
         .map_err(|error| Failure::new(Code::Config, format!("cannot read {}: {error}", dir.display())))?;
     files.retain(|file| is_toml(file));
-    files.sort();
+    files.order();
     Ok(files)
 }

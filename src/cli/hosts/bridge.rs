@@ -27,6 +27,7 @@ use crate::hosts::install::Installation;
 use crate::hosts::mux::Mux;
 use crate::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request};
 use crate::report::{self, Code, Failure};
+use crate::spawn::spawn_blocking;
 
 /// Serve the requests of -H on standard input and output
 #[derive(clap::Args)]
@@ -60,7 +61,7 @@ async fn serve() -> io::Result<()> {
             mux.heartbeat();
         }
     };
-    let accept = |channel| drop(tokio::spawn(answer(BufReader::new(channel))));
+    let accept = |channel| drop(crate::spawn::spawn(answer(BufReader::new(channel))));
     tokio::select! {
         _ = mux.receive(BufReader::new(input), Duration::MAX, accept) => Ok(()),
         never = heartbeats => never,
@@ -77,7 +78,7 @@ async fn answer(mut channel: BufReader<DuplexStream>) -> io::Result<()> {
     let (sender, mut outputs) = mpsc::channel(64);
     let request = match protocol::read(&mut channel).await? {
         Request::Survey(query) => {
-            let survey = tokio::task::spawn_blocking(move || super::survey::survey(&query)).await?;
+            let survey = spawn_blocking(move || super::survey::survey(&query)).await?;
             return protocol::write(&mut channel, &survey).await;
         }
         Request::Connect(socket) => {
@@ -166,7 +167,7 @@ fn parse_stderr(line: String) -> Output {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
 ) -> Result<T, Problem> {
-    let result = tokio::task::spawn_blocking(work).await;
+    let result = spawn_blocking(work).await;
     result.unwrap_or_else(|error| Err(Problem::with_code(Code::Failed, format!("cannot apply: {error}"))))
 }
 

@@ -15,6 +15,7 @@ use crate::hosts::protocol::Request;
 use crate::os::signal_pipe::SignalPipe;
 use crate::record::format::printable;
 use crate::report::Code;
+use crate::spawn::boxed;
 use crate::ui::style::{Colour, Style};
 
 /// One request to one host.
@@ -135,7 +136,7 @@ impl<'a> Change<'a> {
                     if let (Ok((link, _)), false) = (&self.hosts[number].answer, failed[number]) {
                         let work =
                             perform(self.hosts[number].name.clone(), link.clone(), steps, self.site.json);
-                        running.spawn(async move { (number, work.await) });
+                        running.spawn(boxed(async move { (number, work.await) }));
                         self.progress[number].is_running = true;
                     }
                 }

@@ -17,6 +17,8 @@ use crate::record::fact::FactLine;
 use crate::record::format::printable;
 use crate::record::incidents::{DEFAULT_COUNT, Incidents};
 use crate::report::{self, Code, Failure};
+use crate::sort::StableSort;
+use crate::spawn::spawn;
 use crate::ui::incidents;
 use crate::ui::style::Style;
 
@@ -197,7 +199,7 @@ async fn follow(site: &Site, sources: Vec<(String, Running)>, printer: &mut Prin
     for (number, (host, mut running)) in sources.into_iter().enumerate() {
         names.push(host);
         let sender = sender.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             while let Some(line) = running.line().await {
                 let _ = sender.send((number, Ok(line))).await;
             }
@@ -220,7 +222,7 @@ async fn follow(site: &Site, sources: Vec<(String, Running)>, printer: &mut Prin
             latest[*number]
         };
         let mut timed: Vec<_> = batch.drain(..).map(|item| (key(&item), item)).collect();
-        timed.sort_by_key(|(at, _)| *at);
+        timed.order_by_key(|(at, _)| *at);
         for (_, (number, item)) in timed {
             match item {
                 Ok(line) => printer.print(&names[number], &line),

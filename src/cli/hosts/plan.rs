@@ -9,6 +9,7 @@ use crate::control::message::Problem;
 use crate::hosts::order::{Levels, Unit};
 use crate::hosts::protocol::{Group, Query, Request, Survey, tree_of};
 use crate::report::{Code, Failure};
+use crate::sort::StableSort;
 
 /// The plan names at most this many paths of a step.
 const MAX_NAMED: usize = 4;
@@ -150,7 +151,7 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
         .flat_map(|&(number, survey)| survey.groups.iter().map(move |group| (number, survey, group)))
         .collect();
     // Any of a group's nodes can pass the request on, and its owner is preferred.
-    groups.sort_by_key(|(_, survey, group)| (!survey.owns(group), group.outage.is_some()));
+    groups.order_by_key(|(_, survey, group)| (!survey.owns(group), group.outage.is_some()));
     let mut handled = HashSet::new();
     for (number, survey, group) in groups {
         let is_selected = match asked.is_empty() {

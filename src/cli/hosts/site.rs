@@ -20,6 +20,7 @@ use crate::record::format::printable;
 use crate::report::{Code, Failure, print_stderr};
 use crate::settings::hosts::{Groups, check_host_name};
 use crate::settings::{self, Sources};
+use crate::spawn::spawn;
 use crate::tree::Options;
 use crate::ui::style::Style;
 
@@ -185,7 +186,7 @@ pub(super) async fn concurrently<T: Send + 'static>(
     futures: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
 ) -> Vec<T> {
     let mut results = Vec::new();
-    for task in futures.map(tokio::spawn).collect::<Vec<_>>() {
+    for task in futures.map(spawn).collect::<Vec<_>>() {
         results.push(task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())));
     }
     results

@@ -12,6 +12,8 @@ use crate::hosts::protocol::Query;
 use crate::record::condition::{Condition, Verdict};
 use crate::record::format::{is_within, printable};
 use crate::report::{self, Code, Failure};
+use crate::sort::StableSort;
+use crate::spawn::spawn;
 use crate::sync::Locked;
 use crate::ui::page::colour;
 use crate::ui::style::{Colour, Style, redraw};
@@ -37,7 +39,7 @@ async fn watch(site: &Site, hosts: Vec<Surveyed>, query: Query) -> Result<Code, 
     let hosts = Arc::new(Mutex::new(hosts));
     for number in 0..count {
         let (hosts, transport, query) = (hosts.clone(), site.transport.clone(), query.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             let name = hosts.locked()[number].name.clone();
             let mut delay = WATCH_INTERVAL;
             loop {
@@ -68,7 +70,7 @@ fn by_urgency(hosts: &[Surveyed]) -> Vec<(&Surveyed, Verdict)> {
         }
     };
     let mut rows: Vec<_> = hosts.iter().filter_map(|host| Some((host, verdict(host)?))).collect();
-    rows.sort_by_key(|(_, verdict)| std::cmp::Reverse(verdict.condition.urgency()));
+    rows.order_by_key(|(_, verdict)| std::cmp::Reverse(verdict.condition.urgency()));
     rows
 }
 

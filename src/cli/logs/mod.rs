@@ -24,6 +24,7 @@ use crate::record::kinds::FactKind;
 use crate::record::stores::{Store, StoredFile};
 use crate::record::{JOURNAL, Line};
 use crate::report::{self, Code, Failure, print_stderr};
+use crate::sort::StableSort;
 use paths::{Query, ResolvedScope, Scope};
 use printer::Printer;
 
@@ -101,7 +102,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
     let key = |line: &Line| (line.path.clone(), line.stream.clone());
     let seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
     // The lines of each daemon are in order already.
-    memory.sort_by_key(|line| line.at);
+    memory.order_by_key(|line| line.at);
     if filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
         let mut stores: Vec<Store> = Vec::new();
         for (endpoint, selected) in queries {
@@ -127,7 +128,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
     let requests = queries
         .iter()
         .map(|(endpoint, paths)| (*endpoint, format!("{}&n={ALL_LINES}&follow=true", uri("logs", paths))));
-    let closed = client.stream_for(filter.time_to_follow(), &Method::GET, requests.collect(), |text| {
+    let closed = client.stream_for(filter.time_to_follow(), &Method::GET, requests.collect(), &mut |text| {
         match serde_json::from_str::<Line>(text) {
             Ok(line) => {
                 let is_new = seen.get(&key(&line)).is_none_or(|last| comes_after(&line, last));
@@ -187,7 +188,7 @@ fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[
         .filter_map(|lines| Some(((lines.first()?.path.clone(), lines[0].generation), lines)))
         .collect();
     let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
-    lines.sort_by_key(|line| line.at);
+    lines.order_by_key(|line| line.at);
     let search =
         Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all_events).collect());
     print(args, filter, search, &mut Printer::new(args.json, paths));

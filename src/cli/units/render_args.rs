@@ -6,6 +6,7 @@ use super::super::check::read_tree;
 use crate::daemon::trees::variable;
 use crate::diagnostic::Severity;
 use crate::report::{Code, Failure};
+use crate::sort::StableSort;
 use crate::systemd::systemctl;
 use crate::systemd::{Rendered, this_program};
 use crate::tree::{self};
@@ -174,7 +175,7 @@ fn prefix(text: &str) -> Result<String, String> {
 pub fn strict_failure(rendered: &Rendered, strict: bool) -> Option<Failure> {
     let unaccepted = rendered.rendering.unaccepted(&rendered.options);
     let mut names: Vec<&str> = unaccepted.map(|deviates| deviates.deviation.name()).collect();
-    names.sort_unstable();
+    names.order();
     names.dedup();
     if !strict || names.is_empty() {
         return None;

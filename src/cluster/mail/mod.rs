@@ -13,6 +13,7 @@ use woodward_engine::cluster::{Fact, Name};
 pub use crate::alert::Settings;
 use crate::alert::{Alerter, REPEAT_AFTER};
 use crate::os::{Os, clock};
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// An etcd outage that is shorter than this, such as a leader election, causes no alert.
@@ -82,7 +83,7 @@ impl Mail {
             told.map_or(MIN_OUTAGE, |told| REPEAT_AFTER.saturating_sub(told.elapsed()).max(MIN_OUTAGE))
         };
         let mail = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             sleep(patience).await;
             let mut away = mail.outage.locked();
             if away.0 == Outage::Unreported(absence) {

@@ -31,6 +31,7 @@ use crate::report::Code;
 use crate::runtime::apply::{Forecast, Refused, Reload, Wanted};
 use crate::runtime::set::Set;
 use crate::runtime::{Who, apply_first};
+use crate::spawn::spawn;
 use crate::values::quantities::duration;
 use outcome::{ApplyExpectations, Progress};
 
@@ -160,7 +161,7 @@ async fn respond<H: DaemonApi>(
         timeout,
         began,
     };
-    tokio::spawn(run.serve(request, rollback));
+    spawn(run.serve(request, rollback));
     accepted.await.unwrap_or_else(|_| Err(problem_for_refusal(&Refused::Closed)))?;
     Ok(response)
 }

@@ -10,6 +10,7 @@ use woodward_engine::cluster::{Absence, Fenced, Fencing, Foreseen, Group, Key, N
 
 use crate::cluster::looks::Look;
 use crate::cluster::messages;
+use crate::sort::StableSort;
 use crate::store::Seat;
 
 /// The cluster status as one node sees it.
@@ -352,7 +353,7 @@ fn node_names(view: &View) -> Vec<Name> {
     });
     let listed = view.groups.iter().flat_map(|group| group.nodes.iter().cloned());
     let mut all: Vec<Name> = joined.chain(listed).chain([view.me.clone()]).collect();
-    all.sort();
+    all.order();
     all.dedup();
     all
 }

@@ -30,6 +30,7 @@ use crate::record::kinds::FactKind;
 use crate::report::{Code, Failure};
 use crate::runtime::view::State;
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
+use crate::spawn::spawn;
 use crate::values::quantities::{duration, signal};
 
 /// How often the view is checked while a request waits for its outcome.
@@ -110,7 +111,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     params.finish()?;
     let path = resolve_one(&daemon, &asked)?;
     let (sender, response) = follow::json_lines_response();
-    tokio::spawn(async move {
+    spawn(async move {
         let asker = CommandTask { daemon, path, sender };
         asker.serve(wish, who, wait).await;
     });
@@ -179,7 +180,7 @@ impl<H: DaemonApi> CommandTask<H> {
                 && runtime.as_ref().is_some_and(|runtime| runtime.has_saved_stop(&self.path)));
         let daemon = self.daemon.clone();
         let path = self.path.clone();
-        let request = tokio::spawn(async move {
+        let request = spawn(async move {
             match wish {
                 ChildCommand::SavedStop => match runtime {
                     Some(runtime) => runtime.stop_and_save(&path, who).await.map_err(CommandError::Saving),

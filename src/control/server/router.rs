@@ -28,6 +28,7 @@ use crate::control::{
     test_alert, upgrade, uptime, usage,
 };
 use crate::report::Code;
+use crate::spawn::spawn;
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve<H: DaemonApi>(
@@ -109,7 +110,7 @@ async fn authorize(
     let peer = peer.authorize(group, request.method() != Method::GET).await?;
     request.extensions_mut().insert(ConnectInfo(peer));
     // Run the handler in its own task, so that a panic produces a response instead of closing the connection.
-    Ok(tokio::spawn(next.run(request)).await.unwrap_or_else(|error| internal_error(&error)))
+    Ok(spawn(next.run(request)).await.unwrap_or_else(|error| internal_error(&error)))
 }
 
 impl IntoResponse for Problem {

@@ -7,6 +7,7 @@ use crate::control::message::Problem;
 use crate::control::params::Params;
 use crate::control::server::{Peer, ServerState, resolve_one};
 use crate::report::Code;
+use crate::spawn::spawn;
 
 /// Checks a request. `upgrade` is the value of its `Upgrade` header.
 fn accept<H: DaemonApi>(
@@ -48,7 +49,7 @@ pub(in crate::control) async fn upgrade<H: DaemonApi>(
     let protocol = request.headers().get(header::UPGRADE).and_then(|value| value.to_str().ok());
     let session = accept(&server, &peer, request.uri().path(), params, protocol)?;
     let upgraded = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    spawn(async move {
         // The upgrade fails if the client has disconnected.
         if let Ok(connection) = upgraded.await {
             session.serve(hyper_util::rt::TokioIo::new(connection), Vec::new()).await;

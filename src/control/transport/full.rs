@@ -8,6 +8,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 
 use super::TransportError;
+use crate::spawn::spawn;
 
 /// Sends a request without a body, and returns the response as soon as its headers have arrived.
 pub async fn send(
@@ -17,7 +18,7 @@ pub async fn send(
 ) -> Result<Response<Incoming>, TransportError> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(classify_error)?;
-    tokio::spawn(connection);
+    spawn(connection);
     let request = Request::builder()
         .method(method)
         .uri(uri)

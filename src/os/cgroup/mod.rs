@@ -38,6 +38,7 @@ use super::cgroup_cache::CachedCgroup;
 use super::process_tree;
 use super::stage::is_warden;
 use crate::plan::resources::without_leaf;
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// The leaf cgroup for a cgroup's own processes once it has enabled controllers for its children.
@@ -552,7 +553,7 @@ impl Group {
     /// last one exits.
     pub fn retire(self) {
         if !self.remove_with_limits() {
-            tokio::spawn(async move {
+            spawn(async move {
                 self.wait_until_empty(false).await;
                 self.remove_with_limits();
             });

@@ -19,6 +19,7 @@ use crate::os::limits::Limits;
 use crate::os::slots::{Slot, SlotState, Table};
 use crate::os::socket::{Descriptor, malformed, receive, set_nonblocking};
 use crate::os::{Found, Role, hosted, lease};
+use crate::spawn::spawn;
 
 impl Client {
     /// Reads the snapshot, kills processes that the keeper does not know, and starts the reader task.
@@ -98,7 +99,7 @@ impl Client {
             client.send_request(&mut table, &Order::Logs, Vec::new());
             client.clean_up_old_helpers(&mut table);
         }
-        tokio::spawn(serve(Arc::downgrade(&client), channel, locals, buffer));
+        spawn(serve(Arc::downgrade(&client), channel, locals, buffer));
         Ok(client)
     }
 

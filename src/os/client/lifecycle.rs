@@ -13,6 +13,7 @@ use crate::os::slots::{Slot, SlotState, Staging, StopCommand, Table};
 use crate::os::stage::Outcome;
 use crate::os::{ExitStatus, ProcessEvent, Role, SpawnError, program};
 use crate::plan::KillMode;
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// The state of a start whose process was killed before its first instruction.
@@ -180,7 +181,7 @@ impl Client {
         let on = match std::mem::take(&mut entry.staging) {
             Staging::Waiting(watch) => {
                 let inbox = self.inbox.clone();
-                tokio::spawn(async move {
+                spawn(async move {
                     let outcome = watch.outcome().await;
                     let _ = inbox.send(LocalEvent::StageFinished(slot, generation, outcome));
                 });
@@ -257,7 +258,7 @@ impl Client {
             callback.inspect(|callback| callback(generation, description));
         }
         let (inbox, path) = (self.inbox.clone(), path.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             left.wait_until_empty(kill).await;
             let _ = inbox.send(LocalEvent::Emptied(path, generation));
         });

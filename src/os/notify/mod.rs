@@ -25,6 +25,7 @@ use tokio::task::AbortHandle;
 
 use super::Os;
 use crate::plan::WorkerPlan;
+use crate::spawn::spawn;
 use crate::sync::Locked;
 use message::Message;
 use names::NotifyAddresses;
@@ -207,7 +208,7 @@ impl Shared {
         socket.set_nonblocking(true)?;
         let socket = Arc::new(UnixDatagram::from_std(socket)?);
         self.subscribers.sockets().push(Arc::downgrade(&socket));
-        let task = tokio::spawn(serve(socket, Arc::downgrade(&self.subscribers)));
+        let task = spawn(serve(socket, Arc::downgrade(&self.subscribers)));
         self.tasks().push(task.abort_handle());
         Ok(())
     }
@@ -259,7 +260,7 @@ impl Subscribers {
         message.descriptors.truncate(usize::from(!is_gone));
         early.push(message);
         let subscribers = Arc::downgrade(self);
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::time::sleep(DEFER_TIMEOUT).await;
             let Some(subscribers) = subscribers.upgrade() else { return };
             let unknown: Vec<Message> = subscribers.deferred().extract_if(.., |m| m.pid == pid).collect();

@@ -18,6 +18,7 @@ use crate::record::history_tail::{self, BLOCK_SIZE, Files, Mark};
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
 use crate::record::{Record, TIMEOUT, history};
+use crate::spawn::spawn_blocking;
 use crate::sync::Locked;
 
 /// The timelines up to a position in the history.
@@ -41,7 +42,7 @@ pub(crate) async fn timelines(record: &Record, since: Option<u64>) -> Option<(Ti
     record.keep();
     let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
     let record = record.clone();
-    tokio::task::spawn_blocking(move || read_timelines(&record, since)).await.ok()?
+    spawn_blocking(move || read_timelines(&record, since)).await.ok()?
 }
 
 fn read_timelines(record: &Record, since: Option<u64>) -> Option<(Timelines, u64)> {

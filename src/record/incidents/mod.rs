@@ -19,6 +19,8 @@ use super::steady::steady;
 use super::view::{Row, State, View};
 use super::{Line, Record, TIMEOUT};
 use crate::os::clock;
+use crate::sort::StableSort;
+use crate::spawn::spawn_blocking;
 use crate::sync::Locked;
 use builder::Builder;
 use window::Window;
@@ -137,7 +139,7 @@ impl Incidents {
     /// Combines the incidents of two daemons.
     pub(crate) fn merge(mut self, other: Incidents) -> Incidents {
         self.incidents.extend(other.incidents);
-        self.incidents.sort_by_key(|incident| incident.began);
+        self.incidents.order_by_key(|incident| incident.began);
         Incidents {
             since: self.since.min(other.since),
             until: self.until.max(other.until),
@@ -177,7 +179,7 @@ pub(crate) async fn of_daemon(record: &Record, view: Arc<View>, query: Query) ->
         let earlier = events_of_failed(&record, &view).into_iter().filter(|fact| fact.at < start);
         Ok(condense(earlier.chain(events), Some(&view), &query, clock::wall()))
     };
-    tokio::task::spawn_blocking(list).await.map_err(io::Error::other)?
+    spawn_blocking(list).await.map_err(io::Error::other)?
 }
 
 /// Returns whether a child is down because of a failure.

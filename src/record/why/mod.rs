@@ -27,6 +27,7 @@ use super::fact::FactLine;
 use super::format::{is_within, leaf, parent};
 use super::kinds::FactKind;
 use crate::record::view::Row;
+use crate::sort::StableSort;
 
 /// The number of output lines that are shown for the child that exited.
 const LAST_LINES: usize = super::last_lines::COUNT;
@@ -268,7 +269,7 @@ impl<'a> Chain<'a> {
         };
         let mut names: Vec<&str> = later.filter(goes).map(|fact| leaf(&fact.path)).collect();
         // List the queried child first.
-        names.sort_unstable_by_key(|name| (*name != leaf(self.path), *name));
+        names.order_by_key(|name| (*name != leaf(self.path), *name));
         names.dedup();
         match names.as_slice() {
             [] => match restart.number("others").unwrap_or(0) {

@@ -25,6 +25,7 @@ use super::set::{self, Set};
 use super::{Handle, Who, apply_first, command, values};
 use crate::atomic_file;
 use crate::input::{READ_TIMEOUT, hang};
+use crate::spawn::{spawn, spawn_blocking};
 use crate::tree::{self, Options};
 use proposal::source_of;
 pub(super) use proposal::{Proposal, Purpose, TreeChange};
@@ -189,7 +190,7 @@ impl Handle {
             return Ok(Reload { forecast, done: None });
         }
         let (handle, (removed, done)) = (self.clone(), oneshot::channel());
-        tokio::spawn(async move {
+        spawn(async move {
             // An operator may start the tree again between its stop and the moment it is forgotten.
             while handle.request(&tree, Verb::StopTree, who.clone()).await.is_ok() {
                 let (answer, forgotten) = oneshot::channel();
@@ -229,7 +230,7 @@ impl Handle {
             Change::Wanted(wanted) => proposal::read_with_saved(&wanted, &applied, &plans, &saved),
             Change::Variables(sources, purpose) => proposal::rebind(sources, purpose, &applied, &plans),
         };
-        let mut proposals = tokio::task::spawn_blocking(read).await.map_err(|_| Refused::Closed)??;
+        let mut proposals = spawn_blocking(read).await.map_err(|_| Refused::Closed)??;
         for id in proposals.iter().map(|proposal| &proposal.source.id) {
             if source_of(&earlier, id).is_none()
                 && self.plan_headers().iter().any(|plan| *plan.tree.id == **id)
@@ -291,7 +292,7 @@ impl Handle {
             let response = answered.await.map_err(|_| Refused::Closed)?;
             let (mut forecast, done) = response.map_err(|refused| after(refused, &reloads))?;
             // The keys of a large tree are compared in a thread, so that the dispatcher is not held up.
-            let explained = tokio::task::spawn_blocking(move || {
+            let explained = spawn_blocking(move || {
                 old_keys.inspect(|old_keys| values::explain(&mut forecast, old_keys, &new_keys));
                 forecast
             });

@@ -13,6 +13,7 @@ use super::{Console, ConsoleEvent, Operator};
 use crate::input::hang::Task;
 use crate::os::terminal::{Nonblocking, Pty};
 use crate::record::Stream;
+use crate::spawn::spawn;
 use crate::sync::Locked;
 
 /// The number of bytes that are read at once.
@@ -64,7 +65,7 @@ impl OpenTerminal {
         let (text, closed) = (Mutex::default(), tokio::sync::watch::Sender::new(false));
         let terminal = Arc::new(Terminal { console, pty, generation, log, text, closed });
         terminal.console.connect(&terminal);
-        let pump = Task(tokio::spawn(terminal.clone().pump()).abort_handle());
+        let pump = Task(spawn(terminal.clone().pump()).abort_handle());
         Ok(OpenTerminal { terminal, _pump: pump })
     }
 
@@ -151,7 +152,7 @@ impl Terminal {
         self.record(done);
         if count > before {
             let terminal = Arc::downgrade(self);
-            tokio::spawn(async move {
+            spawn(async move {
                 tokio::time::sleep(ECHO_TIMEOUT).await;
                 if let Some(terminal) = terminal.upgrade() {
                     let expired = terminal.text.locked().typed.expire(count);

@@ -12,6 +12,7 @@ use crate::os::{clock, core_dump};
 use crate::record::fact::FactLine;
 use crate::record::format::span;
 use crate::secrets::hide;
+use crate::spawn::spawn;
 
 /// How long a process may take to exit after SIGKILL before the engine reports it as stuck.
 const KILL_TIME: Duration = Duration::from_secs(1);
@@ -115,7 +116,7 @@ impl Dispatcher {
                 let (child, record) = (live.worker.child.clone(), self.record.clone());
                 let (incident, generation) = (fact.incident.0, fact.generation.0);
                 let directory = child.plan.working_directory.clone();
-                tokio::spawn(async move {
+                spawn(async move {
                     let Some(found) = core_dump::locate(pid, signal, directory).await else { return };
                     let fact = FactLine::note(
                         clock::wall(),

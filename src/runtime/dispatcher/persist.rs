@@ -17,6 +17,7 @@ use crate::os::notify::NotifyServer;
 use crate::record::fact::FactLine;
 use crate::runtime::generations::GenerationBound;
 use crate::runtime::state_log::{LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog};
+use crate::spawn::spawn;
 
 /// The files that the next daemon continues from, and the changes that are not in them yet.
 pub(super) struct Persistence {
@@ -242,7 +243,7 @@ impl Dispatcher {
     /// Requests a turn after the retry delay, since no input may arrive for days.
     fn schedule_retry(&self) {
         let inbox = self.inbox.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::time::sleep(RETRY_DELAY).await;
             inbox.request_turn();
         });

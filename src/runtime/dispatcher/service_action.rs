@@ -17,6 +17,7 @@ use crate::os::{Role, Scope, clock};
 use crate::plan::Reload;
 use crate::record::fact::FactLine;
 use crate::record::format;
+use crate::spawn::spawn;
 
 /// If a service exits successfully or dies of a forwarded signal within this time, the signal counts as the
 /// cause. Container runtimes kill a container that has not stopped by then.
@@ -137,7 +138,7 @@ impl Dispatcher {
             }
             (ServiceAction::Reload, Some(Reload::Command(command))) => {
                 let path = owned();
-                tokio::spawn(async move {
+                spawn(async move {
                     let done = run_reload_command(&worker, &command, worker.main_pid_variable()).await;
                     let result = match done {
                         Ok(()) => {

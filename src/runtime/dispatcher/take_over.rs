@@ -28,6 +28,7 @@ use crate::runtime::inbox::Input;
 use crate::runtime::state_log::RestoredState;
 use crate::runtime::task::panic_message;
 use crate::runtime::worker::WorkerState;
+use crate::spawn::spawn;
 use crate::tree;
 
 /// The daemon exits after this many panics within [`PANIC_PERIOD`].
@@ -249,7 +250,7 @@ impl Dispatcher {
         };
         self.record.fact(FactLine::note(clock::wall(), 0, &path, generation, "evicted", text));
         let within = self.evict_within;
-        tokio::spawn(async move {
+        spawn(async move {
             if tokio::time::timeout(within, &mut gone).await.is_err() {
                 os.kill(&path, generation);
                 // There is nothing more to do, whatever the result.

@@ -7,6 +7,7 @@ use woodward_engine::Time;
 
 use super::super::inbox::Inbox;
 use crate::os::clock;
+use crate::spawn::spawn;
 
 /// The timer is not reset for a deadline that moves later by at most this much.
 const SLACK: Duration = Duration::from_millis(20);
@@ -20,7 +21,7 @@ pub(super) struct Timer {
 impl Timer {
     pub(super) fn start(inbox: Inbox) -> Timer {
         let (at, mut set) = watch::channel(None::<Time>);
-        tokio::spawn(async move {
+        spawn(async move {
             loop {
                 let next = *set.borrow_and_update();
                 let due = async {

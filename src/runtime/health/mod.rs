@@ -37,6 +37,8 @@ use crate::plan::{Check, Health};
 use crate::record::fact;
 use crate::record::format::rfc3339;
 use crate::secrets::hide;
+use crate::sort::StableSort;
+use crate::spawn::spawn;
 use schedule::Schedule;
 use watch::{StepContext, Watch, WatchAction};
 
@@ -380,7 +382,7 @@ fn first_dependency_in(engine: &Engine, path: PathId, which: &HashSet<PathId>) -
     if relied.is_empty() {
         return None;
     }
-    relied.sort_unstable();
+    relied.order();
     which
         .iter()
         .copied()
@@ -408,7 +410,7 @@ pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
 fn spawn_check(worker: &Arc<WorkerState>, watched: &Watched, n: u32) -> AbortHandle {
     let (worker, check) = (worker.clone(), watched.health.check.clone());
     let (options, last_look) = (watched.plan.probing().health.clone(), watched.last_observation.clone());
-    let task = tokio::spawn(async move {
+    let task = spawn(async move {
         let answer = match &check {
             Check::Probe(probe) => probe_once(&worker, probe, &options).await,
             Check::Fresh { path, max_age } => still_fresh(path, *max_age, &last_look).await,

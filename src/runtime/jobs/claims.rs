@@ -12,6 +12,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use crate::runtime::inbox::Inbox;
 use crate::schedule::Schedule;
 use crate::schedule::ledger::{Availability, Ledger};
+use crate::spawn::spawn;
 
 /// The future result of a request to the store. The error is a clause for an event.
 pub(crate) type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
@@ -107,7 +108,7 @@ impl SharedProgress {
         let (answer, answered) = oneshot::channel();
         let inbox = inbox.clone();
         self.request = Some(answered);
-        tokio::spawn(async move {
+        spawn(async move {
             // The receiver is gone if the group has stopped in the meantime.
             if answer.send(request.await).is_ok() {
                 inbox.request_turn();
@@ -153,7 +154,7 @@ impl SharedProgress {
     pub(super) fn publish(&mut self, claims: &Arc<dyn Claims>, path: &str, settled: i64) {
         if self.stored.is_some_and(|stored| stored < settled) {
             self.stored = Some(settled);
-            tokio::spawn(claims.claim(path, settled));
+            spawn(claims.claim(path, settled));
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::schedule::ledger::Ledger;
 use crate::schedule::stable_hash;
+use crate::spawn::spawn_blocking;
 use crate::sync::Locked;
 
 /// What is remembered about a job.
@@ -78,7 +79,7 @@ impl JobFiles {
         queue.files.insert(file(history, path), content);
         if !std::mem::replace(&mut queue.has_writer, true) {
             let queue = self.queue.clone();
-            tokio::task::spawn_blocking(move || drain(&queue));
+            spawn_blocking(move || drain(&queue));
         }
     }
 }

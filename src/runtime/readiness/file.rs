@@ -18,6 +18,7 @@ use woodward_engine::Time;
 use super::NotReady;
 use crate::os::clock;
 use crate::record::format::about;
+use crate::spawn::spawn_blocking;
 use crate::sync::Locked;
 
 /// How many bytes at the start of a file are searched for the text.
@@ -62,7 +63,7 @@ async fn access_path<T: Send + 'static>(
     at: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let turn = PathGuard::lock(path).await;
-    tokio::task::spawn_blocking(move || at(&turn.0)).await?
+    spawn_blocking(move || at(&turn.0)).await?
 }
 
 /// The metadata of a file at one moment: device, inode, size, and mtime and ctime in nanoseconds. It is

@@ -8,6 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::{NotReady, net};
 use crate::plan::probe_options::HttpOptions;
 use crate::secrets::is_secret_header;
+use crate::spawn::spawn;
 
 /// The longest response head that is read.
 const MAX_HEAD: usize = 32 << 10;
@@ -171,7 +172,7 @@ async fn read_response(
         location = response.header("location");
     }
     // Closing now would give the service a broken pipe. The result does not wait, because a slow body is not a failure.
-    tokio::spawn(tokio::time::timeout(BODY_TIMEOUT, response.finish()));
+    spawn(tokio::time::timeout(BODY_TIMEOUT, response.finish()));
     Ok((status, location))
 }
 

@@ -14,6 +14,7 @@ use crate::net::renewed::Reloadable;
 use crate::net::tls::real::describe_handshake_error;
 use crate::net::tls::{Files, Tls};
 use crate::plan::probe_options::HttpOptions;
+use crate::spawn::spawn_blocking;
 use crate::sync::Locked;
 
 /// A client, or `None` until its CAs have been read. The lock is held while they are read for the first time.
@@ -56,7 +57,7 @@ async fn verifying_client(ca_file: &Option<PathBuf>) -> io::Result<Arc<Reloadabl
     }
     let files = Files { ca: ca_file.clone(), ..Files::default() };
     // The thread keeps the lock if the probe times out, so a hung file system blocks only one thread.
-    let opened = tokio::task::spawn_blocking(move || {
+    let opened = spawn_blocking(move || {
         let warn = |why: &str| tracing::warn!("{why}");
         let client =
             Reloadable::open(files.all(), warn, move || Tls::open(&files).map(Tls::without_resumption));

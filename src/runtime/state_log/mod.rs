@@ -39,6 +39,7 @@ use woodward_engine::Time;
 
 use crate::atomic_file;
 use crate::os::{clock, run_state};
+use crate::spawn::spawn;
 pub(super) use records::{LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath};
 
 /// The capacity that the write buffer keeps between records, in bytes.
@@ -200,7 +201,7 @@ impl StateLog {
             doubtful.store(true, Ordering::Relaxed);
             call();
         });
-        self.watcher = Some(tokio::spawn(watch).abort_handle());
+        self.watcher = Some(spawn(watch).abort_handle());
     }
 
     /// Returns whether the log file has been deleted.

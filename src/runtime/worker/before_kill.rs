@@ -16,6 +16,7 @@ use crate::os::ProcessEvent;
 use crate::plan::BeforeKill;
 use crate::record::format;
 use crate::runtime::command::to_engine_exit;
+use crate::spawn::spawn;
 
 /// How many bytes from the beginning of the output are kept. A stack dump begins with what matters most.
 const MAX_OUTPUT: usize = 16 << 10;
@@ -34,7 +35,7 @@ impl WorkerState {
         record: impl FnOnce(String, String) + Send + 'static,
     ) {
         let worker = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let mut output = Vec::new();
             let result = worker.run_before_kill(&hook, reason, &mut output).await;
             let mut result = result.unwrap_or_else(|error| format!("cannot read its output: {error}"));

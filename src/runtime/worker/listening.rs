@@ -25,6 +25,7 @@ use super::state::{Goal, Outcome, Step, WorkerState};
 use crate::input::hang::{self, Task};
 use crate::os::{SpawnError, clock, held_sockets};
 use crate::plan::sockets::FIRST;
+use crate::spawn::spawn;
 
 /// A normal exit within this time of the start is reported to the supervisor if a client is still waiting.
 const MIN_RUN_TIME: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ struct ConnectionWaiter(AbortHandle);
 
 impl ConnectionWaiter {
     fn spawn(sockets: Vec<Arc<OwnedFd>>, then: impl FnOnce() + Send + 'static) -> ConnectionWaiter {
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             // If the sockets cannot be polled, start the process anyway and let it wait.
             let _ = held_sockets::called(&sockets).await;
             then();
@@ -93,7 +94,7 @@ impl WorkerState {
             Err(unfinished) => unfinished,
         };
         let worker = Arc::downgrade(self);
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             let opened = Box::new(SlowSockets::Opened(unfinished.await));
             if let Some(worker) = worker.upgrade() {
                 worker.update(|progress| progress.slow_sockets = Some(opened));

@@ -22,6 +22,7 @@ use crate::runtime::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, is_resource_shortage, poll_until_ready,
 };
 use crate::runtime::task::CHECK_PREFIX;
+use crate::spawn::spawn;
 use crate::values::durations;
 
 /// Starts a task that waits for the readiness condition and reports to the worker. Returns `None` for
@@ -39,7 +40,7 @@ pub(super) fn start_readiness_probe(
     if probe == Probe::Notify {
         return None;
     }
-    let task = tokio::spawn(async move {
+    let task = spawn(async move {
         let options = &worker.child.plan.probing().ready;
         let tell = |why: &NotReady| worker.mark_not_ready(&why.why);
         match &probe {

@@ -19,6 +19,7 @@ use woodward_engine::cluster::{Answer, Transaction};
 use super::gateway::{self, TxnResponse};
 use super::member::{Member, Pool};
 use super::{Shared, credentials};
+use crate::spawn::spawn;
 
 /// Sends a heartbeat and returns the result within two heartbeat intervals.
 pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction) -> Answer {
@@ -35,7 +36,7 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
         let (member, body, answers) = (member.clone(), body.clone(), answers.clone());
         // Each request has its own task, so that the first response does not cancel the others and close
         // connections that the next heartbeat needs.
-        tokio::spawn(async move {
+        spawn(async move {
             let answer = member.request::<TxnResponse>(Pool::Heartbeat, gateway::TXN, body, until).await;
             // The receiver is gone if another member has responded first.
             let _ = answers.send(answer);

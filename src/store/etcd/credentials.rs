@@ -20,6 +20,7 @@ use super::{Shared, User};
 use crate::net::renewed::Reloadable;
 use crate::net::tls::{Files, Tls, TlsError};
 use crate::settings;
+use crate::spawn::{boxed, spawn};
 use crate::sync::Locked;
 
 /// The interval at which the files are checked for changes.
@@ -128,7 +129,7 @@ impl Login {
 pub(super) fn check_if_due(shared: &Arc<Shared>) {
     if shared.common.credentials.claim_due_check() {
         let shared = shared.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             renew(&shared).await;
             *shared.common.credentials.next_check.locked() = Some(Instant::now() + CHECK_INTERVAL);
         });
@@ -147,13 +148,13 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
     let mut asked = JoinSet::new();
     for member in shared.members.iter().filter(|member| member.is_secure()).cloned() {
         let (new, old, patience) = (candidate.value.clone(), tls.current(), shared.request_timeout());
-        asked.spawn(async move {
+        asked.spawn(boxed(async move {
             let Err(why) = member.accepts_certificates(&new, patience).await else { return Ok(()) };
             // A member that also fails with the old certificates is down, which does not count as a
             // rejection.
             let refuses = member.accepts_certificates(&old, patience).await.is_ok();
             Err((refuses, format!("{}: {why}", member.name)))
-        });
+        }));
     }
     let (mut taken, mut refused, mut reason) = (0, 0, String::new());
     while let Some(answer) = asked.join_next().await {

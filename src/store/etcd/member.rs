@@ -25,6 +25,7 @@ use super::gateway::{
 };
 use crate::net::http::{self, Connection, Place};
 use crate::net::tls::Tls;
+use crate::spawn::spawn;
 use crate::store::{Seat, StoreError};
 use crate::sync::Locked;
 
@@ -469,7 +470,7 @@ impl Member {
             return Err(Fault::refused(false, why));
         }
         let (this, login) = (self.clone(), login.clone());
-        let login = tokio::spawn(async move {
+        let login = spawn(async move {
             let _alone = alone;
             this.log_in(&login, until).await
         });
@@ -683,7 +684,7 @@ impl Member {
             known.resolving = true;
         }
         let this = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let found = lookup_host((this.place.host.as_str(), this.place.port)).await;
             let mut known = this.state.locked();
             match found.map(Iterator::collect::<Vec<_>>) {

@@ -55,6 +55,8 @@ use super::codec::Prefix;
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
 use crate::net::http::Place;
 use crate::net::tls::{self, TlsError};
+use crate::sort::StableSort;
+use crate::spawn::{boxed, spawn};
 use crate::sync::Locked;
 
 /// After a confirmed restore, revisions continue this far above the highest one that the confirming node has
@@ -298,7 +300,7 @@ impl Shared {
     fn members_by_preference(&self) -> Vec<(usize, Arc<Member>)> {
         let last = self.preferred_member.load(Ordering::Relaxed);
         let mut all: Vec<_> = self.members.iter().cloned().enumerate().collect();
-        all.sort_by_key(|(at, member)| (!member.is_healthy(), *at != last, *at));
+        all.order_by_key(|(at, member)| (!member.is_healthy(), *at != last, *at));
         all
     }
 
@@ -343,7 +345,7 @@ impl Shared {
         let until = Instant::now() + self.request_timeout();
         let mut asked = JoinSet::new();
         for member in self.members.iter().cloned() {
-            asked.spawn(async move { (member.identify(until).await, member) });
+            asked.spawn(boxed(async move { (member.identify(until).await, member) }));
         }
         let mut answers: Vec<(u64, Arc<Member>)> = Vec::new();
         let mut faults = Vec::new();
@@ -362,7 +364,7 @@ impl Shared {
             }
         }
         let mut clusters: Vec<u64> = answers.iter().map(|(cluster, _)| *cluster).collect();
-        clusters.sort_unstable();
+        clusters.order();
         clusters.dedup();
         let (of, members) = (self.members.len(), "members");
         Err(match faults.into_iter().next() {
@@ -391,12 +393,12 @@ impl Shared {
             return;
         }
         let this = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let until = Instant::now() + this.request_timeout();
             let mut asked = JoinSet::new();
             for member in &this.members {
                 let member = member.clone();
-                asked.spawn(async move { member.status(until).await });
+                asked.spawn(boxed(async move { member.status(until).await }));
             }
             let mut newest = Status::default();
             let mut secret = true;
@@ -514,7 +516,7 @@ impl Shared {
                 Err(nonsense) => tracing::warn!("{nonsense}"),
             }
         }
-        entries.sort_by(|one: &(Key, _, _), other| one.0.cmp(&other.0));
+        entries.order_by(|one: &(Key, _, _), other| one.0.cmp(&other.0));
         Ok(Snapshot { revision: base.to_cluster(answer.header.revision), entries })
     }
 
@@ -646,7 +648,7 @@ impl Store for Etcd {
 
     fn watch(&self, after: u64) -> UnboundedReceiver<Watched> {
         let (news, receiver) = unbounded_channel();
-        tokio::spawn(watch::run(self.0.clone(), after, None, news));
+        spawn(watch::run(self.0.clone(), after, None, news));
         receiver
     }
 
@@ -654,7 +656,7 @@ impl Store for Etcd {
         let (news, receiver) = unbounded_channel();
         // Each range has its own stream, because the gateway does not reliably read a second request from one.
         for range in self.0.prefix.ranges(nodes.iter()) {
-            tokio::spawn(watch::run(self.0.clone(), after, Some(range), news.clone()));
+            spawn(watch::run(self.0.clone(), after, Some(range), news.clone()));
         }
         receiver
     }

@@ -38,6 +38,7 @@ use woodward_engine::spec::Restart;
 use crate::os::clock;
 use crate::os::sidecar::Manager;
 use crate::report::{print_stderr, print_stderr_raw};
+use crate::sort::StableSort;
 use crate::units::native::gate::{Admission, GAVE_UP};
 use crate::units::native::waits::Rule;
 use waiting::Outcome;
@@ -424,7 +425,7 @@ impl Supervisor {
             after.iter().filter(|other| units.contains(*other)).count()
         };
         let mut units: Vec<&String> = units.iter().collect();
-        units.sort_by_key(|unit| Reverse(behind(unit)));
+        units.order_by_key(|unit| Reverse(behind(unit)));
         units
     }
 

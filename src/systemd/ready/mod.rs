@@ -30,6 +30,7 @@ use crate::plan::probe_options::{HttpOptions, ProbeOptions, check_header};
 use crate::plan::{Check, Health, Probe};
 use crate::report::{Code, Failure, print_stderr};
 use crate::runtime::readiness::FileStamp;
+use crate::spawn::spawn;
 use crate::values::quantities;
 use probe::Prober;
 
@@ -397,13 +398,13 @@ fn run_sidecar(asking: Prober, taps: ProbePipes, meeting: Option<UnixListener>, 
     let (states, newline) = taps.start_reading(&asking, &told, &over);
     runtime.block_on(async {
         if let Some(meeting) = meeting.and_then(|meeting| tokio::net::UnixListener::from_std(meeting).ok()) {
-            tokio::spawn(serve_drain_requests(meeting, states.clone()));
+            spawn(serve_drain_requests(meeting, states.clone()));
         }
         if let Some(pipe) = newline
             && let Ok(pipe) = tokio::net::unix::pipe::Receiver::from_owned_fd(pipe)
         {
             let told = told.clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 crate::runtime::readiness::newline(pipe).await;
                 told.notify_one();
             });
@@ -428,7 +429,7 @@ async fn serve_drain_requests(meeting: tokio::net::UnixListener, states: Arc<[Ar
     loop {
         let Ok((stream, _)) = meeting.accept().await else { return };
         let states = states.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             while !states.iter().all(|state| state.is_idle()) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

@@ -10,6 +10,7 @@ use crate::record::Line;
 use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{is_within, leaf, parent};
 use crate::runtime::view::{Kind, Row};
+use crate::sort::StableSort;
 
 /// The number of rows or lines that Page Up and Page Down move by.
 const PAGE: usize = 20;
@@ -194,7 +195,7 @@ impl Board {
         problems.retain(|child| {
             child.verdict.condition == Condition::Failed || !explained.contains(&*child.row.path)
         });
-        problems.sort_by_key(|child| Reverse(child.verdict.condition.urgency()));
+        problems.order_by_key(|child| Reverse(child.verdict.condition.urgency()));
         problems
     }
 
@@ -206,7 +207,7 @@ impl Board {
         let mut shown: Vec<&ChildRow> = all.into_iter().filter(wanted).collect();
         let by = |shown: &mut Vec<&ChildRow>, value: fn(&ChildRow) -> f64| {
             shown.retain(|child| child.row.kind != Kind::Supervisor);
-            shown.sort_by(|a, b| value(b).total_cmp(&value(a)));
+            shown.order_by(|a, b| value(b).total_cmp(&value(a)));
         };
         match self.sort {
             Sort::Tree if self.problems_only => {}

@@ -18,6 +18,7 @@ use crate::control::usage::ChildUsage;
 use crate::os::clock;
 use crate::record::condition::{Report, Status};
 use crate::report::Code;
+use crate::spawn::spawn;
 
 /// A daemon's status and usage, and the time of the response in microseconds.
 type PollResult = Result<(Report, Vec<ChildUsage>, u64), Problem>;
@@ -68,7 +69,7 @@ impl<'p> DaemonPoller<'p> {
                 let daemon = by_socket.entry(socket.clone()).or_default();
                 // Do not wait again for a daemon that has still not answered the previous query.
                 asked.push((socket, if daemon.pending_query.is_some() { now } else { until }));
-                daemon.pending_query.get_or_insert_with(|| tokio::spawn(query_daemon(socket.clone())));
+                daemon.pending_query.get_or_insert_with(|| spawn(query_daemon(socket.clone())));
             }
             for (socket, until) in asked {
                 let Some(daemon) = by_socket.get_mut(socket) else { continue };

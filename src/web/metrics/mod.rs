@@ -26,6 +26,7 @@ use crate::record::condition::{Report, Status};
 use crate::record::format::from_rfc3339;
 use crate::record::tally::Restarted;
 use crate::record::view::{Health, Kind, Row, State};
+use crate::spawn::spawn;
 pub(crate) use write::Format;
 use write::{MetricType, MetricsWriter};
 
@@ -80,7 +81,7 @@ pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
             Err(_) => Err(client::silent(&endpoint.socket, TIMEOUT).await),
         }
     };
-    let asked: Vec<_> = endpoints.into_iter().map(|endpoint| tokio::spawn(ask(endpoint))).collect();
+    let asked: Vec<_> = endpoints.into_iter().map(|endpoint| spawn(ask(endpoint))).collect();
     let (mut all, mut missing) = (Vec::new(), Vec::from_iter(silent));
     for answer in asked {
         match answer.await {

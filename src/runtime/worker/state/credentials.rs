@@ -7,6 +7,7 @@ use crate::input::hang::{self, Task};
 use crate::os::SpawnError;
 use crate::os::credentials::{self, Secrets};
 use crate::plan::credentials::VARIABLE;
+use crate::spawn::spawn;
 use crate::values::encoding;
 
 /// How far the credentials of a start have come.
@@ -42,7 +43,7 @@ impl WorkerState {
                 Ok(secrets) => secrets,
                 Err(unfinished) => {
                     let worker = Arc::downgrade(self);
-                    let task = tokio::spawn(async move {
+                    let task = spawn(async move {
                         let read = Credentials::Read(unfinished.await);
                         if let Some(worker) = worker.upgrade() {
                             worker.update(|progress| progress.rare().credentials = read);

@@ -45,6 +45,7 @@ use crate::runtime::inbox::{Inbox, Input, Turn};
 use crate::runtime::readiness::{ATTEMPT_TIMEOUT, FileStamp};
 use crate::runtime::running_plan::WorkerRef;
 use crate::runtime::task::{TaskHandle, Tasks};
+use crate::spawn::spawn;
 use crate::sync::Locked;
 pub(in crate::runtime) use timeouts::ProbeStart;
 
@@ -498,7 +499,7 @@ impl WorkerState {
         if let Some(until) = self.cleanup_deadline() {
             // Retry at the deadline, because not every caller repeats its kill.
             let worker = Arc::downgrade(self);
-            tokio::spawn(async move {
+            spawn(async move {
                 tokio::time::sleep(until.since(clock::now())).await;
                 worker.upgrade().inspect(WorkerState::kill);
             });

@@ -13,6 +13,7 @@ use super::{MainProcess, WorkerState};
 use crate::runtime::health::WatchdogMessage;
 use crate::runtime::task::{self, Body, Notifier, TaskIdentity};
 use crate::runtime::worker::WorkerEvent;
+use crate::spawn::spawn;
 
 /// How long an aborted task may take to reach an `.await` before it is abandoned.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +30,7 @@ impl WorkerState {
             task.abort();
         }
         let worker = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::time::sleep(ABORT_TIMEOUT).await;
             if worker.is_task() {
                 let text = "the task blocks its thread and was abandoned: the thread is unavailable until the task yields";

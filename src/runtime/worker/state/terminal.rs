@@ -10,6 +10,7 @@ use crate::os::{Role, Scope};
 use crate::record::format;
 use crate::runtime::console::OpenTerminal;
 use crate::runtime::worker::WorkerEvent;
+use crate::spawn::spawn;
 use crate::values::encoding;
 
 impl WorkerState {
@@ -84,7 +85,7 @@ impl WorkerState {
         self.context.os.signal(&self.child.path, self.generation.0, Role::Main, libc::SIGCONT, Scope::Main);
         if let Some(time) = self.child.shutdown {
             let worker = Arc::downgrade(self);
-            tokio::spawn(async move {
+            spawn(async move {
                 tokio::time::sleep(time / 2).await;
                 if let Some(worker) = worker.upgrade().filter(|worker| worker.is_ignoring_stop_input()) {
                     worker.send_stop_signal();

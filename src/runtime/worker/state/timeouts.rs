@@ -9,6 +9,7 @@ use woodward_engine::{QUEUE_STALL, Time};
 use super::{Helper, Step, WorkerState};
 use crate::os::clock;
 use crate::runtime::worker::WorkerEvent;
+use crate::spawn::spawn;
 
 /// A launch that takes less than this has not waited for other launches.
 const NORMAL_LAUNCH: Duration = Duration::from_millis(5);
@@ -56,7 +57,7 @@ impl WorkerState {
     /// lazy service, whose later hooks have their own timeout.
     pub(super) fn start_hook_timeout(self: &Arc<WorkerState>, time: Duration, began: Time) {
         let (worker, mut end) = (Arc::downgrade(self), clock::now() + time);
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::time::sleep(time).await;
             while let Some(worker) = worker.upgrade() {
                 let is_current = |progress: &super::Progress| {

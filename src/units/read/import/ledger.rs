@@ -10,6 +10,7 @@ use super::super::text::Assignment;
 use super::super::{Loaded, keys};
 use super::Left;
 use crate::diagnostic::{Diagnostic, Severity};
+use crate::sort::StableSort;
 use crate::units::native::spelled::EDITED;
 
 /// The consumed keys of one unit, and what is reported about it.
@@ -103,7 +104,7 @@ impl<'u> Ledger<'u> {
             lines.extend((!a.value.is_empty()).then_some(a));
         }
         let mut lines: Vec<&Assignment> = effective.into_values().flatten().collect();
-        lines.sort_by_key(|a| (a.file.name.clone(), a.key_at));
+        lines.order_by_key(|a| (a.file.name.clone(), a.key_at));
         for line in lines {
             self.leave(line, why(line));
         }

@@ -6,6 +6,7 @@ use super::super::values::{self, INFINITY};
 use super::ledger::{Ledger, no_equivalent};
 use super::{Left, relations};
 use crate::schedule::Calendar;
+use crate::sort::StableSort;
 use crate::tree::write::{list, string, table};
 use crate::values::durations::show;
 
@@ -178,7 +179,7 @@ impl Timers {
                 )),
             }
         }
-        pairs.sort();
+        pairs.order();
         pairs.dedup_by_key(|(key, _)| *key);
         pairs.extend(overlap.map(|overlap| ("overlap", string(overlap))));
         timers.schedule = times.map(|times| table([times].into_iter().chain(pairs)));
