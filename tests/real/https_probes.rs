@@ -74,7 +74,10 @@ fn site(children: impl Fn(&Ports) -> String) -> (Bed, Ports) {
 }
 
 fn checked(id: &str, url: &str, keys: &str) -> String {
-    format!("[[child]]\nid = \"{id}\"\ncommand = \"sleep 1000\"\nhealth = {{ http = \"{url}\", {keys} }}\n")
+    let comma = if keys.is_empty() { "" } else { "," };
+    format!(
+        "[[child]]\nid = \"{id}\"\ncommand = \"sleep 1000\"\nhealth = {{ http = \"{url}\"{comma} {keys} }}\n"
+    )
 }
 
 /// Waits for the first health check of a service. Returns why it failed, or an empty string.
