@@ -27,6 +27,7 @@ help:
 	@echo "Long runs"
 	@echo "  make operator-proof  random commands and crashes on random trees (SEED=1 COUNT=2000)"
 	@echo "  make import-proof    compare imported random files with supervisord and honcho (SEED=1 FILES=100; root)"
+	@echo "  make fuzz            fuzz the parsers (FOR=10m of CPU time each, ONLY=calendar; needs cargo-fuzz)"
 	@echo "  make engine-proof    simulate random faults in clusters, in virtual time (SEED=1 COUNT=2000)"
 	@echo "  make failover-proof  random faults on three hosts, checked for split brain (SEED=1 FOR=1h; root)"
 	@echo "  make site-proof      faults, updates and upgrades on a site of ten hosts (SEED=1 FROM=older program; root)"
@@ -246,6 +247,11 @@ operator-proof: build
 FILES ?= 100
 import-proof:
 	IMPORTS_SEED=$(SEED) IMPORTS_FILES=$(FILES) cargo test --package woodward --test main real::imports:: -- --nocapture
+
+.PHONY: fuzz
+fuzz: FOR ?= 10m
+fuzz:
+	tests/fuzz/run $(FOR) $(ONLY)
 
 engine-proof:
 	WOODWARD_SEED=$(SEED) WOODWARD_WORLDS=$(COUNT) cargo test --package woodward-engine --test cluster_sim

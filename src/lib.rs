@@ -76,6 +76,9 @@ mod daemon;
 mod diagnostic;
 #[warn(rustdoc::private_intra_doc_links)]
 pub mod embed;
+#[cfg(all(feature = "full", any(test, fuzzing)))]
+#[doc(hidden)]
+pub mod fuzz;
 #[cfg(feature = "full")]
 mod guard;
 #[cfg(feature = "full")]

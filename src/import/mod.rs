@@ -16,6 +16,8 @@ pub mod compose;
 pub(crate) mod crontab;
 mod dotenv;
 mod expansion;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod ini;
 mod interpolation;
 pub mod procfile;

@@ -21,6 +21,8 @@ pub(crate) mod external;
 pub mod fact;
 mod file_writer;
 pub mod format;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod line_splitter;
 mod permissions;
 mod sink_thread;

@@ -57,6 +57,9 @@ mod tests;
 pub mod values;
 mod worker;
 
+#[cfg(any(test, fuzzing))]
+pub(crate) use state_log::fuzz::state_log as fuzz_state_log;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

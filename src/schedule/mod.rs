@@ -10,6 +10,8 @@
 
 mod calendar;
 mod expression;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 pub(crate) mod ledger;
 #[cfg(test)]
 mod tests;

@@ -30,6 +30,8 @@ mod expression;
 mod external;
 pub mod failover;
 pub mod files;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod health;
 mod hints;
 mod http_options;

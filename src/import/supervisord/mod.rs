@@ -47,9 +47,27 @@ type Ranked = ((i64, String), Node);
 pub fn import(request: &Asked) -> Result<Imported, Vec<String>> {
     let (mut totals, mut errors) = (Totals::default(), Vec::new());
     let source = Source::read(request, &mut totals, &mut errors);
+    convert(request, &source, totals, errors)
+}
+
+/// Converts sections that are already parsed. It follows no `[include]`.
+#[cfg(any(test, fuzzing))]
+pub(super) fn import_sections(request: &Asked, sections: Vec<Section>) -> Result<Imported, Vec<String>> {
+    let mut source = Source::default();
+    source.sections = sections;
+    source.index_sections();
+    convert(request, &source, Totals::default(), Vec::new())
+}
+
+fn convert(
+    request: &Asked,
+    source: &Source,
+    totals: Totals,
+    errors: Vec<String>,
+) -> Result<Imported, Vec<String>> {
     let mut importer = Importer {
         request,
-        source: &source,
+        source,
         daemon: daemon::Inherited::default(),
         ledger: report::Ledger::default(),
         out: Imported::default(),

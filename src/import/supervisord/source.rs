@@ -41,9 +41,14 @@ impl Source {
                 found.iter().for_each(|file| source.read_file(file, totals, errors));
             }
         }
-        source.positions =
-            source.sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect();
+        source.index_sections();
         source
+    }
+
+    /// Prepares the lookup of sections by name.
+    pub fn index_sections(&mut self) {
+        self.positions =
+            self.sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect();
     }
 
     fn read_file(&mut self, path: &Path, totals: &mut Totals, errors: &mut Vec<String>) {

@@ -7,6 +7,8 @@
 //! Messages from a sender that belongs to no running generation are counted and reported, and otherwise
 //! ignored.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod message;
 mod names;
 

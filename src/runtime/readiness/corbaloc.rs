@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
 use super::{NotReady, net};
@@ -46,7 +46,7 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
 
 /// Parses `corbaloc:[iiop]:[major.minor@]host[:port][,…]/key` into addresses and a key. The default port is
 /// 2809, and the key may contain `%` escapes.
-fn parse(reference: &str) -> Option<(Vec<String>, Vec<u8>)> {
+pub(super) fn parse(reference: &str) -> Option<(Vec<String>, Vec<u8>)> {
     let (addresses, key) = reference.strip_prefix("corbaloc:")?.split_once('/')?;
     let address = |text: &str| {
         let text = text.strip_prefix("iiop").unwrap_or(text).strip_prefix(':')?;
@@ -76,6 +76,11 @@ fn unescape(key: &str) -> Option<Vec<u8>> {
 async fn locate(address: &str, key: &[u8]) -> std::io::Result<u32> {
     let mut stream = net::connect(address).await?;
     stream.write_all(&request(key)).await?;
+    read_reply(stream).await
+}
+
+/// Reads a LocateReply and returns its status.
+pub(super) async fn read_reply(mut stream: impl AsyncRead + Unpin) -> std::io::Result<u32> {
     let mut header = [0; 12];
     stream.read_exact(&mut header).await?;
     let little = header[6] & 1 == 1;

@@ -1,5 +1,8 @@
 //! The `http` probe. It behaves like the kubelet's, and has a minimal client of its own because the small build has no other.
 
+#[cfg(any(test, fuzzing))]
+pub(super) mod fuzz;
+
 use std::io;
 use std::time::Duration;
 

@@ -9,6 +9,8 @@
 
 mod corbaloc;
 mod file;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod http;
 #[cfg(all(feature = "full", feature = "tls"))]
 mod https;

@@ -21,6 +21,8 @@
 //! log never blocks a restart. Supervision continues, and if the daemon then dies, the next one sees the last
 //! successful write.
 
+#[cfg(any(test, fuzzing))]
+pub(super) mod fuzz;
 mod records;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,164 @@
+//! The entry points of the fuzz targets in `tests/fuzz`. They exist only in unit tests and under cargo-fuzz.
+//!
+//! Each takes arbitrary bytes and panics if a parser breaks one of its properties. The input stays in memory: it
+//! must never select a file to read or write, a command to run or an address to connect to. The checks that need
+//! private items are in the `fuzz` module of the parser's own module.
+
+use woodward_keeper::wire::{MESSAGE, Message, Records};
+
+use crate::store::codec::{self, Prefix};
+use crate::units::Release;
+use crate::units::read::{self, Entry, SearchPath, UnitGraph};
+use crate::{import, os, record, runtime, schedule, tree};
+
+/// Parses the input as the contents of a `${...}`, and as the `[vars]` table of a tree file.
+pub fn tree_expression(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    tree::fuzz::expression(&text);
+    tree::fuzz::variables(&text);
+}
+
+/// Parses an environment file as woodward does, and as the importers of Compose files and Procfiles do.
+pub fn environment_file(data: &[u8]) {
+    tree::fuzz::environment_file(data);
+    import::fuzz::environment_file(data);
+}
+
+/// Parses a `supervisord.conf` and converts it to a tree.
+pub fn ini(data: &[u8]) {
+    import::fuzz::ini(data);
+}
+
+/// Loads, lints and imports unit files. A line `## NAME` begins a file, and `## NAME -> TARGET` is a link.
+pub fn unit_file(data: &[u8]) {
+    let mut files = vec![("a.service".to_owned(), Vec::new())];
+    for line in data.split_inclusive(|byte| *byte == b'\n') {
+        match line.strip_prefix(b"## ") {
+            Some(name) => files.push((String::from_utf8_lossy(name).trim().to_owned(), Vec::new())),
+            None => files.last_mut().expect("there is a first file").1.extend(line),
+        }
+    }
+    let mut search_path = SearchPath::default();
+    let directory = search_path.directory("/etc/systemd/system");
+    for (name, text) in files.into_iter().filter(|(name, text)| name != "a.service" || !text.is_empty()) {
+        match name.split_once(" -> ") {
+            Some((name, target)) => search_path.put(directory, name, Entry::Link(target.to_owned())),
+            None => search_path.put(directory, name, Entry::Text(text.into())),
+        }
+    }
+    let names: Vec<String> = search_path.units(directory).map(str::to_owned).collect();
+    let graph = UnitGraph::new(&search_path, &names, Release(252));
+    for finding in read::lint::lint(&graph) {
+        assert!(finding.to_string().contains(finding.pitfall.name));
+    }
+    // The import would load the file of a time zone.
+    let mut assignments = graph.units.iter().flat_map(|unit| &unit.loaded.assignments);
+    if assignments.any(|line| line.key == "OnCalendar" && schedule::fuzz::names_a_zone(&line.value)) {
+        return;
+    }
+    if let Some(imported) = read::import::import(&graph, None) {
+        tree::fuzz::assert_is_toml(&imported.text);
+    }
+}
+
+/// Parses a calendar expression and computes due times. A second line gives the time to start from.
+pub fn calendar(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let (expression, after) = text.split_once('\n').unwrap_or((&text, ""));
+    for rendered in schedule::fuzz::calendar(expression, after.trim().parse().unwrap_or(1_800_000_000)) {
+        assert!(read::values::is_calendar(&rendered), "`units lint` rejects {rendered}");
+    }
+}
+
+/// Parses an sd_notify message.
+pub fn notify(data: &[u8]) {
+    os::notify::fuzz::message(&String::from_utf8_lossy(data));
+}
+
+/// Reads the reply to a `corbaloc` probe, and parses the input as a reference.
+pub fn giop_reply(data: &[u8]) {
+    runtime::readiness::fuzz::giop_reply(data);
+}
+
+/// Reads the response to an `http` probe, and resolves its redirect.
+pub fn http_reply(data: &[u8]) {
+    runtime::readiness::fuzz::http_reply(data);
+}
+
+/// Decodes a message as requests to the keeper and as its reports. Each record must survive a round trip.
+pub fn keeper_wire(data: &[u8]) {
+    let data = &data[..data.len().min(MESSAGE)];
+    let (Ok(mut orders), Ok(mut reports)) = (Records::of(data), Records::of(data)) else { return };
+    let mut message = Message::default();
+    while let Ok(Some((order, descriptors))) = orders.order() {
+        message.clear();
+        message.order(&order);
+        assert_eq!(
+            Records::of(message.bytes()).and_then(|mut one| one.order()),
+            Ok(Some((order, descriptors)))
+        );
+    }
+    while let Ok(Some(report)) = reports.report() {
+        message.clear();
+        message.report(&report);
+        assert_eq!(Records::of(message.bytes()).and_then(|mut one| one.report()), Ok(Some(report)));
+    }
+}
+
+/// Reads the input as a state log, as a history, and as the keys and values of a cluster.
+///
+/// The fuzzer cannot guess checksums, so each line is also framed as one record.
+pub fn stored_state(data: &[u8]) {
+    let lines: Vec<&[u8]> = data.split(|byte| *byte == b'\n').collect();
+    runtime::fuzz_state_log(data, &lines);
+    record::fuzz::history(&lines);
+    let prefix = Prefix::of("c");
+    for line in lines {
+        let (key, value) = line.split_at(line.iter().position(|byte| *byte == b' ').unwrap_or(0));
+        if let Ok((key, value)) = prefix.read(key, value) {
+            let again = prefix.read(prefix.key(&key).as_bytes(), codec::value(&value).as_bytes());
+            assert_eq!(again, Ok((key, value)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use super::*;
+
+    type Target = fn(&[u8]);
+
+    const TARGETS: [(&str, Target); 10] = [
+        ("calendar", calendar),
+        ("environment_file", environment_file),
+        ("giop_reply", giop_reply),
+        ("http_reply", http_reply),
+        ("ini", ini),
+        ("keeper_wire", keeper_wire),
+        ("notify", notify),
+        ("stored_state", stored_state),
+        ("tree_expression", tree_expression),
+        ("unit_file", unit_file),
+    ];
+
+    /// The seeds include the inputs of past findings.
+    #[test]
+    fn every_fuzz_target_accepts_its_seeds() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz");
+        assert_eq!(fs::read_dir(root.join("targets")).unwrap().count(), TARGETS.len());
+        let mut failed = Vec::new();
+        for (name, target) in TARGETS {
+            let seeds = fs::read_dir(root.join("seeds").join(name)).unwrap();
+            let seeds: Vec<_> = seeds.map(|entry| entry.unwrap().path()).collect();
+            assert!(!seeds.is_empty(), "{name} has no seeds");
+            for seed in seeds {
+                let data = fs::read(&seed).unwrap();
+                failed.extend(std::panic::catch_unwind(|| target(&data)).err().map(|_| seed));
+            }
+        }
+        assert!(failed.is_empty(), "{failed:#?}");
+    }
+}
