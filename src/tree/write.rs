@@ -86,6 +86,20 @@ impl Node {
 
 fn write_comments(out: &mut String, indent: &str, comments: &[String]) {
     for line in comments.iter().flat_map(|comment| comment.lines()) {
+        // A comment may quote imported text, and TOML forbids control characters in it.
+        let line = line.replace(|c: char| c.is_control() && c != '\t', " ");
         writeln!(out, "{indent}# {line}").expect("a string takes everything");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_in_a_comment_become_spaces() {
+        let comments = vec!["a\u{1}b\rc\u{7f}d\ne\tf".to_owned()];
+        let root = Node { id: "t".to_owned(), comments, ..Node::default() };
+        assert_eq!(root.to_toml(), "# a b c d\n# e\tf\nid = \"t\"\n");
     }
 }
