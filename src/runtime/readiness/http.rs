@@ -202,7 +202,8 @@ impl Response {
             self.read_more(MAX_HEAD).await?;
         }
         let text = String::from_utf8_lossy(&self.bytes);
-        let code = text.strip_prefix("HTTP/1.").and_then(|rest| rest.split_ascii_whitespace().nth(1));
+        let line = text.lines().next().unwrap_or_default();
+        let code = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split_ascii_whitespace().nth(1));
         code.and_then(|code| code.parse().ok()).ok_or_else(not_http)
     }
 
@@ -272,6 +273,7 @@ mod tests {
         check("HTTP/1.1 200 OK\r\n\r\n", Some(204), Err("status 200")).await;
         check("HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", None, Ok(())).await;
         check("HTTP/1.1 301 Moved\r\nLocation: /x\r\n\r\n", Some(301), Ok(())).await;
+        check("HTTP/1.1\r\n200 OK\r\n\r\n", None, Err("the response is not HTTP")).await;
         check("SSH-2.0-x\r\n", None, Err("the response is not HTTP")).await;
         check("", None, Err("closed without a response")).await;
     }
