@@ -24,10 +24,14 @@ pub fn clock_ms(at: u64, zone: i32) -> String {
     format!("{}.{:03}", clock(at, zone), at % 1000)
 }
 
+/// The last millisecond of the year 9999. RFC 3339 cannot express a later time, so later times are shown as this date.
+const LAST_TIME: u64 = 253_402_300_799_999;
+
 /// Returns the date, such as `2026-11-21`.
 pub fn day(at: u64, zone: i32) -> String {
     let local = i64::try_from(at / 1000).unwrap_or(0) + i64::from(zone);
-    let time = std::time::UNIX_EPOCH + Duration::from_secs(u64::try_from(local).unwrap_or(0));
+    let time =
+        std::time::UNIX_EPOCH + Duration::from_secs(u64::try_from(local).unwrap_or(0).min(LAST_TIME / 1000));
     humantime::format_rfc3339_seconds(time).to_string().chars().take(10).collect()
 }
 
@@ -39,7 +43,8 @@ pub fn stamp(at: u64, zone: i32) -> String {
 
 /// Returns an RFC 3339 timestamp in UTC, with milliseconds.
 pub fn rfc3339(at: u64) -> String {
-    humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(at)).to_string()
+    humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(at.min(LAST_TIME)))
+        .to_string()
 }
 
 /// Parses an RFC 3339 timestamp in UTC into milliseconds since 1970. Returns `None` if it is invalid.
@@ -141,5 +146,12 @@ mod tests {
     fn a_path_is_within_itself_and_its_ancestors() {
         assert!(is_within("acs/a", "acs/a") && is_within("acs/a", "acs") && is_within("acs/a", ""));
         assert!(!is_within("acs/ab", "acs/a") && !is_within("acs", "acs/a"));
+    }
+
+    #[test]
+    fn a_time_after_the_year_9999_is_shown_as_its_last_day() {
+        assert_eq!(day(u64::MAX, 3600), "9999-12-31");
+        assert_eq!(day(LAST_TIME, 3600), "9999-12-31");
+        assert_eq!(rfc3339(u64::MAX), "9999-12-31T23:59:59.999Z");
     }
 }
