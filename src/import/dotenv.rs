@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::interpolation;
 use crate::input::limits::EXPANDED_SIZE;
+use crate::tree::environment_file::values_of;
 
 /// A variable from an environment file.
 #[derive(Clone, Debug, PartialEq)]
@@ -99,6 +100,17 @@ pub fn read_raw(text: &str) -> Vec<Variable> {
     pairs.collect()
 }
 
+/// Marks the variables to which woodward's own parser gives another value, given the `bytes` of their file. One line
+/// does not show this, because the lines around it and the line endings matter too.
+pub fn mark_differences(mut variables: Vec<Variable>, bytes: &[u8]) -> Vec<Variable> {
+    if let Some(own) = values_of(bytes) {
+        for variable in &mut variables {
+            variable.same_in_woodward &= own.get(&variable.name) == Some(&variable.value);
+        }
+    }
+    variables
+}
+
 /// Parses a file as foreman does, and returns its variables in order. Quotes are removed only if they enclose
 /// the whole value.
 pub fn read_for_foreman(text: &str) -> Vec<(String, String)> {
@@ -173,8 +185,13 @@ fn unescape(text: &str) -> String {
     out
 }
 
-/// Returns whether woodward's `environment_file` parser would read this file exactly as foreman does.
-pub fn is_plain(text: &str) -> bool {
+/// Returns whether woodward reads a file exactly as foreman does, and without a warning about quotes or escapes.
+pub fn is_same_for_foreman(text: &str, bytes: &[u8]) -> bool {
+    is_plain(text) && values_of(bytes) == Some(read_for_foreman(text).into_iter().collect())
+}
+
+/// Returns whether every line is a simple assignment.
+fn is_plain(text: &str) -> bool {
     text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).all(|line| {
         let Some((name, value)) = line.split_once('=') else { return false };
         let named = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
@@ -211,6 +228,25 @@ mod tests {
             read_after("A=\"x", &environment, &BTreeMap::new())
                 .is_err_and(|why| why.contains("line 1: a quote"))
         );
+    }
+
+    #[test]
+    fn values_that_woodward_would_read_differently_are_marked() {
+        let differing = |bytes: &[u8]| -> Vec<String> {
+            let text = crate::import::text::decode(bytes).expect("text");
+            let all = read_after(&text, &BTreeMap::new(), &BTreeMap::new()).expect("readable");
+            let all = mark_differences(all, bytes).into_iter();
+            all.filter(|one| !one.same_in_woodward).map(|one| one.name).collect()
+        };
+        assert_eq!(differing(b"A=1\r\nB='2'\n"), [""; 0]);
+        assert_eq!(differing(b"A=1\rB=2\n"), ["A", "B"]);
+        assert_eq!(differing(b"DIR=C:\\\nlog.level=2\nB=3\n"), ["DIR", "log.level"]);
+        assert_eq!(differing(b"A='a'b'\n"), ["A"]);
+
+        let is_same =
+            |bytes: &[u8]| is_same_for_foreman(&crate::import::text::decode(bytes).expect("text"), bytes);
+        assert!(is_same(b"A=1\r\nB='2'\n"));
+        assert!(!is_same(b"A=1 \n") && !is_same(b"A='1' \n") && !is_same(b"A=1\rB=2\n"));
     }
 
     #[test]

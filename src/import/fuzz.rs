@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 
 use super::{Asked, dotenv, ini, supervisord, text};
-use crate::tree::fuzz::{assert_is_toml, environment_of};
+use crate::tree::environment_file::values_of;
+use crate::tree::fuzz::assert_is_toml;
 
 /// Checks that woodward reads the same values from a file whenever an importer relies on that.
 pub(crate) fn environment_file(data: &[u8]) {
     let Ok(text) = text::decode(data) else { return };
-    let own = environment_of(data);
+    let own = values_of(data);
     let for_foreman = dotenv::read_for_foreman(&text);
-    if dotenv::is_plain(&text) {
+    if dotenv::is_same_for_foreman(&text, data) {
         assert_eq!(own, Some(for_foreman.into_iter().collect()));
     }
     let for_compose = dotenv::read_after(&text, &BTreeMap::new(), &BTreeMap::new()).unwrap_or_default();
     let Some(own) = own else { return };
     for variables in [for_compose, dotenv::read_raw(&text)] {
+        let variables = dotenv::mark_differences(variables, data);
         let last: BTreeMap<_, _> = variables.iter().map(|one| (&one.name, one)).collect();
         for one in last.into_values().filter(|one| one.same_in_woodward) {
             assert_eq!(own.get(&one.name), Some(&one.value), "{}", one.name);

@@ -163,9 +163,9 @@ fn import_env_files(
     let mut all = BTreeMap::new();
     let mut plain = true;
     for file in &files {
-        match super::text::read(file) {
-            Ok(text) => {
-                plain &= dotenv::is_plain(&text);
+        match super::text::read_with_bytes(file) {
+            Ok((text, bytes)) => {
+                plain &= dotenv::is_same_for_foreman(&text, &bytes);
                 for (number, line) in text.lines().enumerate() {
                     let pairs = dotenv::read_for_foreman(line);
                     if pairs.is_empty() && !line.trim().is_empty() && !line.trim_start().starts_with('#') {

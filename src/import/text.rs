@@ -7,10 +7,15 @@ use crate::values::encoding::{Marked, NOT_UTF_16, read_mark};
 
 /// Reads and decodes a file. The error is a message for the user.
 pub fn read(path: &Path) -> Result<String, String> {
+    read_with_bytes(path).map(|(text, _)| text)
+}
+
+/// Like [`read`], but also returns the contents as they are stored.
+pub(super) fn read_with_bytes(path: &Path) -> Result<(String, Vec<u8>), String> {
     let name = path.display();
     let bytes = crate::input::read(path)
         .map_err(|error| format!("cannot read {name}: {}", crate::tree::describe_io_error(&error)))?;
-    decode(&bytes).map_err(|why| format!("cannot read {name}: {why}"))
+    Ok((decode(&bytes).map_err(|why| format!("cannot read {name}: {why}"))?, bytes))
 }
 
 /// Decodes the contents of a file, and converts all line endings to `\n`.

@@ -41,6 +41,14 @@ pub fn parse(text: &str) -> Parsed {
     reader.parsed
 }
 
+/// Returns the values that the contents of an environment file assign, or `None` if they have errors.
+#[cfg(feature = "full")]
+pub(crate) fn values_of(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
+    let parsed = parse(&crate::values::encoding::decode(bytes).ok()?);
+    let pairs = parsed.pairs.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    parsed.errors.is_empty().then(|| pairs.collect())
+}
+
 struct Parser<'t> {
     text: &'t str,
     at: usize,

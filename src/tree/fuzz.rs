@@ -76,13 +76,6 @@ pub(crate) fn environment_file(data: &[u8]) {
     assert_eq!((again.pairs, again.errors), (pairs, Vec::new()));
 }
 
-/// Returns the variables that a service gets from an environment file, or `None` if the file has errors.
-pub(crate) fn environment_of(data: &[u8]) -> Option<BTreeMap<String, String>> {
-    let parsed = environment_file::parse(&encoding::decode(data).ok()?);
-    let pairs = parsed.pairs.into_iter().filter_map(|(name, value)| Some((name, value?)));
-    parsed.errors.is_empty().then(|| pairs.collect())
-}
-
 /// Panics unless text that woodward has written is valid TOML.
 pub(crate) fn assert_is_toml(text: &str) {
     if let Err(error) = toml::de::DeTable::parse(text) {

@@ -24,7 +24,7 @@ mod decode;
 mod decoded;
 mod each;
 mod environment;
-mod environment_file;
+pub(crate) mod environment_file;
 mod expand;
 mod expression;
 mod external;

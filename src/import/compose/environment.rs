@@ -68,9 +68,10 @@ impl<'a> Project<'a> {
             }
             return Some(format!("-{path}"));
         }
-        let read = super::super::text::read(&file).and_then(|text| match is_raw {
-            true => Ok(dotenv::read_raw(&text)),
-            false => dotenv::read_after(&text, known, earlier),
+        let read = super::super::text::read_with_bytes(&file).and_then(|(text, bytes)| {
+            let variables =
+                if is_raw { dotenv::read_raw(&text) } else { dotenv::read_after(&text, known, earlier)? };
+            Ok(dotenv::mark_differences(variables, &bytes))
         });
         let variables = read.unwrap_or_else(|why| {
             self.report.note(entry.place, name, &format!("Compose could not read this file either: {why}"));
