@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/`. Each may use only those before it. `engine`, `keeper` and `capi` are crates of their own.
-const MODULES: [&str; 42] = [
+const MODULES: [&str; 44] = [
     "commit",
     "version",
     "engine",
