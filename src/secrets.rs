@@ -89,10 +89,18 @@ pub(crate) fn may_show_headers(before: &str, line: &str) -> bool {
     has_key || lines.find(|line| line.starts_with(['[', '}']) || opens(line)).is_some_and(opens)
 }
 
+/// Masks all secrets of a recognised form, and does not allocate if there are none. Every event passes through here.
+pub(crate) fn hide_string(text: &mut String) {
+    let found = find(text);
+    if !found.is_empty() {
+        *text = replace(text, found, |_| HIDDEN.to_owned());
+    }
+}
+
 /// Masks every string in a JSON value.
 pub(crate) fn hide_json(value: &mut Value) {
     match value {
-        Value::String(text) => *text = hide(&[], text),
+        Value::String(text) => hide_string(text),
         Value::Array(items) => items.iter_mut().for_each(hide_json),
         Value::Object(fields) => fields.values_mut().for_each(hide_json),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
@@ -206,6 +214,10 @@ fn replace(text: &str, mut ranges: Vec<Range<usize>>, mask: impl Fn(&str) -> Str
 /// Returns where `text` has secrets of a recognised form.
 fn find(text: &str) -> Vec<Range<usize>> {
     let mut found: Vec<Range<usize>> = Vec::new();
+    // Every form contains one of these characters, and the text of most events has none.
+    if memchr::memchr3(b':', b'=', b'-', text.as_bytes()).is_none() {
+        return found;
+    }
     let mut at = 0;
     while let Some(scheme) = text[at..].find("://") {
         at += scheme + 3;

@@ -582,7 +582,7 @@ impl Inner {
     }
 
     fn record_event(&self, mut line: FactLine) {
-        line.text = crate::secrets::hide(&[], &line.text);
+        crate::secrets::hide_string(&mut line.text);
         line.fields.values_mut().for_each(crate::secrets::hide_json);
         #[cfg(feature = "full")]
         self.tally.locked().count(&line, clock::now());

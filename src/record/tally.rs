@@ -89,7 +89,10 @@ impl Tally {
         ) {
             return;
         }
-        let entry = self.0.entry(fact.path.as_str().into()).or_default();
+        let entry = match self.0.get_mut(fact.path.as_str()) {
+            Some(entry) => entry,
+            None => self.0.entry(fact.path.as_str().into()).or_default(),
+        };
         let why = match kind {
             FactKind::Starting => {
                 entry.started = Some((fact.generation, now));
