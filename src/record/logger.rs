@@ -69,6 +69,7 @@ impl Logger {
             commands,
             splitters: HashMap::new(),
             backlogged: HashSet::new(),
+            unwatched: HashSet::new(),
             with_deadline: HashSet::new(),
             draining: Vec::new(),
             settling: Vec::new(),
@@ -141,11 +142,22 @@ struct LoggerThread {
     splitters: HashMap<u64, Box<LineSplitter>>,
     /// The pipes that may have had more output when their turn ended.
     backlogged: HashSet<u64>,
+    /// The backlogged pipes that have been taken out of the epoll set. They are polled in every turn anyway, and
+    /// a watched pipe makes each write of the service slower.
+    unwatched: HashSet<u64>,
     /// The pipes that have a deadline: they have losses to report, or wait for a full sink.
     with_deadline: HashSet<u64>,
     /// The pending drain requests, each with the pipes that it still waits for.
     draining: Vec<(HashSet<u64>, oneshot::Sender<()>)>,
     settling: Vec<oneshot::Sender<()>>,
+}
+
+/// Adds a pipe to the epoll set, which also reports output that is already in the pipe.
+fn watch(epoll: &Epoll, splitter: &LineSplitter) {
+    // Use edge triggering, so that a FIFO that the keeper is responsible for does not keep this thread awake.
+    let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLET, splitter.source.token);
+    // This fails only if the kernel is out of memory. The pipe is then read only when a generation starts or exits.
+    let _ = epoll.add(splitter.source.reader.locked().pipe.reader(), event);
 }
 
 impl LoggerThread {
@@ -238,18 +250,14 @@ impl LoggerThread {
             match command {
                 Command::Add(splitter) => {
                     let token = splitter.source.token;
-                    // Use edge triggering, so that a FIFO that the keeper is responsible for does not keep
-                    // this thread awake.
-                    let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLET, token);
-                    // This fails only if the kernel is out of memory. The pipe is then read only when a
-                    // generation starts or exits.
-                    let _ = self.epoll.add(splitter.source.reader.locked().pipe.reader(), event);
+                    watch(&self.epoll, &splitter);
                     self.splitters.insert(token, splitter);
                     // An earlier daemon may have left unread output.
                     ready.insert(token);
                 }
                 Command::Remove(token) => {
                     let Some(mut splitter) = self.splitters.remove(&token) else { continue };
+                    self.unwatched.remove(&token);
                     while let PollResult::Progress(_) = splitter.poll() {}
                     // Other services must not keep waiting for the end of its last line.
                     splitter.source.set_line_open(false);
@@ -288,6 +296,13 @@ impl LoggerThread {
                 self.backlogged.insert(token);
                 break;
             }
+        }
+        if !self.backlogged.contains(&token) {
+            if self.unwatched.remove(&token) {
+                watch(&self.epoll, splitter);
+            }
+        } else if is_paced && self.unwatched.insert(token) {
+            let _ = self.epoll.delete(splitter.source.reader.locked().pipe.reader());
         }
         if splitter.next_deadline().is_some() {
             self.with_deadline.insert(token);
