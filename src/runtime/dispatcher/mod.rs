@@ -139,7 +139,13 @@ impl DispatcherActor {
         dispatcher: &mut Dispatcher,
     ) -> Result<(), ActorProcessingErr> {
         match catch_unwind(AssertUnwindSafe(|| dispatcher.turn())) {
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                if !dispatcher.queues.effects.is_empty() {
+                    // The keeper's pings and the clients must be answered while thousands of effects remain.
+                    tokio::task::yield_now().await;
+                }
+                Ok(())
+            }
             Err(panic) => dispatcher.recover_from_panic(panic),
         }
     }
