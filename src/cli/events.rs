@@ -33,7 +33,7 @@ pub struct Args {
     /// Keep printing new events until interrupted, or until the time of --until
     #[cfg_attr(feature = "full", arg(short, long))]
     pub(super) follow: bool,
-    /// Show only the last N events [default: all]
+    /// Show the last N events of the history [default: the events of the current or last run]
     #[cfg_attr(feature = "full", arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N"))]
     pub(super) lines: Option<usize>,
     #[cfg_attr(feature = "full", command(flatten))]

@@ -167,6 +167,16 @@ pub enum Step {
     },
 }
 
+impl Step {
+    /// Returns the line that replaces `count` events that the client was too slow for. It is an event, because older clients
+    /// refuse any other kind of line.
+    pub(crate) fn skipped(count: u64) -> Step {
+        let text = format!("{count} events were skipped here; woodward events shows them");
+        let note = FactLine::note(crate::os::clock::wall(), 0, "", 0, "events_skipped", text);
+        Step::Fact(note.with("dropped", count))
+    }
+}
+
 /// A line in a followed stream that replaces the items that a slow follower missed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Dropped {

@@ -40,13 +40,14 @@ pub(super) async fn shut_down<H: DaemonApi>(
     let (sender, response) = follow::json_lines_response();
     spawn(async move {
         loop {
-            match facts.recv().await {
-                // If the client disconnects, the stream ends but the shutdown continues.
-                Ok(fact) if sender.send(follow::json_line(&Step::Fact((*fact).clone()))).await.is_err() => {
-                    return;
-                }
-                Ok(_) | Err(RecvError::Lagged(_)) => {}
+            let step = match facts.recv().await {
+                Ok(fact) => Step::Fact((*fact).clone()),
+                Err(RecvError::Lagged(count)) => Step::skipped(count),
                 Err(RecvError::Closed) => return,
+            };
+            // If the client disconnects, the stream ends but the shutdown continues.
+            if sender.send(follow::json_line(&step)).await.is_err() {
+                return;
             }
         }
     });

@@ -435,7 +435,8 @@ impl FactWriter<'_> {
             }
             FailedStart::TooLate => {
                 let within = self.extras.within.map(|time| format!("within {}", span(time)));
-                ("too_late", format!("not ready {}", within.as_deref().unwrap_or("in time")))
+                let cause = self.extras.error.map(|error| format!(": {error}")).unwrap_or_default();
+                ("too_late", format!("not ready {}{cause}", within.as_deref().unwrap_or("in time")))
             }
             FailedStart::Child => ("child", "one of its children could not be started".to_owned()),
         };
@@ -659,6 +660,9 @@ mod tests {
         check(2, failed(FailedStart::Ended(Exit::Code(42))), &Extras::default(), text);
         let extras = Extras { within: Some(Duration::from_secs(50)), ..Extras::default() };
         check(2, failed(FailedStart::TooLate), &extras, "start failed: not ready within 50s");
+        let extras = Extras { error: Some("the certificate has expired"), ..extras };
+        let text = "start failed: not ready within 50s: the certificate has expired";
+        check(2, failed(FailedStart::TooLate), &extras, text);
     }
 
     #[test]

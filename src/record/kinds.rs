@@ -137,6 +137,9 @@ kinds! {
     Ended "ended" Info
         "A process exited"
         "The message gives the exit status. If it names a signal that woodward did not send, the signal came from an operator, from the kernel (for out-of-memory kills, see `journalctl -k`), or from a bug in the program.\nFor the whole incident, run: woodward why @WOODWARD_PATH@. For its last output, run: woodward logs @WOODWARD_PATH@.";
+    EventsSkipped "events_skipped" Notice
+        "The progress output of a command is incomplete"
+        "Events occurred faster than the command read them. This event is sent only to that command. The event log is not affected. To read it, run: woodward events.";
     Evicted "evicted" Warning
         "A process left from before the daemon restarted was stopped"
         "A new daemon found the process still running, but its service is no longer in the tree file, or this node may no longer run its failover group. The message says which.";

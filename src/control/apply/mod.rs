@@ -11,7 +11,10 @@ use std::time::Duration;
 use axum::extract::{self, ConnectInfo};
 use axum::response::Response;
 use hyper::body::Bytes;
-use tokio::sync::broadcast::{Receiver, error::RecvError};
+use tokio::sync::broadcast::{
+    Receiver,
+    error::{RecvError, TryRecvError},
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use woodward_engine::Reply;
@@ -453,11 +456,15 @@ impl<H: DaemonApi> ApplyTask<H> {
     async fn forward_events(&mut self, trees: &[String]) {
         // Forward only the events queued now, so that a busy tree cannot delay checking the outcome.
         for _ in 0..self.facts.len() {
-            if let Ok(fact) = self.facts.try_recv()
-                && trees.iter().any(|tree| is_within(&fact.path, tree))
-                && !fact.flag(apply_first::KEY)
-            {
-                self.send(&Step::Fact((*fact).clone())).await;
+            match self.facts.try_recv() {
+                Ok(fact)
+                    if trees.iter().any(|tree| is_within(&fact.path, tree))
+                        && !fact.flag(apply_first::KEY) =>
+                {
+                    self.send(&Step::Fact((*fact).clone())).await;
+                }
+                Err(TryRecvError::Lagged(count)) => self.send(&Step::skipped(count)).await,
+                _ => {}
             }
         }
     }

@@ -220,7 +220,7 @@ impl<H: DaemonApi> CommandTask<H> {
                     // A refused request produces no event, so any event means that it was accepted.
                     Ok(fact) if !wait && is_about(&fact, &concerned) && (!stores || fact.is(FactKind::Saved)) => break None,
                     Ok(fact) => self.forward_event(&fact, &concerned, &mut told).await,
-                    Err(broadcast::error::RecvError::Lagged(_)) => {}
+                    Err(broadcast::error::RecvError::Lagged(count)) => self.send(&Step::skipped(count)).await,
                     Err(broadcast::error::RecvError::Closed) => break Some(request.await),
                 },
                 reply = &mut request => break Some(reply),
@@ -254,8 +254,7 @@ impl<H: DaemonApi> CommandTask<H> {
             loop {
                 match facts.try_recv() {
                     Ok(fact) => self.forward_event(&fact, &concerned, &mut told).await,
-                    // Some events were lost; still forward the remaining ones.
-                    Err(TryRecvError::Lagged(_)) => {}
+                    Err(TryRecvError::Lagged(count)) => self.send(&Step::skipped(count)).await,
                     Err(TryRecvError::Empty | TryRecvError::Closed) => break,
                 }
             }

@@ -97,6 +97,7 @@ impl ProgressPrinter {
         let told = match fact.kind() {
             FactKind::Starting => return self.begin_line(fact, "starting"),
             FactKind::Asked | FactKind::Stopping => return self.begin_line(fact, "stopping"),
+            FactKind::EventsSkipped => return format!("{}({})\n", self.close_line(), fact.text),
             FactKind::Started => {
                 if let Some(pid) = fact.number("pid") {
                     self.pids.insert(fact.path.clone(), pid);
@@ -124,6 +125,7 @@ impl ProgressPrinter {
                 format!("stopped{}{how}", self.take_duration(fact))
             }
             FactKind::Ended
+            | FactKind::HookFailed
             | FactKind::Killed
             | FactKind::Stuck
             | FactKind::LimitExceeded

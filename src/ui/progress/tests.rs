@@ -191,3 +191,16 @@ fn failures_of_all_trees_are_reported_even_if_the_last_succeeds() {
     let failure = Failure::new(Code::Failed, "applied, but not up: a/x\napplied, but not up: b/y");
     assert_eq!(end, Err(failure.hint("woodward why it")));
 }
+
+#[test]
+fn skipped_events_and_failed_stop_commands_are_shown() {
+    let mut printer = ProgressPrinter::new("stop", "t/a", true, Style::plain(true));
+    let steps = [
+        fact(0, "t/a", "asked", "asked to stop"),
+        Step::skipped(12),
+        fact(1, "t/a", "hook_failed", "stop command: exit 3"),
+    ];
+    let text: String = steps.iter().map(|step| printer.step(step, NOW)).collect();
+    let expected = "\n(12 events were skipped here; woodward events shows them)\na  stop command: exit 3\n";
+    assert!(text.ends_with(expected), "{text}");
+}
