@@ -9,6 +9,7 @@ use super::layers::Layer;
 use super::{Refused, Setting, keys};
 #[cfg(feature = "config")]
 use crate::diagnostic::source::is_toml;
+#[cfg(feature = "config")]
 use crate::sort::StableSort;
 #[cfg(feature = "config")]
 use crate::values::encoding;

@@ -7,6 +7,7 @@ use crate::control::message::Problem;
 use crate::control::params::Params;
 use crate::control::server::{Peer, ServerState, resolve_one};
 use crate::report::Code;
+#[cfg(feature = "full")]
 use crate::spawn::spawn;
 
 /// Checks a request. `upgrade` is the value of its `Upgrade` header.
