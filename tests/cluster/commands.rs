@@ -272,6 +272,10 @@ fn jobs_that_survive_a_service_stop_die_with_their_group() {
         }
         assert!(all_live(&jobs(site, "n1")), "after another daemon came, upgraded: {upgraded}");
     }
+    // A new daemon refuses to start a service of a failover group until it has read the cluster state.
+    site.wait("the new daemon to read etcd", |_| {
+        site.active_node_seen_by("n1", "acs").as_deref() == Some("n1")
+    });
     site.bed("n1").client_ok(&["start", "acs/web"]);
     site.wait("the third job", |_| jobs(site, "n1").len() == 3);
     let of_n1 = jobs(site, "n1");

@@ -156,6 +156,14 @@ impl Etcd {
     /// Pauses a member with SIGSTOP. Its connections stay open but get no responses.
     pub fn freeze(&self, at: usize) {
         self.signal(at, libc::SIGSTOP);
+        // The other threads keep running until the thread that takes the signal has been scheduled.
+        let pid = self.members[at].process.as_ref().expect("the member runs").id();
+        wait::until("all threads of etcd to stop", || {
+            std::fs::read_dir(format!("/proc/{pid}/task")).expect("the member runs").flatten().all(|thread| {
+                let status = std::fs::read_to_string(thread.path().join("status"));
+                status.map_or(true, |status| status.contains("State:\tT"))
+            })
+        });
     }
 
     /// Resumes a member with SIGCONT.
