@@ -233,7 +233,7 @@ QUICK = cli:: config:: supervision:: recovery:: tidy::
 NOT_QUICK = _as_root supervision::chaos:: supervision::many:: recovery::kills:: keeper_death::killing_the_keeper upgrade::repeated \
 	no_input_panics hundreds_of_containers a_thousand_children
 # These unit tests need cgroups, network namespaces, a real-time priority or systemd.
-ROOT_UNIT_TESTS = os::net::tests:: os::tests:: the_forwarder_gets_a_real_time_priority saved_overrides_stay_in_effect \
+ROOT_UNIT_TESTS = os::failover::net::tests:: os::tests:: the_forwarder_gets_a_real_time_priority saved_overrides_stay_in_effect \
 	agrees_with_systemd_analyze
 check: lint-rust
 	cargo test --quiet --package woodward-engine --test rules --test oracle

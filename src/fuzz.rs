@@ -6,10 +6,11 @@
 
 use woodward_keeper::wire::{MESSAGE, Message, Records};
 
-use crate::store::codec::{self, Prefix};
+use crate::cluster::store::codec::{self, Prefix};
+use crate::plan::schedule;
 use crate::units::Release;
 use crate::units::read::{self, Entry, SearchPath, UnitGraph};
-use crate::{import, os, record, runtime, schedule, tree};
+use crate::{import, os, record, runtime, tree};
 
 /// Parses the input as the contents of a `${...}`, and as the `[vars]` table of a tree file.
 pub fn tree_expression(data: &[u8]) {

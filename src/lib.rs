@@ -48,15 +48,7 @@
 #![allow(rustdoc::private_intra_doc_links)]
 
 #[cfg(feature = "full")]
-#[doc(hidden)]
-pub mod acs;
-#[cfg(feature = "full")]
 mod alert;
-mod atomic_file;
-#[cfg(feature = "full")]
-mod audit;
-#[cfg(feature = "full")]
-mod chaos;
 #[cfg(feature = "full")]
 #[doc(hidden)]
 pub mod cli;
@@ -67,56 +59,32 @@ pub mod cli;
 #[cfg(feature = "full")]
 #[doc(hidden)]
 pub mod cluster;
-#[cfg(feature = "full")]
-mod container;
 #[doc(hidden)]
 #[cfg_attr(not(feature = "full"), allow(dead_code))]
 pub mod control;
 mod daemon;
-mod diagnostic;
 #[warn(rustdoc::private_intra_doc_links)]
 pub mod embed;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 #[doc(hidden)]
 pub mod fuzz;
 #[cfg(feature = "full")]
-mod guard;
-#[cfg(feature = "full")]
-mod hosts;
-#[cfg(feature = "full")]
 #[doc(hidden)]
 pub mod import;
-mod input;
-mod log_search;
 #[cfg(feature = "full")]
 mod net;
-#[cfg_attr(not(feature = "full"), allow(dead_code))]
-mod operations;
 #[doc(hidden)]
 pub mod os;
-#[cfg(feature = "full")]
-mod pacemaker;
 mod plan;
 #[doc(hidden)]
 pub mod record;
 #[doc(hidden)]
-pub mod report;
-#[doc(hidden)]
 pub mod runtime;
-mod schedule;
-mod secrets;
 #[doc(hidden)]
 pub mod settings;
-#[cfg(feature = "full")]
-mod simulate;
 mod sort;
 mod spawn;
-#[cfg(feature = "full")]
-#[doc(hidden)]
-pub mod store;
-mod sync;
-#[cfg(feature = "full")]
-mod systemd;
+mod tools;
 #[doc(hidden)]
 pub mod tree;
 #[cfg_attr(not(feature = "full"), allow(dead_code))]
@@ -124,12 +92,21 @@ mod ui;
 #[cfg(feature = "full")]
 #[doc(hidden)]
 pub mod units;
-mod values;
-#[doc(hidden)]
-pub mod version;
+mod util;
 #[cfg(test)]
 #[path = "../tests/support/wait.rs"]
 mod wait;
 #[cfg(feature = "full")]
 #[doc(hidden)]
 pub mod web;
+
+#[cfg(feature = "full")]
+#[doc(hidden)]
+pub use cluster::store;
+#[cfg(feature = "full")]
+#[doc(hidden)]
+pub use import::acs;
+#[doc(hidden)]
+pub use util::report;
+#[doc(hidden)]
+pub use util::version;

@@ -5,50 +5,51 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of `src/`. Each may use only those before it. `engine`, `keeper` and `capi` are crates of their own.
-const MODULES: [&str; 44] = [
+/// The modules of `src/`. Each may use only those before it. A submodule that is listed has its own place in the order.
+/// `commit`, `engine`, `keeper` and `capi` are crates of their own.
+const MODULES: &[&str] = &[
     "commit",
-    "version",
+    "util::version",
     "engine",
     "keeper",
-    "sync",
+    "util::sync",
     "sort",
     "spawn",
-    "atomic_file",
-    "secrets",
-    "input",
-    "values",
-    "schedule",
-    "diagnostic",
-    "report",
+    "util::atomic_file",
+    "util::secrets",
+    "util::input",
+    "util::values",
+    "plan::schedule",
+    "util::diagnostic",
+    "util::report",
     "plan",
     "tree",
     "units",
     "import",
-    "acs",
+    "import::acs",
     "settings",
     "os",
     "net",
-    "store",
+    "cluster::store",
     "record",
-    "log_search",
+    "record::log_search",
     "runtime",
     "alert",
     "cluster",
     "control",
-    "hosts",
+    "control::hosts",
     "ui",
     "embed",
     "web",
-    "audit",
-    "guard",
+    "cluster::audit",
+    "cluster::guard",
     "daemon",
-    "operations",
-    "pacemaker",
-    "systemd",
-    "container",
-    "chaos",
-    "simulate",
+    "tools::operations",
+    "tools::pacemaker",
+    "tools::systemd",
+    "tools::container",
+    "tools::chaos",
+    "tools::simulate",
     "cli",
     "capi",
 ];
@@ -61,8 +62,7 @@ struct Source {
 impl Source {
     fn module(&self) -> Option<&'static str> {
         let below = self.path.strip_prefix(root().join("src")).expect("only files of src are read");
-        let first = below.iter().next()?.to_str()?;
-        MODULES.into_iter().find(|module| first == *module || first == format!("{module}.rs"))
+        module_of(&below.to_str()?.replace('/', "::"))
     }
 
     /// Returns the lines without their comments, numbered from 1.
@@ -191,26 +191,46 @@ fn every_unsafe_block_has_a_safety_comment() {
 #[test]
 fn a_module_uses_only_the_modules_before_it() {
     check(|s| {
-        // Engine and keeper are crates of their own, in which `crate` is not this house; their manifests are looked at.
-        let module = s.module().filter(|module| !matches!(*module, "engine" | "keeper" | "capi"));
-        let Some(own) = module.and_then(|module| MODULES.iter().position(|r| *r == module)) else {
+        // In the other crates, `crate` does not mean woodward. Their manifests are checked instead.
+        let Some(own) = s.module().filter(|module| !matches!(*module, "engine" | "keeper" | "capi")) else {
             return Vec::new();
         };
+        let position = |module: &str| MODULES.iter().position(|listed| *listed == module);
         s.code()
             .flat_map(|(n, line)| {
-                let later =
-                    MODULES[own + 1..].iter().filter(move |module| names(line, &format!("crate::{module}")));
-                later.map(move |module| (n, format!("{} must not use {module}", MODULES[own])))
+                used_paths(line)
+                    .into_iter()
+                    .filter_map(|path| module_of(&path))
+                    .filter(move |used| position(used) > position(own))
+                    .map(move |used| (n, format!("{own} must not use {used}")))
             })
             .collect()
     });
 }
 
-/// Returns whether `line` contains `path`, followed by the end of a path segment.
-fn names(line: &str, path: &str) -> bool {
-    line.match_indices(path).any(|(at, _)| {
-        let next = line[at + path.len()..].chars().next();
-        !next.is_some_and(|c| c.is_alphanumeric() || c == '_')
+/// Returns what follows each `crate::` in `line`, once for each name in braces.
+fn used_paths(line: &str) -> Vec<String> {
+    line.split("crate::")
+        .skip(1)
+        .flat_map(|rest| match rest.split_once('{') {
+            Some((parent, names)) if parent.is_empty() || parent.ends_with("::") => {
+                let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
+                names.map(|name| format!("{parent}{name}")).collect()
+            }
+            _ => vec![rest.to_owned()],
+        })
+        .collect()
+}
+
+/// Returns the innermost entry of [`MODULES`] that `path` starts with. `lib.rs` also exports some of them by their last name.
+fn module_of(path: &str) -> Option<&'static str> {
+    let starts_with = |module: &str| {
+        path.strip_prefix(module)
+            .is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '_'))
+    };
+    let modules = || MODULES.iter().copied();
+    modules().filter(|module| starts_with(module)).max_by_key(|module| module.len()).or_else(|| {
+        modules().find(|module| module.split_once("::").is_some_and(|(_, name)| starts_with(name)))
     })
 }
 

@@ -35,7 +35,7 @@ use tokio::time::{Instant, timeout};
 use crate::os::{Os, clock};
 use crate::settings::WebhookFormat;
 use crate::spawn::{spawn, spawn_blocking};
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 use delivery::{QUEUE_CAPACITY, deliver};
 use notification::Notification;
 use problems::Problem;
@@ -150,7 +150,7 @@ impl Settings {
         #[cfg(not(feature = "smtp"))]
         let why = format!(
             "this build can only send mail through sendmail, so it cannot reach {}",
-            crate::secrets::hide(&[], url)
+            crate::util::secrets::hide(&[], url)
         );
         Some(format!("cannot use smtp: {why}"))
     }

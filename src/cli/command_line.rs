@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::report::Failure;
+use crate::util::report::Failure;
 
 /// The arguments after the command's name.
 pub type Arguments = VecDeque<OsString>;

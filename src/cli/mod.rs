@@ -1,4 +1,4 @@
-//! The command line. Each command has its own file, with an `Args` type and a `run` function that returns the
+//! The command line. Each command has its own file in the folder of its help group, with an `Args` type and a `run` function that returns the
 //! exit code.
 //!
 //! All commands use [`report`] for exit codes and errors. An error reads `cannot …: …`, with an optional
@@ -10,76 +10,34 @@
     reason = "doc comments are help texts here, and brackets are literal"
 )]
 
-mod act;
-mod apply;
-mod attach;
-mod availability;
-mod chaos;
-mod check;
-mod cluster;
-mod command;
-mod completions;
-mod events;
-mod exec;
-mod forget;
-mod guard;
-mod help;
-mod hints;
-mod hold;
+mod advanced;
+mod control;
+mod deploy;
+mod develop;
+mod docs;
 mod hosts;
-mod import;
-mod incidents;
-mod is_up;
-mod logs;
-mod manual;
-mod metrics;
-mod pacemaker;
-mod plan;
-mod reference;
-mod release;
-mod reload;
-mod replay;
-mod restart;
-mod run;
-mod selection;
-mod set;
-mod settings;
-mod shutdown;
-mod signal;
-mod simulate;
-mod start;
-mod status;
-mod stop;
-mod sweep;
-mod test_alert;
-#[cfg(feature = "top")]
-mod top;
-mod trees;
-mod units;
-mod upgrade;
-#[cfg(feature = "web")]
-mod web;
-mod why;
+mod inspect;
+mod running;
 
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::container;
 use crate::control::client::REQUESTER_VARIABLE;
 use crate::os::stage;
-use crate::pacemaker::agent;
-use crate::systemd::{attend, generator, ready};
+use crate::tools::container;
+use crate::tools::pacemaker::agent;
+use crate::tools::systemd::{attend, generator, ready};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
 
 use crate::daemon::{self, trial};
-pub use crate::report;
+pub use crate::util::report;
 use report::{Code, Failure};
 
 /// A process supervisor that applies Erlang/OTP supervision trees to services
 #[derive(Parser)]
-#[command(name = "woodward", version = crate::version::own(), max_term_width = 80)]
+#[command(name = "woodward", version = crate::util::version::own(), max_term_width = 80)]
 struct Cli {
     #[command(subcommand)]
     command: Verb,
@@ -90,7 +48,7 @@ struct Cli {
 #[derive(Subcommand)]
 #[command(defer = true)]
 enum Verb {
-    Run(run::Args),
+    Run(running::run::Args),
     #[command(hide = true)]
     Daemon(daemon::Args),
     #[command(hide = true)]
@@ -101,56 +59,56 @@ enum Verb {
     Trial(daemon::Args),
     #[command(hide = true)]
     Bridge(hosts::bridge::Args),
-    Check(check::Args),
-    Import(import::Args),
-    Plan(plan::Args),
-    Simulate(simulate::Args),
-    Replay(replay::Args),
-    Status(status::Args),
-    Why(why::Args),
+    Check(develop::check::Args),
+    Import(develop::import::Args),
+    Plan(develop::plan::Args),
+    Simulate(develop::simulate::Args),
+    Replay(develop::replay::Args),
+    Status(inspect::status::Args),
+    Why(inspect::why::Args),
     #[cfg(feature = "top")]
-    Top(top::Args),
-    Start(start::Args),
-    Stop(stop::Args),
-    Restart(restart::Args),
-    Apply(apply::Args),
-    Set(set::Args),
-    Shutdown(shutdown::Args),
-    Hold(hold::Args),
-    Release(release::Args),
-    Signal(signal::Args),
-    Reload(reload::Args),
-    Attach(attach::Args),
-    Exec(exec::Args),
-    Logs(logs::Args),
-    Events(events::Args),
-    Incidents(incidents::Args),
-    Availability(availability::Args),
+    Top(inspect::top::Args),
+    Start(control::start::Args),
+    Stop(control::stop::Args),
+    Restart(control::restart::Args),
+    Apply(running::apply::Args),
+    Set(control::set::Args),
+    Shutdown(running::shutdown::Args),
+    Hold(control::hold::Args),
+    Release(control::release::Args),
+    Signal(control::signal::Args),
+    Reload(control::reload::Args),
+    Attach(control::attach::Args),
+    Exec(control::exec::Args),
+    Logs(inspect::logs::Args),
+    Events(inspect::events::Args),
+    Incidents(inspect::incidents::Args),
+    Availability(inspect::availability::Args),
     #[cfg(feature = "web")]
-    Web(Box<web::Args>),
-    Metrics(metrics::Args),
-    Cluster(cluster::Args),
-    Chaos(chaos::Args),
-    IsUp(is_up::Args),
-    Settings(settings::Args),
-    TestAlert(test_alert::Args),
-    Trees(trees::Args),
-    Upgrade(upgrade::Args),
-    Units(units::Args),
+    Web(Box<inspect::web::Args>),
+    Metrics(inspect::metrics::Args),
+    Cluster(deploy::cluster::Args),
+    Chaos(develop::chaos::Args),
+    IsUp(inspect::is_up::Args),
+    Settings(advanced::settings::Args),
+    TestAlert(deploy::test_alert::Args),
+    Trees(advanced::trees::Args),
+    Upgrade(running::upgrade::Args),
+    Units(deploy::units::Args),
     #[command(hide = true)]
     Generator(generator::Args),
-    Sweep(sweep::Args),
-    Forget(forget::Args),
+    Sweep(advanced::sweep::Args),
+    Forget(advanced::forget::Args),
     Ready(Box<ready::Args>),
-    Guard(guard::Args),
-    Pacemaker(pacemaker::Args),
+    Guard(advanced::guard::Args),
+    Pacemaker(deploy::pacemaker::Args),
     #[command(hide = true)]
     Ocf(agent::Args),
-    Completions(completions::Args),
+    Completions(advanced::completions::Args),
     #[command(hide = true)]
-    Complete(completions::CompleteArgs),
+    Complete(advanced::completions::CompleteArgs),
     #[command(hide = true)]
-    Manual(manual::Args),
+    Manual(docs::manual::Args),
 }
 
 /// Parses the command line and runs the command.
@@ -183,58 +141,58 @@ pub fn main() -> ExitCode {
         woodward_keeper::first::unblock();
     }
     match cli.command {
-        Verb::Run(args) => run::run(args),
+        Verb::Run(args) => running::run::run(args),
         Verb::Daemon(args) => daemon::run(args),
         Verb::Attend(args) => attend::run(args),
         Verb::Contain(args) => container::run(args),
         Verb::Trial(args) => trial::run(args),
         Verb::Bridge(args) => hosts::bridge::run(&args),
-        Verb::Check(args) => check::run(args),
-        Verb::Import(args) => import::run(args),
-        Verb::Plan(args) => plan::run(args),
-        Verb::Simulate(args) => simulate::run(args),
-        Verb::Replay(args) => replay::run(args),
-        Verb::Status(args) => status::run(args),
-        Verb::Why(args) => why::run(args),
+        Verb::Check(args) => develop::check::run(args),
+        Verb::Import(args) => develop::import::run(args),
+        Verb::Plan(args) => develop::plan::run(args),
+        Verb::Simulate(args) => develop::simulate::run(args),
+        Verb::Replay(args) => develop::replay::run(args),
+        Verb::Status(args) => inspect::status::run(args),
+        Verb::Why(args) => inspect::why::run(args),
         #[cfg(feature = "top")]
-        Verb::Top(args) => top::run(args),
-        Verb::Start(args) => start::run(args),
-        Verb::Stop(args) => stop::run(args),
-        Verb::Restart(args) => restart::run(args),
-        Verb::Apply(args) => apply::run(args),
-        Verb::Set(args) => set::run(args),
-        Verb::Shutdown(args) => shutdown::run(args),
-        Verb::Hold(args) => hold::run(args),
-        Verb::Release(args) => release::run(args),
-        Verb::Signal(args) => signal::run(args),
-        Verb::Reload(args) => reload::run(args),
-        Verb::Attach(args) => attach::run(args),
-        Verb::Exec(args) => exec::run(args),
-        Verb::Logs(args) => logs::run(args),
-        Verb::Events(args) => events::run(args),
-        Verb::Incidents(args) => incidents::run(args),
-        Verb::Availability(args) => availability::run(args),
+        Verb::Top(args) => inspect::top::run(args),
+        Verb::Start(args) => control::start::run(args),
+        Verb::Stop(args) => control::stop::run(args),
+        Verb::Restart(args) => control::restart::run(args),
+        Verb::Apply(args) => running::apply::run(args),
+        Verb::Set(args) => control::set::run(args),
+        Verb::Shutdown(args) => running::shutdown::run(args),
+        Verb::Hold(args) => control::hold::run(args),
+        Verb::Release(args) => control::release::run(args),
+        Verb::Signal(args) => control::signal::run(args),
+        Verb::Reload(args) => control::reload::run(args),
+        Verb::Attach(args) => control::attach::run(args),
+        Verb::Exec(args) => control::exec::run(args),
+        Verb::Logs(args) => inspect::logs::run(args),
+        Verb::Events(args) => inspect::events::run(args),
+        Verb::Incidents(args) => inspect::incidents::run(args),
+        Verb::Availability(args) => inspect::availability::run(args),
         #[cfg(feature = "web")]
-        Verb::Web(args) => web::run(*args),
-        Verb::Metrics(args) => metrics::run(args),
-        Verb::Cluster(args) => cluster::run(args),
-        Verb::Chaos(args) => chaos::run(args),
-        Verb::IsUp(args) => is_up::run(args),
-        Verb::Settings(args) => settings::run(args),
-        Verb::TestAlert(args) => test_alert::run(args),
-        Verb::Trees(args) => trees::run(&args),
-        Verb::Upgrade(args) => upgrade::run(args),
-        Verb::Units(args) => units::run(args),
+        Verb::Web(args) => inspect::web::run(*args),
+        Verb::Metrics(args) => inspect::metrics::run(args),
+        Verb::Cluster(args) => deploy::cluster::run(args),
+        Verb::Chaos(args) => develop::chaos::run(args),
+        Verb::IsUp(args) => inspect::is_up::run(args),
+        Verb::Settings(args) => advanced::settings::run(args),
+        Verb::TestAlert(args) => deploy::test_alert::run(args),
+        Verb::Trees(args) => advanced::trees::run(&args),
+        Verb::Upgrade(args) => running::upgrade::run(args),
+        Verb::Units(args) => deploy::units::run(args),
         Verb::Generator(args) => generator::run(&args),
-        Verb::Sweep(args) => sweep::run(args),
-        Verb::Forget(args) => forget::run(args),
+        Verb::Sweep(args) => advanced::sweep::run(args),
+        Verb::Forget(args) => advanced::forget::run(args),
         Verb::Ready(args) => ready::run(*args),
-        Verb::Guard(args) => guard::run(args),
-        Verb::Pacemaker(args) => pacemaker::run(args),
+        Verb::Guard(args) => advanced::guard::run(args),
+        Verb::Pacemaker(args) => deploy::pacemaker::run(args),
         Verb::Ocf(args) => agent::run(&args),
-        Verb::Completions(args) => completions::run(args),
-        Verb::Complete(args) => completions::complete(&args),
-        Verb::Manual(args) => manual::run(&args),
+        Verb::Completions(args) => advanced::completions::run(args),
+        Verb::Complete(args) => advanced::completions::complete(&args),
+        Verb::Manual(args) => docs::manual::run(&args),
     }
 }
 
@@ -288,7 +246,7 @@ fn definition() -> clap::Command {
 
 /// Returns the command line with its complete help.
 fn command() -> clap::Command {
-    help::apply(definition())
+    docs::help::apply(definition())
 }
 
 /// Prints the help, the version or a usage error. `words` are the arguments without the program's name.
@@ -311,9 +269,10 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
             };
             let failure = Failure::usage(format!("unknown command {word:?}"));
             let line = definition();
-            let ours: Vec<&str> = help::visible(&line).map(clap::Command::get_name).chain(["help"]).collect();
+            let ours: Vec<&str> =
+                docs::help::visible(&line).map(clap::Command::get_name).chain(["help"]).collect();
             let above = above();
-            match hints::suggest_command(word, &ours).filter(|_| above.is_empty()) {
+            match docs::hints::suggest_command(word, &ours).filter(|_| above.is_empty()) {
                 Some(hint) => failure.hint(hint),
                 None => failure.hint(format!("woodward {above}--help lists the commands")),
             }
@@ -399,12 +358,16 @@ mod tests {
     #[test]
     fn typos_and_commands_of_other_tools_get_a_hint() {
         let check = |word: &str, hint: &str| {
-            assert_eq!(hints::suggest_command(word, &["status", "start"]).as_deref(), Some(hint), "{word}");
+            assert_eq!(
+                docs::hints::suggest_command(word, &["status", "start"]).as_deref(),
+                Some(hint),
+                "{word}"
+            );
         };
         check("ps", "woodward status");
         check("up", "woodward run FILE");
         check("statsu", "woodward status");
         check("daemon-reload", "woodward apply FILE");
-        assert_eq!(hints::suggest_command("completely-else", &["status"]), None);
+        assert_eq!(docs::hints::suggest_command("completely-else", &["status"]), None);
     }
 }

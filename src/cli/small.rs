@@ -2,20 +2,28 @@
 //! needs. It parses arguments without clap, and then runs the same code as the full build. Other commands are
 //! refused by name.
 
-mod act;
-mod attach;
-#[path = "without_cluster.rs"]
-mod cluster;
-mod command;
 mod command_line;
-mod events;
-mod exec;
-mod is_up;
-mod logs;
-mod run;
-mod selection;
-mod status;
-mod why;
+mod control {
+    pub(super) mod act;
+    pub(super) mod attach;
+    pub(super) mod exec;
+    pub(super) mod selection;
+}
+mod deploy {
+    #[path = "without_cluster.rs"]
+    pub(super) mod cluster;
+}
+mod inspect {
+    pub(super) mod events;
+    pub(super) mod is_up;
+    pub(super) mod logs;
+    pub(super) mod status;
+    pub(super) mod why;
+}
+mod running {
+    pub(super) mod command;
+    pub(super) mod run;
+}
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -24,14 +32,14 @@ use std::time::Duration;
 use crate::control::target::Target;
 use crate::daemon::trees::{Trees, plans, variable};
 use crate::daemon::{self, trial};
-use crate::log_search::filter;
 use crate::os::stage;
-pub use crate::report;
+use crate::record::log_search::filter;
 use crate::ui::wait::Timeout;
-use act::{ChildRequest, RequestArgs};
+pub use crate::util::report;
 use command_line::{Arguments, CommandLine};
+use control::act::{ChildRequest, RequestArgs};
+use control::selection::Selection;
 use report::{Code, Failure};
-use selection::Selection;
 
 const HELP: &str = "\
 A process supervisor with supervision trees (small build: a container init)
@@ -85,27 +93,27 @@ pub fn main() -> ExitCode {
 fn dispatch(name: &str, args: Arguments) -> Result<ExitCode, Failure> {
     let wants_help = args.front().is_some_and(|arg| arg == "--help" || arg == "-h");
     Ok(match if wants_help { "--help" } else { name } {
-        "run" => run::run(parse_run(args)?),
+        "run" => running::run::run(parse_run(args)?),
         "trial" => trial::run(parse_daemon(args)?),
         "daemon" => daemon::run(parse_daemon(args)?),
         "check" => report::end(check(args)),
-        "status" => status::run(parse_status(args)?),
-        "is-up" => is_up::run(parse_is_up(args)?),
-        "why" => why::run(parse_why(args)?),
-        "logs" => logs::run(parse_logs(args)?),
-        "events" => events::run(parse_events(args)?),
+        "status" => inspect::status::run(parse_status(args)?),
+        "is-up" => inspect::is_up::run(parse_is_up(args)?),
+        "why" => inspect::why::run(parse_why(args)?),
+        "logs" => inspect::logs::run(parse_logs(args)?),
+        "events" => inspect::events::run(parse_events(args)?),
         "start" => control("start", args, &["arg"], &[])?,
         "stop" => control("stop", args, &[], &["dry-run", "save"])?,
         "restart" => control("restart", args, &[], &["dry-run", "only"])?,
         "reload" => control("reload", args, &[], &[])?,
-        "attach" => attach::run(parse_attach(args)?),
-        "exec" => exec::run(parse_exec(args)?),
+        "attach" => control::attach::run(parse_attach(args)?),
+        "exec" => control::exec::run(parse_exec(args)?),
         "--help" | "-h" | "help" => {
             report::print(HELP);
             Code::Done.into()
         }
         "--version" | "-V" => {
-            report::print(&format!("woodward {} (small build)\n", crate::version::own()));
+            report::print(&format!("woodward {} (small build)\n", crate::util::version::own()));
             Code::Done.into()
         }
         "" => {
@@ -120,7 +128,7 @@ fn dispatch(name: &str, args: Arguments) -> Result<ExitCode, Failure> {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    Ok(crate::values::quantities::duration(text)?)
+    Ok(crate::util::values::quantities::duration(text)?)
 }
 
 fn trees(line: &mut CommandLine) -> Result<Trees, Failure> {
@@ -128,7 +136,7 @@ fn trees(line: &mut CommandLine) -> Result<Trees, Failure> {
     Ok(Trees { files, vars: line.all("var", variable)?, at: line.text("at"), init: line.has("init") })
 }
 
-fn parse_run(args: Arguments) -> Result<run::Args, Failure> {
+fn parse_run(args: Arguments) -> Result<running::run::Args, Failure> {
     const TREE_OPTIONS: [&str; 5] = ["socket", "state", "var", "at", "set"];
     const COMMAND_OPTIONS: [&str; 5] = ["signals", "rewrite", "success", "grace", "parent-death"];
     let mut line =
@@ -139,19 +147,19 @@ fn parse_run(args: Arguments) -> Result<run::Args, Failure> {
             "cannot read the command line: tree files and their options cannot be combined with -- COMMAND";
         return Err(Failure::usage(message).hint("woodward --help"));
     }
-    Ok(run::Args {
+    Ok(running::run::Args {
         trees: trees(&mut line)?,
         socket: line.path("socket"),
         state: line.path("state"),
         set: line.all("set", variable)?,
-        command: command::Args {
-            signals: line.last("signals", command::reach)?,
-            rewrite: line.all("rewrite", command::rewrite)?,
+        command: running::command::Args {
+            signals: line.last("signals", running::command::reach)?,
+            rewrite: line.all("rewrite", running::command::rewrite)?,
             success: line.all("success", |code| {
                 code.parse().map_err(|_| "expected a number from 0 to 255".to_owned())
             })?,
             grace: line.last("grace", duration)?,
-            parent_death: line.last("parent-death", command::signal)?,
+            parent_death: line.last("parent-death", running::command::signal)?,
             verbose: line.has("verbose"),
             command: line.command,
         },
@@ -192,10 +200,10 @@ fn target(line: &CommandLine) -> Target {
     line.path("socket").map_or_else(Target::any, Target::at)
 }
 
-fn parse_status(args: Arguments) -> Result<status::Args, Failure> {
+fn parse_status(args: Arguments) -> Result<inspect::status::Args, Failure> {
     let line = parse_client(args, &["state"], &["all", "watch"])?;
     line.refuse_both("watch", "json")?;
-    Ok(status::Args {
+    Ok(inspect::status::Args {
         paths: line.paths(),
         all: line.has("all"),
         watch: line.has("watch"),
@@ -205,10 +213,10 @@ fn parse_status(args: Arguments) -> Result<status::Args, Failure> {
     })
 }
 
-fn parse_is_up(args: Arguments) -> Result<is_up::Args, Failure> {
+fn parse_is_up(args: Arguments) -> Result<inspect::is_up::Args, Failure> {
     let line = parse_client(args, &["wait", "state"], &[])?;
     let wait = line.last("wait", duration)?;
-    Ok(is_up::Args {
+    Ok(inspect::is_up::Args {
         paths: line.paths(),
         wait,
         json: line.has("json"),
@@ -217,10 +225,10 @@ fn parse_is_up(args: Arguments) -> Result<is_up::Args, Failure> {
     })
 }
 
-fn parse_why(args: Arguments) -> Result<why::Args, Failure> {
+fn parse_why(args: Arguments) -> Result<inspect::why::Args, Failure> {
     let line = parse_client(args, &["state"], &["svg"])?;
     line.refuse_both("svg", "json")?;
-    Ok(why::Args {
+    Ok(inspect::why::Args {
         paths: line.paths(),
         json: line.has("json"),
         svg: line.has("svg"),
@@ -229,13 +237,13 @@ fn parse_why(args: Arguments) -> Result<why::Args, Failure> {
     })
 }
 
-fn parse_logs(args: Arguments) -> Result<logs::Args, Failure> {
+fn parse_logs(args: Arguments) -> Result<inspect::logs::Args, Failure> {
     let line = parse_client(args, &["lines", "since", "until", "grep", "state"], &["follow"])?;
     if line.has("grep") {
         let failure = Failure::usage("cannot use --grep: the small build has no regular expressions");
         return Err(failure.hint("pipe the output through grep"));
     }
-    Ok(logs::Args {
+    Ok(inspect::logs::Args {
         paths: line.paths(),
         follow: line.has("follow"),
         lines: line.last("lines", |text| text.parse().map_err(|_| "expected a number".to_owned()))?,
@@ -246,9 +254,9 @@ fn parse_logs(args: Arguments) -> Result<logs::Args, Failure> {
     })
 }
 
-fn parse_events(args: Arguments) -> Result<events::Args, Failure> {
-    let logs::Args { paths, follow, lines, filter, json, state, target } = parse_logs(args)?;
-    Ok(events::Args { paths, follow, lines, filter, json, state, target })
+fn parse_events(args: Arguments) -> Result<inspect::events::Args, Failure> {
+    let inspect::logs::Args { paths, follow, lines, filter, json, state, target } = parse_logs(args)?;
+    Ok(inspect::events::Args { paths, follow, lines, filter, json, state, target })
 }
 
 /// Returns the only operand, which is the path of a service.
@@ -258,11 +266,11 @@ fn only_path(line: &CommandLine, usage: &str) -> Result<String, Failure> {
     Ok(path)
 }
 
-fn parse_attach(args: Arguments) -> Result<attach::Args, Failure> {
+fn parse_attach(args: Arguments) -> Result<control::attach::Args, Failure> {
     let line = CommandLine::parse(args, &["socket", "send", "timeout"], &["read-only", "control-keys"])?;
     line.refuse_both("read-only", "send")?;
     line.refuse_both("read-only", "control-keys")?;
-    Ok(attach::Args {
+    Ok(control::attach::Args {
         path: only_path(&line, "woodward attach PATH")?,
         read_only: line.has("read-only"),
         send: line.text("send").map(Into::into),
@@ -272,14 +280,14 @@ fn parse_attach(args: Arguments) -> Result<attach::Args, Failure> {
     })
 }
 
-fn parse_exec(args: Arguments) -> Result<exec::Args, Failure> {
+fn parse_exec(args: Arguments) -> Result<control::exec::Args, Failure> {
     const USAGE: &str = "woodward exec PATH -- COMMAND";
     let mut line = CommandLine::parse(args, &["socket", "timeout"], &["no-tty"])?;
     let command = std::mem::take(&mut line.command);
     if command.is_empty() {
         return Err(Failure::usage("cannot read the command line: expected a command after --").hint(USAGE));
     }
-    Ok(exec::Args {
+    Ok(control::exec::Args {
         path: only_path(&line, USAGE)?,
         no_tty: line.has("no-tty"),
         timeout: line.last("timeout", duration)?,
@@ -305,8 +313,8 @@ fn control(
         let failure = Failure::usage("cannot read the command line: expected either PATH or --all");
         return Err(failure.hint(format!("woodward {command} PATH")));
     }
-    let mut query = line.all("arg", act::parse_template_argument)?;
-    act::check_template_selection(&selection, &query)?;
+    let mut query = line.all("arg", control::act::parse_template_argument)?;
+    control::act::check_template_selection(&selection, &query)?;
     for flag in ["only", "save"].into_iter().filter(|flag| line.has(flag)) {
         query.push((flag.to_owned(), "true".to_owned()));
     }
@@ -318,5 +326,9 @@ fn control(
         target: target(&line),
     };
     let request = ChildRequest { command, selection: &selection, query };
-    Ok(if line.has("dry-run") { act::preview(&args, &request) } else { act::send_request(&args, &request) })
+    Ok(if line.has("dry-run") {
+        control::act::preview(&args, &request)
+    } else {
+        control::act::send_request(&args, &request)
+    })
 }

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::os::{ExitStatus, Os};
 use crate::plan::failover::Agent;
 use crate::runtime::command::{self, Completed};
-use crate::secrets;
+use crate::util::secrets;
 
 /// The exit code of `action=status` for a node that is off.
 const OFF: ExitStatus = ExitStatus::Code(2);

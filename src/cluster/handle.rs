@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use woodward_engine::cluster::{Name, Request, View};
 
 use super::looks::{AgentChecks, Look};
-use crate::store::{Seat, Store};
+use crate::cluster::store::{Seat, Store};
 
 /// How long a client waits for a current view.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);

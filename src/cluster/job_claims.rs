@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::store::StoreError;
+use crate::cluster::store::etcd::Etcd;
 use crate::os::clock;
+use crate::plan::schedule::ledger::may_claim;
 use crate::runtime::jobs::claims::{Claims, Pending};
-use crate::schedule::ledger::may_claim;
-use crate::store::StoreError;
-use crate::store::etcd::Etcd;
 
 /// How often one claim is attempted while other writes keep changing the key.
 const MAX_ATTEMPTS: usize = 3;

@@ -46,7 +46,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
                 if ended.status == ExitStatus::Code(0) { Ok(()) } else { Err(ended.describe()) }
             };
             if let Err(why) = attempt.await {
-                let why = crate::secrets::hide(&plan.secrets, &why);
+                let why = crate::util::secrets::hide(&plan.secrets, &why);
                 let text = format!("the after_stop hook {} failed after the lease expired: {why}", hook[0]);
                 let record = means.dispatcher.record();
                 record.fact(FactLine::note(

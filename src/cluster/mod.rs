@@ -30,8 +30,10 @@
 //! * [`looks`]: periodic checks that the fence agents work.
 //! * [`mail`]: alerts by email or webhook.
 
+pub(crate) mod audit;
 mod changes;
 pub mod fence;
+pub(crate) mod guard;
 mod handle;
 pub(crate) mod job_claims;
 mod late_hooks;
@@ -40,6 +42,8 @@ pub mod looks;
 pub mod mail;
 pub mod messages;
 mod runner;
+#[doc(hidden)]
+pub mod store;
 /// The name of [`messages`] in version 0.1.
 #[doc(hidden)]
 pub use messages as words;
@@ -62,6 +66,7 @@ use tokio::task::JoinHandle;
 use woodward_engine::cluster::config::Held;
 use woodward_engine::cluster::{Config, Name, Saved, Term, Timing};
 
+use crate::cluster::store::Store;
 use crate::os::lease::Lease;
 use crate::os::net::NetError;
 use crate::os::{Os, TreeGroup};
@@ -72,7 +77,6 @@ use crate::runtime::groups::token;
 use crate::runtime::groups::{Groups, News, Token};
 use crate::sort::StableSort;
 use crate::spawn::spawn;
-use crate::store::Store;
 pub use handle::Handle;
 use mail::Mail;
 use network::Network;

@@ -15,7 +15,7 @@ use crate::os::net::{Net, NetError, Presence};
 use crate::os::{TreeGroup, clock};
 use crate::plan::failover::{Address, Failover};
 use crate::spawn::spawn;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If the
 /// virtual address came first, the host's would become a secondary address, which the kernel deletes when the

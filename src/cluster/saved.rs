@@ -15,9 +15,9 @@ use woodward_engine::cluster::config::Held;
 use woodward_engine::cluster::register::{Owner, Why};
 use woodward_engine::cluster::{Epoch, Saved, Term, Timing, Value};
 
-use crate::atomic_file;
+use crate::cluster::store::codec::{self, Prefix};
 use crate::os::{clock, lease};
-use crate::store::codec::{self, Prefix};
+use crate::util::atomic_file;
 
 /// The file, and what was last written to it.
 pub(super) struct SavedFile {

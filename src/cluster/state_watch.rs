@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use woodward_engine::Time;
 use woodward_engine::cluster::{Cluster, Event, Name};
 
+use crate::cluster::store::{Later, Snapshot, Store, StoreError, Watched};
 use crate::os::clock;
-use crate::store::{Later, Snapshot, Store, StoreError, Watched};
 
 /// How long a partial watch is used before the state is read and the watch opened again. A stream that is
 /// normally silent cannot be told from one that has stalled, and new nodes appear only in reads.

@@ -37,6 +37,7 @@ use super::runner::{GroupRunner, RunnerContext, RunnerMessage};
 use super::saved::{SavedFile, cautious_timing};
 use super::state_watch::StateWatch;
 use super::{Prepared, config, failovers, fence, messages};
+use crate::cluster::store::{Snapshot, Store, StoreError};
 use crate::os::lease::{Lease, LeaseEvent, Refusal};
 use crate::os::{Os, clock};
 use crate::plan::failover::Agent;
@@ -47,7 +48,6 @@ use crate::runtime::apply::HOOK_TIMEOUT;
 use crate::runtime::command;
 use crate::runtime::groups::{Happening, News};
 use crate::spawn::boxed;
-use crate::store::{Snapshot, Store, StoreError};
 
 /// The delay before a failed read of the cluster state is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{AccessFlags, Gid, access, chown};
 
-use crate::diagnostic::source::directory;
+use crate::util::diagnostic::source::directory;
 
 /// Why the socket cannot be bound.
 #[derive(Debug, thiserror::Error)]

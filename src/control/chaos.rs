@@ -10,8 +10,8 @@ use super::api::DaemonApi;
 use super::message::Problem;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one};
-use crate::report::Code;
 use crate::runtime::faults::{Fault, FaultError, Kind};
+use crate::util::report::Code;
 
 /// `GET /v1/chaos`: returns the processes of every generation, or `null` without cgroups.
 pub(super) async fn processes<H: DaemonApi>(

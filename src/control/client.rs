@@ -22,8 +22,8 @@ use super::message::{Daemon, Found, Problem};
 use super::places::Host;
 use super::resolve;
 use super::transport::{self, Incoming, TransportError};
-use crate::report::Code;
 use crate::spawn::{BoxFuture, boxed, spawn};
+use crate::util::report::Code;
 
 /// A daemon that does not respond within this time is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -563,7 +563,7 @@ async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incom
 }
 
 async fn send_as_is(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
-    if let Err(exceeded) = crate::input::limits::REQUEST_URL.check(uri.len()) {
+    if let Err(exceeded) = crate::util::input::limits::REQUEST_URL.check(uri.len()) {
         return Err(RequestError::Refused(Problem::with_code(
             Code::Usage,
             format!("cannot send the request: {exceeded}"),

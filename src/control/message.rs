@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::Line;
 use crate::record::fact::FactLine;
-use crate::report::{Code, Failure};
 use crate::runtime::apply::Forecast;
 use crate::runtime::view::Row;
+use crate::util::report::{Code, Failure};
 
 /// An error. It is the body of every unsuccessful response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -57,6 +57,8 @@ mod commands;
 mod container;
 mod follow;
 #[cfg(feature = "full")]
+pub(crate) mod hosts;
+#[cfg(feature = "full")]
 pub(crate) mod impact;
 #[cfg(feature = "full")]
 mod incidents;

@@ -15,9 +15,9 @@ use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
 use crate::record::{format, history, history_tail};
-use crate::report::{Code, Failure};
 pub(crate) use crate::runtime::view::blank;
 use crate::runtime::view::{Held, Kind, Row, State};
+use crate::util::report::{Code, Failure};
 
 /// A tree that has not been seen for this long (in milliseconds) is no longer reported as missing or failed.
 pub const MAX_TREE_AGE: u64 = 7 * 86_400_000;

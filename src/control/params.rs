@@ -1,7 +1,7 @@
 //! Parses the query string of a request strictly: unknown names and invalid values are errors.
 
 use super::message::Problem;
-use crate::report::Code;
+use crate::util::report::Code;
 
 /// The query parameters that have not been consumed yet, in their original order.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use http_body_util::LengthLimitError;
 
 use super::message::Problem;
 use super::server::json;
-use crate::input::limits::{Exceeded, REQUEST_BODY, REQUEST_HEADERS};
-use crate::report::Code;
+use crate::util::input::limits::{Exceeded, REQUEST_BODY, REQUEST_HEADERS};
+use crate::util::report::Code;
 
 /// Middleware that refuses an oversized request before any handler sees it.
 pub(crate) async fn limit(request: Request, next: Next) -> Response {

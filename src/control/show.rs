@@ -20,7 +20,7 @@ use crate::record::condition::{Conditions, Status};
 use crate::record::fact::{self, FactLine};
 use crate::record::format::{is_within, span};
 use crate::record::kinds::FactKind;
-use crate::secrets::{hide, hide_arguments};
+use crate::util::secrets::{hide, hide_arguments};
 
 /// The number of runs shown.
 const MAX_RUNS: usize = 5;
@@ -71,7 +71,7 @@ pub(super) async fn show<H: DaemonApi>(
     let worker = planned.as_ref().and_then(|planned| planned.worker);
     if let Some(hook) = worker.and_then(|worker| worker.before_kill.as_ref()) {
         let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
-        let command = crate::secrets::hide_arguments(secrets, &hook.command).join(" ");
+        let command = crate::util::secrets::hide_arguments(secrets, &hook.command).join(" ");
         let within = crate::record::format::span(hook.within);
         shown.settings.push(("before_kill".to_owned(), format!("{command}, within {within}")));
     }

@@ -10,8 +10,8 @@ use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{Peer, ServerState};
-use crate::report::Code;
 use crate::spawn::spawn;
+use crate::util::report::Code;
 
 pub(super) async fn shut_down<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,

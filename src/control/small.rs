@@ -20,10 +20,10 @@ use super::server::{
     Peer, Response, ServerConfig, ServerState, internal_error, json, problem_response, queries,
 };
 use super::{commands, follow, show};
-use crate::input::limits::SMALL_REQUEST;
-use crate::report::Code;
 use crate::runtime::Handle;
 use crate::spawn::spawn;
+use crate::util::input::limits::SMALL_REQUEST;
+use crate::util::report::Code;
 
 /// The time that a client has for sending its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

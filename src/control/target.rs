@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 use crate::control::client::{self, Client};
 use crate::control::message::Problem;
 use crate::control::places::Host;
-use crate::report::{Code, Failure, print_stderr};
 use crate::settings::{self, Settings};
+use crate::util::report::{Code, Failure, print_stderr};
 
 /// The directory of the sockets that `-H` forwards from other hosts.
 static REDIRECTION: OnceLock<Host> = OnceLock::new();

@@ -18,7 +18,7 @@ use super::params::Params;
 #[cfg(feature = "full")]
 use super::server::{ServerState, json};
 #[cfg(feature = "full")]
-use crate::report::Code;
+use crate::util::report::Code;
 
 /// A request to upgrade, with the channel for its reply.
 #[derive(Debug)]

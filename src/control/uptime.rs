@@ -14,8 +14,8 @@ use crate::os::clock;
 use crate::record::availability::timeline::{self, Timelines};
 use crate::record::availability::{self, Asked, cache};
 use crate::record::steady::steady;
-use crate::report::Code;
 use crate::spawn::spawn_blocking;
+use crate::util::report::Code;
 
 /// `GET /v1/availability?path=&since=`. `since` is in milliseconds since the Unix epoch.
 pub(super) async fn availability<H: DaemonApi>(

@@ -14,9 +14,9 @@ use super::server::{ServerState, json, resolve_one_or_all};
 use crate::os::usage::Usage;
 use crate::record::format::is_within;
 use crate::record::tally::Restarted;
-use crate::report::Code;
 use crate::runtime::view::Row;
 use crate::spawn::spawn_blocking;
+use crate::util::report::Code;
 
 /// The resource usage and counters of one service or supervisor.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

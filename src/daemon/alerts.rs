@@ -5,8 +5,8 @@ use crate::alert::{Alerter, TestResult, Tester, host::AlertWatcher};
 use crate::os::{Os, clock};
 use crate::record::Record;
 use crate::record::fact::FactLine;
-use crate::report::{Code, Failure};
 use crate::settings::Settings;
+use crate::util::report::{Code, Failure};
 
 /// Turns off each alert channel whose settings are invalid, and returns the reasons. The other channels keep working.
 pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {

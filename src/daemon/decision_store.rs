@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::cluster::store::etcd::Etcd;
 use crate::runtime::saved::{Pending, SharedStore};
-use crate::store::etcd::Etcd;
 
 pub(super) struct DecisionStore(pub(super) Arc<Etcd>);
 

@@ -14,16 +14,16 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use woodward_engine::cluster::register::Why;
 
 use super::member;
+use crate::cluster::store::StoreError;
+use crate::cluster::store::etcd::Etcd;
+use crate::cluster::store::etcd::keys::{Expiry, KeyEvent, KeyWrite};
 use crate::cluster::{self, messages};
 use crate::plan::{Plan, external};
-use crate::report::{Code, Failure};
 use crate::runtime::Handle;
 use crate::runtime::directory::{Offer, Topic, Update, Wanted, claim_key, offer_key};
 use crate::settings::Settings;
 use crate::spawn::spawn;
-use crate::store::StoreError;
-use crate::store::etcd::Etcd;
-use crate::store::etcd::keys::{Expiry, KeyEvent, KeyWrite};
+use crate::util::report::{Code, Failure};
 
 /// The offers of a host disappear this long after it has lost power or its link to etcd.
 const OFFER_LIFETIME: Duration = Duration::from_secs(10);

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use crate::os;
-use crate::report::{Code, Failure};
+use crate::util::report::{Code, Failure};
 
 /// Fails if `state` is a copy of another woodward's run state, such as a restored backup. That woodward's
 /// services would be mistaken for leftover processes.

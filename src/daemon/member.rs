@@ -10,18 +10,18 @@ use woodward_engine::cluster::{Name, Request, Timing};
 
 use crate::cluster::job_claims::JobClaims;
 use crate::cluster::mail::{self, Mail};
+use crate::cluster::store::etcd::{self, Etcd};
 use crate::cluster::{self, Prepared};
 use crate::net::tls::Files;
 use crate::os::Os;
 use crate::plan::Plan;
 use crate::record::Record;
-use crate::report::{Code, Failure};
 use crate::runtime::Handle;
 use crate::runtime::groups::Groups;
 use crate::settings::{self, Settings};
 use crate::sort::StableSort;
-use crate::store::etcd::{self, Etcd};
-use crate::values::fnv1a;
+use crate::util::report::{Code, Failure};
+use crate::util::values::fnv1a;
 
 /// A cluster node that is ready to join.
 pub(super) struct Member {

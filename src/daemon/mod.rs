@@ -43,7 +43,6 @@ use crate::os::notify::{NotifyServer, UnauthorizedSender};
 use crate::os::{self, Os, clock};
 use crate::record::fact::FactLine;
 use crate::record::{Places, Record};
-use crate::report::{Code, Failure, print_stderr};
 use crate::runtime::faults::Faults;
 #[cfg(feature = "full")]
 use crate::runtime::own_unit::OwnUnit;
@@ -51,6 +50,7 @@ use crate::runtime::task::Tasks;
 use crate::runtime::{self, Ends, KernelConfig};
 use crate::settings::{Chaos, Flag};
 use crate::spawn::spawn;
+use crate::util::report::{Code, Failure, print_stderr};
 use member::{Joined, Member};
 use signals::handle_signals;
 use startup::{

@@ -26,11 +26,11 @@ use woodward_engine::spec;
 
 use crate::os::{Os, clock};
 use crate::record::fact::FactLine;
-use crate::report::print_stderr;
 use crate::runtime::view::State;
 use crate::runtime::{Handle, Who};
 use crate::settings::{self, Flag, Loaded, Setting};
 use crate::spawn::{spawn, spawn_blocking};
+use crate::util::report::print_stderr;
 
 /// SIGRTMIN+3 as container runtimes number it, regardless of this libc's SIGRTMIN. It is the stop signal of
 /// images that run systemd.

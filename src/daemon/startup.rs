@@ -8,15 +8,15 @@ use nix::unistd::Gid;
 
 use super::Args;
 use super::trees::{self, cannot_run_with_settings};
-use crate::atomic_file;
-use crate::diagnostic::Diagnostic;
 use crate::plan::{Plan, accounts};
-use crate::report::{Code, Failure, print_stderr};
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
 use crate::runtime::saved::Saved;
 use crate::settings::{self, Loaded, Setting, Settings};
 use crate::tree::Options;
+use crate::util::atomic_file;
+use crate::util::diagnostic::Diagnostic;
+use crate::util::report::{Code, Failure, print_stderr};
 
 /// The trees that this daemon starts with.
 pub(super) struct InitialTrees {

@@ -2,16 +2,16 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use crate::diagnostic::source::is_toml;
-use crate::diagnostic::{Diagnostic, Severity};
 use crate::plan::external::External;
 use crate::plan::failover::{self, Site};
 use crate::plan::{Plan, sockets, together};
-use crate::report::{Code, Failure, print_stderr};
 use crate::settings::{Refused, Settings};
 use crate::sort::StableSort;
 use crate::tree::{self, Options};
-use crate::values::encoding;
+use crate::util::diagnostic::source::is_toml;
+use crate::util::diagnostic::{Diagnostic, Severity};
+use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::values::encoding;
 
 /// Which trees.
 #[cfg_attr(feature = "full", derive(clap::Args))]
@@ -176,7 +176,7 @@ pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
 /// Returns the ID in a tree file, if it is a literal without variables. Errors in the rest of the file are
 /// ignored, so that a tree started from an earlier version of it can still be found.
 pub(crate) fn literal_tree_id(file: &Path) -> Option<String> {
-    let text = encoding::decode(&crate::input::read(file).ok()?).ok()?;
+    let text = encoding::decode(&crate::util::input::read(file).ok()?).ok()?;
     let (table, _) = toml::de::DeTable::parse_recoverable(&text);
     let (_, id) = table.get_ref().iter().find(|(key, _)| key.get_ref() == "id")?;
     id.get_ref().as_str().filter(|id| is_id(id)).map(str::to_owned)
@@ -189,7 +189,7 @@ pub(crate) fn is_id(text: &str) -> bool {
 
 /// Returns the tree files in the directory `trees`, sorted by name. Fails if there are none.
 pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let mut files = match crate::input::list(trees) {
+    let mut files = match crate::util::input::list(trees) {
         Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
             return Err(Failure::new(Code::Config, format!("cannot read {}: {error}", trees.display())));
         }

@@ -17,10 +17,10 @@ use std::time::Duration;
 use nix::fcntl::OFlag;
 
 use crate::control::message::Problem;
-use crate::input::{READ_TIMEOUT, hang};
 use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
 use crate::plan::{Identity, KillMode, Stdin};
-use crate::report::{self, Code, Failure, end};
+use crate::util::input::{READ_TIMEOUT, hang};
+use crate::util::report::{self, Code, Failure, end};
 
 /// A binary whose trial takes longer than this is rejected.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,10 +6,10 @@ use std::path::Path;
 use crate::os::Os;
 use crate::plan::Plan;
 use crate::record::Record;
-use crate::report::{Code, Failure};
 use crate::runtime::Handle;
 use crate::runtime::groups::Groups;
 use crate::settings::Settings;
+use crate::util::report::{Code, Failure};
 
 /// An uninhabited stand-in for a node that is ready to join.
 pub(super) struct Member(Infallible);

@@ -18,7 +18,7 @@ use crate::plan::{
 use crate::runtime::branch::Branch;
 use crate::runtime::task::{Body, CHECK_PREFIX, CheckFn, Context, Outcome, Tasks};
 use crate::sort::StableSort;
-use crate::values::encoding;
+use crate::util::values::encoding;
 use spec::{AutoShutdown, Backoff, Exhausted, InitialStart, Order, Restart, Shutdown, Strategy};
 
 /// The definition of a child of a supervisor. Use it through the aliases [`Service`], [`Task`] and

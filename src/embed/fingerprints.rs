@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::atomic_file;
 use crate::plan::{Plan, WorkerPlan};
 use crate::runtime::applied::Applied;
+use crate::util::atomic_file;
 
 const FILE: &str = "services.json";
 

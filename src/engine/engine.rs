@@ -20,14 +20,14 @@
 //! | applying a new plan | `apply`, `difference`, `rolling_restart`, `trial` |
 //! | saving state and adopting running services | `adopt`, `restore` |
 
-use crate::child::{ChildIx, Children};
 use crate::event::{Event, Gen, PathId, ReqId};
 use crate::fact::Incident;
-use crate::forest::{Tree, forest_node};
-use crate::node::{NodeIx, Nodes, SharedReply};
-use crate::paths::PathTable;
-use crate::queued::Queued;
-use crate::timers::{Alarm, TimerId, Timers};
+use crate::ordering::queued::Queued;
+use crate::records::child::{ChildIx, Children};
+use crate::records::forest::{Tree, forest_node};
+use crate::records::node::{NodeIx, Nodes, SharedReply};
+use crate::records::paths::PathTable;
+use crate::records::timers::{Alarm, TimerId, Timers};
 use crate::trial::Trial;
 use crate::{Effect, Time};
 use std::collections::{HashMap, VecDeque};

@@ -9,55 +9,34 @@
 
 #![forbid(unsafe_code)]
 
-pub mod account;
-pub mod adopt;
-mod apply;
-mod child;
+mod changes;
 pub mod cluster;
-mod decide;
-mod dependencies;
-pub mod difference;
-mod dropped;
-pub mod effect;
 pub mod engine;
-pub mod event;
-pub mod fact;
-mod final_exit;
-mod forest;
-mod hold;
-mod incarnation;
-#[doc(hidden)]
-pub mod job;
-mod listed;
-mod node;
-mod outcome;
-mod paths;
-mod plan;
-mod queued;
-mod request;
-mod restart;
-mod restore;
-mod rolling_restart;
-mod saved_stops;
-pub mod spec;
-mod stop;
-pub mod time;
-mod timers;
+mod exits;
+mod interface;
+mod ordering;
+mod records;
+mod recovery;
+mod requests;
 pub mod trace;
-#[doc(hidden)]
-pub mod trial;
-mod uptime;
-pub mod view;
 
 pub use adopt::{Fate, Found, Saved};
+pub use changes::difference;
+#[doc(hidden)]
+pub use changes::trial;
 pub use difference::{Outlook, Prospect};
 pub use effect::{Effect, Reply};
 pub use engine::Engine;
 pub use event::{Apply, Event, Exit, FailedStart, Gen, Key, PathId, Reason, ReqId, Verb};
+pub use exits::account;
 pub use fact::{ByApply, Fact, Incident, What};
+pub use interface::{effect, event, fact, spec, time, view};
+#[doc(hidden)]
+pub use ordering::queued::QUEUE_STALL;
 /// Exported for the daemon, whose plans also contain many equal values.
 #[doc(hidden)]
-pub use plan::share;
+pub use records::plan::share;
+pub use recovery::adopt;
 #[doc(hidden)]
-pub use queued::QUEUE_STALL;
+pub use requests::job;
 pub use time::Time;

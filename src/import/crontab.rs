@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::size::Totals;
 use super::{Asked, Imported, Remark, UniqueIds};
-use crate::schedule::{Calendar, Zone};
+use crate::plan::schedule::{Calendar, Zone};
 use crate::tree::write::{Node, id, list, string, table};
 
 /// The script that feeds `$2` to the command `$1`, which the shell `$0` runs.

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::interpolation;
-use crate::input::limits::EXPANDED_SIZE;
 use crate::tree::environment_file::values_of;
+use crate::util::input::limits::EXPANDED_SIZE;
 
 /// A variable from an environment file.
 #[derive(Clone, Debug, PartialEq)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::input::limits::VALUE_SIZE;
+use crate::util::input::limits::VALUE_SIZE;
 
 /// Expands each `%(name)s`, using `value` to look up the name. `%%` is a percent sign. As in Python, any
 /// other use of `%` is an error.

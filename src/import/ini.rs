@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::input::limits::{CHILDREN, ERRORS};
+use crate::util::input::limits::{CHILDREN, ERRORS};
 
 /// A section, merged from all files in which it appears.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::input::limits::{NESTING, VALUE_SIZE};
+use crate::util::input::limits::{NESTING, VALUE_SIZE};
 
 /// Substitutes the variables in `text`. The names of unset variables that have no default are added to
 /// `missing`.

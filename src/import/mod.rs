@@ -12,6 +12,8 @@
 //! but behave slightly differently are listed in [`Imported::notes`]. All errors in a file are reported
 //! together, and any error means that no tree is produced.
 
+#[doc(hidden)]
+pub mod acs;
 pub mod compose;
 pub(crate) mod crontab;
 mod dotenv;

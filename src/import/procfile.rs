@@ -11,8 +11,8 @@ use std::path::PathBuf;
 
 use super::size::Totals;
 use super::{Asked, Imported, Remark, dotenv};
-use crate::input::limits::CHILDREN;
 use crate::tree::write::{Node, id, list, string, table};
+use crate::util::input::limits::CHILDREN;
 
 /// The keywords and built-in commands of shells, which do not name a program.
 const SHELL_WORDS: &str = "! # . : [[ { alias builtin case cd command eval exec exit export for hash if read readonly set shift source \

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::input::limits::{CHILDREN, EXPANDED_SIZE, Exceeded, TOTAL_FILE_SIZE};
 use crate::tree::write::Node;
+use crate::util::input::limits::{CHILDREN, EXPANDED_SIZE, Exceeded, TOTAL_FILE_SIZE};
 
 /// The amounts that an import has read and produced so far.
 #[derive(Default)]

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::values::encoding::{Marked, NOT_UTF_16, read_mark};
+use crate::util::values::encoding::{Marked, NOT_UTF_16, read_mark};
 
 /// Reads and decodes a file. The error is a message for the user.
 pub fn read(path: &Path) -> Result<String, String> {
@@ -13,7 +13,7 @@ pub fn read(path: &Path) -> Result<String, String> {
 /// Like [`read`], but also returns the contents as they are stored.
 pub(super) fn read_with_bytes(path: &Path) -> Result<(String, Vec<u8>), String> {
     let name = path.display();
-    let bytes = crate::input::read(path)
+    let bytes = crate::util::input::read(path)
         .map_err(|error| format!("cannot read {name}: {}", crate::tree::describe_io_error(&error)))?;
     Ok((decode(&bytes).map_err(|why| format!("cannot read {name}: {why}"))?, bytes))
 }

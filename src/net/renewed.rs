@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::os::clock;
 use crate::spawn::spawn_blocking;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// How long [`Reloadable::latest`] waits for the files to be read.
 const TIMEOUT: Duration = Duration::from_millis(100);

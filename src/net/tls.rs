@@ -76,7 +76,7 @@ pub(crate) mod real {
 
     use super::{Files, Path, TlsError};
     use crate::settings;
-    use crate::values::encoding;
+    use crate::util::values::encoding;
 
     /// A TLS client configuration: the trusted CAs and the client certificate. Cheap to clone.
     #[derive(Clone)]

@@ -62,7 +62,8 @@ pub fn zone(wall: u64) -> i32 {
 /// the PID, this identifies a process within one boot.
 pub fn started(pid: i32) -> u64 {
     // The start time is field 22. The text begins at field 3, after the PID and the name.
-    let ticks = super::process_tree::stat(pid).split_ascii_whitespace().nth(19).and_then(|n| n.parse().ok());
+    let ticks =
+        super::process::process_tree::stat(pid).split_ascii_whitespace().nth(19).and_then(|n| n.parse().ok());
     ticks.unwrap_or(0)
 }
 

@@ -9,54 +9,19 @@
 //! * A *found* process is one that the keeper already had when this daemon started.
 //! * A *spared* process is one that a stop leaves running, because its service has `stop.kill = "process"`.
 
-mod address_holders;
-mod cgroup;
-mod cgroup_cache;
-mod client;
+mod cgroups;
+mod channels;
 pub mod clock;
 mod compat;
-pub(crate) mod container;
-pub(crate) mod core_dump;
-pub(crate) mod credentials;
-#[cfg(feature = "full")]
-pub mod dead_man_timer;
-#[cfg(feature = "full")]
-pub mod detach;
-pub mod held_sockets;
-pub(crate) mod hosted;
-#[cfg(feature = "full")]
-pub(crate) mod keepalive;
-mod keeper_file;
-pub mod lease;
-mod legacy_layout;
-mod limits;
-pub mod memory;
-#[cfg(feature = "full")]
-pub mod net;
-pub mod notify;
-pub mod pipe;
-mod prepare;
-pub mod pressure;
-mod process_list;
-mod process_tree;
-mod program;
-mod remover;
-mod requests;
-pub(crate) mod run_state;
-pub(crate) mod runtime;
+mod failover;
+mod keeper;
+mod own_process;
+mod process;
 #[cfg(feature = "full")]
 pub mod sidecar;
-pub(crate) mod signal_pipe;
-mod slots;
-mod socket;
 pub mod stage;
-pub(crate) mod stop_signals;
-pub(crate) mod terminal;
 #[cfg(test)]
 pub(crate) mod tests;
-mod tree_group;
-#[cfg(feature = "full")]
-pub mod usage;
 
 use std::os::fd::{OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
@@ -64,17 +29,39 @@ use std::sync::Arc;
 
 use sd_notify::NotifyState;
 
+pub use cgroups::pressure;
+pub use cgroups::tree_group::TreeGroup;
+#[cfg(feature = "full")]
+pub use cgroups::usage;
+#[cfg(feature = "full")]
+pub(crate) use channels::keepalive;
+pub(crate) use channels::terminal;
+pub use channels::{held_sockets, notify, pipe};
 #[doc(hidden)]
 pub use compat::*;
+#[cfg(feature = "full")]
+pub use failover::dead_man_timer;
+pub use failover::lease;
+#[cfg(feature = "full")]
+pub use failover::net;
 #[doc(hidden)]
 pub use hosted::{declare_c_host, keeper_main};
-pub use process_list::Members;
-pub(crate) use process_tree::lacks_pidfd_open;
-pub use process_tree::{ends_within, is_suspended};
-pub use program::{group_number, make_directories, user_numbers};
-pub(crate) use socket::is_send_queue_empty;
-pub use tree_group::TreeGroup;
+pub(crate) use keeper::hosted;
+pub(crate) use keeper::socket::is_send_queue_empty;
+#[cfg(feature = "full")]
+pub use own_process::detach;
+pub use own_process::memory;
+pub(crate) use own_process::{run_state, runtime, signal_pipe, stop_signals};
+pub use process::process_list::Members;
+pub(crate) use process::process_tree::lacks_pidfd_open;
+pub use process::process_tree::{ends_within, is_suspended};
+pub use process::program::{group_number, make_directories, user_numbers};
+pub(crate) use process::{container, core_dump, credentials};
 pub use woodward_keeper::wire::Status as ExitStatus;
+
+use cgroups::{cgroup, limits};
+use keeper::{client, slots};
+use process::process_tree;
 
 use crate::plan::resources::{Controller, Home};
 use crate::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin};
@@ -410,7 +397,7 @@ impl Drop for Together<'_> {
 /// Returns this process's environment variables, to pass to a program that it starts. Bytes that are
 /// not UTF-8 are encoded so that the program gets them unchanged.
 pub fn own_environment() -> impl Iterator<Item = (String, String)> {
-    let text = |text: std::ffi::OsString| crate::values::encoding::from_bytes(text.as_encoded_bytes());
+    let text = |text: std::ffi::OsString| crate::util::values::encoding::from_bytes(text.as_encoded_bytes());
     std::env::vars_os().map(move |(name, value)| (text(name), text(value)))
 }
 

@@ -717,7 +717,7 @@ async fn kill_mode_group_gives_signalled_processes_time_to_exit() {
 
 async fn bed_without_cgroups() -> Bed {
     let dir = tempfile::tempdir().expect("a directory");
-    let limits = super::limits::Limits::new("woodward-test".to_owned());
+    let limits = super::cgroups::limits::Limits::new("woodward-test".to_owned());
     let os = Os::connect_with(library().expect("a keeper"), None, limits).await.expect("connected");
     Bed { os, dir }
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::command_line;
-use crate::input::{self, limits};
+use crate::util::input::{self, limits};
 
 /// A program that daemonizes, and how to keep it in the foreground.
 struct Daemon {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::resources::{Controller, Home};
 use super::sandbox::CAPABILITIES;
 use super::{Check, Identity, Probe, Reload, Resources, Sandbox, Stdin, WorkerPlan};
-use crate::values::encoding;
+use crate::util::values::encoding;
 
 /// The path that runs woodward's own executable, which is that of the keeper. It is the program of every
 /// wrapper process.

@@ -11,7 +11,7 @@ use woodward_engine::event::Key;
 use woodward_engine::spec::{self, AutoShutdown, Child, Children, Exhausted, Kind, Restart, Supervisor};
 
 use super::{Plan, WorkerPlan};
-use crate::values::nearest;
+use crate::util::values::nearest;
 
 /// The error for a path that is not a subtree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::sockets::Address;
 use super::{Check, Output, Probe, Reload, WorkerPlan};
-use crate::values::{encoding, nearest};
+use crate::util::values::{encoding, nearest};
 
 const ARGUMENT_PREFIX: &str = "${arg.";
 

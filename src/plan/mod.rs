@@ -18,6 +18,7 @@ pub(crate) mod probe_options;
 pub mod programs;
 pub mod resources;
 pub mod sandbox;
+pub(crate) mod schedule;
 #[cfg(feature = "full")]
 pub(crate) mod site;
 pub mod sockets;
@@ -124,12 +125,12 @@ pub struct WorkerPlan {
     /// Whether an apply runs this one-shot before it changes anything else.
     pub apply_first: bool,
     /// When the one-shot runs, if it is a scheduled job.
-    pub schedule: Option<Arc<crate::schedule::Schedule>>,
+    pub schedule: Option<Arc<crate::plan::schedule::Schedule>>,
     /// Whether this is a task inside a program that embeds woodward. A task has no process and no command,
     /// and cannot be defined in a tree file.
     pub task: bool,
     /// The systemd unit that this service controls. `command` is then a proxy for the unit; see
-    /// `tree/unit.rs`.
+    /// `tree/service/unit.rs`.
     pub unit: Option<String>,
     /// The container that the service runs in. `command` is then the wrapper that runs it; see [`container`].
     pub container: Option<Arc<container::Container>>,

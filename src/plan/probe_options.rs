@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::WorkerPlan;
-use crate::secrets::is_secret_header;
+use crate::util::secrets::is_secret_header;
 
 /// Further settings of a service's readiness probe and health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

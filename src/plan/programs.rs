@@ -7,8 +7,8 @@ use nix::sys::stat::FileStat;
 
 use super::Identity;
 use super::accounts;
-use crate::input::hang;
-use crate::values::encoding;
+use crate::util::input::hang;
+use crate::util::values::encoding;
 
 /// The search path that is used when the environment has no `PATH`.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use super::{Resource, WorkerPlan};
-use crate::values::quantities;
+use crate::util::values::quantities;
 
 /// The cgroup limits of a service. `None` means no limit.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use woodward_engine::spec::{self, Children, Kind, Order};
 
 use super::{Plan, external};
-use crate::values::nearest;
+use crate::util::values::nearest;
 
 /// Returns a message for each provider that does not exist and for each cycle. A hint may follow on a second line.
 ///

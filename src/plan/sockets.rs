@@ -8,7 +8,7 @@ use super::Plan;
 
 /// The maximum number of sockets per service. A start request carries at most 16 file descriptors, and some
 /// are needed for other purposes.
-pub const MAX_SOCKETS: usize = crate::input::limits::SOCKETS.max;
+pub const MAX_SOCKETS: usize = crate::util::input::limits::SOCKETS.max;
 
 /// The name of [`MAX_SOCKETS`] in version 0.1.
 #[doc(hidden)]

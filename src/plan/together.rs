@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::Plan;
 use super::failover::Failover;
-use crate::values::durations;
+use crate::util::values::durations;
 
 /// Returns a message for each conflict among these trees. Each message is meant to follow `cannot run: `.
 pub fn contradictions(plans: &[Plan]) -> Vec<String> {

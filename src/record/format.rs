@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use woodward_engine::Exit;
 
-pub use crate::values::durations::{about, span};
+pub use crate::util::values::durations::{about, span};
 
 /// Returns the time of day, such as `03:12:40`. `at` is in milliseconds since 1970 (UTC), and `zone` is the
 /// UTC offset in seconds.
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn every_printed_timestamp_can_be_parsed() {
-        use crate::values::moments::moment;
+        use crate::util::values::moments::moment;
         let (at, now, zone) = (1_795_224_000_123, 1_795_230_800_000, -3600 * 4);
         let whole = format!("{} {}", day(at, zone), clock_ms(at, zone));
         for text in [rfc3339(at), clock_ms(at, zone), whole] {

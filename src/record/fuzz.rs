@@ -1,7 +1,7 @@
 //! The properties that the fuzz target checks for the history.
 
+use super::events::packed::PackedEvents;
 use super::fact::FactLine;
-use super::packed::PackedEvents;
 use super::{availability, history, why};
 
 /// The time of the queries, in milliseconds since 1970. It is shortly after the events of the seeds.

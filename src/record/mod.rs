@@ -14,53 +14,32 @@
 //! has its own thread behind a bounded queue. Data that does not fit is dropped and counted, and the loss is
 //! reported in the stream that lacks it.
 
-pub mod availability;
-pub(crate) mod condition;
-pub mod console;
-pub(crate) mod external;
-pub mod fact;
-mod file_writer;
+mod analysis;
+mod destinations;
+mod events;
+mod files;
 pub mod format;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod line_splitter;
-mod permissions;
-mod sink_thread;
+pub(crate) mod log_search;
+mod output;
+pub(crate) use analysis::condition;
+#[cfg(feature = "full")]
+pub(crate) use analysis::incidents;
+#[cfg(feature = "full")]
+pub use analysis::tally;
+pub use analysis::{availability, why};
+pub use destinations::console;
+pub(crate) use events::{external, history_tail};
+pub use events::{fact, history, kinds, recent, steady};
+pub(crate) use files::spans;
 /// The name of the `format` module in version 0.1.
 #[doc(hidden)]
 pub use format as words;
-mod diagnostics;
-mod event_store;
-pub mod history;
-pub(crate) mod history_tail;
-#[cfg(feature = "full")]
-pub(crate) mod incidents;
-mod journal;
-pub mod kinds;
-mod last_lines;
-mod log_file;
-mod logger;
-mod loss_tracking;
-mod mounts;
-mod pacing;
-mod packed;
-mod rate;
-mod raw_lines;
-pub mod recent;
-mod ring;
-mod rotate;
-mod rotated_files;
-mod sinks;
-pub(crate) mod spans;
-pub mod steady;
-pub(crate) mod stores;
-mod stream;
-#[cfg(feature = "full")]
-pub mod tally;
+pub(crate) use output::stores;
 #[cfg(test)]
 mod tests;
 pub mod view;
-pub mod why;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -78,21 +57,21 @@ use crate::plan::{Output, Probe, WorkerPlan};
 use crate::settings::Settings;
 use crate::sort::StableSort;
 use crate::spawn::{spawn, spawn_blocking};
-use crate::sync::Locked;
-use event_store::EventStore;
+use crate::util::sync::Locked;
+pub(crate) use destinations::journal::severity;
+use destinations::sinks::Sinks;
+use events::event_store::EventStore;
 use fact::FactLine;
-pub(crate) use journal::severity;
-use kinds::FactKind;
-use last_lines::LineTimes;
-use line_splitter::LineSplitter;
-use logger::Logger;
 #[cfg(feature = "full")]
-pub(crate) use permissions::create_log_file;
+pub(crate) use files::permissions::create_log_file;
+use kinds::FactKind;
+use output::last_lines::LineTimes;
+use output::line_splitter::LineSplitter;
+use output::logger::Logger;
+use output::ring::Ring;
+pub use output::stream::Stream;
+use output::stream::{PipeReader, Source, StreamName};
 use recent::RecentEvents;
-use ring::Ring;
-use sinks::Sinks;
-pub use stream::Stream;
-use stream::{PipeReader, Source, StreamName};
 #[cfg(feature = "full")]
 use tally::{Counts, Tally};
 use view::View;
@@ -264,7 +243,8 @@ impl Record {
         if let Some(os) = &inner.os {
             spawn(resume_after_keeper(os.clone(), Arc::downgrade(&inner.logger)));
         }
-        let text = format!("daemon started, woodward {}, pid {}", crate::version::own(), std::process::id());
+        let text =
+            format!("daemon started, woodward {}, pid {}", crate::util::version::own(), std::process::id());
         let started = FactLine::note(clock::wall(), 0, "", 0, FactKind::DaemonStarted.name(), text);
         let started = match clock::boot() {
             Some(boot) => started.with("boot", boot),
@@ -437,7 +417,7 @@ impl Record {
     pub fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>> {
         let streams = self.0.streams.locked();
         let (mut lines, mut since) = (Vec::new(), 0);
-        let keep_last = |lines: &mut Vec<(ring::ReadTime, Line)>| {
+        let keep_last = |lines: &mut Vec<(output::ring::ReadTime, Line)>| {
             // Sort by monotonic time first, because the wall clock may have been set back.
             lines.order_by_key(|(read, line)| (*read, line.at));
             lines.drain(..lines.len().saturating_sub(n));
@@ -582,8 +562,8 @@ impl Inner {
     }
 
     fn record_event(&self, mut line: FactLine) {
-        crate::secrets::hide_string(&mut line.text);
-        line.fields.values_mut().for_each(crate::secrets::hide_json);
+        crate::util::secrets::hide_string(&mut line.text);
+        line.fields.values_mut().for_each(crate::util::secrets::hide_json);
         #[cfg(feature = "full")]
         self.tally.locked().count(&line, clock::now());
         let mut ledger = self.store.locked();

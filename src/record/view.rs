@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::format::{clock, from_rfc3339, rfc3339};
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// One supervisor or service, as `status --json` prints it. Keys may be added, but are never renamed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -17,11 +17,11 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::set;
-use crate::atomic_file;
 use crate::os::clock;
 use crate::plan::{Plan, WorkerPlan, diff};
 use crate::tree::files::{Files, Seen};
 use crate::tree::{self, Options};
+use crate::util::atomic_file;
 
 const FILE: &str = "applied.json";
 

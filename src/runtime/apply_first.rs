@@ -15,8 +15,8 @@ use crate::plan::Plan;
 use crate::plan::diff::Effect;
 use crate::record::fact::FactLine;
 use crate::record::format::{self, parent};
-use crate::secrets::hide;
 use crate::tree::WrittenKey;
+use crate::util::secrets::hide;
 
 /// The key in tree files, and the field that marks the events of such a run.
 pub(crate) const KEY: &str = "apply_first";

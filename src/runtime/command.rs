@@ -75,7 +75,7 @@ pub(crate) async fn run_all(
             Ok(ended) => ended.describe(),
             Err(why) => why,
         };
-        return Err((crate::secrets::hide_arguments(&[], command).join(" "), why));
+        return Err((crate::util::secrets::hide_arguments(&[], command).join(" "), why));
     }
     Ok(())
 }

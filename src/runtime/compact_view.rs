@@ -12,7 +12,7 @@ use woodward_engine::Exit;
 use super::view::{Kind, Limit, Row, State, View};
 use crate::record::condition::Count;
 use crate::record::format::{exit, rfc3339};
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// One published version of the view.
 #[derive(Default)]

@@ -26,14 +26,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 
-use crate::atomic_file;
 use crate::os::{Members, Os, Role, Scope, SpawnError, clock};
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::span;
 use crate::record::view::{Row, State};
 use crate::spawn::spawn;
-use crate::sync::Locked;
+use crate::util::atomic_file;
+use crate::util::sync::Locked;
 
 /// The maximum duration of a fault.
 pub const LONGEST: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use woodward_engine::Gen;
 
-use crate::atomic_file;
+use crate::util::atomic_file;
 
 /// How many generation numbers one write reserves.
 const BLOCK_SIZE: u64 = 10_000;

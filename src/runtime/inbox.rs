@@ -19,7 +19,7 @@ use super::branch::Branch;
 use super::worker::WorkerEvent;
 use super::{InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::plan::WorkerPlan;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// The message that makes the dispatcher run a turn. The unit type is a ractor message with and without
 /// ractor's `cluster` feature, which an embedding program may turn on.

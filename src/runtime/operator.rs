@@ -15,9 +15,9 @@ use crate::os::terminal::WindowSize;
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, printable};
-use crate::report::{Code, Failure};
-use crate::secrets;
-use crate::values::encoding;
+use crate::util::report::{Code, Failure};
+use crate::util::secrets;
+use crate::util::values::encoding;
 
 /// The dispatcher's description of a service.
 pub(super) struct FoundService {

@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 
 use super::command;
 use crate::os::{ExitStatus, Os};
-use crate::report::print_stderr;
+use crate::util::report::print_stderr;
 
 /// The timeout of a `systemctl` call. A hung systemd must not block a shutdown, and would not restart
 /// woodward anyway. The timeout is long because a busy systemd takes seconds to respond, and would restart a

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::spawn::spawn;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// The result of a task. `Ok` is a normal exit, and an error is a crash. The error and its
 /// [sources](Error::source) are recorded as the cause.

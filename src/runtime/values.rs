@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Forecast, PathForecast, What};
-use crate::secrets::{HIDDEN, hide_key};
 use crate::sort::StableSort;
 use crate::tree::WrittenKey;
+use crate::util::secrets::{HIDDEN, hide_key};
 
 /// A key whose value has changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

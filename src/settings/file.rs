@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::input::{self, READ_TIMEOUT, Silence, limits};
-use crate::values::encoding;
+use crate::util::input::{self, READ_TIMEOUT, Silence, limits};
+use crate::util::values::encoding;
 
 /// Reads a file and decodes it as text.
 pub fn text(file: &Path) -> io::Result<String> {

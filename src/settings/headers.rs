@@ -1,6 +1,6 @@
 //! The syntax of `webhook_headers`: headers of the form `NAME: VALUE`, separated by commas.
 
-use crate::secrets::HIDDEN;
+use crate::util::secrets::HIDDEN;
 
 /// Returns the name and the value if `part`, the text between two commas, starts a header. Any other part continues the
 /// value of the previous header.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::values::durations;
-use crate::values::quantities;
+use crate::util::values::durations;
+use crate::util::values::quantities;
 
 /// The definition of one setting.
 #[derive(Debug)]
@@ -348,7 +348,7 @@ impl Key {
             Takes::Name => Ok(()),
             Takes::Word(words) if words.contains(&text) => Ok(()),
             Takes::Word(words) => {
-                let near = crate::values::nearest(text, words.iter().copied());
+                let near = crate::util::values::nearest(text, words.iter().copied());
                 let near = near.map(|word| format!(", did you mean \"{word}\"?")).unwrap_or_default();
                 allowed(format!("unknown value \"{text}\"{near}"))
             }
@@ -435,7 +435,7 @@ fn split_urls(text: &str) -> Vec<String> {
 fn url_error(url: &str, is_webhook: bool) -> Option<String> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let scheme = if is_webhook { scheme.to_ascii_lowercase() } else { scheme.to_owned() };
-    let url = crate::secrets::hide_webhook(url);
+    let url = crate::util::secrets::hide_webhook(url);
     if !matches!(&*scheme, "http" | "https") {
         Some(format!("\"{url}\" does not start with http:// or https://"))
     } else if rest.is_empty() || rest.starts_with([':', '/']) {

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::secrets;
+use crate::util::secrets;
 pub use read::{Flag, Sources};
 
 /// The typed values of all settings. Sizes are in bytes.

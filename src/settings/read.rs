@@ -8,12 +8,12 @@ use super::hosts::Groups;
 use super::layers::Layer;
 use super::{Refused, Setting, keys};
 #[cfg(feature = "config")]
-use crate::diagnostic::source::is_toml;
-#[cfg(feature = "config")]
 use crate::sort::StableSort;
 #[cfg(feature = "config")]
-use crate::values::encoding;
-use crate::values::nearest;
+use crate::util::diagnostic::source::is_toml;
+#[cfg(feature = "config")]
+use crate::util::values::encoding;
+use crate::util::values::nearest;
 
 /// The key and value of a `--set KEY=VALUE` flag.
 pub type Flag = (String, String);
@@ -115,7 +115,7 @@ impl Sources {
             layers.extend(read_file(file, self.named.is_some(), wrong, groups));
             let mut drop_ins = file.as_os_str().to_owned();
             drop_ins.push(".d");
-            let mut files = crate::input::list(drop_ins.as_ref()).unwrap_or_else(|error| {
+            let mut files = crate::util::input::list(drop_ins.as_ref()).unwrap_or_else(|error| {
                 if error.kind() == std::io::ErrorKind::TimedOut {
                     wrong.push(format!("{}: error: cannot read it: {error}", drop_ins.display()));
                 }
@@ -200,7 +200,7 @@ fn read_file(
 ) -> Option<Layer> {
     use toml::de::{DeTable, DeValue};
 
-    use crate::input::limits::ERRORS;
+    use crate::util::input::limits::ERRORS;
 
     let name = file.display();
     let bytes = match super::file::read(file) {
@@ -235,7 +235,7 @@ fn read_file(
         let (line, column) = place(error.span().map_or(0, |span| span.start));
         wrong.push(format!(
             "{name}:{line}:{column}: error: {}",
-            crate::diagnostic::toml_message(error).replace('\n', ", ")
+            crate::util::diagnostic::toml_message(error).replace('\n', ", ")
         ));
     }
     if !errors.is_empty() {

@@ -6,15 +6,15 @@ use std::time::Duration;
 use woodward_engine::cluster::group::{Earned, Failback, Fencing};
 use woodward_engine::cluster::{self, Name, Timing};
 
-use super::decode::check_id;
-use super::decoded::{DecodedTable, TypedValue};
-use super::hints;
+use super::checks::hints;
+use super::expansion::variables::Variables;
 use super::keys;
-use super::value::{Table, TableEntry, Value};
-use super::variables::Variables;
-use crate::diagnostic::source::Span;
+use super::syntax::decode::check_id;
+use super::syntax::decoded::{DecodedTable, TypedValue};
+use super::syntax::value::{Table, TableEntry, Value};
 pub use crate::plan::failover::*;
-use crate::values::encoding;
+use crate::util::diagnostic::source::Span;
+use crate::util::values::encoding;
 
 /// The keys that apply only to woodward's own cluster, not to Pacemaker.
 const ETCD_ONLY_KEYS: &[&str] = &["timing", "gate", "isolate", "policy"];

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::expand::Reader;
-use super::expression::{self, Expression};
-use super::variables::Variables;
-use super::{Files, Options, environment_file, layers};
-use crate::values::encoding;
+use super::expansion::expand::Reader;
+use super::expansion::expression::{self, Expression};
+use super::expansion::variables::Variables;
+use super::syntax::layers;
+use super::{Files, Options, environment_file};
+use crate::util::values::encoding;
 
 /// Checks that positions are within the text, and that an expression means the same with every parenthesis written.
 pub(crate) fn expression(text: &str) {

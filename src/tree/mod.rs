@@ -14,78 +14,54 @@
 //!
 //! The keys, their types and their defaults are listed in the tables of the `keys` module.
 
-mod addresses;
-mod advice;
-mod before_kill;
-mod console;
-mod contained;
-mod credentials;
-mod decode;
-mod decoded;
-mod each;
-mod environment;
-pub(crate) mod environment_file;
-mod expand;
-mod expression;
-mod external;
+mod checks;
+mod expansion;
 pub mod failover;
-pub mod files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod health;
-mod hints;
-mod http_options;
 pub(crate) mod keys;
-mod layers;
-mod paths;
 mod released;
-pub mod resources;
-mod rules;
-pub mod sandbox;
-mod schedule;
 pub mod schema;
-mod shorthand;
-pub mod sockets;
+mod service;
 mod supervisor;
-pub mod unit;
+mod syntax;
 #[doc(hidden)]
 pub mod units;
-mod value;
-mod variables;
-mod worker;
-#[cfg(feature = "full")]
-pub(crate) mod write;
-mod written_keys;
 
-use crate::values::fnv1a;
-use crate::values::nearest;
+use crate::util::values::fnv1a;
+use crate::util::values::nearest;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use woodward_engine::spec;
 
-use crate::diagnostic::source::Relocation;
-pub use crate::diagnostic::{Diagnostic, Place, Severity};
 pub use crate::plan::{accounts, background, cut, diff, failing, outline, patience, programs, together, *};
-pub use crate::values::{encoding, moments, quantities};
-pub use expand::relative;
+use crate::util::diagnostic::source::Relocation;
+pub use crate::util::diagnostic::{Diagnostic, Place, Severity};
+pub use crate::util::values::{encoding, moments, quantities};
+pub use expansion::expand::relative;
 pub use files::Files;
+pub(crate) use service::environment_file;
+pub use service::{resources, sandbox, sockets, unit};
+pub use syntax::files;
 #[cfg(feature = "full")]
-pub(crate) use layers::describe_io_error;
-pub use written_keys::WrittenKey;
+pub(crate) use syntax::layers::describe_io_error;
+#[cfg(feature = "full")]
+pub(crate) use syntax::write;
+pub use syntax::written_keys::WrittenKey;
 /// The name of [`WrittenKey`] in version 0.1.
 #[doc(hidden)]
-pub use written_keys::WrittenKey as Said;
+pub use syntax::written_keys::WrittenKey as Said;
 
 #[cfg(feature = "full")]
-pub(crate) use environment::is_secret_name;
+pub(crate) use service::environment::is_secret_name;
 
-use crate::secrets::{hide, hide_known, names_a_secret};
-use decode::Section;
-use environment::EnvironmentKeys;
-use expand::{Level, Reader};
-use value::{Data, Table, Value};
-use variables::{Context, Datum, Mode, Origin, Variable, Variables};
+use crate::util::secrets::{hide, hide_known, names_a_secret};
+use expansion::expand::{Level, Reader};
+use expansion::variables::{Context, Datum, Mode, Origin, Variable, Variables};
+use service::environment::EnvironmentKeys;
+use syntax::decode::Section;
+use syntax::value::{Data, Table, Value};
 
 /// The options for reading a tree.
 #[derive(Clone, Debug, Default)]
@@ -199,18 +175,23 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: b
     vars.relocation = options.dir.as_ref().map(|dir| Relocation::new(path, dir));
     vars.environment.clone_from(&options.environment);
     let scope = vars.new_scope();
-    let tree = layers::read_tree(&mut vars, path, scope, None);
+    let tree = syntax::layers::read_tree(&mut vars, path, scope, None);
     let mut reader = Reader::new(vars, options.environment.clone());
     reader.written = record_keys.then(Vec::new);
     let mut known = Vec::new();
     let tree = tree.and_then(|tree| {
-        rules::check_as_written(&mut reader.vars, &tree, keys::AT_ROOT, tree.text("id").unwrap_or_default());
+        checks::rules::check_as_written(
+            &mut reader.vars,
+            &tree,
+            keys::AT_ROOT,
+            tree.text("id").unwrap_or_default(),
+        );
         declare_root_variables(&mut reader, scope, &tree, options);
         let id = read_root_id(&mut reader, &tree);
         known = root_variables(&mut reader.vars, scope);
         plan_root(&mut reader, &tree, id, options)
     });
-    rules::report_unknown_siblings(&mut reader);
+    checks::rules::report_unknown_siblings(&mut reader);
     sockets::twice(&mut reader);
     let failed = reader.report().errors() > 0;
     let Reader { mut vars, mut workers, supervisors, left_out, written, .. } = reader;
@@ -386,14 +367,14 @@ fn plan_root(
     options: &Options,
 ) -> Option<(spec::Tree, Option<failover::Failover>, Vec<Vec<String>>)> {
     let context = Context { items: &[], id_and_path: Some((&id, &id)), mode: Mode::Replace };
-    let settings = decode::table(
+    let settings = syntax::decode::table(
         &mut reader.vars,
         tree,
         Section { keys: keys::AT_ROOT, name: &id, parent_keys: None },
         &context,
     );
     let otp = settings.keyword("semantics") == Some("otp");
-    written_keys::record_keys(reader, &id, &settings, keys::AT_ROOT, otp);
+    syntax::written_keys::record_keys(reader, &id, &settings, keys::AT_ROOT, otp);
     let level = Level {
         path: id.clone(),
         items: Vec::new(),
@@ -414,7 +395,7 @@ fn plan_root(
     }
     let failover = failover::read(&mut reader.vars, tree, &settings, &id);
     if failover.is_some() {
-        contained::reject_docker_in_failover(reader, tree);
+        service::contained::reject_docker_in_failover(reader, tree);
     }
     let seed = jitter_seed(&[&id, &options.host]);
     let tree = spec::Tree { id: id.into(), root, shutdown: settings.duration("shutdown"), seed };

@@ -3,8 +3,8 @@
 
 use serde_json::{Map, Value, json};
 
+use super::checks::rules::PROGRAM_KEYS;
 use super::keys::{self, Key, Keys, Kind};
-use super::rules::PROGRAM_KEYS;
 
 /// Returns the schema in the form in which it is committed, with a final newline.
 pub fn schema() -> String {

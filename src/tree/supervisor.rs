@@ -6,9 +6,9 @@ use woodward_engine::spec::{
     self, AutoShutdown, Exhausted, InitialStart, Order, Restart, Shutdown, Strategy,
 };
 
-use super::decoded::{DecodedTable, TypedValue};
-use super::value::Table;
-use super::variables::Variables;
+use super::expansion::variables::Variables;
+use super::syntax::decoded::{DecodedTable, TypedValue};
+use super::syntax::value::Table;
 
 /// Returns the default `intensity` and `period` (in seconds). With `semantics = "otp"`, they are those of
 /// OTP.

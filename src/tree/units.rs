@@ -1,11 +1,11 @@
-//! The parsers of [`crate::values::quantities`] with the signatures of version 0.1, in which errors are
+//! The parsers of [`crate::util::values::quantities`] with the signatures of version 0.1, in which errors are
 //! strings.
 
 use std::time::Duration;
 
-pub use crate::values::durations::show;
-use crate::values::quantities;
-pub use crate::values::quantities::{exit_code, show_size, signal_name, signal_names};
+pub use crate::util::values::durations::show;
+use crate::util::values::quantities;
+pub use crate::util::values::quantities::{exit_code, show_size, signal_name, signal_names};
 
 /// Calls [`quantities::duration`].
 pub fn duration(text: &str) -> Result<Duration, String> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::style::{Style, WIDTH, wrap};
 use crate::record::availability::{Availability, Figures, Goal, Share};
 use crate::record::format::{about, clock as time_of_day, day, is_within, leaf};
-use crate::values::durations::compact;
+use crate::util::values::durations::compact;
 
 /// The maximum number of causes listed.
 const MAX_CAUSES: usize = 8;

@@ -7,7 +7,7 @@ use crate::record::Line;
 use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{self, leaf};
 use crate::runtime::view::{Kind, Row, State};
-use crate::values::durations::compact;
+use crate::util::values::durations::compact;
 
 /// The current time and the terminal's properties, which the formatting depends on.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 use similar::{ChangeTag, TextDiff};
 
 use super::style::{Colour, Style};
-use crate::secrets::hide;
+use crate::util::secrets::hide;
 
 /// The number of unchanged lines shown around a change.
 const CONTEXT_LINES: usize = 3;

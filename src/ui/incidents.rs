@@ -5,7 +5,7 @@ use crate::os::clock;
 use crate::record::format::{self, printable};
 use crate::record::incidents::{Incident, Incidents, Kind, Outcome};
 use crate::sort::StableSort;
-use crate::values::durations::tenths;
+use crate::util::values::durations::tenths;
 
 /// The width of the column of times and labels.
 const MARGIN: usize = 10;

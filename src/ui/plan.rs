@@ -13,10 +13,10 @@ use crate::plan::outline;
 use crate::plan::patience::{self, Patience};
 use crate::plan::{Plan, Probe, WorkerPlan};
 use crate::record::format;
-use crate::secrets::{hide, hide_arguments, hide_value};
 use crate::sort::StableSort;
 use crate::tree::Known;
-use crate::values::durations::show;
+use crate::util::secrets::{hide, hide_arguments, hide_value};
+use crate::util::values::durations::show;
 
 /// The width of the `wave` column, which precedes the IDs.
 const WAVE_WIDTH: usize = 6;
@@ -287,7 +287,7 @@ impl PlanFormatter<'_> {
 }
 
 /// Returns the next five due times of a schedule.
-pub(crate) fn next_runs(schedule: &crate::schedule::Schedule) -> impl Iterator<Item = i64> + '_ {
+pub(crate) fn next_runs(schedule: &crate::plan::schedule::Schedule) -> impl Iterator<Item = i64> + '_ {
     schedule.upcoming((crate::os::clock::wall() / 1000).cast_signed()).take(5)
 }
 

@@ -14,8 +14,8 @@ use crate::control::places::Kept;
 use crate::control::target;
 use crate::record::fact::FactLine;
 use crate::record::format;
-use crate::report::{Code, Failure};
 use crate::runtime::view::State;
+use crate::util::report::{Code, Failure};
 
 /// Reads the events of a history directory, or of the tree with that name. Returns `None` if `what` is
 /// neither.

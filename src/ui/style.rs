@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::control::client::Client;
 use crate::record::format::printable;
-use crate::report::{self, Failure};
+use crate::util::report::{self, Failure};
 
 /// The default width of the output, in columns.
 pub const WIDTH: usize = 80;

@@ -15,9 +15,9 @@ use crate::control::client;
 use crate::control::message::Problem;
 use crate::control::waiting::{Blocker, RowIndex, is_in_transition, next_change};
 use crate::record::format::{is_within, parent, printable, span};
-use crate::report::{self, Code, Failure};
 use crate::runtime::view::{Row, State};
-use crate::sync::Locked;
+use crate::util::report::{self, Code, Failure};
+use crate::util::sync::Locked;
 
 /// The time after which a command reports what it is waiting for.
 const QUIET_TIME: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ static OPEN_LINE: Mutex<String> = Mutex::new(String::new());
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub(crate) struct Timeout {
     /// Stop waiting after this time, e.g. 30s, and exit with 75
-    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = crate::values::quantities::duration))]
+    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration))]
     pub(crate) timeout: Option<Duration>,
 }
 

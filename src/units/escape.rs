@@ -16,7 +16,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use crate::values::encoding;
+use crate::util::values::encoding;
 
 /// Escapes `%` as `%%`, for a value in which systemd expands specifiers.
 pub fn specifiers(text: &str) -> String {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Mode, Options, Rendering, Scope, Section, Unit, escape};
 use crate::plan::Plan;
 use crate::sort::StableSort;
-use crate::values::fnv1a;
+use crate::util::values::fnv1a;
 
 /// The file name of the manifest in a unit directory.
 pub const FILE: &str = ".woodward-units.json";
@@ -142,7 +142,8 @@ pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File>
         .iter()
         .map(|unit| {
             let text = text_with_markers(&plan.tree.id, options, unit);
-            let mode = if secrets.occurs_in(&text) || crate::secrets::are_in(&text) { 0o600 } else { 0o644 };
+            let mode =
+                if secrets.occurs_in(&text) || crate::util::secrets::are_in(&text) { 0o600 } else { 0o644 };
             File { name: unit.name.clone(), path: unit.path.clone(), text, mode }
         })
         .collect()

@@ -7,8 +7,8 @@
 use super::{Deviates, Deviation, Section, Unit, escape};
 use crate::plan::WorkerPlan;
 use crate::plan::probe_options::HttpOptions;
-use crate::secrets::is_secret_header;
 use crate::sort::StableSort;
+use crate::util::secrets::is_secret_header;
 
 /// The start of the names of the variables, for the readiness probe and for the health check.
 const READY_PREFIX: &str = "WOODWARD_READY_HEADER_";

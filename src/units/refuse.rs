@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::{Error, Rendering, escape};
-use crate::values::encoding;
+use crate::util::values::encoding;
 
 /// The longest line that systemd reads (`LONG_LINE_MAX`).
 const MAX_LINE: usize = 1 << 20;

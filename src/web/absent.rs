@@ -18,7 +18,7 @@ use crate::record::format::{is_within, rfc3339};
 use crate::record::kinds::FactKind;
 use crate::record::view::{Kind, Row, State, blank};
 use crate::spawn::spawn_blocking;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// The history is read again after this time, and whenever a tree comes or goes.
 const HISTORY_LIFETIME: Duration = Duration::from_secs(5);

@@ -29,7 +29,7 @@ use super::attempts::LoginThrottle;
 use super::sessions::{Session, Sessions, constant_time_eq, random_secret};
 use crate::control::message::Problem;
 use crate::net::renewed::Reloadable;
-use crate::report::Code;
+use crate::util::report::Code;
 
 /// The header in which the page sends its session's CSRF token with every change.
 const TOKEN_HEADER: &str = "x-woodward-token";

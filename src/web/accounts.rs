@@ -20,10 +20,10 @@ use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use serde::Serialize;
 
-use crate::report::print_stderr;
 use crate::settings::file;
-use crate::sync::Locked;
-use crate::values::encoding;
+use crate::util::report::print_stderr;
+use crate::util::sync::Locked;
+use crate::util::values::encoding;
 
 /// What a user may do. Each role includes the permissions of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -46,7 +46,7 @@ impl Role {
     pub fn read(text: &str) -> Result<Role, String> {
         let found = Role::ALL.into_iter().find(|(name, _)| *name == text);
         found.map(|(_, role)| role).ok_or_else(|| {
-            let near = crate::values::nearest(text, Role::ALL.into_iter().map(|(name, _)| name));
+            let near = crate::util::values::nearest(text, Role::ALL.into_iter().map(|(name, _)| name));
             let near = near.map(|name| format!(", did you mean \"{name}\"?")).unwrap_or_default();
             format!("unknown role \"{text}\"{near}; allowed: viewer, operator, admin")
         })

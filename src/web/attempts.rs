@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use tokio::sync::{Mutex as Turn, Semaphore};
 
-use crate::report::print_stderr;
 use crate::spawn::{spawn, spawn_blocking};
-use crate::sync::Locked;
+use crate::util::report::print_stderr;
+use crate::util::sync::Locked;
 
 /// The delay after a wrong password.
 const FAILURE_DELAY: Duration = Duration::from_millis(500);

@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-use crate::report::{Code, Failure};
 use crate::spawn::spawn;
+use crate::util::report::{Code, Failure};
 
 /// The time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -132,7 +132,7 @@ mod tls {
     use super::{Certificate, Stream, TcpStream, io};
     use crate::net::renewed::Reloadable;
     use crate::net::tls::real::{certificates, private_key};
-    use crate::report::print_stderr;
+    use crate::util::report::print_stderr;
 
     /// Accepts TLS 1.2 and 1.3 connections with the configured certificate.
     #[derive(Clone)]

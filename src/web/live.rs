@@ -38,9 +38,9 @@ use crate::control::usage::ChildUsage;
 use crate::os::clock;
 use crate::record::condition::{Report, Status};
 use crate::record::view::{Health, Row};
-use crate::report::Code;
 use crate::spawn::spawn;
-use crate::sync::Locked;
+use crate::util::report::Code;
+use crate::util::sync::Locked;
 
 /// Events come in bursts, so the status is refreshed only after collecting them for this long.
 const EVENT_BATCH_TIME: Duration = Duration::from_millis(80);

@@ -21,15 +21,15 @@ use super::relay::runs_path;
 use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
 use crate::control::message::{Dropped, Problem};
 use crate::control::{comes_after, target};
-use crate::log_search::filter::{Filter, Options};
-use crate::log_search::search::{FoundLine, Search, StreamKey};
 use crate::record::format::is_within;
+use crate::record::log_search::filter::{Filter, Options};
+use crate::record::log_search::search::{FoundLine, Search, StreamKey};
 use crate::record::stores::Store;
 use crate::record::{Line, history};
-use crate::report::Code;
 use crate::settings::Setting;
 use crate::sort::StableSort;
 use crate::spawn::{spawn, spawn_blocking};
+use crate::util::report::Code;
 
 const DEFAULT_LINES: usize = 1000;
 /// The most lines that one search returns.

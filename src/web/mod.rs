@@ -41,7 +41,7 @@ pub mod server;
 mod sessions;
 
 use crate::control::message::Problem;
-use crate::report::Code;
+use crate::util::report::Code;
 
 /// Returns whether the daemon answered but does not support the request, as an earlier release or the small
 /// build may not.

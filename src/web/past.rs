@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::control::usage::ChildUsage;
 use crate::os::usage::Waited;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// The interval between two samples.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);

@@ -16,7 +16,7 @@ use super::merged::MergedQuery;
 use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
 use crate::control::message::{Problem, Up};
 use crate::record::format::is_within;
-use crate::report::Code;
+use crate::util::report::Code;
 
 /// An endpoint that the console forwards.
 #[derive(Debug)]

@@ -30,8 +30,8 @@ use super::logs::LogQuery;
 use super::{metrics, page, relay};
 use crate::control::client::MISSING;
 use crate::control::message::Problem;
-use crate::report::Code;
 use crate::spawn::spawn;
+use crate::util::report::Code;
 
 /// The content security policy: nothing from other hosts, no inline scripts or styles, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \

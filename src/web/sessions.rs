@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard};
 use woodward_engine::Time;
 
 use crate::os::clock;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// A session expires when it has not been used for this long.
 const SESSION_LIFETIME: std::time::Duration = std::time::Duration::from_secs(12 * 3600);

@@ -24,9 +24,9 @@ use super::transport::{DeliveryError, Receipt};
 use crate::net::http::{Connection, Place};
 use crate::net::tls::{Files, Tls};
 use crate::os::clock;
-use crate::secrets::{HIDDEN, hide_webhook};
 use crate::settings::WebhookFormat;
 use crate::spawn::spawn_blocking;
+use crate::util::secrets::{HIDDEN, hide_webhook};
 use proxy::Proxy;
 
 /// After this time the next address of the host is tried.

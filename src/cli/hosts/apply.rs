@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 
 use super::change::{Change, Step, print_output};
 use super::site::{Running, Site, concurrently};
+use crate::control::hosts::bundle::Bundle;
+use crate::control::hosts::protocol::{Request, Survey};
 use crate::control::message::Problem;
 use crate::daemon::trees::{literal_tree_id, variable};
-use crate::diagnostic::source::is_toml;
-use crate::hosts::bundle::Bundle;
-use crate::hosts::protocol::{Request, Survey};
-use crate::report::{Code, Failure};
 use crate::sort::StableSort;
+use crate::util::diagnostic::source::is_toml;
+use crate::util::report::{Code, Failure};
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let source = site.invocation.arguments.first().map(Path::new);
@@ -137,7 +137,7 @@ fn files_for(source: &Path, host: &str, survey: &Survey) -> Result<Vec<PathBuf>,
     let names = [Some(given), survey.node.as_deref(), Some(&survey.host)].into_iter().flatten();
     let mut dirs = names.filter(|name| crate::daemon::trees::is_id(name)).map(|name| source.join(name));
     let Some(dir) = dirs.find(|dir| dir.is_dir()) else { return Ok(Vec::new()) };
-    let mut files = crate::input::list(&dir)
+    let mut files = crate::util::input::list(&dir)
         .map_err(|error| Failure::new(Code::Config, format!("cannot read {}: {error}", dir.display())))?;
     files.retain(|file| is_toml(file));
     files.order();

@@ -20,14 +20,14 @@ use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
 
 use crate::control::client::REQUESTER_VARIABLE;
+use crate::control::hosts::Process;
+use crate::control::hosts::bundle::Bundle;
+use crate::control::hosts::install::Installation;
+use crate::control::hosts::mux::Mux;
+use crate::control::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request};
 use crate::control::message::Problem;
-use crate::hosts::Process;
-use crate::hosts::bundle::Bundle;
-use crate::hosts::install::Installation;
-use crate::hosts::mux::Mux;
-use crate::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request};
-use crate::report::{self, Code, Failure};
 use crate::spawn::spawn_blocking;
+use crate::util::report::{self, Code, Failure};
 
 /// Serve the requests of -H on standard input and output
 #[derive(clap::Args)]
@@ -35,7 +35,7 @@ pub struct Args {}
 
 /// Runs the command until its input ends.
 pub fn run(_: &Args) -> ExitCode {
-    report::end(crate::hosts::runtime().and_then(|runtime| {
+    report::end(crate::control::hosts::runtime().and_then(|runtime| {
         let served = runtime.block_on(serve());
         // A survey may still be waiting for a daemon that hangs.
         runtime.shutdown_timeout(Duration::from_secs(1));

@@ -9,14 +9,14 @@ use tokio::net::unix::pipe;
 use tokio::task::JoinSet;
 
 use super::site::{Running, Site, Surveyed, exit_code, hint_for, prefixed, with_host};
+use crate::control::hosts::link::Link;
+use crate::control::hosts::protocol::Request;
 use crate::control::message::Problem;
-use crate::hosts::link::Link;
-use crate::hosts::protocol::Request;
 use crate::os::signal_pipe::SignalPipe;
 use crate::record::format::printable;
-use crate::report::Code;
 use crate::spawn::boxed;
 use crate::ui::style::{Colour, Style};
+use crate::util::report::Code;
 
 /// One request to one host.
 pub(super) struct Step {

@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code};
+use crate::control::hosts::protocol::{Request, Survey};
 use crate::control::message::{Problem, Up};
-use crate::hosts::protocol::{Request, Survey};
 use crate::record::condition::Condition;
-use crate::report::{self, Code, Failure};
 use crate::ui::page::clause;
-use crate::values::quantities;
+use crate::util::report::{self, Code, Failure};
+use crate::util::values::quantities;
 
 /// The least time between two attempts while a host is unreachable or a failover group runs nowhere.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

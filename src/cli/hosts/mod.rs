@@ -18,10 +18,10 @@ use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches};
 
+use crate::control::hosts::gateway::{Gateway, Mode};
 use crate::control::{client, target};
-use crate::hosts::gateway::{Gateway, Mode};
-use crate::report::{self, Failure};
-use crate::values::quantities;
+use crate::util::report::{self, Failure};
+use crate::util::values::quantities;
 use invocation::Invocation;
 use site::Site;
 
@@ -109,7 +109,7 @@ pub(super) fn intercept(matches: &ArgMatches) -> Next {
 fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {
     let site = Site::new(invocation, matches)?;
     let name = site.invocation.command.as_str();
-    let runtime = crate::hosts::runtime()?;
+    let runtime = crate::control::hosts::runtime()?;
     if CONSOLES.contains(&name) || SESSIONS.contains(&name) {
         let mode = if CONSOLES.contains(&name) { Mode::Renamed } else { Mode::Raw };
         let hosts = match mode {

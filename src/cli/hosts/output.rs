@@ -9,18 +9,18 @@ use tokio::sync::mpsc;
 
 use super::invocation::Invocation;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code, with_host};
-use crate::cli::{events, logs};
+use crate::cli::inspect::{events, logs};
+use crate::control::hosts::protocol::Request;
 use crate::control::message::Problem;
-use crate::hosts::protocol::Request;
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::printable;
 use crate::record::incidents::{DEFAULT_COUNT, Incidents};
-use crate::report::{self, Code, Failure};
 use crate::sort::StableSort;
 use crate::spawn::spawn;
 use crate::ui::incidents;
 use crate::ui::style::Style;
+use crate::util::report::{self, Code, Failure};
 
 /// With `--follow`, the lines that arrive within this time are sorted together.
 const BATCH_TIME: Duration = Duration::from_millis(100);

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, HashSet};
 use super::change::{Change, Step};
 use super::invocation::Invocation;
 use super::site::{Site, Surveyed, includes_node};
+use crate::control::hosts::order::{Levels, Unit};
+use crate::control::hosts::protocol::{Group, Query, Request, Survey, tree_of};
 use crate::control::message::Problem;
-use crate::hosts::order::{Levels, Unit};
-use crate::hosts::protocol::{Group, Query, Request, Survey, tree_of};
-use crate::report::{Code, Failure};
 use crate::sort::StableSort;
+use crate::util::report::{Code, Failure};
 
 /// The plan names at most this many paths of a step.
 const MAX_NAMED: usize = 4;

@@ -11,18 +11,18 @@ use tokio::io::{BufReader, DuplexStream};
 use tokio::sync::Semaphore;
 
 use super::invocation::Invocation;
+use crate::control::hosts::link::{Link, Transport};
+use crate::control::hosts::names::{self, is_node};
+use crate::control::hosts::protocol::{self, Command, Group, Output, Query, Request, Survey};
 use crate::control::message::Problem;
 use crate::daemon::trees::cannot_read_settings;
-use crate::hosts::link::{Link, Transport};
-use crate::hosts::names::{self, is_node};
-use crate::hosts::protocol::{self, Command, Group, Output, Query, Request, Survey};
 use crate::record::format::printable;
-use crate::report::{Code, Failure, print_stderr};
 use crate::settings::hosts::{Groups, check_host_name};
 use crate::settings::{self, Sources};
 use crate::spawn::spawn;
 use crate::tree::Options;
 use crate::ui::style::Style;
+use crate::util::report::{Code, Failure, print_stderr};
 
 /// A command and the hosts that it was given.
 pub(super) struct Site {

@@ -7,16 +7,16 @@ use serde_json::{Value, json};
 
 use super::output;
 use super::site::{Site, Surveyed, exit_code, hint_for};
-use crate::hosts::link::longer_delay;
-use crate::hosts::protocol::Query;
+use crate::control::hosts::link::longer_delay;
+use crate::control::hosts::protocol::Query;
 use crate::record::condition::{Condition, Verdict};
 use crate::record::format::{is_within, printable};
-use crate::report::{self, Code, Failure};
 use crate::sort::StableSort;
 use crate::spawn::spawn;
-use crate::sync::Locked;
 use crate::ui::page::colour;
 use crate::ui::style::{Colour, Style, redraw};
+use crate::util::report::{self, Code, Failure};
+use crate::util::sync::Locked;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 

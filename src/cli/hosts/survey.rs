@@ -3,19 +3,19 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::cli::selection::Selection;
+use crate::cli::control::selection::Selection;
 use crate::control::client::Client;
 use crate::control::cluster::condition::ClusterReport;
+use crate::control::hosts::protocol::{Group, Match, Query, Survey, tree_of};
 use crate::control::message::Problem;
 use crate::control::offline;
 use crate::control::target::{self, Target, invalid_response};
-use crate::hosts::protocol::{Group, Match, Query, Survey, tree_of};
 use crate::record::condition::{Condition, Count, Report, Status, Verdict};
 use crate::record::format::is_within;
-use crate::report::Code;
 use crate::runtime::view::Kind;
 use crate::tree::Options;
 use crate::ui::page::clause;
+use crate::util::report::Code;
 
 pub(super) fn survey(query: &Query) -> Survey {
     let mut survey = Survey { host: Options::of_this_process().host, ..Survey::default() };

@@ -14,7 +14,7 @@ pub use crate::alert::Settings;
 use crate::alert::{Alerter, REPEAT_AFTER};
 use crate::os::{Os, clock};
 use crate::spawn::spawn;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// An etcd outage that is shorter than this, such as a leader election, causes no alert.
 const MIN_OUTAGE: Duration = Duration::from_secs(5);

@@ -30,12 +30,12 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, span};
 use crate::record::kinds::FactKind;
-use crate::report::Code;
 use crate::runtime::apply::{Forecast, Refused, Reload, Wanted};
 use crate::runtime::set::Set;
 use crate::runtime::{Who, apply_first};
 use crate::spawn::spawn;
-use crate::values::quantities::duration;
+use crate::util::report::Code;
+use crate::util::values::quantities::duration;
 use outcome::{ApplyExpectations, Progress};
 
 /// How often the state of the services is checked.
@@ -509,7 +509,7 @@ fn is_digest(text: &str) -> bool {
     text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-fn problem_for_saving(failure: crate::report::Failure) -> Problem {
+fn problem_for_saving(failure: crate::util::report::Failure) -> Problem {
     Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) }
 }
 

@@ -24,7 +24,7 @@ use crate::os::clock;
 use crate::record::Who;
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
-use crate::report::Code;
+use crate::util::report::Code;
 use condition::ClusterReport;
 use sheet::{Foretold, Sheet};
 

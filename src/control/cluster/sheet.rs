@@ -10,8 +10,8 @@ use woodward_engine::cluster::{Absence, Fenced, Fencing, Foreseen, Group, Key, N
 
 use crate::cluster::looks::Look;
 use crate::cluster::messages;
+use crate::cluster::store::Seat;
 use crate::sort::StableSort;
-use crate::store::Seat;
 
 /// The cluster status as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -10,8 +10,8 @@ use std::iter::successors;
 use super::super::message::Problem;
 use super::super::waiting::{Blocker, RowIndex, describe, is_in_transition};
 use crate::record::format::{is_within, parent};
-use crate::report::Code;
 use crate::runtime::view::{Kind, Row, State, View};
+use crate::util::report::Code;
 
 /// The children that have to come up for a `start` or `restart` to succeed.
 pub(super) struct StartGuarantee {

@@ -27,11 +27,11 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::parent;
 use crate::record::kinds::FactKind;
-use crate::report::{Code, Failure};
 use crate::runtime::view::State;
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::spawn::spawn;
-use crate::values::quantities::{duration, signal};
+use crate::util::report::{Code, Failure};
+use crate::util::values::quantities::{duration, signal};
 
 /// How often the view is checked while a request waits for its outcome.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -9,7 +9,7 @@ use crate::control::params::Params;
 use crate::plan::accounts;
 use crate::record::Who;
 use crate::record::format::printable;
-use crate::report::Code;
+use crate::util::report::Code;
 
 /// The process at the other end of a connection.
 #[derive(Clone, Debug)]

@@ -12,8 +12,8 @@ use crate::control::message::{Daemon, Found, Problem, Up};
 use crate::control::params::Params;
 use crate::control::resolve;
 use crate::record::format::is_within;
-use crate::report::Code;
 use crate::settings::Setting;
+use crate::util::report::Code;
 
 /// Returns all full paths that `asked` matches. This includes children that are planned but do not currently
 /// exist, such as a temporary child that has exited.
@@ -65,7 +65,7 @@ pub(in crate::control) async fn about<H: DaemonApi>(
     params.finish()?;
     let answer = Daemon {
         woodward: env!("CARGO_PKG_VERSION").to_owned(),
-        commit: crate::version::commit().map(str::to_owned),
+        commit: crate::util::version::commit().map(str::to_owned),
         pid: std::process::id(),
         host: short_host_name(),
         started: server.daemon.view().started.clone(),

@@ -12,7 +12,7 @@ use super::router::streaming_body;
 use crate::control::message::Problem;
 #[cfg(not(feature = "full"))]
 use crate::control::small::Body::Stream as streaming_body;
-use crate::report::Code;
+use crate::util::report::Code;
 
 pub(crate) type Response = http::Response<Body>;
 

@@ -27,8 +27,8 @@ use crate::control::{
     apply, chaos, cluster, commands, follow, impact, incidents, request_size, show, shutdown, stream,
     test_alert, upgrade, uptime, usage,
 };
-use crate::report::Code;
 use crate::spawn::spawn;
+use crate::util::report::Code;
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve<H: DaemonApi>(

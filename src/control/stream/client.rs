@@ -19,8 +19,8 @@ use crate::control::client::with_requester;
 use crate::control::message::Problem;
 use crate::os::clock;
 use crate::os::terminal::WindowSize;
-use crate::report::{Code, Failure, print_stderr, print_stderr_raw};
 use crate::runtime::{AttachMode, ClientTerminal, ShownOutput};
+use crate::util::report::{Code, Failure, print_stderr, print_stderr_raw};
 
 /// The key that detaches, which is Ctrl-].
 const DETACH: u8 = 0x1d;

@@ -6,9 +6,9 @@ use crate::control::api::DaemonApi;
 use crate::control::message::Problem;
 use crate::control::params::Params;
 use crate::control::server::{Peer, ServerState, resolve_one};
-use crate::report::Code;
 #[cfg(feature = "full")]
 use crate::spawn::spawn;
+use crate::util::report::Code;
 
 /// Checks a request. `upgrade` is the value of its `Upgrade` header.
 fn accept<H: DaemonApi>(

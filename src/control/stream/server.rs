@@ -16,8 +16,8 @@ use super::frame::{self, Frame};
 use super::{AttachRequest, ExecRequest, INPUT_WINDOW};
 use crate::control::message::Problem;
 use crate::os::terminal::{Nonblocking, WindowSize};
-use crate::report::{Code, Failure};
 use crate::runtime::{AttachMode, Attachment, ConsoleEvent, Execution, Handle, Streams, Who};
+use crate::util::report::{Code, Failure};
 
 /// How long a client has to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ use super::super::{Asked, dotenv, interpolation, normalize};
 use super::merge;
 use super::report::Report;
 use super::yaml::{self, Node as Yaml, Place, Value};
-use crate::input::limits::{ERRORS, NESTING};
+use crate::util::input::limits::{ERRORS, NESTING};
 
 /// The file names that Compose finds by default.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];

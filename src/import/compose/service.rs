@@ -6,7 +6,7 @@ use super::super::{NO_AUTOSTART_NOTE, disable_autostart};
 use super::yaml::Node as Yaml;
 use super::{Project, words};
 use crate::tree::write::{Node, list, string, table};
-use crate::values::{durations, quantities};
+use crate::util::values::{durations, quantities};
 
 /// The keys of `deploy` that only Docker Swarm uses.
 const SWARM_KEYS: [&str; 6] =

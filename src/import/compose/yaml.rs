@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use granit_parser::{Event, Parser, ScalarStyle};
 
-use crate::input::limits::{Exceeded, TOTAL_FILE_SIZE, YAML_NESTING, YAML_NODES};
+use crate::util::input::limits::{Exceeded, TOTAL_FILE_SIZE, YAML_NESTING, YAML_NODES};
 
 /// A position in one of the files of a project.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use super::values::{Names, is_one_variable, parse_size};
 use crate::import::ini::Section;
 use crate::import::{VARIABLE_OPEN, variable};
 use crate::tree::write::{Node, string, table};
-use crate::values::quantities;
+use crate::util::values::quantities;
 
 /// Where supervisord writes one output stream of a program.
 #[derive(Clone, Debug, PartialEq)]

@@ -8,7 +8,7 @@ use crate::import::ini::{IniValue, Section};
 use crate::import::{NO_AUTOSTART_NOTE, disable_autostart};
 use crate::plan::command_line::split_plain;
 use crate::tree::write::{Node, id, list, string, table};
-use crate::values::quantities;
+use crate::util::values::quantities;
 
 /// The values of `startretries` and `startsecs`.
 #[derive(Clone, Copy, PartialEq)]

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Importer;
 use crate::import::ini::{IniValue, Section};
 use crate::import::{Remark, abbreviate};
-use crate::input::limits::ERRORS;
+use crate::util::input::limits::ERRORS;
 
 /// The keys that supervisord 4.3 reads, for the kinds of section that are converted.
 const SUPERVISORD_KEYS: &[(&str, &str)] = &[

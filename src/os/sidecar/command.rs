@@ -177,7 +177,7 @@ mod tests {
         let command = ["sh", "-c", "sleep 30 & echo $!"].map(str::to_owned);
         let said = output(&command).await.expect("it has succeeded");
         let left = said.trim().parse().expect("a number");
-        assert!(!crate::os::process_tree::is_zombie(left), "it has ended meanwhile");
+        assert!(!crate::os::process::process_tree::is_zombie(left), "it has ended meanwhile");
         let _ = nix::sys::signal::kill(Pid::from_raw(left), Signal::SIGKILL);
     }
 

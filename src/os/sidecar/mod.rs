@@ -34,7 +34,7 @@ use nix::unistd::{ForkResult, fork, pipe2, setsid};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-pub use super::cgroup::delegation::{child_of, clear_v1, has_guests, kill_with, lend, lent};
+pub use super::cgroups::cgroup::delegation::{child_of, clear_v1, has_guests, kill_with, lend, lent};
 pub use command::{Running, asked, output, run};
 pub use forward::{Passing, State};
 /// The names that these functions had in version 0.1.
@@ -169,7 +169,7 @@ impl Process {
 
     /// Opens a process by PID. Fails with `ESRCH` if it does not exist.
     pub fn open(pid: i32) -> io::Result<Process> {
-        Ok(Process { pid, pidfd: super::process_tree::pidfd(pid)? })
+        Ok(Process { pid, pidfd: super::process::process_tree::pidfd(pid)? })
     }
 
     /// Returns the PID.
@@ -204,7 +204,7 @@ impl Process {
 
 /// Returns the children of a process's main thread.
 pub fn children(pid: i32) -> Vec<i32> {
-    super::process_tree::children(pid)
+    super::process::process_tree::children(pid)
 }
 
 /// The service manager that listens on `$NOTIFY_SOCKET`, usually systemd.
@@ -281,6 +281,6 @@ pub fn drained(timeout: Duration) {
 
 /// Returns the systemd service that this process belongs to, according to its cgroup.
 pub fn own_unit() -> Option<String> {
-    let group = super::cgroup::group_of("self")?;
+    let group = super::cgroups::cgroup::group_of("self")?;
     group.rsplit('/').find(|name| name.ends_with(".service")).map(str::to_owned)
 }

@@ -21,7 +21,7 @@
 use std::os::fd::RawFd;
 
 use super::{StageError, check};
-use crate::os::process_tree::read_proc_file;
+use crate::os::process::process_tree::read_proc_file;
 
 /// The process name of the two wrappers. They are skipped when a signal is sent to all processes of a
 /// generation.

@@ -32,10 +32,10 @@ use tokio::io::AsyncReadExt;
 use woodward_keeper::image::{Image, Step};
 use woodward_keeper::rights::{Mounting, capable, mounting};
 
-use super::program::{self, StartDetails};
+use super::process::program::{self, StartDetails};
 use super::{Program, SpawnError};
 use crate::plan::Bound;
-use crate::values::encoding;
+use crate::util::values::encoding;
 
 pub use enter::enter;
 pub use isolate::handles;

@@ -99,7 +99,7 @@ async fn a_long_line_stays_whole_across_a_daemon_crash() {
         let mut service = bed.service("a", None, log_file.clone());
         service.write_all(b"first\n").expect("written");
         service.write_all(&[b'x'; LONG]).expect("written");
-        let there = || std::fs::read(bed.log()).is_ok_and(|text| text.len() > 2 * stream::MAX_LINE);
+        let there = || std::fs::read(bed.log()).is_ok_and(|text| text.len() > 2 * output::stream::MAX_LINE);
         wait_until("some of it is in the file", there).await;
         bed.record = open_record(bed.dir.path(), false);
         let _stream = bed.stream("a", None, log_file);
@@ -123,7 +123,7 @@ async fn services_that_share_a_file_share_its_rotation() {
         }
     }
     closed(&bed.record).await;
-    let files = rotated_files::files(&bed.log());
+    let files = files::rotated_files::files(&bed.log());
     assert!(files.len() > 5 && files.iter().all(|file| file.metadata().expect("a file").len() <= 1000));
     let text: String = files.iter().map(|file| std::fs::read_to_string(file).expect("a file")).collect();
     for (name, _) in &services {

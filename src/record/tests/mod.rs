@@ -70,7 +70,7 @@ impl Fixture {
 
     async fn file(&self) -> String {
         closed(&self.record).await;
-        let files = rotated_files::files(&self.dir.path().join("logs/a.log"));
+        let files = files::rotated_files::files(&self.dir.path().join("logs/a.log"));
         files.iter().map(|file| std::fs::read_to_string(file).expect("a file")).collect()
     }
 
@@ -482,7 +482,7 @@ async fn a_hung_disk_does_not_delay_other_disks() {
         child.write_all(text.as_bytes()).expect("written");
     };
     let source = hangs.source.as_ref().expect("captured");
-    let [stream::Sink::File(share, _)] = source.sinks.as_slice() else { panic!("it goes to a file") };
+    let [output::stream::Sink::File(share, _)] = source.sinks.as_slice() else { panic!("it goes to a file") };
     let disk = share.log.hang();
     write(&hangs, "one\n");
     write(&lives, "two\n");

@@ -23,10 +23,10 @@ use woodward_engine::{Reply, Verb};
 use super::inbox::{ApplyStep, Input};
 use super::set::{self, Set};
 use super::{Handle, Who, apply_first, command, values};
-use crate::atomic_file;
-use crate::input::{READ_TIMEOUT, hang};
 use crate::spawn::{spawn, spawn_blocking};
 use crate::tree::{self, Options};
+use crate::util::atomic_file;
+use crate::util::input::{READ_TIMEOUT, hang};
 use proposal::source_of;
 pub(super) use proposal::{Proposal, Purpose, TreeChange};
 pub(super) use result::ApplyResponse;
@@ -324,7 +324,7 @@ impl Handle {
         }
         for plan in due {
             let done = command::run_all(&self.os, "+before_apply", &plan.before_apply, HOOK_TIMEOUT).await;
-            let hide = |text: String| crate::secrets::hide(&plan.secrets, &text);
+            let hide = |text: String| crate::util::secrets::hide(&plan.secrets, &text);
             done.map_err(|(command, why)| Refused::Hook {
                 tree: plan.tree.id.to_string(),
                 command: hide(command),

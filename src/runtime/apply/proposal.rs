@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{Refused, Wanted};
-use crate::diagnostic::Severity;
 use crate::plan::{Plan, diff, sockets};
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::saved::{Saved, overlay};
 use crate::runtime::set::{self, Set};
 use crate::tree::{self, Options, WrittenKey};
+use crate::util::diagnostic::Severity;
 
 /// A tree that has been read and validated, and is ready to be applied.
 #[derive(Clone)]

@@ -24,7 +24,7 @@ use tokio::sync::broadcast;
 
 use super::operator::Operator;
 use crate::os::terminal::WindowSize;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 use screen::Screen;
 pub(crate) use screen::ShownOutput;
 pub(super) use terminal::OpenTerminal;

@@ -10,11 +10,11 @@ use super::lines::Lines;
 use super::scanner::Scanner;
 use super::typed::{Typed, TypedLine};
 use super::{Console, ConsoleEvent, Operator};
-use crate::input::hang::Task;
 use crate::os::terminal::{Nonblocking, Pty};
 use crate::record::Stream;
 use crate::spawn::spawn;
-use crate::sync::Locked;
+use crate::util::input::hang::Task;
+use crate::util::sync::Locked;
 
 /// The number of bytes that are read at once.
 const PIECE: usize = 16 << 10;

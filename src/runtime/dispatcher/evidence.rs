@@ -11,8 +11,8 @@ use super::reporting::secrets;
 use crate::os::{clock, core_dump};
 use crate::record::fact::FactLine;
 use crate::record::format::span;
-use crate::secrets::hide;
 use crate::spawn::spawn;
+use crate::util::secrets::hide;
 
 /// How long a process may take to exit after SIGKILL before the engine reports it as stuck.
 const KILL_TIME: Duration = Duration::from_secs(1);

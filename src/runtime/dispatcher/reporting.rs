@@ -15,7 +15,7 @@ use crate::record::fact::{Extras, FactContext, FactLine};
 use crate::record::format::is_within;
 use crate::record::kinds::FactKind;
 use crate::runtime::running_plan::RunningPlan;
-use crate::secrets::hide;
+use crate::util::secrets::hide;
 
 /// A fact from the engine that has not been formatted yet, with the time at which it happened.
 pub(super) struct PendingFact {

@@ -27,7 +27,7 @@ use woodward_engine::effect::TreeEnd;
 use super::inbox::Input;
 use super::jobs::claims::Claims;
 use super::{Handle, Who};
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// The fencing token that is passed to the services of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]

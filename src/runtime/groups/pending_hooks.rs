@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::atomic_file;
-use crate::values::fnv1a;
+use crate::util::atomic_file;
+use crate::util::values::fnv1a;
 
 /// The hooks that one service has not run yet.
 #[derive(Debug, Serialize, Deserialize)]

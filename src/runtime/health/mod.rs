@@ -36,9 +36,9 @@ use crate::os::clock;
 use crate::plan::{Check, Health};
 use crate::record::fact;
 use crate::record::format::rfc3339;
-use crate::secrets::hide;
 use crate::sort::StableSort;
 use crate::spawn::spawn;
+use crate::util::secrets::hide;
 use schedule::Schedule;
 use watch::{StepContext, Watch, WatchAction};
 

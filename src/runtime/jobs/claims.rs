@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
+use crate::plan::schedule::Schedule;
+use crate::plan::schedule::ledger::{Availability, Ledger};
 use crate::runtime::inbox::Inbox;
-use crate::schedule::Schedule;
-use crate::schedule::ledger::{Availability, Ledger};
 use crate::spawn::spawn;
 
 /// The future result of a request to the store. The error is a clause for an event.

@@ -1,6 +1,6 @@
 //! Keeps the state of scheduled jobs, and tells the dispatcher when to run them.
 //!
-//! The due times come from [`crate::schedule`], and the engine says whether a job can start. This module adds the
+//! The due times come from [`crate::plan::schedule`], and the engine says whether a job can start. This module adds the
 //! clock, the saved progress ([`saved`]) and the claims of a failover group ([`claims`]).
 
 pub(crate) mod claims;
@@ -19,11 +19,11 @@ use super::groups::{Groups, root};
 use super::inbox::Inbox;
 use super::running_plan::RunningPlan;
 use super::view::{JOB_FAILED, JOB_MISSED, JOB_SCHEDULE, State};
+use crate::plan::schedule::Schedule;
+use crate::plan::schedule::ledger::{Availability, Decision, Ledger};
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
-use crate::schedule::Schedule;
-use crate::schedule::ledger::{Availability, Decision, Ledger};
 use claims::SharedProgress;
 use saved::{JobFiles, SavedJob};
 
@@ -324,7 +324,8 @@ impl Job {
         };
         let (kind, due, text) = match decision {
             Decision::Run(due) if seconds(now) > due + 1 => {
-                let late = crate::values::durations::show(Duration::from_secs(seconds(now).abs_diff(*due)));
+                let late =
+                    crate::util::values::durations::show(Duration::from_secs(seconds(now).abs_diff(*due)));
                 ("job_due", due, format!("starting {}, {late} late", runs(*due, *due)))
             }
             Decision::Run(due) => ("job_due", due, format!("starting {}", runs(*due, *due))),

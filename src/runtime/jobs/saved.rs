@@ -12,12 +12,12 @@ use std::sync::{Arc, Mutex};
 use serde::{Deserialize, Serialize};
 
 use crate::os::clock;
+use crate::plan::schedule::ledger::Ledger;
+use crate::plan::schedule::stable_hash;
 use crate::record::Record;
 use crate::record::fact::FactLine;
-use crate::schedule::ledger::Ledger;
-use crate::schedule::stable_hash;
 use crate::spawn::spawn_blocking;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// What is remembered about a job.
 #[derive(Default, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ impl JobFiles {
 
     pub(super) fn read(&self, path: &str) -> Option<SavedJob> {
         [&self.run, &self.history].into_iter().flatten().find_map(|directory| {
-            serde_json::from_slice(&crate::input::read(&file(directory, path)).ok()?).ok()
+            serde_json::from_slice(&crate::util::input::read(&file(directory, path)).ok()?).ok()
         })
     }
 

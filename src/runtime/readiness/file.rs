@@ -19,7 +19,7 @@ use super::NotReady;
 use crate::os::clock;
 use crate::record::format::about;
 use crate::spawn::spawn_blocking;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// How many bytes at the start of a file are searched for the text.
 const MAX_SEARCHED: u64 = 16 << 20;

@@ -10,8 +10,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{NotReady, net};
 use crate::plan::probe_options::HttpOptions;
-use crate::secrets::is_secret_header;
 use crate::spawn::spawn;
+use crate::util::secrets::is_secret_header;
 
 /// The longest response head that is read.
 const MAX_HEAD: usize = 32 << 10;

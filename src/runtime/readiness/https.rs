@@ -15,7 +15,7 @@ use crate::net::tls::real::describe_handshake_error;
 use crate::net::tls::{Files, Tls};
 use crate::plan::probe_options::HttpOptions;
 use crate::spawn::spawn_blocking;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 
 /// A client, or `None` until its CAs have been read. The lock is held while they are read for the first time.
 type Slot = Arc<tokio::sync::Mutex<Option<Arc<Reloadable<Tls>>>>>;

@@ -9,8 +9,8 @@ use tokio::io::AsyncReadExt;
 use tokio::net::{TcpStream, UnixStream};
 
 use super::NotReady;
-use crate::input::hang;
 use crate::os::container::{Wrapped, wrapped_by};
+use crate::util::input::hang;
 
 /// Succeeds if a TCP connection to `host:port` is accepted.
 pub(crate) async fn tcp(address: &str) -> Result<(), NotReady> {

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
 use super::Decisions;
-use crate::atomic_file;
-use crate::input::{self, READ_TIMEOUT, hang};
-use crate::report::{Code, Failure};
+use crate::util::atomic_file;
+use crate::util::input::{self, READ_TIMEOUT, hang};
+use crate::util::report::{Code, Failure};
 
 const SUFFIX: &str = ".saved.json";
 pub(super) const HINT: &str = "set state_directory to a writable directory on a disk, and restart woodward";

@@ -24,13 +24,13 @@ use super::groups::root;
 use super::inbox::Input;
 use super::view::State;
 use super::{Closed, Handle, Who};
-use crate::atomic_file;
 use crate::os::clock;
 use crate::record::condition::{SAVED, STOPPED_BY};
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
-use crate::report::{Code, Failure};
-use crate::secrets::hide_value;
+use crate::util::atomic_file;
+use crate::util::report::{Code, Failure};
+use crate::util::secrets::hide_value;
 
 /// The name of the copy in the run state.
 const COPY: &str = "saved.json";

@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, variables};
 use crate::os::clock;
 use crate::record::fact::FactLine;
-use crate::report::Failure;
 use crate::runtime::applied::Source;
 use crate::runtime::apply::{Purpose, Refused, Reload};
 use crate::runtime::inbox::Input;
 use crate::runtime::{Handle, Who};
+use crate::util::report::Failure;
 
 /// The pause between two attempts to read a group's decisions.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -39,9 +39,9 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use tokio::task::AbortHandle;
 use woodward_engine::Time;
 
-use crate::atomic_file;
 use crate::os::{clock, run_state};
 use crate::spawn::spawn;
+use crate::util::atomic_file;
 pub(super) use records::{LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath};
 
 /// The capacity that the write buffer keeps between records, in bytes.

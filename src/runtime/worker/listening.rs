@@ -22,10 +22,10 @@ use woodward_engine::{Exit, Time};
 use super::WorkerEvent;
 use super::commands::ExtraVariables;
 use super::state::{Goal, Outcome, Step, WorkerState};
-use crate::input::hang::{self, Task};
 use crate::os::{SpawnError, clock, held_sockets};
 use crate::plan::sockets::FIRST;
 use crate::spawn::spawn;
+use crate::util::input::hang::{self, Task};
 
 /// A normal exit within this time of the start is reported to the supervisor if a client is still waiting.
 const MIN_RUN_TIME: Duration = Duration::from_secs(1);

@@ -23,7 +23,7 @@ use crate::runtime::readiness::{
 };
 use crate::runtime::task::CHECK_PREFIX;
 use crate::spawn::spawn;
-use crate::values::durations;
+use crate::util::values::durations;
 
 /// Starts a task that waits for the readiness condition and reports to the worker. Returns `None` for
 /// `notify`, which needs no task.

@@ -2,11 +2,11 @@
 //! when and why.
 
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
+use crate::cluster::store::etcd::{is_full, is_locked};
 use crate::control::cluster::condition::{ClusterReport, is_retired};
 use crate::control::cluster::sheet::{self, Away, Node, Part, Seen, Sheet, Word};
 use crate::record::condition::Condition;
-use crate::store::etcd::{is_full, is_locked};
-use crate::values::durations::{compact, tenths};
+use crate::util::values::durations::{compact, tenths};
 
 /// The layout of a row: the start of the second column, the end of the third, and the start of the last.
 const SECOND_COLUMN_START: usize = 18;

@@ -12,7 +12,7 @@ use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
 use crate::record::condition::{Condition, Conditions, Count, STOPPED_BY, Status};
 use crate::record::format::{self, is_within, leaf, span};
 use crate::runtime::view::{Held, Kind, Row, State};
-use crate::values::durations::{compact, remaining};
+use crate::util::values::durations::{compact, remaining};
 
 /// The position at which the `pid` column ends.
 const PID_END: usize = 35;

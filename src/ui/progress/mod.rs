@@ -6,10 +6,10 @@ use crate::record::fact::FactLine;
 use crate::record::format::printable;
 use crate::record::format::{self, about, leaf, parent};
 use crate::record::kinds::FactKind;
-use crate::report::{Code, Failure};
 use crate::runtime::view::{Row, State};
 use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
+use crate::util::report::{Code, Failure};
 use std::collections::HashMap;
 
 /// Formats the daemon's progress messages as text, with one line for each start or stop.

@@ -17,8 +17,8 @@ use crate::control::offline;
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
 use crate::record::condition::{Report, Status};
-use crate::report::Code;
 use crate::spawn::spawn;
+use crate::util::report::Code;
 
 /// A daemon's status and usage, and the time of the response in microseconds.
 type PollResult = Result<(Report, Vec<ChildUsage>, u64), Problem>;

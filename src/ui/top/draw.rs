@@ -13,7 +13,7 @@ use crate::record::format::{from_rfc3339, line_clock, printable};
 use crate::runtime::view::Kind;
 use crate::ui::page;
 use crate::ui::style::{self, Colour};
-use crate::values::durations::compact;
+use crate::util::values::durations::compact;
 
 /// The most problems that are repeated below a table that does not show them.
 const MAX_PINNED: usize = 3;

@@ -34,7 +34,7 @@ use crate::control::message::Problem;
 use crate::control::places::Host;
 use crate::control::target::{self, Target};
 use crate::record::Line;
-use crate::report::{Code, Failure};
+use crate::util::report::{Code, Failure};
 
 /// The time between two polls of the daemons.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);

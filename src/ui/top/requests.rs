@@ -12,9 +12,9 @@ use crate::record::Line;
 use crate::record::format::{is_within, parent};
 use crate::record::incidents::Incidents;
 use crate::record::why::Why;
-use crate::report::Code;
 use crate::ui::incidents;
 use crate::ui::style::Style;
+use crate::util::report::Code;
 
 /// The number of lines that are fetched for the log pane.
 const LOG_LINES: usize = 100;

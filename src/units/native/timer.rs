@@ -10,7 +10,7 @@ use woodward_engine::spec::{Order, Worker};
 use super::layout::{Layout, NodeIndex};
 use super::{common, log_files, order, worker};
 use crate::plan::WorkerPlan;
-use crate::schedule::{DEFAULT_LATE, Overlap, Schedule, Times};
+use crate::plan::schedule::{DEFAULT_LATE, Overlap, Schedule, Times};
 use crate::units::{self, Deviates, Deviation, Options, Rendering, Section, Unit, escape};
 
 /// The first release of systemd that can skip a due time while the service runs.

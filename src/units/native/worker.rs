@@ -11,7 +11,7 @@
 use woodward_engine::spec::{Child, Restart, Shutdown, Status, Worker};
 
 use crate::units::{Section, Unit};
-use crate::values::quantities;
+use crate::util::values::quantities;
 
 /// The signals that systemd treats as a clean exit: SIGHUP, SIGINT, SIGPIPE and SIGTERM.
 pub const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];

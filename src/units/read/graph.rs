@@ -10,7 +10,7 @@ use super::host::Host;
 use super::load::{Loaded, SearchPath};
 use super::text::Assignment;
 use super::values::{self, INFINITY};
-use crate::diagnostic::{Diagnostic, Severity};
+use crate::util::diagnostic::{Diagnostic, Severity};
 
 /// A set of units and the dependencies between them.
 #[derive(Debug)]

@@ -8,8 +8,8 @@ use std::sync::LazyLock;
 
 use super::super::release::Release;
 use super::text::Assignment;
-use crate::diagnostic::{Diagnostic, Severity};
-use crate::values::nearest;
+use crate::util::diagnostic::{Diagnostic, Severity};
+use crate::util::values::nearest;
 
 /// The table's entry for one key.
 #[derive(Clone, Copy, Debug)]

@@ -11,8 +11,8 @@ use super::keys;
 use super::quoting::{self, Command, Escapes, Problem, Word};
 use super::specifiers::Name;
 use super::text::{self, Assignment};
-use crate::diagnostic::{Diagnostic, Severity};
 use crate::sort::StableSort;
+use crate::util::diagnostic::{Diagnostic, Severity};
 
 /// The contents of the unit directories, held in memory.
 #[derive(Clone, Debug, Default)]

@@ -8,7 +8,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::diagnostic::{Diagnostic, Place, Severity};
+use crate::util::diagnostic::{Diagnostic, Place, Severity};
 
 /// The characters that systemd treats as whitespace.
 pub const BLANKS: [char; 4] = [' ', '\t', '\n', '\r'];

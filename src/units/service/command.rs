@@ -25,7 +25,7 @@ use super::without_pipe;
 use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Probe, Reload, Stdin, background};
 use crate::units::{Deviation, Scope, escape, names, readiness};
-use crate::values::quantities::{SIGRTMIN, signal_name};
+use crate::util::values::quantities::{SIGRTMIN, signal_name};
 
 /// The `PATH` for woodward's own scripts, which must work regardless of the service's `PATH`.
 pub(super) const SCRIPT_PATH: &str = "PATH=/usr/sbin:/usr/bin:/sbin:/bin";

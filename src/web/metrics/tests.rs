@@ -1,7 +1,7 @@
 //! Tests the metrics text for given daemon responses.
 
 use super::*;
-use crate::report::Code;
+use crate::util::report::Code;
 
 fn responses(path: &str) -> Told {
     let row = serde_json::json!({

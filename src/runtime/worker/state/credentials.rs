@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::WorkerState;
-use crate::input::hang::{self, Task};
 use crate::os::SpawnError;
 use crate::os::credentials::{self, Secrets};
 use crate::plan::credentials::VARIABLE;
 use crate::spawn::spawn;
-use crate::values::encoding;
+use crate::util::input::hang::{self, Task};
+use crate::util::values::encoding;
 
 /// How far the credentials of a start have come.
 #[derive(Default)]

@@ -46,7 +46,7 @@ use crate::runtime::readiness::{ATTEMPT_TIMEOUT, FileStamp};
 use crate::runtime::running_plan::WorkerRef;
 use crate::runtime::task::{TaskHandle, Tasks};
 use crate::spawn::spawn;
-use crate::sync::Locked;
+use crate::util::sync::Locked;
 pub(in crate::runtime) use timeouts::ProbeStart;
 
 /// The services that all workers share.

@@ -11,7 +11,7 @@ use crate::record::format;
 use crate::runtime::console::OpenTerminal;
 use crate::runtime::worker::WorkerEvent;
 use crate::spawn::spawn;
-use crate::values::encoding;
+use crate::util::values::encoding;
 
 impl WorkerState {
     /// Creates the terminal for the next main process, and returns the process's end of it.

@@ -179,7 +179,7 @@ pub fn kill_signal(argv: &[String]) -> Option<String> {
         _ => return None,
     };
     let number = super::super::values::signal(name)?;
-    Some(crate::values::quantities::signal_name(number))
+    Some(crate::util::values::quantities::signal_name(number))
 }
 
 /// Splits `woodward ready ... -- COMMAND` into the command and the tree's readiness and health keys.

@@ -16,7 +16,7 @@ use super::{Found, Imported};
 use crate::sort::StableSort;
 use crate::tree::write::{Node, string, table};
 use crate::units::native::UP;
-use crate::values::durations::show;
+use crate::util::values::durations::show;
 
 /// Returns a unit's path in its tree, or `None` if woodward did not generate it.
 pub fn path(graph: &UnitGraph, at: usize) -> Option<String> {

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::text::Assignment;
 use super::super::{Loaded, keys};
 use super::Left;
-use crate::diagnostic::{Diagnostic, Severity};
 use crate::sort::StableSort;
 use crate::units::native::spelled::EDITED;
+use crate::util::diagnostic::{Diagnostic, Severity};
 
 /// The consumed keys of one unit, and what is reported about it.
 pub struct Ledger<'u> {

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::graph::UnitGraph;
 use super::lint::{self, Finding};
 use super::text::Assignment;
-use crate::diagnostic::Place;
+use crate::util::diagnostic::Place;
 
 use crate::tree::write::{self, Node, string, table};
 use group::{Group, Strategy};

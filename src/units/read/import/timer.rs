@@ -5,10 +5,10 @@ use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::ledger::{Ledger, no_equivalent};
 use super::{Left, relations};
-use crate::schedule::Calendar;
+use crate::plan::schedule::Calendar;
 use crate::sort::StableSort;
 use crate::tree::write::{list, string, table};
-use crate::values::durations::show;
+use crate::util::values::durations::show;
 
 /// The tree keys that a scheduled job cannot have.
 const NOT_FOR_JOBS: &[&str] = &[

@@ -270,7 +270,7 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
         let message = format!(
             "after {starts} crashes of {}{many} within {}, the dependent unit {} reaches its own start limit and stays down",
             graph.name(*to),
-            crate::values::durations::show(interval),
+            crate::util::values::durations::show(interval),
             graph.name(at)
         );
         findings.report(&LIMIT_USED_BY_DEPENDENCY, at, graph.at(edge, message));

@@ -19,8 +19,8 @@ use std::fmt;
 
 use super::graph::{Unit, UnitGraph};
 use super::text::Assignment;
-use crate::diagnostic::{Diagnostic, Severity};
 use crate::sort::StableSort;
+use crate::util::diagnostic::{Diagnostic, Severity};
 
 /// The severity of a pitfall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,8 +6,8 @@ use super::super::keys::{self, Wrong};
 use super::super::text::Assignment;
 use super::super::values;
 use super::{Findings, Level, Pitfall};
-use crate::diagnostic::Severity;
-use crate::values::nearest;
+use crate::util::diagnostic::Severity;
+use crate::util::values::nearest;
 
 const UNREADABLE: Pitfall = Pitfall {
     name: "unreadable",

@@ -6,7 +6,7 @@ use super::super::quoting::{self, Command, Dollar, Word};
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::{Findings, Level, Pitfall};
-use crate::diagnostic::Severity;
+use crate::util::diagnostic::Severity;
 
 const STOP_ZERO: Pitfall = Pitfall {
     name: "stop-timeout-zero",
@@ -421,6 +421,6 @@ fn check_specifiers(findings: &mut Findings<'_>, at: usize, a: &Assignment, word
     }
 }
 
-fn warning_at_word(a: &Assignment, word: &Word, message: String) -> crate::diagnostic::Diagnostic {
+fn warning_at_word(a: &Assignment, word: &Word, message: String) -> crate::util::diagnostic::Diagnostic {
     a.at_value(Severity::Warning, word.range.clone(), message)
 }

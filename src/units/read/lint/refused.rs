@@ -5,7 +5,7 @@ use super::super::specifiers::unescape;
 use super::super::text::Assignment;
 use super::super::values;
 use super::{Findings, Level, Pitfall};
-use crate::diagnostic::Severity;
+use crate::util::diagnostic::Severity;
 
 const REFUSED: Pitfall = Pitfall {
     name: "refused",

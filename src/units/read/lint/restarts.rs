@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::values::{self, INFINITY};
 use super::{Findings, Level, Pitfall};
-use crate::values::durations::show;
+use crate::util::values::durations::show;
 
 const LIMIT_AT_ONCE: Pitfall = Pitfall {
     name: "limit-at-once",

@@ -4,7 +4,7 @@
 use super::super::quoting::{Command, Word};
 use super::super::text::Assignment;
 use super::{Findings, Level, Pitfall};
-use crate::diagnostic::Severity;
+use crate::util::diagnostic::Severity;
 
 const SHELL_SYNTAX: Pitfall = Pitfall {
     name: "shell-syntax",

@@ -2,7 +2,7 @@
 
 use super::super::UnitGraph;
 use super::{Finding, Level, Pitfall};
-use crate::diagnostic::{Diagnostic, Place, Severity};
+use crate::util::diagnostic::{Diagnostic, Place, Severity};
 
 const REFUSES: Pitfall = Pitfall {
     name: "verifier",

@@ -19,8 +19,8 @@ use super::command::Variables;
 use super::ledger::{INVALID, Ledger, no_equivalent};
 use super::relations;
 use crate::tree::write::{string, table};
-use crate::values::durations::show;
-use crate::values::quantities::signal_name;
+use crate::util::values::durations::show;
+use crate::util::values::quantities::signal_name;
 
 /// The signals that systemd treats as a clean exit.
 pub const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];

@@ -11,8 +11,8 @@ use crate::units::read::graph::Service;
 use crate::units::read::quoting;
 use crate::units::read::values;
 use crate::units::service::without_pipe;
-use crate::values::durations::show;
-use crate::values::quantities::signal_name;
+use crate::util::values::durations::show;
+use crate::util::values::quantities::signal_name;
 
 /// The variables that are always set by someone else too. At start there is no way to tell whether an
 /// environment file set them, so they cannot be imported as defaults.

@@ -1,0 +1,94 @@
+//! `woodward forget`: deletes the history and run state of trees that are not running.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use crate::control::offline;
+use crate::control::places::Kept;
+use crate::control::resolve;
+use crate::control::target::{Target, host};
+use crate::util::report::{self, Code, Failure};
+
+/// Delete the history of a tree that is not running
+///
+/// This also deletes its last lines of output, and `status` no longer lists the
+/// tree. Log files named in its tree file are kept. The command refuses a tree
+/// that is running or still has processes.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Tree names, as shown by `woodward status`
+    #[arg(value_name = "TREE", required = true)]
+    trees: Vec<String>,
+    /// The directory that was given to `run --state`
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs the command. All trees are checked before any is deleted.
+pub fn run(args: Args) -> ExitCode {
+    report::end(forget(&args).map(|()| Code::Done))
+}
+
+fn forget(args: &Args) -> Result<(), Failure> {
+    let running: Vec<String> = match args.target.client() {
+        Ok(client) => client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect(),
+        Err(failure) if failure.code == Code::NoDaemon => Vec::new(),
+        Err(failure) => return Err(failure),
+    };
+    let kept = host().kept(args.state.as_deref());
+    let mut directories = Vec::new();
+    for asked in &args.trees {
+        let asked = asked.trim_matches('/');
+        let Some(of_it) = kept.get(asked) else {
+            let failure =
+                Failure::usage(format!("cannot forget {asked}: no tree of that name has a history"));
+            let has = |kept: &Kept| {
+                offline::read_events(kept).is_some_and(|all| all.iter().any(|fact| fact.path == asked))
+            };
+            if let Some((first, _)) = kept.iter().find(|(_, kept)| has(kept)) {
+                return Err(failure.hint(format!(
+                    "it shares its history with {first}; to delete both, run `woodward forget {first}`"
+                )));
+            }
+            return Err(match resolve::nearest(asked, kept.keys().map(String::as_str)) {
+                Some(near) => failure.hint(format!("did you mean {near}?")),
+                None => failure.hint("run `woodward status` to list the trees"),
+            });
+        };
+        let facts = offline::read_events(of_it).unwrap_or_default();
+        let runs = |id: &String| id == asked || facts.iter().any(|fact| fact.path == *id);
+        let served = of_it.run.as_deref().and_then(woodward_keeper::served).is_some();
+        if served || running.iter().any(runs) {
+            return Err(Failure::new(Code::Failed, format!("cannot forget {asked}: it is running"))
+                .hint(format!("woodward shutdown {asked}")));
+        }
+        if let Some(run) = &of_it.run
+            && let left @ 1.. = woodward_keeper::noted(run).len()
+        {
+            let (es, runs, them) = if left == 1 { ("", "is", "it") } else { ("es", "are", "them") };
+            let message = format!("cannot forget {asked}: {left} process{es} {runs} still running");
+            let state = args.state.as_ref().map(|state| format!(" --state {}", state.display()));
+            let sweep = format!("woodward sweep {asked}{}", state.unwrap_or_default());
+            return Err(Failure::new(Code::Failed, message).hint(format!(
+                "run `{sweep}` to stop {them}, or `woodward run FILE` to supervise {them} again"
+            )));
+        }
+        directories.push((asked, [&of_it.history, &of_it.run]));
+    }
+    for (asked, directories) in directories {
+        for directory in directories.into_iter().flatten() {
+            match std::fs::remove_dir_all(directory) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    let message = format!("cannot forget {asked}: {}: {error}", directory.display());
+                    return Err(Failure::new(Code::NotPermitted, message));
+                }
+                _ => {}
+            }
+        }
+        report::print(&format!("deleted the history of {asked}\n"));
+    }
+    Ok(())
+}

@@ -1,0 +1,246 @@
+//! Shared code for the commands that act on children: sends the request, prints progress and reports the
+//! outcome.
+
+use std::collections::{HashMap, HashSet};
+use std::iter::successors;
+use std::path::Path;
+use std::process::ExitCode;
+
+use http::Method;
+
+use super::selection::Selection;
+use crate::cli::deploy::cluster::refuse_on_standby;
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::message::{Problem, Shown, Step};
+use crate::control::target::{Target, invalid_response};
+use crate::control::waiting::describe;
+use crate::os::clock;
+use crate::record::format::{is_within, parent};
+use crate::runtime::apply::{Forecast, PathForecast, What};
+use crate::runtime::view::State;
+use crate::ui::progress::ProgressPrinter;
+use crate::ui::style::Style;
+use crate::ui::wait::{self, Timeout, WaitMonitor};
+use crate::util::report::{self, Code, Failure};
+
+/// The options shared by the commands that act on children.
+#[cfg_attr(feature = "full", derive(clap::Args))]
+pub struct RequestArgs {
+    /// The reason, shown in the status and the event log
+    #[cfg_attr(feature = "full", arg(short, long = "message", value_name = "TEXT"))]
+    pub(in crate::cli) message: Option<String>,
+    /// Return as soon as the request is accepted
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) no_wait: bool,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) timeout: Timeout,
+    /// Print progress as JSON lines, with the outcome last
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) json: bool,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) target: Target,
+}
+
+/// A command to run on one or more children.
+pub struct ChildRequest<'a> {
+    /// The command: `start`, `stop`, `restart`, `hold`, `release`, `signal` or `reload`.
+    pub command: &'static str,
+    /// The children to act on.
+    pub selection: &'a Selection,
+    /// Additional query parameters, as names and values.
+    pub query: Vec<(String, String)>,
+}
+
+/// Converts the value of `start --arg` to a query parameter.
+pub fn parse_template_argument(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((format!("arg.{name}"), value.to_owned())),
+        _ => Err("expected NAME=VALUE".to_owned()),
+    }
+}
+
+/// Fails if template arguments are given for anything but a single path.
+pub fn check_template_selection(
+    selection: &Selection,
+    arguments: &[(String, String)],
+) -> Result<(), Failure> {
+    if !arguments.is_empty() && selection.paths.len() != 1 {
+        return Err(Failure::usage("cannot start instances of several templates at once")
+            .hint("give one PATH with its --arg NAME=VALUE options"));
+    }
+    Ok(())
+}
+
+/// Sends the request for each selected path in turn. All paths are resolved first, so nothing is done if one
+/// is invalid.
+pub fn send_request(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
+    report::end(send_all(args, request))
+}
+
+/// Prints what a `stop` or `restart` would affect. It only reads from the daemon.
+pub fn preview(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
+    report::end(preview_all(args, request))
+}
+
+/// Resolves the selection. A path in a failover group that runs elsewhere is an error.
+fn locate_here<'c>(
+    client: &'c Client,
+    request: &ChildRequest<'_>,
+) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
+    let found = request.selection.locate(client)?;
+    // Starting a whole group is a request to the cluster, which any of its nodes can make.
+    let is_local = |path: &&str| !request.selection.all && (request.command != "start" || path.contains('/'));
+    let paths: Vec<&str> = found.iter().map(|(_, path)| path.as_str()).filter(is_local).collect();
+    refuse_on_standby(client, &paths, |path| format!("cannot {} {path} on this node", request.command))?;
+    Ok(found)
+}
+
+fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
+    let _wait = WaitMonitor::start(&format!("preview the {}", request.command), &args.timeout);
+    let client = args.target.client()?;
+    let with_siblings = request.command == "restart" && !request.query.iter().any(|(name, _)| name == "only");
+    let mut restarted: HashSet<String> = HashSet::new();
+    for (endpoint, path) in locate_here(&client, request)? {
+        if successors(Some(path.as_str()), |path| parent(path)).any(|path| restarted.contains(path)) {
+            continue;
+        }
+        let child: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(&path)))?;
+        let goes_along = if with_siblings { child.goes_along } else { Vec::new() };
+        let stays_up = if request.command == "stop" { child.stays_up } else { Vec::new() };
+        restarted.extend(goes_along.iter().cloned());
+        if args.json {
+            let plan = serde_json::json!(Step::Plan { path, goes_along, stays_up });
+            wait::print(&format!("{plan}\n"));
+            continue;
+        }
+        let mut text = format!("would {} {path}\n", request.command);
+        for row in child.rows.iter().filter(|row| row.path != path || row.state != State::Up) {
+            text += &format!("  now: {}\n", describe(row));
+        }
+        if !goes_along.is_empty() {
+            text += &format!("  would also restart: {}\n", goes_along.join(", "));
+        }
+        if !stays_up.is_empty() {
+            text += &format!("  would not stop its dependents: {}\n", stays_up.join(", "));
+        }
+        wait::print(&Style::for_stdout().for_locale(&text));
+    }
+    Ok(Code::Done)
+}
+
+fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
+    let whom =
+        if request.selection.all { "all trees".to_owned() } else { request.selection.paths.join(", ") };
+    let wait = WaitMonitor::start(&format!("{} {whom}", request.command), &args.timeout);
+    let client = args.target.client()?;
+    // `reload --all` skips trees that have nothing to reload, unless that is true of all trees.
+    let (mut skipped, mut succeeded) = (None, false);
+    let mut worst = Code::Done;
+    let mut restarted: HashSet<String> = HashSet::new();
+    // Cached per daemon, because a preview reads the whole tree file.
+    let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, Problem>> = HashMap::new();
+    for (endpoint, path) in locate_here(&client, request)? {
+        // Skip a child that was already restarted together with an earlier path.
+        let mut above = successors(Some(path.as_str()), |path| parent(path));
+        if request.command == "restart" && above.any(|path| restarted.contains(path)) {
+            continue;
+        }
+        let (along, ended) = send_one(args, request, &client, endpoint, &path, &wait)?;
+        restarted.extend(along);
+        if ended.is_ok() && ["start", "restart"].contains(&request.command) && !args.no_wait && !args.json {
+            let forecasts =
+                forecasts.entry(&endpoint.socket).or_insert_with(|| preview_apply(&client, endpoint));
+            unapplied_changes_hint(forecasts, &path)
+                .inspect(|hint| report::print(&format!("hint: {hint}\n")));
+        }
+        match ended {
+            Ok(()) => succeeded = true,
+            Err(failure)
+                if request.command == "reload" && request.selection.all && failure.code == Code::Usage =>
+            {
+                skipped = Some(failure);
+            }
+            Err(failure) => {
+                failure.report();
+                worst = if worst == Code::Done { failure.code } else { worst };
+            }
+        }
+    }
+    skipped.filter(|_| !succeeded && worst == Code::Done).map_or(Ok(worst), Err)
+}
+
+/// Sends the request for one path. Returns the other children that it restarts, and the outcome.
+fn send_one(
+    args: &RequestArgs,
+    request: &ChildRequest<'_>,
+    client: &Client,
+    endpoint: &Endpoint,
+    path: &str,
+    wait: &WaitMonitor,
+) -> Result<(Vec<String>, Result<(), Failure>), Failure> {
+    wait.waiting_for_paths(&endpoint.socket, vec![path.to_owned()]);
+    let mut uri = format!("/v1/{}?path={}", request.command, encode(path));
+    for (name, value) in &request.query {
+        uri.push_str(&format!("&{}={}", encode(name), encode(value)));
+    }
+    if let Some(text) = &args.message {
+        uri.push_str(&format!("&text={}", encode(text)));
+    }
+    if args.no_wait {
+        uri.push_str("&no_wait=true");
+    }
+    let mut printer = ProgressPrinter::new(request.command, path, !args.no_wait, Style::for_stdout());
+    let mut along = Vec::new();
+    client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
+        let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+        let told = printer.step(&step, clock::wall());
+        wait::print(&if args.json { format!("{text}\n") } else { told });
+        if let Step::Plan { goes_along, .. } = step {
+            wait.waiting_for_paths(&endpoint.socket, [&[path.to_owned()], &goes_along[..]].concat());
+            along = goes_along;
+        }
+        Ok(())
+    })?;
+    Ok((along, printer.finish()))
+}
+
+/// Asks the daemon what applying its tree files would change now.
+fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, Problem> {
+    let mut found = Vec::new();
+    let question = vec![(endpoint, "/v1/apply?dry_run=true".to_owned())];
+    client.stream(&Method::POST, question, |text| {
+        if let Ok(Step::Forecast(forecast)) = serde_json::from_str(text) {
+            found.push(forecast);
+        }
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+/// Returns a hint if the tree file has changes for `path` that are not applied yet. A start or restart uses
+/// the applied configuration, not the file.
+fn unapplied_changes_hint(forecasts: &Result<Vec<Forecast>, Problem>, path: &str) -> Option<String> {
+    let tree = path.split('/').next().unwrap_or(path);
+    let forecasts = match forecasts {
+        Err(problem) if problem.code == Code::Config.number() => {
+            return Some("the tree file now has errors; list them with woodward apply --dry-run".to_owned());
+        }
+        forecasts => forecasts.as_ref().ok()?,
+    };
+    let differs = |path_of: &&PathForecast| {
+        is_within(&path_of.path, path) && (path_of.what != What::Stay || !path_of.changed.is_empty())
+    };
+    let forecast = forecasts.iter().find(|forecast| forecast.tree == tree)?;
+    let differing: Vec<&PathForecast> = forecast.paths.iter().filter(differs).collect();
+    let first = differing.first()?;
+    let key = first.changed.first().map(|changed| match &changed.place {
+        Some(place) => format!(" ({}, {place})", changed.change.key),
+        None => format!(" ({})", changed.change.key),
+    });
+    let more = match differing.len() - 1 {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    let whose = format!("{}{}{more}", first.path, key.unwrap_or_default());
+    Some(format!("the tree file has unapplied changes for {whose}; run woodward apply"))
+}

@@ -1,0 +1,29 @@
+//! `woodward hold`: suspends automatic restarts.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use super::act::{ChildRequest, RequestArgs, send_request};
+use super::selection::Selection;
+use crate::util::values::quantities;
+
+/// Suspend automatic restarts until `release`
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    who: Selection,
+    /// Release automatically after this time, such as 2h
+    #[arg(long = "for", value_name = "TIME", value_parser = quantities::duration)]
+    time: Option<Duration>,
+    #[command(flatten)]
+    request: RequestArgs,
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    let mut query = Vec::new();
+    if let Some(time) = args.time {
+        query.push(("for".to_owned(), format!("{}ms", time.as_millis())));
+    }
+    send_request(&args.request, &ChildRequest { command: "hold", selection: &args.who, query })
+}

@@ -1,0 +1,115 @@
+//! Selects the children that a command acts on: by path, by pattern, or all of them.
+
+use std::collections::HashSet;
+use std::iter::successors;
+
+use glob::{MatchOptions, Pattern};
+
+use crate::cli::deploy::cluster::explain_not_found;
+use crate::control::client::{Client, Endpoint};
+use crate::control::target::warn_if_silent;
+use crate::record::format::parent;
+use crate::runtime::view::Row;
+use crate::util::report::Failure;
+
+/// Makes `*` match only within one component of a path.
+const MATCH_OPTIONS: MatchOptions = MatchOptions {
+    case_sensitive: true,
+    require_literal_separator: true,
+    require_literal_leading_dot: false,
+};
+
+/// The children selected on the command line.
+#[cfg_attr(feature = "full", derive(clap::Args))]
+pub struct Selection {
+    /// Services or supervisors: full paths, unique suffixes of paths, or patterns
+    /// such as 'site/web*'
+    #[cfg_attr(feature = "full", arg(value_name = "PATH", required_unless_present_any = ["all", "host"]))]
+    pub paths: Vec<String>,
+    /// Select every tree
+    #[cfg_attr(feature = "full", arg(long, conflicts_with = "paths"))]
+    pub all: bool,
+}
+
+impl Selection {
+    /// Selects the given paths.
+    #[cfg(feature = "full")]
+    pub fn from_paths(paths: Vec<String>) -> Selection {
+        Selection { paths, all: false }
+    }
+
+    /// Resolves the selection to full paths and their daemons, in the order given. Duplicates and paths below
+    /// another selected path are dropped. Fails if any argument matches nothing.
+    pub fn locate<'c>(&self, client: &'c Client) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
+        let mut found: Vec<(&Endpoint, String)> = Vec::new();
+        if self.all || self.paths.iter().any(|asked| is_pattern(asked)) {
+            warn_if_silent(client, "its services are not affected by this command");
+        }
+        if self.all {
+            let trees =
+                |endpoint: &'c Endpoint| endpoint.daemon.trees.iter().map(move |id| (endpoint, id.clone()));
+            return Ok(client.endpoints().iter().flat_map(trees).collect());
+        }
+        for asked in &self.paths {
+            if !is_pattern(asked) {
+                let located = client.locate_to_change(asked);
+                found.push(located.map_err(|problem| explain_not_found(client, asked, problem))?);
+                continue;
+            }
+            let before = found.len();
+            for endpoint in client.endpoints() {
+                let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
+                let paths = rows.iter().map(|row| row.path.as_str());
+                found.extend(matching(asked, paths)?.into_iter().map(|path| (endpoint, path.to_owned())));
+            }
+            if found.len() == before {
+                let failure = Failure::usage(format!("cannot find {asked}: no path matches this pattern"));
+                return Err(failure.hint("woodward status --all shows all paths"));
+            }
+        }
+        let paths: HashSet<String> = found.iter().map(|(_, path)| path.clone()).collect();
+        let mut seen = HashSet::new();
+        found.retain(|(_, path)| {
+            let mut above = successors(parent(path), |path| parent(path));
+            !above.any(|above| paths.contains(above)) && seen.insert(path.clone())
+        });
+        Ok(found)
+    }
+}
+
+pub(in crate::cli) fn is_pattern(asked: &str) -> bool {
+    asked.contains(['*', '?', '['])
+}
+
+/// Returns the paths that match `pattern`, either as a whole or in their last components.
+pub(in crate::cli) fn matching<'a>(
+    pattern: &str,
+    paths: impl Iterator<Item = &'a str>,
+) -> Result<Vec<&'a str>, Failure> {
+    let pattern = pattern.trim_matches('/');
+    let compiled = Pattern::new(pattern)
+        .map_err(|error| Failure::usage(format!("cannot parse the pattern {pattern}: {}", error.msg)))?;
+    let ends = |path: &'a str| std::iter::successors(Some(path), |path| Some(path.split_once('/')?.1));
+    let fits = |path: &&'a str| ends(path).any(|end| compiled.matches_with(end, MATCH_OPTIONS));
+    Ok(paths.filter(fits).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_matches_whole_components_of_a_path_or_suffix() {
+        let paths = ["site", "site/web0", "site/web1", "site/pool", "site/pool/web2", "shop/db"];
+        let check = |pattern: &str, expected: &[&str]| {
+            assert_eq!(matching(pattern, paths.into_iter()).unwrap(), expected, "{pattern}");
+        };
+        check("site/web*", &["site/web0", "site/web1"]);
+        check("web?", &["site/web0", "site/web1", "site/pool/web2"]);
+        check("site/*", &["site/web0", "site/web1", "site/pool"]);
+        check("pool/*", &["site/pool/web2"]);
+        check("[ds]*", &["site", "shop/db"]);
+        check("eb*", &[]);
+        assert!(matching("web[", paths.into_iter()).is_err());
+    }
+}

@@ -1,0 +1,443 @@
+//! The commands that change a cluster. Each writes a request to the cluster state, and some then poll until
+//! it has taken effect.
+//!
+//! Progress is polled from a single daemon, so all reported durations are measured by one clock.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use woodward_engine::Time;
+
+use super::{Connection, as_json};
+use crate::control::client::Client;
+use crate::control::cluster::sheet::{Part, Seen, Sheet};
+use crate::control::target::Target;
+use crate::os::clock;
+use crate::record::format::about;
+use crate::tools::pacemaker::status::unfenced_node;
+use crate::ui::wait::{self as waiting, Timeout, WaitMonitor};
+use crate::util::report::{self, Code, Failure};
+use crate::util::values::quantities;
+
+/// The interval between two polls of the cluster status.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// If a request has not appeared in the status after this time, it came and went between two polls. A current
+/// daemon responds only when it has seen the request, but one of the first release sees it a moment later.
+pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(3);
+
+/// The options of a command that can record a reason.
+#[derive(clap::Args)]
+pub struct RequestArgs {
+    /// Record a reason, which `cluster status` shows
+    #[arg(short, long = "message", value_name = "TEXT")]
+    pub message: Option<String>,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// The options that select the daemon and the output format.
+#[derive(clap::Args)]
+pub struct OutputArgs {
+    /// Print the resulting cluster status as JSON
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub target: Target,
+}
+
+/// The options that control how long a command waits.
+#[derive(clap::Args)]
+pub struct WaitArgs {
+    /// Return without waiting for the result
+    #[arg(long)]
+    pub(super) no_wait: bool,
+    /// Stop waiting after this time and exit with 75
+    #[arg(long = "within", visible_alias = "timeout", value_name = "TIME", default_value = "5m", value_parser = quantities::duration)]
+    pub(super) timeout: Duration,
+}
+
+impl WaitArgs {
+    /// Starts the messages about waiting. The command reports its own timeout, unless a daemon or Pacemaker blocks it.
+    pub(super) fn start_wait(&self, action: &str) -> WaitMonitor {
+        let timeout = Timeout { timeout: Some(self.timeout + PROPAGATION_TIME) };
+        let watch =
+            WaitMonitor::start_with_hint(action, &timeout, "check the progress with woodward cluster status");
+        watch.waiting_for("the cluster to act on the request");
+        watch
+    }
+}
+
+/// Move a group to another node
+#[derive(clap::Args)]
+pub struct MoveArgs {
+    /// The failover group
+    group: String,
+    /// The destination [default: the next preferred node]
+    node: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+    #[command(flatten)]
+    request: RequestArgs,
+}
+
+/// Move all groups off a node and keep them off until `undrain`
+#[derive(clap::Args)]
+pub struct DrainArgs {
+    /// The name of the node
+    node: String,
+    #[command(flatten)]
+    wait: WaitArgs,
+    #[command(flatten)]
+    request: RequestArgs,
+}
+
+/// Allow a drained node to run groups again
+#[derive(clap::Args)]
+pub struct UndrainArgs {
+    /// The name of the node
+    node: String,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Suspend or resume automatic starts, moves and takeovers
+#[derive(clap::Args)]
+pub struct MaintenanceArgs {
+    /// Turn maintenance mode on or off
+    #[arg(value_parser = ["on", "off"])]
+    on: String,
+    #[command(flatten)]
+    request: RequestArgs,
+}
+
+/// Allow a group to run again on a node where it gave up
+#[derive(clap::Args)]
+pub struct ForgiveArgs {
+    /// The failover group
+    group: String,
+    /// The node to retry [default: all nodes]
+    node: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Confirm that a dead node is off, or that etcd was restored
+#[derive(clap::Args)]
+pub struct ConfirmArgs {
+    /// The node that you have switched off or rebooted
+    #[arg(required_unless_present = "etcd")]
+    node: Option<String>,
+    /// Make all nodes accept an etcd that was restored or moved
+    #[arg(long, conflicts_with = "node")]
+    etcd: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `cluster move`.
+pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
+    let watch = args.wait.start_wait(&format!("move {}", args.group));
+    let mut member = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
+    refuse_while_unfenced(&member.status, &format!("move {}", args.group))?;
+    let group = member.resolve_group(&args.group)?;
+    let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
+    let before = member.status.group(&group).cloned();
+    submit(&member, "move", &[("group", Some(&group)), ("node", node.as_deref())], &args.request.message)?;
+    let Some(before) = before.filter(|_| !args.wait.no_wait) else {
+        return print_result(
+            &mut member,
+            &args.request.output,
+            &format!("{group}: move requested; not waiting for it"),
+        );
+    };
+    let mut progress = Progress::new(args.request.output.json);
+    // The request appears in the status after a short delay. Once it has appeared and gone, it has been
+    // carried out or refused.
+    let (asked, mut wished) = (clock::now(), false);
+    let after = poll_until(&mut member, args.wait.timeout, |sheet| {
+        let part = sheet.group(&group)?;
+        progress.update(part);
+        watch.waiting_for(describe_next_step(part));
+        let moved = part.epoch > before.epoch && is_settled(part);
+        wished |= part.wish.is_some();
+        let gone = part.wish.is_none() && (wished || clock::now() > asked + PROPAGATION_TIME);
+        // A group without a node is still moving: its node is being fenced.
+        let given_up = gone && part.node.is_some() && part.epoch == before.epoch && is_settled(part);
+        (moved || given_up).then(|| part.clone())
+    })?;
+    progress.close();
+    let Some(part) = after else { return timed_out(&group, "move", args.wait.timeout) };
+    if part.epoch == before.epoch {
+        let on = part.node.unwrap_or_default();
+        let message = format!("cannot move {group}: the move did not happen, and it is still on {on}");
+        return Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")));
+    }
+    let missed = node.as_deref().filter(|wanted| part.node.as_deref() != Some(wanted));
+    let gap = progress.downtime.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
+    if let (Some(on), None, Some("active")) = (&part.node, missed, part.phase.as_deref()) {
+        return print_result(
+            &mut member,
+            &args.request.output,
+            &format!("{group} is on {on}, epoch {}{gap}", part.epoch),
+        );
+    }
+    let where_to = part.node.as_deref().unwrap_or("no node");
+    let message = format!("cannot move {group}: it is now on {where_to} ({})", part.why);
+    Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")))
+}
+
+/// Runs `cluster drain`.
+pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
+    let watch = args.wait.start_wait(&format!("drain {}", args.node));
+    let mut member = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
+    refuse_while_unfenced(&member.status, &format!("drain {}", args.node))?;
+    let node = member.resolve_node(&args.node)?;
+    let moved: Vec<String> = member.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
+    submit(&member, "drain", &[("node", Some(&node))], &args.request.message)?;
+    if args.wait.no_wait {
+        return print_result(
+            &mut member,
+            &args.request.output,
+            &format!("{node}: drain requested; not waiting for it"),
+        );
+    }
+    let mut progresses: BTreeMap<String, Progress> = BTreeMap::new();
+    let quiet = args.request.output.json;
+    let done = poll_until(&mut member, args.wait.timeout, |sheet| {
+        let mut all = sheet.node(&node)?.drained.is_some();
+        for name in &moved {
+            let part = sheet.group(name)?;
+            progresses
+                .entry(name.clone())
+                .or_insert_with(|| Progress::new(quiet).with_line_per_step())
+                .update(part);
+            let leaves = part.node.as_deref() == Some(&node) && why_nowhere_to_go(sheet, part).is_none();
+            if leaves || !is_settled(part) {
+                all = false;
+                watch.waiting_for(describe_next_step(part));
+            }
+        }
+        all.then(|| sheet.clone())
+    })?;
+    let Some(sheet) = done else { return timed_out(&node, "drain", args.wait.timeout) };
+    let stays = |part: &&Part| part.node.as_deref() == Some(&node);
+    if let Some(part) = sheet.groups.iter().filter(|part| moved.contains(&part.group)).find(stays) {
+        let (group, why) = (&part.group, why_nowhere_to_go(&sheet, part).unwrap_or_default());
+        let message =
+            format!("cannot drain {node}: {group} keeps running there, because it has nowhere to go ({why})");
+        return Err(Failure::new(Code::Failed, message).hint(format!(
+            "it moves as soon as another node can run it; to stop it instead, run `woodward cluster stop {group}`, or cancel with `woodward cluster undrain {node}`"
+        )));
+    }
+    let down: Vec<&str> = moved
+        .iter()
+        .filter_map(|name| sheet.group(name))
+        .filter(|part| part.node.is_none())
+        .map(|part| part.group.as_str())
+        .collect();
+    let rest =
+        if down.is_empty() { String::new() } else { format!("; no node could take {}", down.join(", ")) };
+    let text = format!("{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}");
+    let code = print_result(&mut member, &args.request.output, &text)?;
+    Ok(if down.is_empty() { code } else { Code::Failed })
+}
+
+/// Returns why no node other than its owner can run a group, or `None` if one can.
+pub(super) fn why_nowhere_to_go(sheet: &Sheet, part: &Part) -> Option<String> {
+    let is_other = |node: &str| part.node.as_deref() != Some(node);
+    // A node without the group's tree does not know its candidates, only which nodes have the tree.
+    if part.candidates.is_empty() {
+        let mut able = sheet.nodes.iter().filter(|node| node.state == Seen::Alive && node.drained.is_none());
+        let exists = able.any(|node| is_other(&node.name) && node.trees.contains(&part.group));
+        return (!exists).then(|| "no other node that has its tree is available".to_owned());
+    }
+    let others = part.candidates.iter().filter(|one| is_other(&one.node));
+    let reasons = others.map(|one| Some(format!("{}: {}", one.node, one.why_not.first()?)));
+    let reasons = reasons.collect::<Option<Vec<String>>>()?;
+    Some(if reasons.is_empty() { "`nodes` lists no other node".to_owned() } else { reasons.join("; ") })
+}
+
+/// Fails if Pacemaker has lost a node and not fenced it. It then stops resources but starts none.
+pub(super) fn refuse_while_unfenced(sheet: &Sheet, action: &str) -> Result<(), Failure> {
+    let Some(lost) = unfenced_node(&sheet.nodes).filter(|_| sheet.engine.is_some()) else { return Ok(()) };
+    let message =
+        format!("cannot {action}: Pacemaker starts nothing until {lost} is known to be powered off");
+    Err(Failure::new(Code::Failed, message)
+        .hint(format!("wait for its fencing, or power off {lost} and run `woodward cluster confirm {lost}`")))
+}
+
+/// Runs `cluster undrain`.
+pub fn undrain(args: &UndrainArgs) -> Result<Code, Failure> {
+    let mut member = Connection::find(&args.output.target)?;
+    let node = member.resolve_node(&args.node)?;
+    submit(&member, "undrain", &[("node", Some(&node))], &None)?;
+    print_result(&mut member, &args.output, &format!("{node} may run groups again"))
+}
+
+/// Runs `cluster maintenance`.
+pub fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
+    let mut member = Connection::find(&args.request.output.target)?;
+    let on = args.on == "on";
+    let flag = if on { "true" } else { "false" };
+    submit(&member, "maintenance", &[("on", Some(flag))], &args.request.message)?;
+    let text = match on {
+        true => {
+            "maintenance mode is on: automatic starts, moves and takeovers are suspended until `woodward cluster maintenance off`"
+        }
+        false => "maintenance mode is off",
+    };
+    print_result(&mut member, &args.request.output, text)
+}
+
+/// Runs `cluster forgive`.
+pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
+    let mut member = Connection::find(&args.output.target)?;
+    let group = member.resolve_group(&args.group)?;
+    let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
+    submit(&member, "forgive", &[("group", Some(&group)), ("node", node.as_deref())], &None)?;
+    let nodes = node.unwrap_or_else(|| "every node".to_owned());
+    print_result(&mut member, &args.output, &format!("{group} may run on {nodes} again"))
+}
+
+/// Runs `cluster confirm`.
+pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
+    let mut member = Connection::find(&args.output.target)?;
+    let Some(node) = &args.node else {
+        submit(&member, "restored", &[], &None)?;
+        return print_result(
+            &mut member,
+            &args.output,
+            "accepted the data now in etcd as the cluster state: all nodes rejoin automatically",
+        );
+    };
+    let node = member.resolve_node(node)?;
+    submit(&member, "confirm", &[("node", Some(&node))], &None)?;
+    print_result(
+        &mut member,
+        &args.output,
+        &format!("{node} is confirmed to be powered off: other nodes may now take over its groups"),
+    )
+}
+
+/// Describes the next step of a group, to follow the words "waiting for".
+pub(super) fn describe_next_step(part: &Part) -> String {
+    let group = &part.group;
+    match (&part.node, part.phase.as_deref()) {
+        (Some(node), Some("active" | "stopping")) => format!("{group} to stop on {node}"),
+        (Some(node), _) => format!("{group} to start on {node}"),
+        (None, _) => format!("{group} to be assigned to a node (it runs nowhere: {})", part.why),
+    }
+}
+
+/// Returns whether the group is at rest: it is not starting, stopping or about to start.
+fn is_settled(part: &Part) -> bool {
+    match part.phase.as_deref() {
+        Some("active" | "stopped") => true,
+        Some(_) => false,
+        None => part.node.is_none(),
+    }
+}
+
+/// Sends a command to the backend. Parameters without a value are left out, and `message` is the operator's
+/// reason.
+pub fn submit(
+    member: &Connection,
+    verb: &str,
+    query: &[(&str, Option<&str>)],
+    message: &Option<String>,
+) -> Result<(), Failure> {
+    let words = query.iter().copied().chain([("text", message.as_deref())]);
+    let words: Vec<(&str, &str)> = words.filter_map(|(name, value)| Some((name, value?))).collect();
+    member.send_command(verb, &words)
+}
+
+/// Polls the cluster status until `done` returns a value. Returns `None` if `within` passes first.
+pub fn poll_until<T>(
+    member: &mut Connection,
+    within: Duration,
+    mut done: impl FnMut(&Sheet) -> Option<T>,
+) -> Result<Option<T>, Failure> {
+    let end = clock::now() + within;
+    loop {
+        if let Some(known) = done(member.refresh()?) {
+            return Ok(Some(known));
+        }
+        if clock::now() >= end {
+            return Ok(None);
+        }
+        Client::pause(POLL_INTERVAL);
+    }
+}
+
+pub(super) fn timed_out(what: &str, verb: &str, within: Duration) -> Result<Code, Failure> {
+    let message = format!("timed out waiting for the {verb} of {what} after {}", about(within));
+    Err(Failure::new(Code::TryAgain, message)
+        .hint("the operation continues; check its progress with `woodward cluster status`"))
+}
+
+/// Prints the final message, or with `--json` the whole cluster status.
+pub fn print_result(member: &mut Connection, output: &OutputArgs, text: &str) -> Result<Code, Failure> {
+    if output.json {
+        report::print(&as_json(member.refresh()?)?);
+    } else {
+        report::print(&format!("{text}\n"));
+    }
+    Ok(Code::Done)
+}
+
+/// Prints the phases that a group goes through on one line, and measures its downtime.
+pub(super) struct Progress {
+    quiet: bool,
+    /// Prints each step on its own line, because several groups are reported at once.
+    line_per_step: bool,
+    steps: Vec<String>,
+    down_since: Option<Time>,
+    /// The time from stopping on one node until being up on the other.
+    downtime: Option<Duration>,
+}
+
+impl Progress {
+    pub(super) fn new(quiet: bool) -> Progress {
+        Progress { quiet, line_per_step: false, steps: Vec::new(), down_since: None, downtime: None }
+    }
+
+    fn with_line_per_step(self) -> Progress {
+        Progress { line_per_step: true, ..self }
+    }
+
+    pub(super) fn update(&mut self, part: &Part) {
+        let now = clock::now();
+        let up = part.phase.as_deref() == Some("active");
+        match (up, self.down_since) {
+            (false, None) => self.down_since = Some(now),
+            (true, Some(since)) if self.downtime.is_none() => self.downtime = Some(now.since(since)),
+            _ => {}
+        }
+        let node = part.node.as_deref().unwrap_or("no node");
+        let step = match part.phase.as_deref() {
+            Some("stopping") => format!("stopping on {node}"),
+            Some("starting") => format!("starting on {node}"),
+            Some("active") => format!("up on {node}"),
+            Some(phase) => format!("{phase} on {node}"),
+            None if part.node.is_some() => format!("assigned to {node}"),
+            None => "on no node".to_owned(),
+        };
+        if self.steps.last() == Some(&step) || (self.steps.is_empty() && up) {
+            return;
+        }
+        let begins = self.steps.is_empty() || self.line_per_step;
+        let front = if begins { format!("{}  ", part.group) } else { ", ".to_owned() };
+        if !self.quiet {
+            waiting::print(&format!("{front}{step}{}", if self.line_per_step { "\n" } else { "" }));
+        }
+        self.steps.push(step);
+    }
+
+    /// Ends the progress line.
+    pub(super) fn close(&mut self) {
+        if !self.steps.is_empty() && !self.quiet && !self.line_per_step {
+            waiting::print("\n");
+        }
+    }
+}

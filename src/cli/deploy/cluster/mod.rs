@@ -1,0 +1,244 @@
+//! `woodward cluster`: shows which node runs which failover group, and passes on operators' requests.
+//!
+//! Each command queries the one daemon on this host that is a cluster member. That daemon knows the whole
+//! cluster state as of its last update from etcd. If Pacemaker places the groups, Pacemaker is queried
+//! instead. `audit` is the exception: it reads event logs, including those of nodes that no longer exist.
+
+mod act;
+mod admin;
+mod audit;
+mod standby;
+mod start_stop;
+mod status;
+mod what_if;
+mod why;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::cluster::sheet::Sheet;
+use crate::control::message::Problem;
+use crate::control::target::Target;
+use crate::tools::pacemaker;
+use crate::util::report::{self, Code, Failure};
+pub use standby::{
+    explain_not_found, locate_remote, locate_remote_in_any, refuse_on_standby, remote_group_lines,
+};
+
+/// Inspect and control a failover cluster
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: ClusterCommand,
+}
+
+#[derive(clap::Subcommand)]
+enum ClusterCommand {
+    Status(status::Args),
+    Why(why::Args),
+    WhatIf(what_if::Args),
+    Move(act::MoveArgs),
+    Drain(act::DrainArgs),
+    Undrain(act::UndrainArgs),
+    Maintenance(act::MaintenanceArgs),
+    Pause(admin::PauseArgs),
+    Forgive(act::ForgiveArgs),
+    Stop(start_stop::StopArgs),
+    Start(start_stop::StartArgs),
+    Confirm(act::ConfirmArgs),
+    #[command(alias = "forget")]
+    Remove(admin::RemoveArgs),
+    Fence(admin::FenceArgs),
+    Audit(audit::Args),
+}
+
+/// Runs the `woodward cluster` subcommand.
+pub fn run(args: Args) -> ExitCode {
+    report::end(match args.verb {
+        ClusterCommand::Status(args) => status::run(&args),
+        ClusterCommand::Why(args) => why::run(&args),
+        ClusterCommand::WhatIf(args) => what_if::run(&args),
+        ClusterCommand::Move(args) => act::move_group(&args),
+        ClusterCommand::Drain(args) => act::drain(&args),
+        ClusterCommand::Undrain(args) => act::undrain(&args),
+        ClusterCommand::Maintenance(args) => act::maintenance(&args),
+        ClusterCommand::Pause(args) => admin::pause(&args),
+        ClusterCommand::Forgive(args) => act::forgive(&args),
+        ClusterCommand::Stop(args) => start_stop::stop(&args),
+        ClusterCommand::Start(args) => start_stop::start(&args),
+        ClusterCommand::Confirm(args) => act::confirm(&args),
+        ClusterCommand::Remove(args) => admin::remove(&args),
+        ClusterCommand::Fence(args) => admin::fence(&args),
+        ClusterCommand::Audit(args) => audit::run(&args),
+    })
+}
+
+/// A connection to this host's cluster, with the latest cluster status.
+struct Connection {
+    backend: Backend,
+    status: Sheet,
+}
+
+/// The cluster backend, which decides where groups run.
+enum Backend {
+    /// A daemon that is a member of an etcd-based woodward cluster.
+    Woodward { client: Box<Client>, endpoint: Endpoint },
+    /// The Pacemaker of this host. A command waits up to `timeout` for its actions to finish.
+    Pacemaker { timeout: Option<Duration> },
+}
+
+impl Connection {
+    /// Connects to the one daemon on this host that is a cluster member, or to Pacemaker if there is none.
+    fn find(target: &Target) -> Result<Connection, Failure> {
+        Connection::find_daemon(target).or_else(|failure| {
+            let pacemaker = || {
+                pacemaker::status::query()
+                    .map(|sheet| Connection { backend: Backend::Pacemaker { timeout: None }, status: sheet })
+            };
+            if target.has_explicit_socket() { None } else { pacemaker() }.ok_or(failure)
+        })
+    }
+
+    /// Like [`Connection::find`], for a command that waits for its result.
+    fn find_for_waiting(target: &Target, wait: &act::WaitArgs) -> Result<Connection, Failure> {
+        let mut connection = Connection::find(target)?;
+        if let Backend::Pacemaker { timeout } = &mut connection.backend {
+            *timeout = (!wait.no_wait).then_some(wait.timeout);
+        }
+        Ok(connection)
+    }
+
+    fn find_daemon(target: &Target) -> Result<Connection, Failure> {
+        let client = target.client()?;
+        let mut found = Vec::new();
+        let mut without = None;
+        for endpoint in client.endpoints() {
+            match client.get::<Sheet>(endpoint, "/v1/cluster") {
+                Ok(sheet) => found.push((endpoint.clone(), sheet)),
+                Err(problem) => without = Some(problem),
+            }
+        }
+        match (found.pop(), found.is_empty()) {
+            (Some((endpoint, status)), true) => {
+                Ok(Connection { backend: Backend::Woodward { client: Box::new(client), endpoint }, status })
+            }
+            (Some(_), false) => Err(Failure::usage(
+                "cannot choose a cluster: several daemons on this host are cluster members",
+            )
+            .hint("--socket PATH, or WOODWARD_SOCKET")),
+            (None, _) => {
+                Err(without
+                    .map_or_else(|| Failure::new(Code::NoDaemon, "cannot reach a daemon"), Failure::from))
+            }
+        }
+    }
+
+    /// Fetches the current cluster status.
+    fn refresh(&mut self) -> Result<&Sheet, Failure> {
+        self.status = match &self.backend {
+            Backend::Woodward { client, endpoint } => client.get(endpoint, "/v1/cluster")?,
+            Backend::Pacemaker { .. } => pacemaker::status::query().ok_or_else(|| {
+                Failure::new(Code::NoDaemon, "cannot reach Pacemaker: crm_mon does not respond")
+            })?,
+        };
+        Ok(&self.status)
+    }
+
+    /// Sends a GET request to the daemon. Returns `None` if the backend is Pacemaker.
+    fn get<T: DeserializeOwned>(&self, uri: &str) -> Result<Option<T>, Failure> {
+        match &self.backend {
+            Backend::Woodward { client, endpoint } => Ok(Some(client.get(endpoint, uri)?)),
+            Backend::Pacemaker { .. } => Ok(None),
+        }
+    }
+
+    /// Sends an operator's command, with its parameters, to the backend.
+    fn send_command(&self, verb: &str, words: &[(&str, &str)]) -> Result<(), Failure> {
+        match &self.backend {
+            Backend::Woodward { client, endpoint } => {
+                let pairs: Vec<String> =
+                    words.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+                let uri = format!("/v1/cluster/{verb}?{}", pairs.join("&"));
+                client.post::<()>(endpoint, &uri).map_err(explain_refusal)
+            }
+            Backend::Pacemaker { timeout } => {
+                let get = |name: &str| {
+                    words.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
+                };
+                pacemaker::commands::run_command(verb, &get, *timeout)
+            }
+        }
+    }
+
+    /// Returns `asked` if a group has that name. Otherwise the error suggests a similar name.
+    fn resolve_group(&self, asked: &str) -> Result<String, Failure> {
+        let names: Vec<&str> = self.status.groups.iter().map(|part| part.group.as_str()).collect();
+        self.resolve_name(asked, "group", &names)
+    }
+
+    /// Returns `asked` if a node has that name. Otherwise the error suggests a similar name.
+    fn resolve_node(&self, asked: &str) -> Result<String, Failure> {
+        let names: Vec<&str> = self.status.nodes.iter().map(|node| node.name.as_str()).collect();
+        self.resolve_name(asked, "node", &names)
+    }
+
+    fn resolve_name(&self, asked: &str, what: &str, names: &[&str]) -> Result<String, Failure> {
+        if names.contains(&asked) {
+            return Ok(asked.to_owned());
+        }
+        let failure = Failure::usage(format!("cannot find {asked}: there is no {what} with that name"));
+        Err(match crate::util::values::nearest(asked, names.iter().copied()) {
+            Some(near) => failure.hint(format!("did you mean {near}?")),
+            None => failure.hint(match names {
+                [] => format!("there is no {what} in the cluster {}", self.status.cluster),
+                names => names.join(", "),
+            }),
+        })
+    }
+}
+
+/// Converts a daemon's refusal into a failure. A daemon that is older than this program may not know the
+/// command, and then the hint is to upgrade.
+fn explain_refusal(problem: Problem) -> Failure {
+    let is_new = ["unknown cluster command", "no such verb of a cluster", "unknown `"]
+        .iter()
+        .any(|said| problem.error.contains(said));
+    let failure = Failure::from(problem);
+    if !is_new {
+        return failure;
+    }
+    let message = "cannot run this command: the running daemon is older than this program".to_owned();
+    Failure { message, ..failure }.hint("run `woodward upgrade`")
+}
+
+/// Formats `value` as JSON with a trailing newline.
+fn as_json<T: serde::Serialize>(value: &T) -> Result<String, Failure> {
+    let text = serde_json::to_string_pretty(value);
+    text.map(|text| text + "\n").map_err(|error| crate::control::target::invalid_response(&error).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_daemon_that_rejects_a_command_gets_an_upgrade_hint() {
+        let said = [
+            ("cannot remove: no such verb of a cluster", true),
+            ("cannot remove: unknown cluster command", true),
+            ("cannot answer: unknown `lasts=` in the query", true),
+            ("cannot remove gas01: gas01 is alive: stop woodward there first", false),
+        ];
+        for (error, is_old) in said {
+            let failure = explain_refusal(Problem::with_code(Code::Usage, error));
+            assert_eq!(failure.message.contains("older than this program"), is_old, "{error}");
+            assert_eq!(
+                (failure.hint.as_deref() == Some("run `woodward upgrade`"), failure.code),
+                (is_old, Code::Usage)
+            );
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! What the ordinary commands say about a failover group that does not run on this node.
+
+use std::borrow::Cow;
+
+use crate::control::client::{Client, Endpoint};
+use crate::control::cluster::condition::is_retired;
+use crate::control::cluster::sheet::{Part, Sheet};
+use crate::control::message::Problem;
+use crate::util::report::{Code, Failure};
+use crate::util::values::durations::compact;
+
+/// The options that select a daemon, which the command for another node must not repeat.
+const TARGET_OPTIONS: [&str; 3] = ["--socket", "--host", "-H"];
+
+/// Returns the cluster status, or `None` if the daemon is not in a cluster or is too old to report it.
+fn cluster_status(client: &Client, endpoint: &Endpoint) -> Option<Sheet> {
+    client.get(endpoint, "/v1/cluster").ok()
+}
+
+/// Returns the groups that run on another node or on none.
+fn remote_groups(sheet: &Sheet) -> impl Iterator<Item = &Part> {
+    sheet.groups.iter().filter(|part| part.node.as_deref() != Some(&sheet.node))
+}
+
+fn remote_group_of<'s>(sheet: &'s Sheet, path: &str) -> Option<&'s Part> {
+    let group = path.trim_matches('/').split('/').next()?;
+    remote_groups(sheet).find(|part| part.group == group)
+}
+
+/// Returns a status line for each group that this node stands by for, and one line for all other groups.
+pub fn remote_group_lines(client: &Client, endpoint: &Endpoint) -> Vec<String> {
+    cluster_status(client, endpoint).map(|sheet| summarize(&sheet)).unwrap_or_default()
+}
+
+fn summarize(sheet: &Sheet) -> Vec<String> {
+    let groups = remote_groups(sheet).filter(|part| !is_retired(sheet, part));
+    let (own, others): (Vec<&Part>, Vec<&Part>) = groups.partition(|part| !part.candidates.is_empty());
+    let mut lines: Vec<String> = own.iter().map(|part| describe_location(part, sheet.at)).collect();
+    if !others.is_empty() {
+        let (up, all) = (others.iter().filter(|part| sheet.is_up(part)).count(), others.len());
+        lines.push(format!("groups of other nodes: {up} of {all} up"));
+    }
+    lines
+}
+
+/// Returns the name and status line of the group that contains `path`, if that group runs on another node or
+/// on none.
+pub fn locate_remote(client: &Client, endpoint: &Endpoint, path: &str) -> Option<(String, String)> {
+    let sheet = cluster_status(client, endpoint)?;
+    remote_group_of(&sheet, path).map(|part| (part.group.clone(), describe_location(part, sheet.at)))
+}
+
+/// Like [`locate_remote`], but queries every daemon on this host. It is for a path that none of them runs.
+pub fn locate_remote_in_any(client: &Client, path: &str) -> Option<(String, String)> {
+    client.endpoints().iter().find_map(|endpoint| locate_remote(client, endpoint, path))
+}
+
+/// Converts a "not found" problem into a failure that says where the path's group runs, if it runs elsewhere.
+pub fn explain_not_found(client: &Client, asked: &str, problem: Problem) -> Failure {
+    let failure = Failure::from(problem);
+    match refuse_on_standby(client, &[asked], |path| format!("cannot find {path} here")) {
+        Ok(()) => failure,
+        Err(elsewhere) => Failure { code: failure.code, ..elsewhere },
+    }
+}
+
+/// Fails if one of `paths` is in a group that does not run on this node. `lead` words the start of the message.
+pub fn refuse_on_standby(
+    client: &Client,
+    paths: &[&str],
+    lead: impl Fn(&str) -> String,
+) -> Result<(), Failure> {
+    let endpoints = client.endpoints().iter().filter(|_| !paths.is_empty());
+    for sheet in endpoints.filter_map(|endpoint| cluster_status(client, endpoint)) {
+        let found = paths.iter().find_map(|path| Some((path, remote_group_of(&sheet, path)?)));
+        let Some((path, part)) = found else { continue };
+        let message = format!("{}: {}", lead(path), describe_location(part, sheet.at));
+        let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
+        return Err(Failure::new(Code::Failed, message).hint(match &part.node {
+            Some(node) => command_for_node(arguments, node),
+            None => format!("woodward cluster why {}", part.group),
+        }));
+    }
+    Ok(())
+}
+
+/// Returns the command line that runs these arguments on `node`.
+fn command_for_node(mut arguments: impl Iterator<Item = String>, node: &str) -> String {
+    let mut words = vec!["woodward".to_owned()];
+    while let Some(argument) = arguments.next() {
+        match TARGET_OPTIONS.iter().find_map(|option| argument.strip_prefix(option)) {
+            Some("") => drop(arguments.next()),
+            Some(_) => {}
+            None => words.push(argument),
+        }
+    }
+    let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
+    words.splice(end..end, ["-H".to_owned(), node.to_owned()]);
+    let quoted = words.iter().map(|word| shlex::try_quote(word).map(Cow::into_owned).unwrap_or_default());
+    quoted.collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the status line for a group that does not run on this node.
+fn describe_location(part: &Part, now: u64) -> String {
+    let group = &part.group;
+    let ago = compact(now.saturating_sub(part.since));
+    match (&part.node, part.phase.as_deref()) {
+        (Some(node), Some("active") | None) => format!("{group}: on {node} for {ago}: {}", part.why),
+        (Some(node), Some(phase)) => format!("{group}: {phase} on {node}: {}", part.why),
+        (None, _) if part.since == 0 => format!("{group}: on no node: {}", part.why),
+        (None, _) => format!("{group}: on no node for {ago}: {}", part.why),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ui::samples::{NOW, degraded_cluster};
+
+    #[test]
+    fn the_hint_repeats_the_command_for_the_other_node() {
+        let typed = ["restart", "--socket", "/s", "web", "-m", "new key", "-Hgas02"].map(str::to_owned);
+        assert_eq!(
+            command_for_node(typed.into_iter(), "gas01"),
+            "woodward restart web -m 'new key' -H gas01"
+        );
+    }
+
+    #[test]
+    fn the_location_of_a_remote_group_is_described() {
+        let lines: Vec<String> =
+            degraded_cluster().groups.iter().map(|part| describe_location(part, NOW)).collect();
+        assert_eq!(lines[0], "acs: on gas02 for 4m: its node was dead: no heartbeat for 3s");
+        assert_eq!(lines[1], "grid: starting on gas03: moved by ana: \"disk of gas02\"");
+        assert!(
+            lines[2].starts_with("integral: on no node for 10m: no node is able to run it: gas01"),
+            "{}",
+            lines[2]
+        );
+    }
+}

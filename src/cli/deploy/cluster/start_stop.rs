@@ -1,0 +1,115 @@
+//! `woodward cluster stop` and `woodward cluster start`: take a failover group down on all nodes, and bring it
+//! back.
+
+use super::Connection;
+use super::act::{
+    OutputArgs, PROPAGATION_TIME, Progress, RequestArgs, WaitArgs, describe_next_step, poll_until,
+    print_result, refuse_while_unfenced, submit, timed_out, why_nowhere_to_go,
+};
+use crate::control::cluster::condition::is_stopped;
+use crate::control::cluster::sheet::{Part, Wish};
+use crate::os::clock;
+use crate::util::report::{Code, Failure};
+
+/// Stop a group and keep it stopped on every node until `start`
+#[derive(clap::Args)]
+pub struct StopArgs {
+    /// The failover group
+    group: String,
+    #[command(flatten)]
+    wait: WaitArgs,
+    #[command(flatten)]
+    request: RequestArgs,
+}
+
+/// Start a group that was stopped or gave up on every node
+#[derive(clap::Args)]
+pub struct StartArgs {
+    /// The failover group
+    group: String,
+    #[command(flatten)]
+    wait: WaitArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `cluster stop`.
+pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
+    let output = &args.request.output;
+    let watch = args.wait.start_wait(&format!("stop {}", args.group));
+    let mut member = Connection::find_for_waiting(&output.target, &args.wait)?;
+    let group = member.resolve_group(&args.group)?;
+    submit(&member, "stop", &[("group", Some(&group))], &args.request.message)?;
+    if args.wait.no_wait {
+        return print_result(&mut member, output, &format!("{group}: stop requested; not waiting for it"));
+    }
+    let part = poll_until(&mut member, args.wait.timeout, |sheet| {
+        let part = sheet.group(&group)?;
+        let node = part.node.as_deref().unwrap_or("its node");
+        watch.waiting_for(match part.waits {
+            Some(_) => format!("{node} to be fenced, or for `woodward cluster confirm {node}`"),
+            None => format!("{group} to stop on {node}"),
+        });
+        // The daemon responds only when it has seen the request, so a missing one has been handled.
+        let is_pending = sheet.engine.is_some() || part.wish.as_ref().is_some_and(Wish::is_stop);
+        (is_stopped(part) || !is_pending).then(|| part.clone())
+    })?;
+    let Some(part) = part else { return timed_out(&group, "stop", args.wait.timeout) };
+    if is_stopped(&part) {
+        let text = format!("{group} is stopped on all nodes until `woodward cluster start {group}`");
+        return print_result(&mut member, output, &text);
+    }
+    let Some(node) = &part.node else {
+        let message = format!(
+            "cannot stop {group}: the stop request was dropped, and the group is not assigned to a node: {}",
+            part.why
+        );
+        return Err(Failure::new(Code::Failed, message).hint("run this command again"));
+    };
+    let message = format!("cannot stop {group}: the stop request was dropped, and the group is on {node}");
+    Err(Failure::new(Code::Failed, message).hint(format!(
+        "either another operator started the group again, or {node} runs an older woodward; run `woodward stop {group}` on {node}"
+    )))
+}
+
+/// Runs `cluster start`.
+pub fn start(args: &StartArgs) -> Result<Code, Failure> {
+    let watch = args.wait.start_wait(&format!("start {}", args.group));
+    let mut member = Connection::find_for_waiting(&args.output.target, &args.wait)?;
+    let group = member.resolve_group(&args.group)?;
+    refuse_while_unfenced(&member.status, &format!("start {group}"))?;
+    let before = member.status.group(&group).map_or(0, |part| part.epoch);
+    submit(&member, "start", &[("group", Some(&group))], &None)?;
+    if args.wait.no_wait {
+        let text = format!("{group}: start requested; not waiting for it");
+        return print_result(&mut member, &args.output, &text);
+    }
+    let mut progress = Progress::new(args.output.json);
+    let asked = clock::now();
+    let outcome = poll_until(&mut member, args.wait.timeout, |sheet| {
+        let part = sheet.group(&group)?;
+        progress.update(part);
+        watch.waiting_for(describe_next_step(part));
+        // Pacemaker has already finished its actions, and raises the epoch only if it has tried a start.
+        let is_new = part.epoch > before || sheet.engine.is_some();
+        match part {
+            // A group that was already running keeps its epoch.
+            Part { node: Some(node), phase: Some(phase), epoch, .. } if phase == "active" => (is_new
+                || clock::now() > asked + PROPAGATION_TIME)
+                .then(|| Ok(format!("{group} is on {node}, epoch {epoch}"))),
+            Part { node: None, .. } if is_new && is_stopped(part) => Some(Err(part.why.clone())),
+            // The request first leaves the group without a node. That is final only if no node can take it.
+            Part { node: None, .. } if is_new => {
+                why_nowhere_to_go(sheet, part).map(|why| Err(format!("no node is able to run it: {why}")))
+            }
+            _ => None,
+        }
+    })?;
+    progress.close();
+    match outcome {
+        None => timed_out(&group, "start", args.wait.timeout),
+        Some(Ok(text)) => print_result(&mut member, &args.output, &text),
+        Some(Err(why)) => Err(Failure::new(Code::Failed, format!("cannot start {group}: {why}"))
+            .hint(format!("woodward cluster why {group}"))),
+    }
+}

@@ -1,0 +1,35 @@
+//! `woodward cluster status`.
+
+use crate::cli::deploy::cluster::{Connection, as_json};
+use crate::control::cluster::condition::ClusterReport;
+use crate::control::target::Target;
+use crate::ui::cluster::page;
+use crate::ui::style::{Style, watch};
+use crate::util::report::{self, Code, Failure};
+
+/// Show the nodes, the etcd members and where each group runs
+#[derive(clap::Args)]
+pub struct Args {
+    /// Refresh every second until Ctrl-C
+    #[arg(long, conflicts_with = "json")]
+    watch: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs `cluster status`.
+pub fn run(args: &Args) -> Result<Code, Failure> {
+    let show = || {
+        let member = Connection::find(&args.target)?;
+        let report = member.get("/v1/cluster")?.unwrap_or_else(|| ClusterReport::from(member.status));
+        if args.json { as_json(&report) } else { Ok(page(&report, Style::for_stdout())) }
+    };
+    if args.watch {
+        watch(show);
+    }
+    report::print(&show()?);
+    Ok(Code::Done)
+}

@@ -1,0 +1,160 @@
+//! `woodward cluster what-if kill NODE`: previews what would happen to a node's groups. The preview uses the
+//! same placement code as a real failover.
+
+use super::{Connection, as_json};
+use crate::control::client::encode;
+use crate::control::cluster::sheet::{Foretold, Sheet};
+use crate::control::target::Target;
+use crate::ui::style::{Style, WIDTH, blanks, width, wrap};
+use crate::util::report::{self, Code, Failure};
+use crate::util::values::durations::tenths;
+
+/// Preview where groups would move if nodes failed
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    what: Scenario,
+}
+
+#[derive(clap::Subcommand)]
+enum Scenario {
+    /// Preview a simultaneous power failure of these nodes
+    Kill {
+        /// The names of the nodes
+        #[arg(required = true)]
+        nodes: Vec<String>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+/// Runs `cluster what-if`, which changes nothing.
+pub fn run(args: &Args) -> Result<Code, Failure> {
+    let Scenario::Kill { nodes, json, target } = &args.what;
+    let member = Connection::find(target)?;
+    let nodes = nodes.iter().map(|node| member.resolve_node(node)).collect::<Result<Vec<_>, _>>()?;
+    let uri = format!("/v1/cluster/foresee?dead={}", encode(&nodes.join(",")));
+    let foretold: Vec<Foretold> = match member.get(&uri)? {
+        Some(foretold) => foretold,
+        None => crate::tools::pacemaker::status::preview(&member.status, &nodes)
+            .map_err(|why| Failure::new(Code::Failed, format!("cannot predict the outcome: {why}")))?,
+    };
+    let text = if *json {
+        as_json(&foretold)?
+    } else {
+        page(&member.status, &nodes, &foretold, Style::for_stdout())
+    };
+    report::print(&text);
+    Ok(Code::Done)
+}
+
+/// Renders the groups of the `dead` nodes in start order, followed by the groups that are not affected.
+pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style) -> String {
+    let s = if dead.len() == 1 { "s" } else { "" };
+    let mut out =
+        format!("if {} die{s} now, as seen from {} (preview only)\n\n", dead.join(", "), sheet.node);
+    if foretold.is_empty() {
+        out.push_str("nothing changes: no group runs there\n");
+    }
+    let name = foretold.iter().map(|one| width(&one.group)).max().unwrap_or(0);
+    let to = foretold.iter().filter_map(|one| one.to.as_deref()).map(width).max().unwrap_or(0);
+    for one in foretold {
+        let front = format!("{:<name$}  {}", one.group, one.from);
+        let (place, text) = match (&one.to, &one.why) {
+            (Some(node), note) => {
+                (format!("to {node:<to$}"), note.clone().unwrap_or_else(|| describe_takeover(sheet, one)))
+            }
+            (None, why) => (
+                "stays down".to_owned(),
+                why.clone().unwrap_or_else(|| "no node is able to run it".to_owned()),
+            ),
+        };
+        let front = format!("{front}  {place}  ");
+        let room = WIDTH.saturating_sub(width(&front)).max(24);
+        for (n, line) in wrap(&text, room).iter().enumerate() {
+            let front = if n == 0 { front.clone() } else { blanks(width(&front)) };
+            out.push_str(&format!("{front}{line}\n"));
+        }
+    }
+    let others: Vec<String> = sheet
+        .groups
+        .iter()
+        .filter(|part| !foretold.iter().any(|one| one.group == part.group))
+        .map(|part| format!("{} ({})", part.group, part.node.as_deref().unwrap_or("on no node")))
+        .collect();
+    if !others.is_empty() && !foretold.is_empty() {
+        out.push('\n');
+        let text = format!("not affected: {}", others.join(", "));
+        wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
+    }
+    style.for_locale(&out)
+}
+
+/// Describes how long a takeover would take, like `up after 4.2s: 3.0s wait + 1.2s start`.
+fn describe_takeover(sheet: &Sheet, one: &Foretold) -> String {
+    let wait = sheet.node(&one.from).and_then(|node| node.timing).map(|[_, _, wait]| wait);
+    let mut text = match (one.predicted, wait, one.start_took) {
+        (Some(all), Some(wait), Some(start)) => {
+            format!("up after {}: {} wait + {} start", tenths(all), tenths(wait), tenths(start))
+        }
+        (Some(all), ..) => format!("up after {}", tenths(all)),
+        (None, Some(wait), None) => format!("up after {} + its start time (not measured yet)", tenths(wait)),
+        (None, Some(wait), Some(start)) => {
+            format!("up after {} + fencing + {} start", tenths(wait), tenths(start))
+        }
+        (None, None, _) => "the takeover time is unknown".to_owned(),
+    };
+    if one.order > 1 {
+        text.push_str(&format!("; number {} in the start order there", one.order));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ui::samples::degraded_cluster;
+
+    #[test]
+    fn the_preview_shows_destinations_start_order_and_groups_that_stay_down() {
+        let one = |group: &str, to: Option<&str>, why: Option<&str>, order, predicted, start_took| Foretold {
+            group: group.to_owned(),
+            from: "gas02".to_owned(),
+            to: to.map(str::to_owned),
+            why: why.map(str::to_owned),
+            order,
+            predicted,
+            start_took,
+        };
+        let foretold = [
+            one("acs", Some("gas03"), None, 1, Some(4200), Some(1200)),
+            one("naming-service", Some("gas01"), None, 2, None, None),
+            one("mail", Some("gas01"), None, 1, None, Some(800)),
+            one(
+                "db",
+                None,
+                Some("gas01: sends no heartbeats; gas03: drained by ana (new memory)"),
+                0,
+                None,
+                Some(90),
+            ),
+        ];
+        let text = page(&degraded_cluster(), &["gas02".to_owned()], &foretold, Style::plain(true));
+        assert!(text.lines().all(|line| width(line) <= WIDTH), "{text}");
+        insta::assert_snapshot!(text, @r#"
+        if gas02 dies now, as seen from gas02 (preview only)
+
+        acs             gas02  to gas03  up after 4.2s: 3.0s wait + 1.2s start
+        naming-service  gas02  to gas01  up after 3.0s + its start time (not measured
+                                         yet); number 2 in the start order there
+        mail            gas02  to gas01  up after 3.0s + fencing + 0.8s start
+        db              gas02  stays down  gas01: sends no heartbeats; gas03: drained by
+                                           ana (new memory)
+
+        not affected: grid (gas03), integral (on no node)
+        "#);
+    }
+}

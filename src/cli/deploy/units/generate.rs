@@ -1,0 +1,73 @@
+//! `woodward units generate`: writes a tree's units to a directory or to standard output.
+
+use std::path::PathBuf;
+
+use super::check;
+use super::render_args::RenderArgs;
+use super::render_args::strict_failure;
+use super::summary::Report;
+use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
+use crate::units::manifest;
+use crate::util::report::{self, Code, Failure};
+
+/// Generate systemd units from a tree
+///
+/// Differences in behavior (deviations) are listed by name on standard error.
+/// Manually written or edited files and drop-ins are left unchanged. Units that are
+/// no longer in the tree are removed.
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    asked: RenderArgs,
+    /// Directory for the units [default: standard output]
+    #[arg(short, long, value_name = "DIR")]
+    output: Option<PathBuf>,
+    /// Print the units without writing them
+    #[arg(long)]
+    dry_run: bool,
+    /// Write nothing; exit 1 if DIR is out of date
+    #[arg(long, requires = "output", conflicts_with = "dry_run")]
+    check: bool,
+    /// Overwrite manually edited units
+    #[arg(long)]
+    force: bool,
+    /// Print the report as a JSON object
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs `woodward units generate`.
+pub fn run(args: &Args) -> Result<Code, Failure> {
+    let rendered = args.asked.render()?;
+    let mut report = Report::new(&rendered);
+    if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
+        report.print(&rendered, args.json)?;
+        return Err(refused);
+    }
+    let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
+    let Some(dir) = args.output.as_ref().filter(|_| !args.dry_run) else {
+        if args.json {
+            report.add_texts(&files);
+        }
+        report.print(&rendered, args.json)?;
+        if !args.json {
+            report::print(&manifest::together(&files));
+        }
+        return Ok(Code::Done);
+    };
+    if args.check {
+        return check::check(&rendered, &files, dir, report, args.json);
+    }
+    let mut place = UnitDir::open(dir)?;
+    let steps = place.steps(&rendered.plan.tree.id, &files)?;
+    report.add_file_changes(dir, &steps);
+    let agreed = check_ownership(dir, &steps, args.force);
+    if agreed.is_ok() {
+        let tree = &rendered.plan.tree.id;
+        let after = place.manifest().clone().with(tree, &rendered.options, &files);
+        place.apply_steps(tree, after, &files, &steps, || Ok(()))?;
+        report.mark_written();
+    }
+    report.print(&rendered, args.json)?;
+    agreed.map(|()| Code::Done)
+}

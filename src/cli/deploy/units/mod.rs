@@ -1,0 +1,103 @@
+//! The `woodward units` commands, which convert trees to systemd units and back.
+//!
+//! [`crate::units`] renders a plan as unit text. This module writes the files, calls `systemctl` and prints
+//! the reports.
+//!
+//! ```text
+//! TREE, flags ─ Plan, Options ─ units::generate ─ unit text ─┬─ a directory: generate, check, diff
+//!                                                            └─ systemctl:   install, remove
+//! ```
+
+mod apply;
+mod check;
+mod diff;
+mod explain;
+mod generate;
+mod import;
+mod install;
+mod lint;
+mod package;
+mod remove;
+mod render_args;
+mod summary;
+mod switch;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+
+use crate::tools::systemd::{admission, directories, exec, log_file, pipe};
+use crate::util::report;
+
+/// Convert trees to systemd units and back
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: UnitsCommand,
+}
+
+#[derive(Subcommand)]
+#[command(defer = true)]
+enum UnitsCommand {
+    Generate(generate::Args),
+    Apply(apply::Args),
+    Explain(explain::Args),
+    Lint(lint::Args),
+    Import(import::Args),
+    #[command(hide = true)]
+    Exec(exec::Args),
+    #[command(hide = true)]
+    Directories(directories::Args),
+    #[command(hide = true)]
+    LogFile(log_file::Args),
+    #[command(hide = true)]
+    Pipe(pipe::Args),
+    Check(check::Args),
+    Diff(diff::Args),
+    Install(install::Args),
+    Remove(remove::Args),
+    Package(Box<package::Args>),
+    #[command(hide = true)]
+    Switch(switch::Args),
+    /// Decide whether a unit may start (ExecCondition=)
+    #[command(hide = true)]
+    Admit(admission::Args),
+    /// Record that a unit became ready (ExecStartPost=)
+    #[command(hide = true)]
+    Up(admission::Args),
+    /// Check whether a stopped unit failed its first start
+    #[command(hide = true)]
+    Failed(admission::Args),
+    /// Check whether a unit's exit also stops its supervisor
+    #[command(hide = true)]
+    Ended(admission::Args),
+    /// Stop the units that are left below a stopped anchor
+    #[command(hide = true)]
+    Close(admission::Args),
+}
+
+/// Runs the selected `units` subcommand.
+pub fn run(args: Args) -> ExitCode {
+    report::end(match args.verb {
+        UnitsCommand::Generate(args) => generate::run(&args),
+        UnitsCommand::Apply(args) => apply::run(&args),
+        UnitsCommand::Explain(args) => explain::run(&args),
+        UnitsCommand::Lint(args) => lint::run(&args),
+        UnitsCommand::Import(args) => import::run(&args),
+        UnitsCommand::Exec(args) => exec::run(&args),
+        UnitsCommand::Directories(args) => directories::run(&args),
+        UnitsCommand::LogFile(args) => log_file::run(args),
+        UnitsCommand::Pipe(args) => pipe::run(&args),
+        UnitsCommand::Check(args) => check::run(&args),
+        UnitsCommand::Diff(args) => diff::run(&args),
+        UnitsCommand::Install(args) => install::run(&args),
+        UnitsCommand::Remove(args) => remove::run(&args),
+        UnitsCommand::Package(args) => package::run(*args),
+        UnitsCommand::Switch(args) => switch::run(&args),
+        UnitsCommand::Admit(args) => return admission::admit(&args),
+        UnitsCommand::Up(args) => return admission::up(&args),
+        UnitsCommand::Failed(args) => return admission::failed(&args),
+        UnitsCommand::Ended(args) => return admission::ended(&args),
+        UnitsCommand::Close(args) => return admission::close(&args),
+    })
+}

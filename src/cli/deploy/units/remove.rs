@@ -1,0 +1,102 @@
+//! `woodward units remove`: stops a tree and removes all its units.
+
+use std::path::{Path, PathBuf};
+
+use crate::daemon::trees::literal_tree_id;
+use crate::tools::systemd::systemctl::slices_of;
+use crate::tools::systemd::systemctl::{Manager, unit_patterns};
+use crate::tools::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownership};
+use crate::ui::wait::{Timeout, WaitMonitor};
+use crate::units::{Scope, manifest};
+use crate::util::report::{self, Code, Failure};
+
+/// Stop a tree and remove its units
+///
+/// If a unit was edited manually, nothing is stopped or removed unless you pass
+/// --force. Drop-ins are kept.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Tree file, or the id of a tree
+    #[arg(value_name = "TREE")]
+    tree: PathBuf,
+    /// Remove units of systemctl --user
+    #[arg(long)]
+    user_scope: bool,
+    /// Remove the units below this root directory
+    #[arg(long, value_name = "ROOT")]
+    root: Option<PathBuf>,
+    /// Also remove manually edited units
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    timeout: Timeout,
+}
+
+/// Runs `woodward units remove`.
+pub fn run(args: &Args) -> Result<Code, Failure> {
+    let _wait = WaitMonitor::for_systemd("remove the units", &args.timeout);
+    let scope = if args.user_scope { Scope::User } else { Scope::System };
+    let manager = Manager::new(scope, args.root.as_deref());
+    let dir = manager.unit_directory()?;
+    let id = literal_tree_id(&args.tree).unwrap_or_else(|| args.tree.to_string_lossy().into_owned());
+    let mut place = UnitDir::open_read_only(&dir)?;
+    if place.manifest().trees.contains_key(&id) {
+        // Lock and reread the manifest, which another command may change while this one waits.
+        place = UnitDir::open(&dir)?;
+    }
+    let Some(owned) = place.manifest().trees.get(&id).cloned() else {
+        return Err(unknown_tree_error(&place, &id, &dir));
+    };
+    let steps = place.steps(&id, &[])?;
+    check_ownership(&dir, &steps, args.force)?;
+    place.check_writable()?;
+    let names: Vec<&str> = owned.files.keys().map(String::as_str).collect();
+    if manager.is_running() {
+        let (there, gone): (Vec<&str>, Vec<&str>) =
+            names.iter().copied().partition(|name| steps.iter().any(|step| step.name == *name));
+        if !there.is_empty() {
+            manager.systemctl(&["stop"], unit_patterns(&there).iter().map(String::as_str))?;
+        }
+        // A unit whose file is missing may still be running. If it is not, the stop fails, which is harmless.
+        unit_patterns(&gone).iter().for_each(|name| drop(manager.systemctl(&["stop"], [name.as_str()])));
+    }
+    manager.disable(names.iter().copied().filter(|name| place.has_install_section(name)))?;
+    let texts: Vec<_> = names.iter().map(|name| place.read_text(name)).collect();
+    let slices = slices_of(texts.iter().map(|text| &**text));
+    let mut after = place.manifest().clone();
+    after.trees.remove(&id);
+    place.apply_steps(&id, after, &[], &steps, || Ok(()))?;
+    // This removes only empty drop-in directories, so no operator's file is lost.
+    names.iter().for_each(|name| drop(std::fs::remove_dir(dir.join(format!("{name}.d")))));
+    manager.daemon_reload()?;
+    if manager.is_running() {
+        // `reset-failed` fails for a unit that is not loaded, which is harmless.
+        unit_patterns(&names)
+            .iter()
+            .for_each(|name| drop(manager.systemctl(&["reset-failed"], [name.as_str()])));
+        for slice in &slices {
+            if manager.systemctl(&["show", "-P", "RequiredBy"], [slice.as_str()])?.is_empty() {
+                manager.systemctl(&["stop"], [slice.as_str()])?;
+            }
+        }
+    }
+    let mut out = format!("{}: {} removed\n", dir.display(), steps.len());
+    for name in names.iter().filter(|name| dir.join(format!("{name}.d")).is_dir()) {
+        out += &format!("{}/{name}.d was kept: woodward does not remove drop-ins\n", dir.display());
+    }
+    report::print(&out);
+    Ok(Code::Done)
+}
+
+fn unknown_tree_error(place: &UnitDir, id: &str, dir: &Path) -> Failure {
+    let failure = Failure::usage(format!("cannot remove {id}: it has no units in {}", dir.display()));
+    if let Some(unit) = place.find_unit_of_tree(id) {
+        let hint = format!(
+            "{unit} belongs to the tree, but {} does not list it; {LOST_MANIFEST_HINT}",
+            manifest::FILE
+        );
+        return failure.hint(hint);
+    }
+    let trees: Vec<&str> = place.manifest().trees.keys().map(String::as_str).collect();
+    if trees.is_empty() { failure } else { failure.hint(format!("installed trees: {}", trees.join(", "))) }
+}

@@ -1,0 +1,192 @@
+//! The command-line arguments shared by all commands that render a tree as units.
+
+use std::path::{Path, PathBuf};
+
+use crate::cli::develop::check::read_tree;
+use crate::daemon::trees::variable;
+use crate::sort::StableSort;
+use crate::tools::systemd::systemctl;
+use crate::tools::systemd::{Rendered, this_program};
+use crate::tree::{self};
+use crate::units::template::{self, Instances};
+use crate::units::{self, Deviation, Mode, Options, Release, Scope};
+use crate::util::diagnostic::Severity;
+use crate::util::report::{Code, Failure};
+
+/// The tree to render and the options for rendering it.
+#[derive(clap::Args)]
+pub struct RenderArgs {
+    /// Tree file
+    #[arg(value_name = "TREE")]
+    pub tree: PathBuf,
+    /// Kind of units: native, supervised or auto
+    ///
+    /// native generates plain units that need no woodward daemon. supervised generates one unit that
+    /// runs `woodward run`. auto uses native for each subtree whose behavior plain units preserve, and
+    /// supervised for the others.
+    #[arg(long, value_name = "MODE", default_value = "auto", value_parser = mode)]
+    pub mode: Mode,
+    /// Target systemd release [default: this host's]
+    #[arg(long, value_name = "RELEASE")]
+    pub systemd: Option<Release>,
+    /// Generate units for systemctl --user
+    #[arg(long)]
+    pub user_scope: bool,
+    /// Prefix for every unit name
+    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true, value_parser = prefix)]
+    pub prefix: String,
+    /// Fail if the units would behave differently from the tree
+    #[arg(long)]
+    pub strict: bool,
+    /// Accept these deviations, by name
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = deviation)]
+    pub accept: Vec<Deviation>,
+    /// Pass an environment variable to the tree
+    ///
+    /// Give NAME to pass its current value, or NAME=VALUE. By default the tree is read with an
+    /// empty environment, so the units do not depend on who generates them.
+    #[arg(long, value_name = "NAME")]
+    pub env: Vec<String>,
+    /// Short name of the target host [default: this host's]
+    #[arg(long, value_name = "HOST")]
+    pub host: Option<String>,
+    /// Tree's directory on the target [default: as here]
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Set a variable of the tree
+    #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
+    pub vars: Vec<(String, String)>,
+    /// Generate templates over a variable: instance=0..9
+    ///
+    /// Give NAME=FIRST..LAST or NAME=A,B,C. Each unit becomes NAME@.service, in which
+    /// %i is the value. A value that the template cannot express gets its own
+    /// unit, and the summary reports it.
+    #[arg(long, value_name = "NAME=VALUES", value_parser = parse_template_values)]
+    pub template: Option<(String, Vec<String>)>,
+    /// Path of woodward on the target [default: as here]
+    #[arg(long, value_name = "PATH")]
+    pub program: Option<PathBuf>,
+}
+
+impl RenderArgs {
+    /// Reads the tree and renders it.
+    pub fn render(&self) -> Result<Rendered, Failure> {
+        let Some((name, values)) = &self.template else { return self.render_with_vars(&self.vars) };
+        let mut first = None;
+        let mut renderings = Vec::new();
+        for value in values {
+            let given = [(name.clone(), value.clone())];
+            let vars: Vec<_> =
+                self.vars.iter().filter(|(other, _)| other != name).chain(&given).cloned().collect();
+            let mut rendered = self.render_with_vars(&vars)?;
+            renderings.push((value.clone(), std::mem::take(&mut rendered.rendering)));
+            first.get_or_insert(rendered);
+        }
+        let Instances { rendering, misfits } = template::instances(&renderings);
+        let mut first = first
+            .ok_or_else(|| Failure::new(Code::Usage, "no instance values were given for the template"))?;
+        (first.rendering, first.misfits) = (rendering, misfits);
+        Ok(first)
+    }
+
+    /// Reads and renders the tree for one set of variables.
+    fn render_with_vars(&self, vars: &[(String, String)]) -> Result<Rendered, Failure> {
+        let how = self.tree_options(vars);
+        let (reading, plan) = read_tree(&self.tree, &how)?;
+        let options = self.render_options(how);
+        let rendering = units::generate(&plan, &options)
+            .map_err(|error| Failure::new(Code::Config, error.to_string()))?;
+        let mut warnings = reading.diagnostics;
+        if self.host.is_some() || self.dir.is_some() {
+            warnings.retain(|warning| warning.severity != Severity::Host);
+        }
+        Ok(Rendered { plan, options, rendering, misfits: Vec::new(), warnings })
+    }
+
+    /// Returns the options for reading the tree as on the target host. The caller's environment is left out,
+    /// except for the variables named with `--env`.
+    pub fn tree_options(&self, vars: &[(String, String)]) -> tree::Options {
+        let here = tree::Options::of_this_process();
+        let given = |given: &String| match given.split_once('=') {
+            Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+            None => here.environment.get_key_value(given).map(|(name, value)| (name.clone(), value.clone())),
+        };
+        tree::Options {
+            vars: vars.to_vec(),
+            environment: self.env.iter().filter_map(given).collect(),
+            host: self.host.clone().unwrap_or_else(|| here.host.clone()),
+            dir: self.dir.clone(),
+            ..tree::Options::default()
+        }
+    }
+
+    /// Returns the rendering options for a tree that was read with `reading`.
+    pub fn render_options(&self, reading: tree::Options) -> Options {
+        let file = self.tree.file_name().map(PathBuf::from).unwrap_or_default();
+        let host = self.host.clone().map(|host| ("host".to_owned(), host));
+        Options {
+            mode: self.mode,
+            release: self.systemd.unwrap_or_else(systemctl::host_release),
+            scope: if self.user_scope { Scope::User } else { Scope::System },
+            prefix: self.prefix.clone(),
+            source: self.dir.as_ref().map_or_else(|| absolute(&self.tree), |dir| dir.join(file)),
+            program: self.program.clone().unwrap_or_else(this_program),
+            vars: reading.vars.into_iter().chain(host).collect(),
+            environment: reading.environment.into_iter().collect(),
+            accepted: self.accept.clone(),
+        }
+    }
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf())
+}
+
+fn parse_template_values(text: &str) -> Result<(String, Vec<String>), String> {
+    let (name, values) = text.split_once('=').ok_or("expected NAME=FIRST..LAST or NAME=A,B,C")?;
+    Ok((name.to_owned(), template::values(values)?))
+}
+
+fn mode(text: &str) -> Result<Mode, String> {
+    let names = || one_of(Mode::ALL.iter().map(|mode| mode.name()));
+    Mode::ALL.iter().copied().find(|mode| mode.name() == text).ok_or_else(names)
+}
+
+fn deviation(text: &str) -> Result<Deviation, String> {
+    Deviation::named(text).ok_or_else(|| one_of(Deviation::ALL.iter().map(|deviation| deviation.name())))
+}
+
+fn one_of<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    format!("expected one of {}", names.collect::<Vec<_>>().join(", "))
+}
+
+/// Validates a prefix for unit names.
+fn prefix(text: &str) -> Result<String, String> {
+    let fits =
+        text.chars().all(|c| c.is_ascii_alphanumeric() || "_.:-".contains(c)) && !text.starts_with('.');
+    if fits {
+        Ok(text.to_owned())
+    } else {
+        Err("use only letters, digits, `_`, `-`, `:` and `.`, and do not start with `.`".to_owned())
+    }
+}
+
+/// Returns the error for `--strict` if the units have deviations that were not accepted.
+pub fn strict_failure(rendered: &Rendered, strict: bool) -> Option<Failure> {
+    let unaccepted = rendered.rendering.unaccepted(&rendered.options);
+    let mut names: Vec<&str> = unaccepted.map(|deviates| deviates.deviation.name()).collect();
+    names.order();
+    names.dedup();
+    if !strict || names.is_empty() {
+        return None;
+    }
+    let names = names.join(",");
+    let message = format!(
+        "cannot generate units that behave exactly like tree {}; deviations: {names}",
+        rendered.plan.tree.id
+    );
+    Some(
+        Failure::new(Code::Config, message)
+            .hint(format!("nothing was written; use --mode supervised or --accept {names}")),
+    )
+}

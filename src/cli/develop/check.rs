@@ -1,0 +1,274 @@
+//! `woodward check`: prints all errors in tree files to standard output, in a form that editors can jump to.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use serde_json::{Value, json};
+
+use crate::daemon::capacity;
+use crate::daemon::trees::installed_tree_files;
+use crate::daemon::trees::{cannot_read_settings, split_brain_risks, variable};
+use crate::plan::{Plan, failing, site, together};
+use crate::record::format;
+use crate::settings;
+use crate::tools::container;
+use crate::tree::{self, Options};
+use crate::util::diagnostic::{Diagnostic, Severity};
+use crate::util::input::{self, limits};
+use crate::util::report::{self, Code, Failure};
+use crate::util::secrets::hide;
+use crate::util::values::encoding;
+
+/// Check tree files for errors
+#[derive(clap::Args)]
+pub struct Args {
+    /// Tree files [default: all files in the `trees` directory]
+    #[arg(value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Treat warnings as errors (exit code 78)
+    #[arg(long)]
+    strict: bool,
+    /// Check the tree for use as PID 1 or with `run --init`
+    #[arg(long)]
+    init: bool,
+    /// Set a variable of the tree
+    #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
+    vars: Vec<(String, String)>,
+    /// Print the result as one JSON object
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    report::end(check_all(args))
+}
+
+fn check_all(args: Args) -> Result<Code, Failure> {
+    let mut options = Options { vars: args.vars, strict: true, ..Options::of_this_process() };
+    options.init |= args.init;
+    let uses_defaults = args.files.is_empty();
+    let files = if uses_defaults { default_files()? } else { args.files };
+    let mut ok = true;
+    let (mut plans, mut results) = (Vec::new(), Vec::new());
+    for file in &files {
+        let checked = check(file, &options, args.strict, uses_defaults || args.init);
+        if !args.json {
+            report::print(&checked.text);
+        }
+        ok &= checked.ok;
+        plans.extend(checked.plan);
+        results.push(checked.json);
+    }
+    let mut shared = across_files(&plans, uses_defaults);
+    // A single file, or the files of this host, may rely on trees that only other hosts have.
+    let is_whole_site = !uses_defaults && files.len() > 1 && plans.len() == files.len();
+    shared
+        .extend(site::problems(&plans, is_whole_site).into_iter().map(|problem| (Severity::Error, problem)));
+    ok &= shared.iter().all(|(severity, _)| *severity != Severity::Error && !args.strict);
+    if args.json {
+        let shared: Vec<Value> =
+            shared.iter().map(|(severity, text)| diagnostic_json_without_position(*severity, text)).collect();
+        report::print(&format!("{}\n", json!({"ok": ok, "files": results, "diagnostics": shared})));
+    } else {
+        for (severity, text) in &shared {
+            report::print(&format!("{}: {text}\n", severity_name(*severity)));
+        }
+    }
+    Ok(if ok { Code::Done } else { Code::Config })
+}
+
+/// Returns the files that `woodward run` uses when it is given none.
+fn default_files() -> Result<Vec<PathBuf>, Failure> {
+    let trees = settings::load(&[]).map_err(cannot_read_settings)?.settings.trees;
+    installed_tree_files(&trees).map_err(|failure| match failure.code {
+        Code::Usage => {
+            Failure::usage(format!("cannot check: no tree file given, and none in {}", trees.display()))
+                .hint("name a tree file: woodward check FILE")
+        }
+        _ => failure,
+    })
+}
+
+/// Returns the problems that involve the host or several trees. `run_together` trees must have distinct ids.
+fn across_files(plans: &[Plan], run_together: bool) -> Vec<(Severity, String)> {
+    let mut found = Vec::new();
+    // The settings are read only if a tree needs them.
+    if plans.iter().any(|plan| plan.failover.as_ref().is_some_and(|failover| failover.strict)) {
+        let settings = settings::load(&[]).map(|loaded| loaded.settings).unwrap_or_default();
+        let all = plans.iter().flat_map(|plan| split_brain_risks(plan, &settings));
+        found.extend(all.map(|split| (Severity::Warning, split)));
+    }
+    if let Some(warning) = capacity::warning(plans) {
+        found.push((Severity::Warning, warning.trim_start_matches("warning: ").to_owned()));
+    }
+    for (n, plan) in plans.iter().enumerate().filter(|_| run_together) {
+        if plans[..n].iter().any(|other| other.tree.id == plan.tree.id) {
+            found.push((Severity::Error, format!("two trees are called {}", plan.tree.id)));
+        }
+    }
+    found.extend(together::contradictions(plans).iter().map(|wrong| (Severity::Error, wrong.to_string())));
+    found
+}
+
+/// The result for one file, in both output formats.
+struct Checked {
+    text: String,
+    json: Value,
+    ok: bool,
+    plan: Option<Plan>,
+}
+
+/// Checks one file. A file that is `for_daemon` may not have tasks, which only an embedding program can run.
+fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Checked {
+    let tree::Reading { plan, diagnostics, .. } =
+        if for_daemon { tree::read(file, options) } else { tree::read_with_tasks(file, options, false) };
+    let tasks = plan.iter().flat_map(|plan| &plan.workers).filter(|worker| worker.task).count();
+    let mut text: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
+    let missing = plan.as_ref().map(container::missing_images).unwrap_or_default();
+    text.extend(missing.iter().map(|missing| format!("warning: {missing}\n")));
+    let summary = summary(&diagnostics);
+    let note = plan.as_ref().and_then(|plan| escalation_note(plan, file));
+    match &plan {
+        Some(plan) => {
+            let mut services = count(plan.workers.len() - tasks, "service");
+            if tasks > 0 {
+                services += &format!(", {}", count(tasks, "task"));
+            }
+            let summary =
+                if diagnostics.is_empty() { "no errors".to_owned() } else { format!("no errors, {summary}") };
+            text += &format!("{}: {services}, {summary}\n", file.display());
+            if tasks > 0 {
+                text += "note: only a program that embeds this tree can run it, because it has tasks\n";
+            }
+            text += note.as_deref().unwrap_or_default();
+        }
+        None => text += &format!("{summary}; nothing was changed\n"),
+    }
+    let ok = plan.is_some() && (!strict || diagnostics.is_empty() && missing.is_empty());
+    let missing = missing.iter().map(|missing| diagnostic_json_without_position(Severity::Warning, missing));
+    let json = json!({
+        "file": file.display().to_string(),
+        "ok": ok,
+        "tree": plan.as_ref().map(|plan| plan.tree.id.to_string()),
+        "services": plan.as_ref().map(|plan| plan.workers.len() - tasks),
+        "tasks": plan.as_ref().map(|_| tasks),
+        "diagnostics": diagnostics.iter().map(diagnostic_json).chain(missing).collect::<Vec<_>>(),
+        "note": note.as_deref().map(|note| note.trim_start_matches("note: ").trim_end()),
+    });
+    Checked { text, json, ok, plan }
+}
+
+fn severity_name(severity: Severity) -> &'static str {
+    if severity == Severity::Error { "error" } else { "warning" }
+}
+
+/// Returns the JSON form of a diagnostic. The source excerpt is left out, because it may contain a secret.
+fn diagnostic_json(diagnostic: &Diagnostic) -> Value {
+    let place = diagnostic.place.as_ref();
+    json!({
+        "severity": severity_name(diagnostic.severity),
+        "message": hide(&[], &diagnostic.message),
+        "file": place.map(|place| &place.file),
+        "line": place.map(|place| place.line),
+        "column": place.map(|place| place.column),
+        "hint": diagnostic.shown_hint(),
+        "allowed": diagnostic.allowed,
+    })
+}
+
+/// Returns the JSON form of a problem that has no position in a file.
+fn diagnostic_json_without_position(severity: Severity, text: &str) -> Value {
+    let (message, hint) = text.split_once("\nhint: ").map_or((text, None), |(text, hint)| (text, Some(hint)));
+    let (message, hint) = (message.to_owned(), hint.map(str::to_owned));
+    diagnostic_json(&Diagnostic { severity, message, place: None, excerpt: None, hint, allowed: None })
+}
+
+/// Returns a note if one crashing service could stop a tree of several services. That is the default
+/// behavior, but it is seldom wanted.
+fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
+    let accounts = failing::accounts(&plan.tree);
+    let services = plan.workers.len();
+    let ends = |(above, paths): &(String, Vec<String>)| {
+        let worst = failing::outcome(&plan.tree, &paths[..1])?;
+        Some((above.clone(), paths.clone(), worst.tree_ended?))
+    };
+    let (above, paths, after) =
+        accounts.iter().take(MAX_BUDGETS_EXAMINED).find_map(ends).filter(|_| services > 1)?;
+    let whom = if paths.len() > 1 { format!("any service of {above}") } else { paths[0].clone() };
+    let after = format::about(after);
+    let text = input::peek(file, limits::FILE_SIZE.max)
+        .and_then(|bytes| encoding::decode(&bytes).ok())
+        .unwrap_or_default();
+    let heads = |line: &str| line.split('#').next().is_some_and(|head| head.trim() == "[defaults]");
+    let has_defaults = text.lines().any(heads);
+    // TOML does not allow a header for a table that the root has already defined inline or with dotted keys.
+    let root = text.lines().map(str::trim_start).take_while(|line| !line.starts_with('['));
+    let mut after_name = root.filter_map(|line| line.strip_prefix("defaults")).map(str::trim_start);
+    let place = if has_defaults {
+        "this line below [defaults]:\n"
+    } else if after_name.clone().any(|rest| rest.starts_with('=')) {
+        "this entry inside the braces of `defaults`:\n"
+    } else if after_name.any(|rest| rest.starts_with('.')) {
+        "this line next to the other keys of `defaults`:\ndefaults."
+    } else {
+        "these lines above the first [[child]]:\n[defaults]\n"
+    };
+    Some(format!(
+        "note: if {whom} keeps crashing, {} gives up after {after} and the whole tree stops\n\
+         hint: to keep the other services running, add {place}limit = {{ exhausted = \"park\", retry_after = \"1m\" }}\n",
+        plan.tree.id
+    ))
+}
+
+/// The maximum number of restart budgets that [`escalation_note`] examines.
+const MAX_BUDGETS_EXAMINED: usize = 8;
+
+/// Counts the diagnostics in words, such as `2 errors, 1 warning`.
+pub fn summary(diagnostics: &[Diagnostic]) -> String {
+    let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
+    let parts = [(errors, "error"), (diagnostics.len() - errors, "warning")];
+    let parts: Vec<String> = parts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| count(*n, what)).collect();
+    parts.join(", ")
+}
+
+fn count(n: usize, what: &str) -> String {
+    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
+}
+
+/// Reads a tree file for a command that needs its plan. Errors go to standard output, in the format of
+/// `check`.
+pub fn read_tree(file: &Path, options: &Options) -> Result<(tree::Reading, Plan), Failure> {
+    plan_or_errors(file, tree::read(file, options), false)
+}
+
+/// Like [`read_tree`], for a command that only describes the tree, which may therefore have tasks. With
+/// `json`, errors go to standard error, so that standard output has only JSON.
+pub fn read_tree_with_format(
+    file: &Path,
+    options: &Options,
+    json: bool,
+) -> Result<(tree::Reading, Plan), Failure> {
+    plan_or_errors(file, tree::read_with_tasks(file, options, true), json)
+}
+
+fn plan_or_errors(
+    file: &Path,
+    mut reading: tree::Reading,
+    json: bool,
+) -> Result<(tree::Reading, Plan), Failure> {
+    match reading.plan.take() {
+        Some(plan) => Ok((reading, plan)),
+        None => {
+            for diagnostic in &reading.diagnostics {
+                if json {
+                    report::print_stderr(diagnostic);
+                } else {
+                    report::print(&format!("{diagnostic}\n"));
+                }
+            }
+            let message = format!("cannot read {}: {}", file.display(), summary(&reading.diagnostics));
+            Err(Failure::new(Code::Config, message))
+        }
+    }
+}

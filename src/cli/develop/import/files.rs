@@ -1,0 +1,289 @@
+//! `woodward import supervisord`, `procfile`, `compose` and `crontab`: convert another supervisor's file to a tree file.
+//! The conversion is in [`crate::import`].
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use super::super::check::summary;
+use crate::import::{self, Asked, Imported, crontab, procfile};
+use crate::tree::{self, Files};
+use crate::util::diagnostic::Severity;
+use crate::util::report::{self, Code, Failure};
+
+/// The options shared by these commands.
+#[derive(clap::Args)]
+pub struct Common {
+    /// Write the tree to this file [default: standard output]
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Id of the tree [default: derived from the input file]
+    #[arg(long, value_name = "ID")]
+    id: Option<String>,
+    /// Overwrite an existing tree file with different content
+    #[arg(long, requires = "output")]
+    force: bool,
+}
+
+/// Convert a supervisord.conf to a tree file
+///
+/// Included files are converted too. Settings that have no equivalent are
+/// reported and noted in comments in the tree. The exit status is 0 only if
+/// everything was imported.
+#[derive(clap::Args)]
+pub struct Supervisord {
+    /// The supervisord configuration file
+    #[arg(value_name = "CONF")]
+    file: PathBuf,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Convert a Procfile to a tree file
+///
+/// The .env file is read too, and ports are assigned as foreman assigns them.
+/// Skipped lines are reported. The exit status is 0 only if everything was
+/// imported.
+#[derive(clap::Args)]
+pub struct Procfile {
+    /// The Procfile to convert
+    #[arg(value_name = "PROCFILE", default_value = "Procfile")]
+    file: PathBuf,
+    /// Number of processes of each type, such as all=1,web=2
+    #[arg(short = 'm', long, value_name = "TYPE=N,...", default_value = "")]
+    formation: String,
+    /// First port [default: PORT, else 5000]
+    #[arg(short, long, value_name = "PORT", value_parser = clap::value_parser!(u32).range(1..=60_000))]
+    port: Option<u32>,
+    /// Environment file [default: .env next to the Procfile]
+    #[arg(short, long, value_name = "FILE")]
+    env: Vec<PathBuf>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Convert a Compose file to a tree file
+///
+/// A service with an image runs as a container in the foreground. Settings that
+/// have no equivalent are reported and noted in comments in the tree. The exit
+/// status is 0 only if everything was imported.
+#[derive(clap::Args)]
+pub struct Compose {
+    /// The Compose file, such as compose.yaml
+    #[arg(value_name = "COMPOSE")]
+    file: PathBuf,
+    /// Container runtime [default: the one that is installed]
+    #[arg(long, value_name = "PROGRAM", value_parser = ["docker", "podman"])]
+    engine: Option<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Convert a crontab to a tree of scheduled jobs
+///
+/// /etc/crontab and the files in /etc/cron.d are read in the system format, in
+/// which each line names a user. The exit status is 0 only if everything was
+/// imported.
+#[derive(clap::Args)]
+pub struct Crontab {
+    /// The crontab, such as a file with the output of crontab -l
+    #[arg(value_name = "CRONTAB")]
+    file: PathBuf,
+    /// Read the system format, with a user before each command
+    #[arg(long, conflicts_with = "run_as")]
+    system: bool,
+    /// User that runs the jobs of a user's crontab
+    #[arg(long, value_name = "USER")]
+    run_as: Option<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Runs `import crontab`.
+pub fn crontab(args: &Crontab) -> Result<Code, Failure> {
+    let owner = match &args.run_as {
+        Some(user) => crontab::Owner::User(user.clone()),
+        None if args.system => crontab::Owner::System,
+        None => crontab::Owner::Unknown,
+    };
+    let asked = import_request(&args.file, &args.common);
+    write_and_report(&args.file, &args.common, crontab::import(&asked, owner))
+}
+
+/// Runs `import supervisord`.
+pub fn supervisord(args: &Supervisord) -> Result<Code, Failure> {
+    let asked = import_request(&args.file, &args.common);
+    write_and_report(&args.file, &args.common, import::supervisord::import(&asked))
+}
+
+/// Runs `import procfile`.
+pub fn procfile(args: &Procfile) -> Result<Code, Failure> {
+    let foreman =
+        procfile::Foreman { formation: args.formation.clone(), port: args.port, env: args.env.clone() };
+    let asked = import_request(&args.file, &args.common);
+    write_and_report(&args.file, &args.common, procfile::import(&asked, &foreman))
+}
+
+/// Runs `import compose`.
+pub fn compose(args: &Compose) -> Result<Code, Failure> {
+    let asked = import_request(&args.file, &args.common);
+    let path = asked.environment.get("PATH").cloned().unwrap_or_default();
+    let is_here = |program: &&&str| std::env::split_paths(&path).any(|dir| dir.join(program).is_file());
+    let here = ["docker", "podman"].iter().find(is_here).copied().unwrap_or("docker");
+    let engine = args.engine.as_deref().unwrap_or(here);
+    write_and_report(&args.file, &args.common, import::compose::import(&asked, engine))
+}
+
+fn import_request(file: &Path, common: &Common) -> Asked {
+    let tree::Options { environment, host, .. } = tree::Options::of_this_process();
+    let tree = common.output.as_ref().and_then(|output| std::path::absolute(output).ok());
+    Asked {
+        file: file.to_owned(),
+        id: common.id.clone(),
+        tree: tree.and_then(|tree| tree.parent().map(Path::to_owned)),
+        environment: environment.into_iter().collect::<BTreeMap<_, _>>(),
+        host,
+    }
+}
+
+fn write_and_report(
+    file: &Path,
+    common: &Common,
+    imported: Result<Imported, Vec<String>>,
+) -> Result<Code, Failure> {
+    let imported = imported.map_err(|wrong| {
+        let message = format!("cannot import {}:\n  {}", file.display(), wrong.join("\n  "));
+        Failure::new(Code::Config, message)
+    })?;
+    check(file, common.output.as_deref(), &imported)?;
+    match &common.output {
+        Some(output) => write(output, &imported.text, common.force)?,
+        None => report::print(&imported.text),
+    }
+    for note in &imported.notes {
+        report::print_stderr(format_args!("note: {note}"));
+    }
+    for left in &imported.left {
+        report::print_stderr(format_args!("left: {left}"));
+    }
+    report::print_stderr(match imported.left.len() {
+        0 => "everything was imported".to_owned(),
+        1 => "1 item was not imported".to_owned(),
+        n => format!("{n} items were not imported"),
+    });
+    Ok(if imported.left.is_empty() { Code::Done } else { Code::Failed })
+}
+
+/// Checks the converted tree, so that an invalid one is never written.
+fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<(), Failure> {
+    let place = output.unwrap_or(Path::new("tree.toml"));
+    let disk = Files::default();
+    for file in &imported.reads {
+        // A missing file is reported when the tree is loaded.
+        let _ = disk.read(file);
+    }
+    let mut seen = Files::of(place, &imported.text).seen();
+    seen.go_on(disk.seen());
+    let mut options = tree::Options { files: Files::as_seen(seen), ..tree::Options::of_this_process() };
+    // The report names these variables. The stand-in is valid as a switch, a number, a user and a path.
+    options.environment.extend(imported.unset.iter().map(|name| (name.clone(), "1".to_owned())));
+    let Err(mut diagnostics) = tree::load(place, &options) else { return Ok(()) };
+    diagnostics.retain(|diagnostic| diagnostic.severity == Severity::Error);
+    let lines: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
+    report::print(&lines);
+    let message = format!(
+        "cannot import {}: the resulting tree has {}; nothing was written",
+        file.display(),
+        summary(&diagnostics)
+    );
+    Err(Failure::new(Code::Config, message))
+}
+
+/// Writes the tree. Without `force`, refuses to overwrite different content, which may be manual edits since
+/// an earlier import.
+fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
+    let cannot = |why: &dyn std::fmt::Display| format!("cannot write {}: {why}", output.display());
+    // A pipe or a device has no content to lose, and reading from it could block.
+    let old =
+        fs::metadata(output).is_ok_and(|there| there.is_file()).then(|| fs::read(output).ok()).flatten();
+    if old.is_some_and(|old| old != text.as_bytes()) && !force {
+        return Err(Failure::new(Code::Failed, cannot(&"it already exists with different content"))
+            .hint("choose another --output, or use --force"));
+    }
+    // The environment may contain passwords, so the file must not be world-readable.
+    let mode = if text.contains("environment = {") { 0o640 } else { 0o644 };
+    write_atomically(output, text, mode)
+        .map_err(|error| Failure::new(Code::Failed, cannot(&tree::describe_io_error(&error))))
+}
+
+/// Writes a file atomically, so that a full disk does not destroy the existing tree. An existing file keeps
+/// its owner and mode, and symbolic links to it stay valid.
+pub fn write_atomically(output: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let open = |path: &Path| File::options().write(true).create(true).truncate(true).mode(mode).open(path);
+    let file = fs::canonicalize(output).unwrap_or_else(|_| output.to_owned());
+    let there = fs::metadata(&file).ok();
+    let new = file.with_file_name(format!(".{}.new", file.file_name().unwrap_or_default().to_string_lossy()));
+    let mut out = match there.as_ref().is_none_or(Metadata::is_file).then(|| open(&new)) {
+        Some(Ok(out)) => out,
+        Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
+        // Write in place to a pipe, a device, or a file in a directory that this user cannot write to.
+        _ => return open(&file)?.write_all(text.as_bytes()),
+    };
+    let written = out.write_all(text.as_bytes()).and_then(|()| {
+        there.as_ref().map_or(Ok(()), |there| copy_owner_and_mode(&out, there))?;
+        out.sync_all()?;
+        fs::rename(&new, &file)
+    });
+    if written.is_err() {
+        let _ = fs::remove_file(&new);
+    }
+    written
+}
+
+/// Gives a new file the owner and mode of the file that it replaces.
+pub(super) fn copy_owner_and_mode(new: &File, there: &Metadata) -> io::Result<()> {
+    // Only root may change the owner, so an error is ignored.
+    let _ = fchown(new, Some(there.uid()), Some(there.gid()));
+    new.set_permissions(there.permissions())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn a_pipe_or_device_is_written_without_being_read_first() {
+        assert!(write(Path::new("/dev/null"), "a tree", false).is_ok());
+        let directory = tempfile::tempdir().expect("a directory can be made");
+        let pipe = directory.path().join("pipe");
+        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe can be made");
+        // Opening both ends keeps `open` from blocking. An attempt to read the pipe would block forever.
+        let mut ours = File::options().read(true).write(true).open(&pipe).expect("it can be opened");
+        write(&pipe, "a tree", false).unwrap_or_else(|_| panic!("it goes into the pipe"));
+        let mut text = [0; 6];
+        ours.read_exact(&mut text).expect("it is in the pipe");
+        assert_eq!(&text, b"a tree");
+    }
+
+    #[test]
+    fn a_tree_is_replaced_atomically() {
+        let directory = tempfile::tempdir().expect("a directory can be made");
+        let (file, link) = (directory.path().join("site.toml"), directory.path().join("link.toml"));
+        fs::write(&file, "old").expect("written");
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("its own");
+        std::os::unix::fs::symlink(&file, &link).expect("a link can be made");
+        write_atomically(&link, "new", 0o644).expect("written");
+        assert!(link.is_symlink());
+        let mode = fs::metadata(&file).expect("there").permissions().mode();
+        assert_eq!((fs::read_to_string(&file).expect("readable").as_str(), mode & 0o777), ("new", 0o600));
+        // Simulate a full disk by making the temporary file impossible to create.
+        fs::create_dir(directory.path().join(".site.toml.new")).expect("a directory can be made");
+        assert!(write_atomically(&file, "newer", 0o644).is_err());
+        assert_eq!(fs::read_to_string(&file).expect("readable"), "new");
+    }
+}

@@ -1,0 +1,8 @@
+//! The commands for writing and testing trees.
+
+pub(super) mod chaos;
+pub(super) mod check;
+pub(super) mod import;
+pub(super) mod plan;
+pub(super) mod replay;
+pub(super) mod simulate;

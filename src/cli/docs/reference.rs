@@ -1,0 +1,129 @@
+//! The Markdown reference of commands and settings, generated from the help texts and the table of settings.
+
+use clap::{Arg, Command};
+
+use super::help;
+use crate::settings::keys::KEYS;
+use crate::sort::StableSort;
+
+/// How the settings are found and combined. The manual page has the same text.
+pub(in crate::cli) const ABOUT_SETTINGS: &str = "\
+woodward reads its settings from `/etc/woodward/woodward.toml`, and then from `woodward.toml.d/*.toml` in the same directory.
+For users other than root, it also reads `~/.config/woodward/woodward.toml`. If `WOODWARD_SETTINGS` names a file, that file
+replaces both.
+
+An environment variable such as `WOODWARD_HISTORY_KEEP=3` overrides the files, and `woodward run --set history_keep=3` overrides
+the environment. `woodward settings` shows the value of each setting and where it comes from.
+
+Besides these keys, a file may end with a `[hosts]` table. Each of its keys names a list of hosts for the `-H` option, as in
+`antennas = [\"dv01\", \"dv02\"]`.
+";
+
+const GENERATED: &str =
+    "<!-- Generated from the program. To update: WOODWARD_UPDATE=1 cargo test --test main cli::help:: -->";
+
+/// Returns `docs/reference/commands.md`.
+pub(in crate::cli) fn commands(program: &Command) -> String {
+    let mut page = format!(
+        "# Commands\n\n{GENERATED}\n\n\
+         `woodward help COMMAND` prints the same information. Every command accepts `--help`, and `--socket` may also come before\n\
+         the command. See also [Exit codes](exit-codes.md) and [Settings](settings.md).\n"
+    );
+    let mut sections = String::new();
+    page += "\n| Group | Commands |\n|---|---|\n";
+    for (heading, mut commands) in help::groups(program) {
+        commands.retain(|command| command.get_name() != "help");
+        let link = |command: &&Command| format!("[`{0}`](#woodward-{0})", command.get_name());
+        page += &format!("| {heading} | {} |\n", commands.iter().map(link).collect::<Vec<_>>().join(", "));
+        sections += &format!("\n## {heading}\n");
+        sections.extend(commands.iter().map(|command| section(command, command.get_name())));
+    }
+    page += &sections;
+    for (heading, column, rows) in
+        [("Environment", "Variable", help::ENVIRONMENT), ("Files", "Path", help::FILES)]
+    {
+        page += &format!("\n## {heading}\n\n| {column} | Description |\n|---|---|\n");
+        page.extend(rows.iter().map(|(name, about)| format!("| `{name}` | {} |\n", cell(about))));
+    }
+    page
+}
+
+/// Describes a command and its subcommands.
+fn section(command: &Command, path: &str) -> String {
+    let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
+    let usage = command.clone().render_usage().to_string();
+    let usage: Vec<&str> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
+    let mut text =
+        format!("\n### woodward {path}\n\n{}\n\n```text\n{}\n```\n", escape(&about), usage.join("\n"));
+    let mut arguments: Vec<&Arg> =
+        command.get_arguments().filter(|arg| !arg.is_hide_set() && arg.get_id() != "help").collect();
+    arguments.order_by_key(|arg| !arg.is_positional());
+    if !arguments.is_empty() {
+        text += "\n| Argument | Description |\n|---|---|\n";
+        text.extend(arguments.into_iter().map(argument));
+    }
+    if let Some(note) = command.get_after_long_help().or(command.get_after_help()) {
+        text += &format!("\n{}\n", escape(&note.to_string()));
+    }
+    if !command.has_subcommands() {
+        let examples = help::examples(path);
+        let examples: Vec<String> =
+            examples.iter().map(|one| format!("# {}\n{}\n", one.purpose, one.line)).collect();
+        text += &format!("\n```sh\n{}```\n", examples.join("\n"));
+    }
+    text.extend(help::visible(command).map(|below| section(below, &help::join(path, below.get_name()))));
+    text
+}
+
+/// Returns the table row of an option or a positional argument.
+fn argument(arg: &Arg) -> String {
+    let short = arg.get_short().filter(|_| arg.get_long().is_some()).map(|short| format!("-{short}, "));
+    let name = format!("{}{arg}", short.unwrap_or_default()).replace('|', "\\|");
+    let mut about = arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
+    if arg.get_action().takes_values() {
+        let possible = arg.get_possible_values();
+        let values: Vec<&str> =
+            possible.iter().filter(|one| !one.is_hide_set()).map(|one| one.get_name()).collect();
+        if !values.is_empty() && !arg.is_hide_possible_values_set() {
+            about += &format!(" [possible values: {}]", values.join(", "));
+        }
+        if let Some(default) = arg.get_default_values().first().filter(|_| !arg.is_hide_default_value_set()) {
+            about += &format!(" [default: {}]", default.to_string_lossy());
+        }
+    }
+    about.extend(arg.get_visible_aliases().into_iter().flatten().map(|alias| format!(" [alias: --{alias}]")));
+    format!("| `{name}` | {} |\n", cell(&about))
+}
+
+/// Returns `docs/reference/settings.md`.
+pub(in crate::cli) fn settings() -> String {
+    let mut page = format!(
+        "# Settings\n\n{GENERATED}\n\n{ABOUT_SETTINGS}\n\
+         [`examples/woodward.toml`](../../examples/woodward.toml) is a settings file with every key commented out. The keys of a\n\
+         tree are described in [Tree files](tree-files.md).\n\n\
+         | Key | Default | Description | Allowed values |\n|---|---|---|---|\n"
+    );
+    for key in KEYS {
+        let default = if key.default.is_empty() { "empty".to_owned() } else { format!("`{}`", key.default) };
+        page += &format!(
+            "| `{}` | {default} | {} | {} |\n",
+            key.name,
+            cell(key.about),
+            cell(&key.takes.allowed())
+        );
+    }
+    page
+}
+
+fn cell(text: &str) -> String {
+    escape(text).replace('|', "\\|").replace("\n\n", "<br>").replace('\n', " ")
+}
+
+/// Escapes the characters that Markdown would interpret, except inside code spans.
+fn escape(text: &str) -> String {
+    let escape = |(index, part): (usize, &str)| match index % 2 {
+        0 => part.replace('*', "\\*").replace('<', "\\<"),
+        _ => part.to_owned(),
+    };
+    text.split('`').enumerate().map(escape).collect::<Vec<_>>().join("`")
+}

@@ -1,0 +1,129 @@
+//! `woodward availability`: shows uptime, outages and their causes.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use super::events;
+use crate::cli::deploy::cluster::explain_not_found;
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::offline;
+use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
+use crate::os::clock;
+use crate::record::availability::{Asked, Availability, availability};
+use crate::ui::availability::pages;
+use crate::ui::style::Style;
+use crate::util::report::{self, Code, Failure};
+
+/// Show uptime, outages and their causes
+#[derive(clap::Args)]
+pub struct Args {
+    /// A service or supervisor [default: all trees]
+    path: Option<String>,
+    /// Start at this time: 7d (ago), 03:12 or 03:12:40
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    since: Option<String>,
+    /// Print a JSON array with one object per tree
+    #[arg(long)]
+    json: bool,
+    /// The directory that was given to `run --state`
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    report::end(show(&args))
+}
+
+/// Ends the warning about a daemon that does not respond.
+const NO_RESPONSE_NOTE: &str = "its services are missing from this report";
+
+fn show(args: &Args) -> Result<Code, Failure> {
+    let now = clock::wall();
+    let since = args.since.as_ref().map(|text| events::parse_since(text, now)).transpose()?;
+    let client = match args.target.client() {
+        Ok(client) => client,
+        Err(failure) if failure.code == Code::NoDaemon => {
+            return show_from_history(args, since, now, failure);
+        }
+        Err(failure) => return Err(failure),
+    };
+    let questions: Vec<(&Endpoint, String)> = match &args.path {
+        Some(asked) => match client.locate(asked) {
+            Ok(found) => vec![found],
+            Err(unknown) => {
+                return show_unknown_path(
+                    args,
+                    &client,
+                    since,
+                    now,
+                    explain_not_found(&client, asked, unknown),
+                );
+            }
+        },
+        None => {
+            warn_if_silent(&client, NO_RESPONSE_NOTE);
+            client.endpoints().iter().map(|endpoint| (endpoint, String::new())).collect()
+        }
+    };
+    let since = since.map(|since| format!("&since={since}")).unwrap_or_default();
+    let found = query_each(questions, NO_RESPONSE_NOTE, |(endpoint, path)| {
+        client.get::<Availability>(endpoint, &format!("/v1/availability?path={}{since}", encode(&path)))
+    })?;
+    print(args, found)?;
+    Ok(Code::Done)
+}
+
+/// Handles a path that no running daemon knows. It may belong to a tree whose own daemon is down, in which
+/// case the history is used.
+fn show_unknown_path(
+    args: &Args,
+    client: &Client,
+    since: Option<u64>,
+    now: u64,
+    unknown: Failure,
+) -> Result<Code, Failure> {
+    let known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
+    match args.path.as_ref().map(|asked| offline::locate(&known, asked)) {
+        Some(Ok((_, path))) if unknown.code == Code::Usage => {
+            show_from_history(args, since, now, offline::path_not_running(client, &path))
+        }
+        _ => Err(unknown),
+    }
+}
+
+/// Prints the figures from the histories on disk, if there are any. Returns `failure` either way, because no
+/// daemon was reached.
+fn show_from_history(args: &Args, since: Option<u64>, now: u64, failure: Failure) -> Result<Code, Failure> {
+    if args.target.has_explicit_socket() && args.state.is_none() {
+        return Err(failure);
+    }
+    let known = offline::known_trees(args.state.as_deref(), args.target.has_explicit_socket());
+    let path = match &args.path {
+        Some(asked) if !known.is_empty() => offline::locate(&known, asked)?.1,
+        _ => String::new(),
+    };
+    let asked = |last: offline::LastKnown| {
+        availability(&Asked { facts: &last.all_events, path: &path, since, now, live: false })
+    };
+    let found: Vec<Availability> =
+        known.into_iter().map(asked).filter(|found| !found.rows.is_empty()).collect();
+    if found.is_empty() {
+        return Err(failure);
+    }
+    print(args, found)?;
+    Err(failure)
+}
+
+fn print(args: &Args, found: Vec<Availability>) -> Result<(), Failure> {
+    if args.json {
+        let text = serde_json::to_string_pretty(&found).map_err(|error| invalid_response(&error))?;
+        report::print(&(text + "\n"));
+        return Ok(());
+    }
+    let pages = found.iter().flat_map(|found| pages(found, clock::zone(found.since), Style::for_stdout()));
+    report::print(&pages.collect::<Vec<_>>().join("\n"));
+    Ok(())
+}

@@ -1,0 +1,311 @@
+//! `woodward events`: prints the event log.
+
+use std::collections::HashSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use http::Method;
+
+use super::logs::paths::{self, Query, ResolvedScope, Scope};
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::message::Dropped;
+use crate::control::offline::LastKnown;
+use crate::control::target::{Target, invalid_response, query_each};
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::record::kinds::FactKind;
+use crate::record::log_search::filter::{self, Filter};
+use crate::record::steady::steady;
+use crate::record::{format, history, history_tail};
+use crate::settings::Setting;
+use crate::sort::StableSort;
+use crate::ui::style::Style;
+use crate::util::report::{self, Code, Failure};
+use crate::util::values::durations::compact;
+
+/// Show the event log
+#[cfg_attr(feature = "full", derive(clap::Args))]
+pub struct Args {
+    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    pub(in crate::cli) paths: Vec<String>,
+    /// Keep printing new events until interrupted, or until the time of --until
+    #[cfg_attr(feature = "full", arg(short, long))]
+    pub(in crate::cli) follow: bool,
+    /// Show the last N events of the history [default: the events of the current or last run]
+    #[cfg_attr(feature = "full", arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N"))]
+    pub(in crate::cli) lines: Option<usize>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) filter: filter::Options,
+    /// Print one JSON object per line
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) json: bool,
+    /// Leave OTP's reports out of the JSON output, from which -H prints text
+    #[cfg(feature = "full")]
+    #[arg(long, hide = true)]
+    no_reports: bool,
+    /// Use the history of `run --state DIR` if no daemon is running
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(in crate::cli) state: Option<PathBuf>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) target: Target,
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    report::end(events(&args).map(|()| Code::Done))
+}
+
+/// Ends the warning about a daemon that does not respond.
+const NO_RESPONSE_NOTE: &str = "its events are missing";
+
+fn events(args: &Args) -> Result<(), Failure> {
+    let filter = Filter::new(&args.filter)?;
+    let mut output = Output { args, filter, printer: Printer::for_stdout() };
+    let (state, target) = (args.state.as_deref(), &args.target);
+    let scope =
+        Scope { paths: &args.paths, state, target, follow: args.follow, no_response_note: NO_RESPONSE_NOTE };
+    let client = target.client();
+    match scope.select(client.as_ref().map_err(Failure::clone))? {
+        ResolvedScope::Running(client, queries) => output.show_running(client, &queries),
+        ResolvedScope::Stored { known, paths, failure } => {
+            output.show_stored(known, &paths);
+            Err(failure)
+        }
+    }
+}
+
+/// Selects and prints events.
+struct Output<'a> {
+    args: &'a Args,
+    filter: Filter,
+    printer: Printer,
+}
+
+impl Output<'_> {
+    /// Without options, only the events of the current run are shown. With any option, the history is searched.
+    fn searches_history(&self) -> bool {
+        self.filter.is_set() || self.args.lines.is_some_and(|lines| lines > 0)
+    }
+
+    fn show_running(&mut self, client: &Client, queries: &[Query<'_>]) -> Result<(), Failure> {
+        let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
+            // All events are requested, because a change of the clock has no path.
+            let mut recent: Vec<FactLine> = client.get(endpoint, "/v1/events")?;
+            let directory = self.searches_history().then(|| history_directory(client, endpoint)).flatten();
+            let history =
+                directory.and_then(|directory| self.read_needed(&directory, paths, &mut recent).ok());
+            Ok(merged(history.unwrap_or_default(), recent, paths))
+        })?;
+        let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
+        facts.order_by_key(|fact| (fact.at, fact.seq));
+        self.print(&facts);
+        if !self.args.follow || self.filter.has_ended() {
+            return Ok(());
+        }
+        // The stream begins with the events in memory, so nothing that happened in the meantime is missed.
+        let key = |fact: &FactLine| (fact.seq, fact.at, fact.path.clone());
+        let seen: HashSet<(u64, u64, String)> = facts.iter().map(key).collect();
+        let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
+        let requests = queries.iter().map(|(endpoint, paths)| {
+            let path = if let [path] = &paths[..] { encode(path) } else { String::new() };
+            (*endpoint, format!("/v1/events?path={path}&follow=true"))
+        });
+        let closed =
+            client.stream_for(self.filter.time_to_follow(), &Method::GET, requests.collect(), &mut |text| {
+                match serde_json::from_str::<FactLine>(text) {
+                    Ok(fact) if seen.contains(&key(&fact)) || !paths::contains(&paths, &fact.path) => {}
+                    Ok(fact) if self.is_shown(&fact) => report::print(&self.format(&fact)),
+                    Ok(_) => {}
+                    Err(_) => {
+                        let Dropped { dropped } =
+                            serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+                        let note = format!(
+                            "({dropped} events were skipped here, because this client read them too slowly)"
+                        );
+                        report::print(&format!("{}\n", if self.args.json { text } else { &note }));
+                    }
+                }
+                Ok(())
+            });
+        let Some(result) = closed else { return Ok(()) };
+        result?;
+        Err(Failure::new(
+            Code::TryAgain,
+            "cannot keep following the events: the daemon closed the connection",
+        ))
+    }
+
+    /// Reads the history back to `--since`, or until it has the last `-n` events. The older events in `recent` are removed.
+    fn read_needed(
+        &self,
+        directory: &Path,
+        paths: &[String],
+        recent: &mut Vec<FactLine>,
+    ) -> io::Result<Vec<FactLine>> {
+        // A follower recognizes the events that `-n` has left out by having read them.
+        let mut missing = self.args.lines.filter(|_| !self.args.follow).unwrap_or(usize::MAX);
+        let (mut is_clock_set, mut is_partial) = (false, false);
+        let mut is_first = |fact: &FactLine| {
+            // The times before a change of the clock can be corrected only with all events.
+            is_clock_set |= fact.is(FactKind::ClockSet);
+            let is_counted = paths::contains(paths, &fact.path) && self.is_shown(fact);
+            missing = missing.saturating_sub(usize::from(is_counted));
+            is_partial = !is_clock_set && (fact.at < self.filter.since || missing == 0);
+            is_partial
+        };
+        let tail = history_tail::read_back_to(Some(directory), None, &mut is_first)?;
+        if is_partial {
+            let known: HashSet<(u64, u64)> = tail.iter().map(|fact| (fact.seq, fact.at)).collect();
+            let older = recent.iter().position(|fact| known.contains(&(fact.seq, fact.at)));
+            recent.drain(..older.unwrap_or(0));
+        }
+        Ok(tail)
+    }
+
+    fn show_stored(&mut self, known: Vec<LastKnown>, paths: &[String]) {
+        let seen = known.iter().map(|last| last.last_seen).max().unwrap_or_default();
+        let of = |last: LastKnown| {
+            if self.searches_history() { last.all_events } else { last.last_run_events().to_vec() }
+        };
+        let mut facts: Vec<FactLine> = known.into_iter().flat_map(of).collect();
+        facts.retain(|fact| paths::contains(paths, &fact.path));
+        facts.order_by_key(|fact| (fact.at, fact.seq));
+        // Each tree has a copy of the events about woodward itself.
+        facts.dedup();
+        self.print(&facts);
+        if !self.args.json {
+            report::print(&format!(
+                "not running; last seen {} ago\n",
+                compact(clock::wall().saturating_sub(seen))
+            ));
+        }
+    }
+
+    /// OTP's reports repeat other events, so only the JSON output has them.
+    fn is_shown(&self, fact: &FactLine) -> bool {
+        #[cfg(feature = "full")]
+        if self.args.no_reports && fact.is_report() {
+            return false;
+        }
+        (self.args.json || !fact.is_report()) && self.filter.accepts(fact.at, &fact.text.replace('\n', " "))
+    }
+
+    fn print(&mut self, facts: &[FactLine]) {
+        let shown: Vec<&FactLine> = facts.iter().filter(|fact| self.is_shown(fact)).collect();
+        let first = shown.len().saturating_sub(self.args.lines.unwrap_or(usize::MAX));
+        report::print(&shown[first..].iter().map(|fact| self.format(fact)).collect::<String>());
+    }
+
+    fn format(&mut self, fact: &FactLine) -> String {
+        match self.args.json {
+            // An event consists of JSON values, which always serialize.
+            true => serde_json::to_string(fact).unwrap_or_default() + "\n",
+            false => self.printer.format_event(fact),
+        }
+    }
+}
+
+/// Merges a history with the events in a daemon's memory, and returns the events about `paths`.
+fn merged(mut all: Vec<FactLine>, recent: Vec<FactLine>, paths: &[String]) -> Vec<FactLine> {
+    let known: HashSet<(u64, u64)> = all.iter().map(|fact| (fact.seq, fact.at)).collect();
+    all.extend(recent.into_iter().filter(|fact| !known.contains(&(fact.seq, fact.at))));
+    // Correcting the times for changes of the clock needs all events.
+    let mut all = steady(all);
+    all.retain(|fact| paths::contains(paths, &fact.path));
+    all
+}
+
+/// Reads a daemon's history, which reaches further back than its memory. The result is empty if the caller may not read it,
+/// as is the case for a member of `socket_group`.
+pub(in crate::cli) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<FactLine> {
+    history_directory(client, endpoint)
+        .and_then(|directory| history::read(&directory).ok())
+        .unwrap_or_default()
+}
+
+fn history_directory(client: &Client, endpoint: &Endpoint) -> Option<PathBuf> {
+    let settings: Vec<Setting> = client.get(endpoint, "/v1/settings").unwrap_or_default();
+    let history = settings.into_iter().find(|setting| setting.key == "history" && !setting.value.is_empty());
+    Some(history?.value.into())
+}
+
+/// Parses the value of `--since`.
+#[cfg(feature = "full")]
+pub(in crate::cli) fn parse_since(text: &str, now: u64) -> Result<u64, Failure> {
+    filter::parse_time("--since", text, now)
+}
+
+/// Formats an event as time, path and text. The date is printed on a line of its own when it changes.
+pub(in crate::cli) struct Printer {
+    day: String,
+    /// Returns the offset from UTC at a given time, which differs between summer and winter.
+    zone: fn(u64) -> i32,
+    style: Style,
+}
+
+impl Printer {
+    pub(in crate::cli) fn for_stdout() -> Printer {
+        let now = clock::wall();
+        Printer { day: format::day(now, clock::zone(now)), zone: clock::zone, style: Style::for_stdout() }
+    }
+
+    pub(in crate::cli) fn format_event(&mut self, fact: &FactLine) -> String {
+        let mut out = String::new();
+        let zone = (self.zone)(fact.at);
+        let day = format::day(fact.at, zone);
+        if day != self.day {
+            out.push_str(&format!("{day}\n"));
+            self.day = day;
+        }
+        let clock = format::clock_ms(fact.at, zone);
+        // An operator's comment may contain newlines and control characters.
+        let text = fact.text.replace('\n', " ");
+        let text = self.style.for_locale(&format::printable(&text));
+        out.push_str(&format!("{clock}  {:<22}  {text}\n", fact.path));
+        out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2026-11-21T03:13:20Z.
+    const NOW: u64 = 1_795_230_800_000;
+
+    #[test]
+    fn event_times_are_corrected_after_the_clock_is_set() {
+        let fact =
+            |seq, at, path: &str| FactLine { seq, ..FactLine::note(at, 1, path, 1, "ended", String::new()) };
+        let set = FactLine { seq: 3, ..crate::record::steady::clock_set(NOW, NOW.cast_signed() - 5000) };
+        let history = vec![fact(1, 1000, "t/a"), fact(2, 4000, "t/b"), set];
+        let more = vec![fact(1, 1000, "t/a"), fact(4, NOW + 1000, "t/a")];
+        let found = merged(history, more, &["t/a".to_owned()]);
+        let found: Vec<_> = found.iter().map(|fact| (fact.seq, fact.at)).collect();
+        assert_eq!(found, [(1, NOW - 4000), (4, NOW + 1000)]);
+    }
+
+    #[test]
+    fn an_event_is_printed_on_one_line() {
+        let mut printer = Printer { day: "2026-11-21".to_owned(), zone: |_| 0, style: Style::plain(true) };
+        let fact = |at| FactLine::note(at, 1, "acs/naming", 2, "ended", "ended: SIGKILL".to_owned());
+        assert_eq!(
+            printer.format_event(&fact(NOW)),
+            "03:13:20.000  acs/naming              ended: SIGKILL\n"
+        );
+        let told = FactLine::note(NOW, 1, "t", 2, "held", "held by ana: \"now\nor \x1b[2Jnever\"".to_owned());
+        assert_eq!(
+            printer.format_event(&told).lines().last(),
+            Some("03:13:20.000  t                       held by ana: \"now or ?[2Jnever\"")
+        );
+        assert!(printer.format_event(&fact(NOW - 86_400_000)).starts_with("2026-11-20\n"));
+        printer.zone = |at| if at < NOW { 0 } else { 3600 };
+        assert!(
+            printer.format_event(&fact(NOW - 1)).starts_with("2026-11-21\n03:13:19.999"),
+            "before the hour changed"
+        );
+        assert!(printer.format_event(&fact(NOW)).starts_with("04:13:20.000"), "the hour has changed");
+    }
+}

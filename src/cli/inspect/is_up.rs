@@ -1,0 +1,68 @@
+//! `woodward is-up`.
+
+use crate::cli::deploy::cluster::refuse_on_standby;
+use crate::control::target::Target;
+use crate::os::clock;
+use crate::tools::operations::is_up::{gave_up_failure, poll};
+use crate::util::report::{self, Code, Failure};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Exit with 0 if every service is up or has completed
+#[cfg_attr(feature = "full", derive(clap::Args))]
+pub struct Args {
+    /// Services or supervisors: paths or unique endings of paths [default: all]
+    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    pub(in crate::cli) paths: Vec<String>,
+    /// Wait up to this long for the daemon and the services, e.g. 30s
+    #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = crate::util::values::quantities::duration))]
+    pub(in crate::cli) wait: Option<Duration>,
+    /// Print what is not up as a JSON object
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) json: bool,
+    /// The directory that was given to `run --state`
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(in crate::cli) state: Option<PathBuf>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) target: Target,
+}
+
+/// Polls until everything is up, the time is over, or waiting is pointless.
+pub fn run(args: Args) -> ExitCode {
+    let paths: Vec<&str> = args.paths.iter().map(String::as_str).collect();
+    let time = args.wait.unwrap_or_default();
+    let retries_until = clock::wall().saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    let state = args.state.as_deref();
+    let found = poll(&paths, time, retries_until, &args.target, state, || false).map_err(|failure| {
+        if failure.code == Code::Usage
+            && let Some(elsewhere) = runs_elsewhere(&paths, &args.target)
+        {
+            return Failure { code: Code::Usage, ..elsewhere };
+        }
+        // If other daemons answer, the path of a tree whose daemon has exited is reported as a usage error.
+        let is_absent = matches!(failure.code, Code::NoDaemon | Code::Usage);
+        is_absent.then(|| gave_up_failure(&paths, &args.target, state)).flatten().unwrap_or(failure)
+    });
+    report::end(found.map(|mut found| {
+        if paths.is_empty() {
+            found.add_failed_trees(&args.target, state);
+        }
+        if args.json
+            && let Ok(text) = serde_json::to_string(&found.up)
+        {
+            report::print(&(text + "\n"));
+        } else if let Some(failure) = found.failure() {
+            let missing: Vec<&str> = found.up.missing.iter().map(String::as_str).collect();
+            let elsewhere = runs_elsewhere(&missing, &args.target);
+            // A fault on this host matters more than a group that runs elsewhere.
+            elsewhere.filter(|_| found.is_only_absent()).unwrap_or(failure).report();
+        }
+        if found.up.up { Code::Done } else { Code::Failed }
+    }))
+}
+
+/// Returns the failure to report if one of `paths` is in a failover group that does not run on this node.
+fn runs_elsewhere(paths: &[&str], target: &Target) -> Option<Failure> {
+    refuse_on_standby(&target.client().ok()?, paths, |path| format!("{path} is not up on this node")).err()
+}

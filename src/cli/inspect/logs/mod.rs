@@ -1,0 +1,232 @@
+//! `woodward logs`: prints the output of services.
+
+pub(in crate::cli) mod paths;
+pub(in crate::cli) mod printer;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use http::Method;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use super::events::read_history;
+use crate::control::client::{Client, encode};
+use crate::control::comes_after;
+use crate::control::message::Dropped;
+use crate::control::offline::LastKnown;
+use crate::control::target::{Target, invalid_response, query_each};
+use crate::record::kinds::FactKind;
+use crate::record::log_search::filter;
+use crate::record::log_search::filter::Filter;
+use crate::record::log_search::search::{FoundLine, Search, StreamKey};
+use crate::record::stores::{Store, StoredFile};
+use crate::record::{JOURNAL, Line};
+use crate::sort::StableSort;
+use crate::util::report::{self, Code, Failure, print_stderr};
+use paths::{Query, ResolvedScope, Scope};
+use printer::Printer;
+
+/// Show service output
+#[cfg_attr(feature = "full", derive(clap::Args))]
+pub struct Args {
+    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    pub(in crate::cli) paths: Vec<String>,
+    /// Keep printing new lines until interrupted, or until the time of --until
+    #[cfg_attr(feature = "full", arg(short, long))]
+    pub(in crate::cli) follow: bool,
+    /// Show only the last N lines [default: 50, or all lines with --since or --until]
+    #[cfg_attr(feature = "full", arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N"))]
+    pub(in crate::cli) lines: Option<usize>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) filter: filter::Options,
+    /// Print one JSON object per line
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) json: bool,
+    /// Use the history of `run --state DIR` if no daemon is running
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(in crate::cli) state: Option<PathBuf>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) target: Target,
+}
+
+/// The number of lines that are shown by default.
+pub(in crate::cli) const DEFAULT_LINES: usize = 50;
+/// A line count that exceeds what any daemon has in memory.
+const ALL_LINES: usize = 1_000_000_000;
+/// The maximum length of the path list in a request. With a longer list, the client does the filtering.
+const MAX_PATH_LIST_BYTES: usize = 8 << 10;
+/// Ends the warning about a daemon that does not respond.
+const NO_RESPONSE_NOTE: &str = "its lines are missing";
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    report::end(logs(&args).map(|()| Code::Done))
+}
+
+fn logs(args: &Args) -> Result<(), Failure> {
+    let filter = Filter::new(&args.filter)?;
+    let (state, target) = (args.state.as_deref(), &args.target);
+    let scope =
+        Scope { paths: &args.paths, state, target, follow: args.follow, no_response_note: NO_RESPONSE_NOTE };
+    let client = target.client();
+    // A search keeps all log files open, so that rotation cannot hide one.
+    let _ = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+    match scope.select(client.as_ref().map_err(Failure::clone))? {
+        ResolvedScope::Running(client, queries) => from_daemons(args, &filter, client, &queries),
+        ResolvedScope::Stored { known, paths, failure } => {
+            from_histories(args, &filter, known, &paths);
+            Err(failure)
+        }
+    }
+}
+
+fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<'_>]) -> Result<(), Failure> {
+    let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
+    let mut printer = Printer::new(args.json, &paths);
+    let most = args.lines.unwrap_or(DEFAULT_LINES);
+    // Filters apply before the limit, and a follower must know which lines are old.
+    let needs_all =
+        filter.is_set() || args.follow || queries.iter().any(|(_, paths)| path_list(paths).is_none());
+    let uri =
+        |route: &str, paths: &[String]| format!("/v1/{route}?path={}", path_list(paths).unwrap_or_default());
+    let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
+        let count = if needs_all { ALL_LINES } else { most };
+        client.get::<Vec<Line>>(endpoint, &format!("{}&n={count}", uri("logs", paths)))
+    })?;
+    let mut memory: Vec<Line> =
+        answers.into_iter().flatten().filter(|line| paths::contains(&paths, &line.path)).collect();
+    let key = |line: &Line| (line.path.clone(), line.stream.clone());
+    let seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
+    // The lines of each daemon are in order already.
+    memory.order_by_key(|line| line.at);
+    if filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
+        let mut stores: Vec<Store> = Vec::new();
+        for (endpoint, selected) in queries {
+            match client.get::<Vec<Store>>(endpoint, &uri("logs/stores", selected)) {
+                Ok(more) => {
+                    stores.extend(more.into_iter().filter(|store| paths::contains(selected, &store.path)))
+                }
+                Err(problem) => {
+                    print_stderr(format_args!("warning: only recent lines are searched: {}", problem.error))
+                }
+            }
+        }
+        let histories = || queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect();
+        print(args, filter, Search::new(filter, &stores, memory, histories), &mut printer);
+    } else {
+        memory[memory.len().saturating_sub(most)..].iter().for_each(|line| printer.line(line));
+        printer.flush();
+    }
+    if !args.follow || filter.has_ended() {
+        return Ok(());
+    }
+    // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
+    let requests = queries
+        .iter()
+        .map(|(endpoint, paths)| (*endpoint, format!("{}&n={ALL_LINES}&follow=true", uri("logs", paths))));
+    let closed = client.stream_for(filter.time_to_follow(), &Method::GET, requests.collect(), &mut |text| {
+        match serde_json::from_str::<Line>(text) {
+            Ok(line) => {
+                let is_new = seen.get(&key(&line)).is_none_or(|last| comes_after(&line, last));
+                if is_new && paths::contains(&paths, &line.path) && filter.accepts(line.at, &line.text) {
+                    printer.line(&line);
+                    printer.flush();
+                }
+            }
+            Err(_) => {
+                let Dropped { dropped } =
+                    serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+                let note =
+                    format!("({dropped} lines were dropped here, because this client read them too slowly)");
+                report::print(&format!("{}\n", if args.json { text } else { &note }));
+            }
+        }
+        Ok(())
+    });
+    let Some(result) = closed else { return Ok(()) };
+    result?;
+    Err(Failure::new(Code::TryAgain, "cannot keep following the logs: the daemon closed the connection"))
+}
+
+/// Encodes paths for a request, unless there are too many.
+fn path_list(paths: &[String]) -> Option<String> {
+    Some(encode(&paths.join(","))).filter(|list| list.len() <= MAX_PATH_LIST_BYTES)
+}
+
+/// Shows stored output without a daemon. The `started` events name the log files, and crash events have their last lines.
+fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[String]) {
+    let owner = args.state.as_ref().and_then(|state| state.metadata().ok()).map(|state| state.uid());
+    let journal_uid =
+        Path::new(JOURNAL).exists().then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
+    let facts = || known.iter().flat_map(|last| &last.all_events);
+    let starts = facts().filter(|fact| fact.is(FactKind::Started) && fact.number("pid").is_some());
+    let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
+    let mut writers: HashMap<&str, usize> = HashMap::new();
+    last_starts
+        .values()
+        .filter_map(|fact| fact.word("log_file"))
+        .for_each(|name| *writers.entry(name).or_default() += 1);
+    let selected = last_starts.values().filter(|fact| paths::contains(paths, &fact.path));
+    let stores = selected.map(|fact| {
+        let file = fact.word("log_file").map(|name| StoredFile {
+            name: name.into(),
+            stamp: fact.word("log_stamp").unwrap_or_default().to_owned(),
+            writers: writers[name],
+            ..StoredFile::default()
+        });
+        Store { path: fact.path.clone(), file, journal_uid, opened: u64::MAX, ..Store::default() }
+    });
+    let stores: Vec<Store> = stores.collect();
+    let crashes = facts().filter(|fact| paths::contains(paths, &fact.path));
+    // A failed start stores the same lines in two events, so only one event per generation counts.
+    let by_generation = crashes.map(|fact| fact.last_lines());
+    let by_generation: BTreeMap<_, _> = by_generation
+        .filter_map(|lines| Some(((lines.first()?.path.clone(), lines[0].generation), lines)))
+        .collect();
+    let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
+    lines.order_by_key(|line| line.at);
+    let search =
+        Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all_events).collect());
+    print(args, filter, search, &mut Printer::new(args.json, paths));
+}
+
+/// Prints the result of a search, or its last lines, followed by its warnings.
+fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Printer) {
+    let Some(most) = args.lines.or((!filter.has_range()).then_some(DEFAULT_LINES)) else {
+        let warnings = search.run(|entry| printer.line(&entry.line));
+        printer.flush();
+        return warnings.print(filter.since);
+    };
+    if !filter.is_set() {
+        search.skip_to_last(most);
+    }
+    let (mut last, mut omitted) = (VecDeque::<FoundLine>::new(), 0u64);
+    let warnings = search.run(|entry| {
+        if last.len() < most {
+            return last.push_back(entry.clone());
+        }
+        omitted += 1;
+        // Swapping reuses the buffers of the oldest entry.
+        if let Some(mut oldest) = last.pop_front() {
+            std::mem::swap(&mut oldest, entry);
+            last.push_back(oldest);
+        }
+    });
+    last.iter().for_each(|entry| printer.line(&entry.line));
+    printer.flush();
+    if omitted > 0 && args.lines.is_none() && filter.is_set() {
+        print_stderr(format_args!(
+            "note: showing the last {most} of {} matching lines; use -n for more",
+            omitted + most as u64
+        ));
+    }
+    warnings.print(if omitted > 0 {
+        last.front().map_or(u64::MAX, |first| first.sort_time + 1)
+    } else {
+        filter.since
+    });
+}

@@ -1,0 +1,58 @@
+//! `woodward metrics`: prints the metrics of all trees.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use crate::control::offline;
+use crate::control::target::{self, Target, warn_about_silent};
+use crate::util::report::{self, Code, Failure};
+use crate::web::metrics::{self, Format, Told};
+
+/// Print the metrics of all trees for Prometheus
+///
+/// `woodward web` serves the same metrics at /metrics.
+#[derive(clap::Args)]
+pub struct Args {
+    /// The text format; use prometheus for a textfile collector or a Pushgateway
+    #[arg(long, value_enum, default_value_t)]
+    format: Format,
+    /// The directory that was given to `run --state`
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    report::end(print(&args))
+}
+
+fn print(args: &Args) -> Result<Code, Failure> {
+    let failed_trees = |running: &[String]| {
+        offline::failed(&offline::not_running(
+            &target::host(),
+            args.state.as_deref(),
+            args.target.has_explicit_socket(),
+            running,
+        ))
+    };
+    let client = match args.target.client() {
+        Ok(client) => client,
+        Err(failure) => {
+            let failed = failed_trees(&[]);
+            if failure.code == Code::NoDaemon && !failed.rows.is_empty() {
+                report::print(&metrics::text_with_absent(&Told::default(), &failed, args.format));
+            }
+            return Err(failure);
+        }
+    };
+    let told = client.wait(metrics::read_all(client.answers()));
+    match &told.silent {
+        Some(silent) if told.all.is_empty() => return Err(silent.clone().into()),
+        silent => warn_about_silent(silent.as_ref(), "its metrics are missing"),
+    }
+    let running: Vec<String> = client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect();
+    report::print(&metrics::text_with_absent(&told, &failed_trees(&running), args.format));
+    Ok(Code::Done)
+}

@@ -1,0 +1,382 @@
+//! `woodward status`: shows the condition of services, from the daemons or else from the history.
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
+use std::iter::successors;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use super::logs::paths::{ResolvedScope, Scope};
+use crate::cli::control::selection::is_pattern;
+use crate::cli::deploy::cluster;
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::message::Shown;
+use crate::control::offline::{self, LastKnown, MAX_TREE_AGE};
+use crate::control::target::{self, Target};
+use crate::os::clock;
+use crate::record::condition::{Condition, Report, Verdict};
+use crate::record::format::parent;
+use crate::ui::detail;
+use crate::ui::page::{Page, clause, columns, page};
+use crate::ui::style::{Style, watch, wrap};
+use crate::util::report::{self, Code, Failure};
+use crate::util::values::durations::compact;
+
+/// Show the condition of all services, or the named ones in detail
+#[cfg_attr(feature = "full", derive(clap::Args))]
+pub struct Args {
+    /// Services or supervisors: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    pub(in crate::cli) paths: Vec<String>,
+    /// List every service, even in large groups
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) all: bool,
+    /// Refresh every second until Ctrl-C
+    #[cfg_attr(feature = "full", arg(long, conflicts_with = "json"))]
+    pub(in crate::cli) watch: bool,
+    /// Print a JSON array with one object per supervisor and service
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) json: bool,
+    /// The directory that was given to `run --state`
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(in crate::cli) state: Option<PathBuf>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) target: Target,
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    if !args.watch {
+        return report::end(show(&args).and_then(|shown| {
+            report::print(&shown.text);
+            shown.failure.map_or(Ok(Code::Done), Err)
+        }));
+    }
+    watch(|| {
+        show(&args).map(|shown| match shown.failure {
+            Some(failure) => format!("{}\n{failure}\n", shown.text),
+            None => shown.text,
+        })
+    })
+}
+
+/// The result of one status query.
+struct StatusOutput {
+    text: String,
+    /// Why the text is incomplete, or is only the last known state.
+    failure: Option<Failure>,
+}
+
+fn show(args: &Args) -> Result<StatusOutput, Failure> {
+    match args.paths.as_slice() {
+        [] => show_path(args, None),
+        [path] if !is_pattern(path) => show_path(args, Some(path)),
+        _ => show_selection(args),
+    }
+}
+
+/// Shows everything that the paths and patterns select, each once and in the order of the arguments.
+fn show_selection(args: &Args) -> Result<StatusOutput, Failure> {
+    let client = args.target.client();
+    let mut reports: HashMap<PathBuf, Report> = HashMap::new();
+    let (mut parts, mut seen, mut failure) = (Vec::new(), HashSet::new(), None);
+    // Each argument is resolved separately, because one may name a running tree and the next a tree that has exited.
+    for asked in &args.paths {
+        let scope = Scope {
+            paths: std::slice::from_ref(asked),
+            state: args.state.as_deref(),
+            target: &args.target,
+            follow: false,
+            no_response_note: "its services are missing",
+        };
+        match scope.select(client.as_ref().map_err(Failure::clone))? {
+            ResolvedScope::Running(client, queries) => {
+                for (endpoint, paths) in queries {
+                    let whole = match reports.entry(endpoint.socket.clone()) {
+                        Entry::Occupied(entry) => entry.into_mut(),
+                        Entry::Vacant(entry) => entry.insert(client.get(endpoint, "/v1/status")?),
+                    };
+                    for path in paths.into_iter().filter(|path| seen.insert(path.clone())) {
+                        let report = whole.subtree(&path);
+                        let text = if args.json {
+                            String::new()
+                        } else {
+                            details(args, client, endpoint, &path, &report)?
+                        };
+                        parts.push((path, report, text));
+                    }
+                }
+            }
+            ResolvedScope::Stored { known, paths, failure: absent } => {
+                for path in paths.into_iter().filter(|path| seen.insert(path.clone())) {
+                    let (last, path) = offline::locate(&known, &path)?;
+                    let report = last.report().subtree(&path);
+                    let text = draw_last_known(args, last, &report, true);
+                    parts.push((path, report, text));
+                }
+                failure.get_or_insert(absent);
+            }
+        }
+    }
+    let text = if args.json {
+        let is_top =
+            |path: &str| !successors(parent(path), |path| parent(path)).any(|above| seen.contains(above));
+        json(&merged(parts.into_iter().filter(|(path, ..)| is_top(path)).map(|(_, report, _)| report)))?
+    } else {
+        parts.into_iter().map(|(.., text)| text).collect::<Vec<_>>().join("\n")
+    };
+    Ok(StatusOutput { text, failure })
+}
+
+/// Shows one path in detail, or everything if there is none.
+fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
+    let client = match args.target.client() {
+        Ok(client) => client,
+        Err(failure) if failure.code == Code::NoDaemon => {
+            return show_last_known(args, path, &[], failure.clone(), failure);
+        }
+        Err(failure) if failure.code == Code::TryAgain && path.is_none() => {
+            let absent = absent_trees(args, &[], true);
+            let text = match args.json {
+                _ if absent.is_empty() => return Err(failure),
+                true => json(&merged(absent.iter().map(LastKnown::report)))?,
+                false => absent.iter().filter_map(|last| absent_tree_note(last, true)).collect(),
+            };
+            return Ok(StatusOutput { text, failure: Some(failure) });
+        }
+        Err(failure) => return Err(failure),
+    };
+    let text = match path {
+        Some(path) => show_one(args, &client, path),
+        None => show_all(args, &client),
+    };
+    match text {
+        Ok(text) => {
+            let silent = client.silent().filter(|_| path.is_none());
+            Ok(StatusOutput { text, failure: silent.map(|silent| silent.clone().into()) })
+        }
+        // The path may belong to a tree whose own daemon is not running. If another node runs it, an old
+        // history on this node is irrelevant.
+        Err(failure)
+            if failure.code == Code::Usage
+                && path.is_some_and(|path| cluster::locate_remote_in_any(&client, path).is_none()) =>
+        {
+            show_last_known(args, path, &running_trees(&client), offline::daemon_not_running(), failure)
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
+    let mut pages = Vec::new();
+    let mut everything = Report::default();
+    for endpoint in client.endpoints() {
+        let report: Report = client.get(endpoint, "/v1/status")?;
+        if args.json {
+            everything.extend(report);
+        } else {
+            let away = cluster::remote_group_lines(client, endpoint);
+            if away.is_empty() || !report.rows.is_empty() {
+                pages.push(draw(args, endpoint, &report, client.endpoints().len() > 1));
+            }
+            if !away.is_empty() {
+                let lines = away.iter().flat_map(|line| wrap_hanging(line)).collect::<Vec<_>>().join("\n");
+                pages.push(lines + "\n\nwoodward cluster status shows all nodes\n");
+            }
+        }
+    }
+    let silent = client.silent().is_some();
+    let absent = absent_trees(args, &running_trees(client), silent);
+    if args.json {
+        let is_reported = |report: &Report| match report.condition() {
+            Condition::Failed => true,
+            Condition::Unknown => silent,
+            _ => false,
+        };
+        everything.extend(merged(absent.iter().map(LastKnown::report).filter(is_reported)));
+        return json(&everything);
+    }
+    pages.extend(absent.iter().filter_map(|last| absent_tree_note(last, silent)));
+    Ok(pages.join("\n"))
+}
+
+/// Returns the ids of all running trees.
+fn running_trees(client: &Client) -> Vec<String> {
+    client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect()
+}
+
+/// Returns the trees that ran lately and that no daemon reports now. While a daemon is `silent`, trees that were stopped in
+/// an orderly way are left out, so that the trees it may be running stand out.
+fn absent_trees(args: &Args, running: &[String], silent: bool) -> Vec<LastKnown> {
+    let mut trees = offline::not_running(
+        &target::host(),
+        args.state.as_deref(),
+        args.target.has_explicit_socket(),
+        running,
+    );
+    trees.retain(|last| !silent || last.report().condition() != Condition::Stopped);
+    trees
+}
+
+fn merged(reports: impl Iterator<Item = Report>) -> Report {
+    let mut all = Report::default();
+    reports.for_each(|report| all.extend(report));
+    all
+}
+
+/// Returns a short note about a tree that ran lately and that no daemon reports now.
+fn absent_tree_note(last: &LastKnown, silent: bool) -> Option<String> {
+    let report = last.report();
+    let root = report.iter().next()?;
+    let (path, ago) = (&root.row.path, clock::wall().saturating_sub(last.last_seen));
+    let what = match root.verdict.condition {
+        _ if ago > MAX_TREE_AGE => return None,
+        Condition::Failed => format!("failed, not running: {}", clause(&root.verdict.reason)),
+        Condition::Unknown if silent => "unknown: its daemon does not answer".to_owned(),
+        _ => "not running".to_owned(),
+    };
+    let text = format!("{path}: {what}, last seen {} ago: woodward status {path}", compact(ago));
+    Some(wrap_hanging(&Style::for_stdout().for_locale(&text)).join("\n") + "\n")
+}
+
+fn show_one(args: &Args, client: &Client, asked: &str) -> Result<String, Failure> {
+    let (endpoint, path) =
+        client.locate(asked).map_err(|problem| cluster::explain_not_found(client, asked, problem))?;
+    // The whole tree is requested because an older daemon reports no conditions, and they depend on the supervisors above.
+    let report = client.get::<Report>(endpoint, "/v1/status")?.subtree(&path);
+    if args.json {
+        return json(&report);
+    }
+    details(args, client, endpoint, &path, &report)
+}
+
+/// Returns the detailed view of `path`, whose subtree is `report`.
+fn details(
+    args: &Args,
+    client: &Client,
+    endpoint: &Endpoint,
+    path: &str,
+    report: &Report,
+) -> Result<String, Failure> {
+    let shown: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(path)))?;
+    let shown = Shown { rows: report.rows.clone(), ..shown };
+    let looks = detail::RenderContext {
+        now: clock::wall(),
+        zone: clock::zone,
+        columns: columns(),
+        style: Style::for_stdout(),
+    };
+    let subtree = match report.rows.len() {
+        0 | 1 => String::new(),
+        _ => draw(args, endpoint, report, client.endpoints().len() > 1),
+    };
+    let verdict = report.iter().next().map_or_else(Verdict::unknown, |top| top.verdict.clone());
+    let away = cluster::locate_remote(client, endpoint, path);
+    let away = away.map_or(String::new(), |(_, line)| wrap_hanging(&line).join("\n") + "\n\n");
+    Ok(away + &detail::format_detail(&shown, &verdict, &subtree, looks))
+}
+
+/// Wraps `text` to the page width, and indents all lines except the first.
+fn wrap_hanging(text: &str) -> Vec<String> {
+    let lines = wrap(text, columns() - 2).into_iter().enumerate();
+    lines.map(|(n, line)| if n == 0 { line } else { format!("  {line}") }).collect()
+}
+
+fn draw(args: &Args, endpoint: &Endpoint, report: &Report, has_other_trees: bool) -> String {
+    let daemon = &endpoint.daemon;
+    let now = clock::wall();
+    let version = daemon.woodward.strip_suffix(".0").unwrap_or(&daemon.woodward);
+    page(&Page {
+        rows: &report.rows,
+        conditions: &report.conditions,
+        host: &daemon.host,
+        daemon: &format!("woodward {version}"),
+        leftover_processes: None,
+        columns: columns(),
+        now,
+        zone: clock::zone(now),
+        show_all: args.all,
+        has_other_trees,
+        style: Style::for_stdout(),
+    })
+}
+
+fn json(report: &Report) -> Result<String, Failure> {
+    match serde_json::to_string_pretty(report) {
+        Ok(text) => Ok(text + "\n"),
+        Err(error) => Err(Failure::new(Code::Failed, format!("cannot write JSON: {error}"))),
+    }
+}
+
+/// Shows the last known state of trees that are not `running`, together with the failure `absent`. Fails with
+/// `unknown` if the history has nothing to show.
+fn show_last_known(
+    args: &Args,
+    path: Option<&str>,
+    running: &[String],
+    absent: Failure,
+    unknown: Failure,
+) -> Result<StatusOutput, Failure> {
+    let mut known = offline::last_runs(args.state.as_deref(), args.target.has_explicit_socket());
+    known.retain(|last| last.rows.first().is_some_and(|root| !running.contains(&root.path)));
+    if known.is_empty() {
+        return Err(unknown);
+    }
+    let text = match path {
+        Some(asked) => {
+            let Ok((last, path)) = offline::locate(&known, asked) else { return Err(unknown) };
+            let report = last.report().subtree(&path);
+            if args.json { json(&report)? } else { draw_last_known(args, last, &report, false) }
+        }
+        None if args.json => json(&merged(known.iter().map(LastKnown::report)))?,
+        None => summarize_last_known(args, &known, clock::wall()),
+    };
+    Ok(StatusOutput { text, failure: Some(absent) })
+}
+
+/// Formats the trees that are not running.
+///
+/// * The most recently seen tree, and trees that still have processes, are shown in full.
+/// * Other trees that ran recently get one line each.
+/// * Older trees are only counted.
+fn summarize_last_known(args: &Args, known: &[LastKnown], now: u64) -> String {
+    let latest = known.iter().map(|last| last.last_seen).max().unwrap_or(0);
+    let whole = |last: &&LastKnown| {
+        args.all || last.last_seen == latest || LastKnown::count_live_processes(&last.rows) > 0
+    };
+    let mut pages: Vec<String> = known
+        .iter()
+        .filter(whole)
+        .map(|last| draw_last_known(args, last, &last.report(), known.len() > 1))
+        .collect();
+    let others = || known.iter().filter(|last| !whole(last));
+    let lines: Vec<String> = others().filter_map(|last| absent_tree_note(last, false)).collect();
+    let old = others().filter(|last| now.saturating_sub(last.last_seen) > MAX_TREE_AGE).count();
+    if !lines.is_empty() {
+        pages.push(lines.concat());
+    }
+    if old > 0 {
+        let s = if old == 1 { "" } else { "s" };
+        pages.push(format!(
+            "{old} older tree{s} not shown; list with woodward status --all, or remove with woodward forget TREE\n"
+        ));
+    }
+    pages.join("\n")
+}
+
+fn draw_last_known(args: &Args, last: &LastKnown, report: &Report, has_other_trees: bool) -> String {
+    let now = clock::wall();
+    page(&Page {
+        rows: &report.rows,
+        conditions: &report.conditions,
+        host: "",
+        daemon: &format!("last seen {} ago", compact(now.saturating_sub(last.last_seen))),
+        leftover_processes: Some(LastKnown::count_live_processes(&report.rows)),
+        columns: columns(),
+        now,
+        zone: clock::zone(now),
+        show_all: args.all,
+        has_other_trees,
+        style: Style::for_stdout(),
+    })
+}

@@ -1,0 +1,297 @@
+//! `woodward why`: explains the state of a service from its latest incident.
+
+use std::borrow::Cow;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use crate::cli::deploy::cluster;
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::offline;
+use crate::control::target::{Target, query_each, warn_if_silent};
+use crate::os::clock;
+use crate::record::condition::{Condition, Conditions};
+use crate::record::fact::FactLine;
+use crate::record::format;
+use crate::record::kinds::FactKind;
+use crate::record::steady::steady;
+use crate::record::why::{Known, Why, explain};
+use crate::runtime::view::{Kind, Row, State};
+use crate::ui::svg;
+use crate::util::report::{self, Code, Failure};
+use crate::util::values::durations::compact;
+
+/// Explain why a service is in its state and what happens next
+#[cfg_attr(feature = "full", derive(clap::Args))]
+pub struct Args {
+    /// Services or supervisors: paths or unique endings of paths [default: the
+    /// most urgent problem, or else the latest incident]
+    #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
+    pub(in crate::cli) paths: Vec<String>,
+    /// Print a JSON object, or an array of objects for several paths
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) json: bool,
+    /// Print a timeline of one incident as SVG
+    #[cfg_attr(feature = "full", arg(long, conflicts_with = "json"))]
+    pub(in crate::cli) svg: bool,
+    /// The directory that was given to `run --state`
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(in crate::cli) state: Option<PathBuf>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) target: Target,
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    report::end(match args.paths.as_slice() {
+        [] | [_] => why(&args, args.paths.first().map(String::as_str), &mut |why| print(&args, why)),
+        _ => explain_several(&args),
+    })
+}
+
+/// Prints an explanation or collects it.
+type Output<'a> = &'a mut dyn FnMut(&Why) -> Result<(), Failure>;
+
+/// Explains each path in turn. A path that cannot be explained does not stop the others, and the first failure determines
+/// the exit code.
+fn explain_several(args: &Args) -> Result<Code, Failure> {
+    if args.svg {
+        return Err(Failure::usage("cannot draw several incidents in one picture")
+            .hint("run `woodward why --svg` once for each path"));
+    }
+    let (mut all, mut failures) = (Vec::new(), Vec::<Failure>::new());
+    for (n, path) in args.paths.iter().enumerate() {
+        if n > 0 && !args.json {
+            report::print("\n");
+        }
+        let result = why(args, Some(path), &mut |why| {
+            if args.json {
+                all.push(why.clone());
+                return Ok(());
+            }
+            print(args, why)
+        });
+        if let Err(failure) = result
+            && !failures.iter().any(|known| known.to_string() == failure.to_string())
+        {
+            failures.push(failure);
+        }
+    }
+    if !all.is_empty() {
+        print_json(&all)?;
+    }
+    for failure in &failures {
+        failure.report();
+    }
+    Ok(failures.first().map_or(Code::Done, |failure| failure.code))
+}
+
+fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Failure> {
+    let zone = clock::zone(clock::wall());
+    let client = match args.target.client() {
+        Ok(client) => client,
+        Err(failure) if failure.code == Code::NoDaemon => {
+            return explain_from_history(args, asked, zone, failure, output);
+        }
+        Err(failure) => return Err(failure),
+    };
+    let (endpoint, path) = match asked {
+        Some(asked) => match client.locate(asked) {
+            Ok(found) => found,
+            Err(unknown) if cluster::locate_remote_in_any(&client, asked).is_some() => {
+                return Err(cluster::explain_not_found(&client, asked, unknown));
+            }
+            Err(unknown) => return explain_unknown_path(args, &client, asked, zone, unknown.into(), output),
+        },
+        None => most_urgent_path(&client)?,
+    };
+    let why: Why = client.get(endpoint, &format!("/v1/why?path={}&zone={zone}", encode(&path)))?;
+    // If the tree has moved to another node, the local history does not describe its current state.
+    if !args.json
+        && !args.svg
+        && let Some((name, line)) = cluster::locate_remote(&client, endpoint, &path)
+    {
+        report::print(&format!(
+            "{line}\nwoodward cluster why {name} has the details. Earlier on this node:\n\n"
+        ));
+    }
+    output(&why)?;
+    Ok(Code::Done)
+}
+
+/// Chooses the path to explain when none is given, across all daemons.
+fn most_urgent_path(client: &Client) -> Result<(&Endpoint, String), Failure> {
+    const MISSING: &str = "that daemon's trees were not checked and may have more urgent problems";
+    warn_if_silent(client, MISSING);
+    let told = query_each(client.endpoints(), MISSING, |endpoint| {
+        let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
+        let facts: Vec<FactLine> = client.get(endpoint, "/v1/events?n=2000")?;
+        Ok(choose_subject(&rows, &steady(facts)).map(|subject| (endpoint, subject)))
+    })?;
+    // Prefer the most urgent problem, then the most recent event, then the first daemon.
+    let rank = |(_, subject): &(&Endpoint, Subject)| (subject.urgency, subject.at);
+    let most = told.into_iter().flatten().rev().max_by_key(rank);
+    most.map(|(endpoint, subject)| (endpoint, subject.path)).ok_or_else(|| {
+        Failure::usage("cannot look for a problem to explain: no tree is running").hint("woodward status")
+    })
+}
+
+/// A candidate for the path to explain.
+struct Subject {
+    /// How urgently it needs an operator, where 0 means not at all.
+    urgency: u8,
+    /// The time of its last state change or event, in milliseconds since the Unix epoch.
+    at: u64,
+    path: String,
+}
+
+/// Chooses the child to explain. In order of preference, this is the most urgent problem, the latest failure,
+/// restart or manual stop, or the tree itself.
+fn choose_subject(rows: &[Row], facts: &[FactLine]) -> Option<Subject> {
+    let conditions = Conditions::compute(rows.iter().map(Cow::Borrowed), clock::wall());
+    let urgent = |row: &Row| match (conditions.get(row).condition, row.state) {
+        // The cause is the service, not the running supervisor above it or the sibling that waits for it.
+        (_, State::Up | State::Starting) if row.kind == Kind::Supervisor => 0,
+        (_, State::Starting | State::Waiting) => u8::from(row.restarts > 0),
+        (Condition::Failed, State::Parked) => 4,
+        (Condition::Failed, _) if row.kind == Kind::Supervisor => 4,
+        (Condition::Failed, _) => 3,
+        (Condition::Degraded, _) => 2,
+        _ => 0,
+    };
+    let needs = |row: &Row| Subject {
+        urgency: urgent(row),
+        at: format::from_rfc3339(&row.since).unwrap_or(0),
+        path: row.path.clone(),
+    };
+    // Among equally urgent problems, choose the oldest.
+    let first = rows.iter().filter(|row| urgent(row) > 0).map(needs);
+    if let Some(first) = first.max_by_key(|subject| (subject.urgency, std::cmp::Reverse(subject.at))) {
+        return Some(first);
+    }
+    let there = |path: &str| rows.is_empty() || rows.iter().any(|row| row.path == path);
+    let happened = |fact: &&FactLine| match fact.kind() {
+        FactKind::Ended => !fact.flag("asked") && fact.number("exit_code") != Some(0),
+        FactKind::Restart
+        | FactKind::StartFailed
+        | FactKind::Sick
+        | FactKind::StoppedByHand
+        | FactKind::LimitExceeded => true,
+        _ => false,
+    };
+    let last = facts.iter().filter(|fact| there(&fact.path)).rfind(happened);
+    let subject = |at, path: &str| Subject { urgency: 0, at, path: path.to_owned() };
+    last.map(|fact| subject(fact.at, &fact.path)).or_else(|| rows.first().map(|row| subject(0, &row.path)))
+}
+
+fn print(args: &Args, why: &Why) -> Result<(), Failure> {
+    if args.svg {
+        report::print(&svg::why(why));
+        return Ok(());
+    }
+    if !args.json {
+        // Times are shown with the UTC offset that applied during the incident. The text includes output of
+        // services and operators' messages, so control characters are neutralized.
+        let begin = why.facts.first().map_or(why.at, |step| step.fact.at);
+        let text = Why { zone: clock::zone(begin), ..why.clone() }.text();
+        let lines: Vec<_> = text.lines().map(|line| format::printable(line) + "\n").collect();
+        report::print(&lines.concat());
+        return Ok(());
+    }
+    print_json(why)
+}
+
+fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
+    match serde_json::to_string_pretty(value) {
+        Ok(text) => report::print(&(text + "\n")),
+        Err(error) => return Err(Failure::new(Code::Failed, format!("cannot write JSON: {error}"))),
+    }
+    Ok(())
+}
+
+/// Handles a path that no running daemon knows. It may belong to a tree whose own daemon is down, in which
+/// case the history is used.
+fn explain_unknown_path(
+    args: &Args,
+    client: &Client,
+    asked: &str,
+    zone: i32,
+    unknown: Failure,
+    output: Output<'_>,
+) -> Result<Code, Failure> {
+    let known = offline::last_runs(args.state.as_deref(), args.target.has_explicit_socket());
+    match offline::locate(&known, asked) {
+        Ok((_, path)) if unknown.code == Code::Usage => {
+            explain_from_history(args, Some(asked), zone, offline::path_not_running(client, &path), output)
+        }
+        _ => Err(unknown),
+    }
+}
+
+/// Prints the explanation from the history, if there is one. Returns `failure` either way, because no daemon
+/// was reached.
+fn explain_from_history(
+    args: &Args,
+    asked: Option<&str>,
+    zone: i32,
+    failure: Failure,
+    output: Output<'_>,
+) -> Result<Code, Failure> {
+    let known = offline::last_runs(args.state.as_deref(), args.target.has_explicit_socket());
+    let Some(seen) = known.iter().map(|last| last.last_seen).max() else {
+        return Err(offline::with_history_hint(
+            failure,
+            args.state.as_deref(),
+            args.target.has_explicit_socket(),
+        ));
+    };
+    let now = clock::wall();
+    let (last, path) = match asked {
+        Some(asked) => offline::locate(&known, asked)?,
+        // Choose among the trees that ran most recently.
+        None => {
+            let latest = known.iter().filter(|last| last.last_seen == seen);
+            let all =
+                latest.filter_map(|last| Some((last, choose_subject(&last.rows, last.last_run_events())?)));
+            match all.max_by_key(|(_, subject)| (subject.urgency, subject.at)) {
+                Some((last, subject)) => (last, subject.path),
+                None => return Err(failure),
+            }
+        }
+    };
+    if !args.json && !args.svg {
+        report::print(&format!(
+            "not running; last seen {} ago\n",
+            compact(now.saturating_sub(last.last_seen))
+        ));
+    }
+    output(&explain(&Known {
+        path: &path,
+        facts: last.last_run_events(),
+        rows: &[],
+        lines: &[],
+        now,
+        zone,
+    }))?;
+    Err(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_path_the_most_urgent_child_is_explained() {
+        let row = |path: &str, state| Row { state, restarts: 1, ..offline::blank(path) };
+        let fact = |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, String::new());
+        let facts = [fact(1, "t/a", "ended"), fact(2, "t/b", "ended"), fact(3, "t", "ready")];
+        let about =
+            |rows: &[Row], facts: &[FactLine]| choose_subject(rows, facts).map(|subject| subject.path);
+        let mut rows = vec![row("t", State::Up), row("t/a", State::Up), row("t/b", State::Up)];
+        assert_eq!(about(&rows, &[]).as_deref(), Some("t"), "nothing has happened");
+        assert_eq!(about(&rows, &facts).as_deref(), Some("t/b"), "what happened last");
+        rows[1].state = State::Backoff;
+        assert_eq!(about(&rows, &facts).as_deref(), Some("t/a"), "what is down");
+        rows[2].state = State::Parked;
+        assert_eq!(about(&rows, &facts).as_deref(), Some("t/b"), "what stays down");
+    }
+}

@@ -1,0 +1,7 @@
+//! The commands that run trees, change them and shut them down.
+
+pub(super) mod apply;
+pub(super) mod command;
+pub(super) mod run;
+pub(super) mod shutdown;
+pub(super) mod upgrade;

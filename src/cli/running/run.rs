@@ -1,0 +1,229 @@
+//! `woodward run`: becomes the keeper and starts the daemon.
+//!
+//! This process is the parent of all others and knows nothing about trees. It only needs the ID of the first
+//! tree, which determines the paths of the socket and the state directories.
+//!
+//! The daemon is this same program, run with the hidden command `daemon`. It loads all trees before it binds
+//! a socket or starts anything. If a tree is invalid, it prints all errors, and both processes exit with 78.
+
+use std::ffi::{CString, OsString};
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use super::command;
+use crate::control::places::{Host, Places};
+use crate::control::{BindError, bind::check_available};
+use crate::daemon::existing::{keeper_of, reject_copied_state};
+use crate::daemon::trees::{Trees, absolute, cannot_run_with_settings, plans, through_links};
+#[cfg(feature = "full")]
+use crate::daemon::trees::{cannot_read_settings, variable};
+use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id};
+use crate::os;
+use crate::settings::{self, Flag, Settings};
+use crate::util::report::{Code, Failure, end, print_stderr};
+
+/// Start trees and supervise their services
+#[cfg_attr(feature = "full", derive(clap::Args))]
+#[cfg_attr(
+    feature = "full",
+    command(after_help = "Run `woodward settings` to list the keys for --set and their values.")
+)]
+pub struct Args {
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) trees: Trees,
+    /// Listen on this socket [default: $WOODWARD_SOCKET]
+    #[cfg_attr(feature = "full", arg(long, value_name = "PATH"))]
+    pub(in crate::cli) socket: Option<PathBuf>,
+    /// Keep run state and history in this directory
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(in crate::cli) state: Option<PathBuf>,
+    /// Change a setting, such as format=json
+    #[cfg_attr(feature = "full", arg(long, value_name = "KEY=VALUE", value_parser = variable))]
+    pub(in crate::cli) set: Vec<Flag>,
+    /// Run in the background; return when everything is up or has failed
+    #[cfg(feature = "full")]
+    #[arg(short, long)]
+    pub(in crate::cli) detach: bool,
+    /// With -d: stop waiting after this time and exit with 75
+    #[cfg(feature = "full")]
+    #[arg(long, value_name = "TIME", requires = "detach", value_parser = crate::util::values::quantities::duration)]
+    pub(in crate::cli) timeout: Option<Duration>,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) command: command::Args,
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    if args.command.has_options_without_command() {
+        let message =
+            "cannot read the command line: one of the given options is only valid together with -- COMMAND";
+        return Failure::usage(message).hint("see woodward run --help").report();
+    }
+    if args.command.has_command() {
+        return command::run(args.command);
+    }
+    #[cfg(feature = "full")]
+    let (detached, timeout) = (args.detach, crate::ui::wait::Timeout { timeout: args.timeout });
+    let (config, places) = match prepare(args) {
+        Ok(prepared) => prepared,
+        Err(failure) => return end(Err(failure)),
+    };
+    #[cfg(feature = "full")]
+    if detached {
+        match crate::tools::operations::detach::fork_and_wait(&places, &timeout) {
+            Ok(None) => {}
+            Ok(Some(code)) => return code,
+            Err(failure) => return end(Err(failure)),
+        }
+    }
+    drop(places);
+    ExitCode::from(woodward_keeper::run(config))
+}
+
+fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure> {
+    args.socket = args.socket.or_else(socket_from_environment);
+    let settings = settings::load(&args.set).map_err(cannot_run_with_settings)?;
+    settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));
+    let settings = settings.settings;
+    let id = first_id(&mut args.trees, &settings)?;
+    // Check an explicit socket before creating anything, so that a refused run leaves nothing behind.
+    args.socket.as_deref().map_or(Ok(()), ensure_socket_is_free)?;
+    let init = args.trees.init || std::process::id() == 1;
+    let host = Host::here(&settings);
+    let places = host.places(&id, args.socket.as_deref(), args.state.as_deref()).map_err(|e| {
+        let failure = Failure::new(Code::NotPermitted, format!("cannot run {id}: {e}"));
+        if init { failure.hint("give the container a writable directory with --tmpfs /run") } else { failure }
+    })?;
+    if init
+        && !host.runtime.iter().take(1).any(|first| places.socket.starts_with(first))
+        && args.socket.is_none()
+    {
+        print_stderr(format_args!("woodward: the socket is {}", places.socket.display()));
+    }
+    ensure_socket_is_free(&places.socket)?;
+    reject_copied_state(&places.run, &format!("run {id}"))?;
+    let notify = std::env::var("NOTIFY_SOCKET").ok().filter(|address| !address.is_empty());
+    let daemon = daemon_command(&args, &places, notify.is_some())?;
+    let state = places.run.clone();
+    Ok((woodward_keeper::Config { daemon, state, notify, init, members: os::members }, places))
+}
+
+/// Returns the socket in `WOODWARD_SOCKET`, where the other commands will look for the daemon. A service inherits the variable from
+/// the woodward that runs it, so a socket that is already in use is not an error.
+fn socket_from_environment() -> Option<PathBuf> {
+    let socket = PathBuf::from(std::env::var_os("WOODWARD_SOCKET").filter(|value| !value.is_empty())?);
+    if ensure_socket_is_free(&socket).is_err_and(|failure| failure.code == Code::TryAgain) {
+        let socket = socket.display();
+        print_stderr(format_args!(
+            "warning: ignoring WOODWARD_SOCKET: another woodward is listening on {socket}"
+        ));
+        return None;
+    }
+    Some(socket)
+}
+
+/// Returns the name used for the socket and the state directories: the ID of the first tree. If no files were
+/// given, fills in those installed on this host.
+///
+/// For a subtree, the name is its path in the form `acs+logging`, which cannot be the ID of a tree.
+fn first_id(trees: &mut Trees, settings: &Settings) -> Result<String, Failure> {
+    if trees.files.is_empty() {
+        trees.files = installed_tree_files(&settings.trees)?;
+    }
+    if let Some(at) = &trees.at {
+        if trees.files.len() != 1 {
+            return Err(Failure::usage("cannot run a subtree: --at needs exactly one tree file")
+                .hint("woodward run FILE --at PATH"));
+        }
+        if !at.split('/').all(is_id) {
+            return Err(Failure::usage(format!("cannot run {at:?} alone: it is not a valid path"))
+                .hint("list the subtrees with woodward plan FILE"));
+        }
+        return Ok(at.replace('/', "+"));
+    }
+    if let Some(id) = trees.files.first().and_then(|file| literal_tree_id(file)) {
+        return Ok(id);
+    }
+    let (plans, _) = plans(trees)?;
+    let first = plans.first().map(|plan| plan.tree.id.to_string());
+    first.ok_or_else(|| Failure::usage("cannot run: no tree file given"))
+}
+
+/// Returns the run state directory that `woodward run` uses for these trees.
+#[cfg(feature = "full")]
+pub(in crate::cli) fn run_state_directory(
+    trees: &mut Trees,
+    state: Option<&Path>,
+) -> Result<PathBuf, Failure> {
+    let settings = settings::load(&[]).map_err(cannot_read_settings)?.settings;
+    let id = first_id(trees, &settings)?;
+    let places = Host::here(&settings).places(&id, None, state);
+    let failed = |e| Failure::new(Code::NotPermitted, format!("cannot find the run state of {id}: {e}"));
+    places.map(|places| places.run).map_err(failed)
+}
+
+/// Fails if another daemon is listening on `socket`. The daemon binds the socket later, but a second
+/// `woodward run` should fail before it becomes a keeper.
+fn ensure_socket_is_free(socket: &Path) -> Result<(), Failure> {
+    match check_available(socket) {
+        Ok(()) => Ok(()),
+        // The keeper of this daemon was killed. The daemon will exit, or the next keeper will terminate it.
+        Err(BindError::Running { pid, .. }) if is_soon_orphan(pid) => Ok(()),
+        Err(BindError::Running { socket, pid }) => {
+            let error = BindError::Running { socket, pid: keeper_of(pid) };
+            Err(Failure::new(Code::TryAgain, error.to_string())
+                .hint("inspect it with woodward status, or choose another --socket"))
+        }
+        Err(error) => Err(Failure::new(Code::NotPermitted, error.to_string())),
+    }
+}
+
+/// Like [`is_orphan`], but first waits briefly for the keeper to exit. On a busy machine, a killed keeper
+/// remains the parent for a moment.
+fn is_soon_orphan(pid: i32) -> bool {
+    const DYING: Duration = Duration::from_millis(300);
+    is_orphan(pid) || os::ends_within(keeper_of(pid), DYING) && is_orphan(pid)
+}
+
+/// Returns whether `pid` is a `woodward daemon` that has lost its keeper, or has exited since it responded.
+fn is_orphan(pid: i32) -> bool {
+    let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    line.is_empty() || line.split(|b| *b == 0).nth(1) == Some(b"daemon") && keeper_of(pid) == pid
+}
+
+/// Builds the command line of the daemon.
+fn daemon_command(args: &Args, places: &Places, notified: bool) -> Result<Vec<CString>, Failure> {
+    let failed = |why: String| Failure::new(Code::Failed, format!("cannot run: {why}"));
+    let program =
+        std::env::current_exe().map_err(|e| failed(format!("cannot find the woodward executable: {e}")))?;
+    let mut line: Vec<OsString> = vec![program.into(), "daemon".into()];
+    for (option, path) in [
+        ("--socket", Some(&places.socket)),
+        ("--run", Some(&places.run)),
+        ("--history", places.history.as_ref()),
+    ] {
+        if let Some(path) = path {
+            line.extend([option.into(), absolute(path).into_os_string()]);
+        }
+    }
+    if args.trees.init || std::process::id() == 1 {
+        line.push("--init".into());
+    }
+    if notified {
+        line.push("--notified".into());
+    }
+    for (option, pairs) in [("--var", &args.trees.vars), ("--set", &args.set)] {
+        for (name, value) in pairs {
+            line.extend([option.into(), format!("{name}={value}").into()]);
+        }
+    }
+    if let Some(at) = &args.trees.at {
+        line.extend(["--at".into(), at.into()]);
+    }
+    line.push("--".into());
+    line.extend(args.trees.files.iter().map(|file| through_links(file).into_os_string()));
+    let word = |word: OsString| CString::new(word.into_vec()).map_err(|e| failed(e.to_string()));
+    line.into_iter().map(word).collect()
+}

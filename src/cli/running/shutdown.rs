@@ -1,0 +1,129 @@
+//! `woodward shutdown`: chooses the daemons to shut down.
+
+use crate::control::client::{Client, Endpoint};
+use crate::control::message::{Problem, Step};
+use crate::control::resolve::listed;
+use crate::control::target::Target;
+use crate::runtime::own_unit::Unit;
+use crate::tools::operations::shutdown::{Request, shut_down_with_progress};
+use crate::ui::wait::{self, Timeout, WaitMonitor};
+use crate::util::report::{self, Code, Failure};
+use std::process::ExitCode;
+
+/// Stop all services in order, then stop woodward itself
+///
+/// If woodward runs as a systemd unit, the unit is stopped too, until it is
+/// started again or the host reboots. To stop services and leave woodward
+/// running, use `woodward stop PATH`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Shut down the woodward that runs this tree [default: the only one]
+    #[arg(value_name = "TREE")]
+    trees: Vec<String>,
+    /// Shut down every running woodward
+    #[arg(long, conflicts_with = "trees")]
+    all: bool,
+    /// The reason, shown in the event log (not recorded on a cluster node)
+    #[arg(short, long = "message", value_name = "TEXT")]
+    message: Option<String>,
+    /// Return as soon as the shutdown has begun
+    #[arg(long)]
+    no_wait: bool,
+    /// Print progress as JSON lines, with the outcome last
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    timeout: Timeout,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs the command. The selected daemons are shut down one after the other.
+pub fn run(args: Args) -> ExitCode {
+    report::end(shut_down(&args).map(|()| Code::Done))
+}
+
+fn shut_down(args: &Args) -> Result<(), Failure> {
+    let wait = WaitMonitor::start("shut down", &args.timeout);
+    let stops_unit = unit_being_stopped();
+    let client = match args.target.client() {
+        // woodward has already been shut down, which is why systemd is now stopping its unit.
+        Err(failure) if failure.code == Code::NoDaemon && stops_unit.is_some() => return Ok(()),
+        client => client?,
+    };
+    let request = Request { message: args.message.as_deref(), no_wait: args.no_wait, json: args.json };
+    let mut outcome = Ok(());
+    for endpoint in select_daemons(args, &client, stops_unit.as_ref())? {
+        // A failure in one daemon must not keep the others from shutting down.
+        let ended = shut_down_with_progress(&client, endpoint, &request, Some(&wait));
+        for tree in endpoint.daemon.trees.iter().filter(|_| args.json) {
+            let problem = ended.as_ref().err().map(|failure| Problem {
+                hint: failure.hint.clone(),
+                ..Problem::with_code(failure.code, failure.message.clone())
+            });
+            let step = Step::Outcome { path: tree.clone(), row: None, problem, lines: Vec::new() };
+            wait::print(&format!("{}\n", serde_json::json!(step)));
+        }
+        outcome = outcome.and(ended);
+    }
+    // With `--all`, a daemon that did not respond counts as a failure.
+    let missed = client.silent().filter(|_| args.all && stops_unit.is_none());
+    outcome.and(missed.map_or(Ok(()), |silent| Err(Failure::from(silent.clone()))))
+}
+
+/// Returns the unit whose `ExecStop=` is running this command, if any. systemd sets `SERVICE_RESULT` in that
+/// case.
+fn unit_being_stopped() -> Option<Unit> {
+    std::env::var_os("SERVICE_RESULT")?;
+    Unit::containing(i32::try_from(std::process::id()).ok()?)
+}
+
+fn select_daemons<'c>(
+    args: &Args,
+    client: &'c Client,
+    stops_unit: Option<&Unit>,
+) -> Result<Vec<&'c Endpoint>, Failure> {
+    let mut all: Vec<&Endpoint> = client.endpoints().iter().collect();
+    if args.all {
+        return Ok(all);
+    }
+    if let Some(own) = stops_unit.filter(|_| args.trees.is_empty()) {
+        // This unit's daemon may have exited already. The daemon of another unit must not be chosen instead.
+        let unit = |endpoint: &Endpoint| Unit::containing(i32::try_from(endpoint.daemon.pid).ok()?);
+        all.retain(|endpoint| unit(endpoint).is_none_or(|unit| unit == *own));
+    }
+    // A daemon that does not respond is still running, and may be the intended one.
+    let silent = client.silent().filter(|_| stops_unit.is_none());
+    let is_clear = all.len() == 1 && silent.is_none() || all.is_empty() && stops_unit.is_some();
+    if args.trees.is_empty() && is_clear {
+        return Ok(all);
+    }
+    let trees: Vec<&String> = all.iter().flat_map(|endpoint| &endpoint.daemon.trees).collect();
+    if args.trees.is_empty() {
+        let silent = silent.map_or(String::new(), |silent| format!("\n{}", silent.error));
+        let message =
+            format!("cannot choose a woodward to shut down; several are running:{}{silent}", listed(&trees));
+        return Err(Failure::usage(message).hint("run woodward shutdown TREE, or add --all"));
+    }
+    let mut found: Vec<&Endpoint> = Vec::new();
+    for asked in &args.trees {
+        let Some(endpoint) = all.iter().find(|endpoint| endpoint.daemon.trees.contains(asked)) else {
+            if stops_unit.is_some() {
+                continue;
+            }
+            if let Some(silent) = silent {
+                // The tree may belong to the daemon that does not respond.
+                return Err(Failure::from(silent.clone()));
+            }
+            let failure = Failure::usage(format!("cannot shut down {asked}: no such tree is running"));
+            return Err(failure.hint(match client.locate(asked) {
+                Ok((_, path)) => format!("to stop part of a tree, run woodward stop {path}"),
+                Err(_) => "list the running trees with woodward status".to_owned(),
+            }));
+        };
+        if !found.iter().any(|other| other.socket == endpoint.socket) {
+            found.push(endpoint);
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,101 @@
+//! `woodward upgrade`: switches running daemons and keepers to a new binary.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use hyper::Method;
+
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::message::Daemon;
+use crate::control::target::Target;
+use crate::os::clock;
+use crate::ui::wait::{Timeout, WaitMonitor};
+use crate::util::report::{Code, Failure, end, print, print_stderr};
+use crate::util::version::describe;
+
+/// The time between two checks of whether the new daemon responds.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long the new daemon may take to answer, unless `--timeout` is given.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Switch to a new woodward binary without stopping services
+#[derive(clap::Args)]
+pub struct Args {
+    /// The new binary [default: the binary that runs this command]
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    timeout: Timeout,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs the command. The selected daemons are upgraded one after the other.
+pub fn run(args: Args) -> ExitCode {
+    end(upgrade(&args))
+}
+
+fn upgrade(args: &Args) -> Result<Code, Failure> {
+    let wait = WaitMonitor::start("upgrade", &args.timeout);
+    let cannot = |why: String| Failure::new(Code::Failed, format!("cannot upgrade: {why}"));
+    let file = match &args.file {
+        Some(file) => std::path::absolute(file),
+        None => std::env::current_exe(),
+    };
+    let file = file.map_err(|e| cannot(e.to_string()))?;
+    let inode = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino()));
+    let wanted = inode(&file).map_err(|e| cannot(format!("{}: {e}", file.display())))?;
+    let client = args.target.client()?;
+    let mut code = Code::Done;
+    let mut left_out = |failure: Failure| {
+        code = failure.code;
+        print_stderr(failure.render());
+    };
+    for endpoint in client.endpoints() {
+        let question = format!("/v1/upgrade?file={}", encode(&file.display().to_string()));
+        wait.waiting_for(format!("the daemon to test {}", file.display()));
+        let asked = client.stream(&Method::POST, vec![(endpoint, question)], |_| Ok(()));
+        let lives = || client.get::<Daemon>(endpoint, "/v1").is_ok_and(|d| d.pid == endpoint.daemon.pid);
+        if let Err(problem) = asked
+            && lives()
+        {
+            // The daemon refused and keeps running unchanged. The other daemons are still upgraded.
+            left_out(problem.into());
+            continue;
+        }
+        wait.waiting_for("the new daemon to respond");
+        let Some(daemon) = wait_for_new_daemon(&client, endpoint, args.timeout.timeout.unwrap_or(TIMEOUT))
+        else {
+            let why = format!("{}: the new daemon is not responding", endpoint.daemon.trees.join(", "));
+            left_out(cannot(why).hint("see the standard error of woodward run"));
+            continue;
+        };
+        let trees = daemon.trees.join(", ");
+        if inode(Path::new(&format!("/proc/{}/exe", daemon.pid))).is_ok_and(|runs| runs != wanted) {
+            let why = format!("{trees}: the keeper could not execute {}", file.display());
+            left_out(cannot(why).hint("see the standard error of woodward run; the services are unaffected"));
+            continue;
+        }
+        let [before, after] = [&endpoint.daemon, &daemon].map(|d| describe(&d.woodward, d.commit.as_deref()));
+        print(&format!("{trees}: woodward {before} replaced by {after}, daemon pid {}\n", daemon.pid));
+    }
+    // A daemon that does not respond was not upgraded.
+    if let Some(silent) = client.silent() {
+        left_out(silent.clone().into());
+    }
+    Ok(code)
+}
+
+/// Waits for the daemon that replaces this one. Returns `None` after `timeout`.
+fn wait_for_new_daemon(client: &Client, endpoint: &Endpoint, timeout: Duration) -> Option<Daemon> {
+    let end = clock::now() + timeout;
+    while clock::now() < end {
+        match client.get::<Daemon>(endpoint, "/v1") {
+            Ok(daemon) if daemon.pid != endpoint.daemon.pid => return Some(daemon),
+            _ => Client::pause(POLL_INTERVAL),
+        }
+    }
+    None
+}

@@ -1,0 +1,70 @@
+//! Guards for resources that several nodes share. They keep a node that has lost its lease from writing to
+//! the resource.
+//!
+//! Each guard checks the *fencing token*: the group's epoch, a number that increases each time the group
+//! starts on any node. A client is refused if its token is lower than one that the guard has already seen.
+
+pub(crate) mod connect;
+pub(crate) mod lock;
+mod preamble;
+pub(crate) mod proxy;
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use crate::util::report::{Code, Failure};
+
+/// Returns this process's fencing token. The token file has priority over the environment, because the file
+/// is updated when a running group gets a new epoch.
+fn token() -> Result<u64, Failure> {
+    let file = std::env::var_os("FENCING_TOKEN_FILE").map(PathBuf::from);
+    let written = file.and_then(|file| std::fs::read_to_string(file).ok());
+    let given = written.or_else(|| std::env::var("FENCING_TOKEN").ok()).ok_or_else(|| {
+        Failure::new(Code::Config, "cannot guard: FENCING_TOKEN is not set")
+            .hint("run this command in a service of a tree with [failover], where woodward sets the variable")
+    })?;
+    given.trim().parse().map_err(|_| {
+        Failure::new(Code::Config, format!("cannot guard: {:?} is not a fencing token", given.trim()))
+    })
+}
+
+/// Returns the given group name, or else the group that this process belongs to.
+fn group(given: Option<&String>) -> Result<String, Failure> {
+    let group = given.cloned().or_else(|| std::env::var("WOODWARD_GROUP").ok()).ok_or_else(|| {
+        Failure::usage("cannot guard: no group was specified").hint("pass --group, or set WOODWARD_GROUP")
+    })?;
+    match preamble::is_name(&group) {
+        true => Ok(group),
+        false => Err(Failure::usage(format!("cannot guard {group:?}: a group name must not contain spaces"))),
+    }
+}
+
+/// Replaces `file` with `text` atomically and durably, even on a file server. `new` is a temporary path in
+/// the same directory.
+fn write_atomically(file: &Path, new: &Path, text: &str) -> io::Result<()> {
+    write_synced(new, text)?;
+    rename_synced(new, file)
+}
+
+/// Creates the file `new` with `text` and syncs it. A file left by an earlier attempt is replaced.
+fn write_synced(new: &Path, text: &str) -> io::Result<()> {
+    match fs::remove_file(new) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
+        _ => {}
+    }
+    let mut file = File::options().write(true).create_new(true).open(new)?;
+    let whole = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    if whole.is_err() {
+        // On a full disk, each attempt would otherwise leave another file behind.
+        let _ = fs::remove_file(new);
+    }
+    whole
+}
+
+/// Renames `new` to `file` and syncs the directory.
+fn rename_synced(new: &Path, file: &Path) -> io::Result<()> {
+    fs::rename(new, file)?;
+    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+}

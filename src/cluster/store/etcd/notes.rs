@@ -1,0 +1,48 @@
+//! Notes in the `note` field of a group's state, for display only.
+//!
+//! A field is used instead of a separate key because earlier releases ignore unknown fields but warn about
+//! unknown keys.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+
+use serde_json::Value as Json;
+use woodward_engine::cluster::{Key, Name, Value};
+
+use crate::cluster::store::codec;
+use crate::util::sync::Locked;
+
+const FIELD: &str = "note";
+
+/// The latest note of each group.
+#[derive(Debug, Default)]
+pub(super) struct Notes(Mutex<HashMap<Name, Json>>);
+
+impl Notes {
+    /// Records the note of a value that was read from the store.
+    pub(super) fn update(&self, key: &Key, value: &[u8]) {
+        let Key::State(group) = key else { return };
+        let note = serde_json::from_slice::<Json>(value).ok().and_then(|state| state.get(FIELD).cloned());
+        let mut notes = self.0.locked();
+        match note {
+            Some(note) => notes.insert(group.clone(), note),
+            None => notes.remove(group),
+        };
+    }
+
+    pub(super) fn get(&self, group: &str) -> Option<Json> {
+        self.0.locked().get(group).cloned()
+    }
+}
+
+/// Encodes a value, with `note` added if the value is the state of a group.
+pub(super) fn encode(value: &Value, note: &Json) -> String {
+    let plain = codec::value(value);
+    match (value, serde_json::from_str(&plain)) {
+        (Value::State(_), Ok(Json::Object(mut state))) if !note.is_null() => {
+            state.insert(FIELD.to_owned(), note.clone());
+            Json::Object(state).to_string()
+        }
+        _ => plain,
+    }
+}

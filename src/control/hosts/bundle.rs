@@ -1,0 +1,148 @@
+//! Collects a tree file with its layers and includes, to be sent to a host.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use base64ct::{Base64, Encoding};
+use serde::{Deserialize, Serialize};
+
+use crate::tree::files::Overlay;
+use crate::tree::{self, Files, Options, describe_io_error};
+use crate::util::diagnostic::source::is_toml;
+use crate::util::input;
+use crate::util::report::{Code, Failure};
+use crate::util::sync::Locked;
+
+/// The tree is read as if it were below this directory. A path outside it was therefore written as an absolute path, and
+/// names a file on the host.
+const VIRTUAL_ROOT: &str = "/.woodward-copy";
+
+/// The files of one tree.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Bundle {
+    /// The name of the tree file.
+    pub name: PathBuf,
+    /// The tree's id, unless the file is too broken to have one.
+    pub id: Option<String>,
+    /// The files, by their paths relative to the directory of the tree file.
+    pub files: BTreeMap<PathBuf, File>,
+    /// The `--var` options.
+    pub vars: Vec<(String, String)>,
+    /// The `--socket` option.
+    pub socket: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct File {
+    pub base64: String,
+    pub mode: u32,
+}
+
+impl Bundle {
+    /// Collects the files that `file` refers to on a host with the short name `host`. Errors in their contents are left for the
+    /// host to find, because only it knows its variables and its environment.
+    pub(crate) fn collect(file: &Path, host: &str, vars: &[(String, String)]) -> Result<Bundle, Failure> {
+        let cannot = |file: &Path, why: String| {
+            Failure::new(Code::Config, format!("cannot read {}: {why}", tree::relative(file).display()))
+        };
+        let real = normalize(&std::path::absolute(file).map_err(|error| cannot(file, error.to_string()))?);
+        let root = to_virtual(&real);
+        let recorder = Arc::new(Recorder::default());
+        recorder.record(&real);
+        let files = Files::default().overlaid(recorder.clone());
+        let options =
+            Options { vars: vars.to_vec(), host: host.to_owned(), files, ..Options::of_this_process() };
+        let id = tree::read(&root, &options).plan.map(|plan| plan.tree.id.to_string());
+        let mut files = BTreeMap::new();
+        for (path, read) in std::mem::take(&mut *recorder.0.locked()) {
+            let (bytes, mode) = read.map_err(|why| cannot(&path, why))?;
+            let name = relative_to(&path, real.parent().unwrap_or(&real));
+            if name.to_str().is_none() {
+                return Err(cannot(&path, "its name is not valid UTF-8".to_owned()));
+            }
+            files.insert(name, File { base64: Base64::encode_string(&bytes), mode });
+        }
+        let name = real.file_name().unwrap_or_default().into();
+        Ok(Bundle { name, id, files, vars: vars.to_vec(), socket: None })
+    }
+}
+
+/// The contents and the permissions of a file, or why it cannot be read.
+type Recorded = Result<(Vec<u8>, u32), String>;
+
+/// Maps each path below [`VIRTUAL_ROOT`] to a real file, reads that file, and records it under its real path.
+#[derive(Debug, Default)]
+struct Recorder(Mutex<BTreeMap<PathBuf, Recorded>>);
+
+impl Recorder {
+    fn record(&self, real: &Path) {
+        self.0.locked().entry(real.to_owned()).or_insert_with(|| {
+            let bytes = input::read(real).map_err(|error| describe_io_error(&error))?;
+            Ok((bytes, real.metadata().map_or(0o600, |meta| meta.mode() & 0o777)))
+        });
+    }
+}
+
+impl Overlay for Recorder {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let recorded = to_real(path).and_then(|real| {
+            // Environment files often hold a host's secrets, so they are never copied.
+            if is_toml(&real) {
+                self.record(&real);
+            }
+            self.0.locked().get(&real)?.clone().ok()
+        });
+        recorded.map(|(bytes, _)| bytes).ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        let real = to_real(dir).ok_or(ErrorKind::NotFound)?;
+        let entries = input::list(&real).inspect_err(|error| {
+            if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
+                self.0.locked().insert(real.clone(), Err(describe_io_error(error)));
+            }
+        })?;
+        Ok(entries.iter().map(|entry| to_virtual(entry)).collect())
+    }
+
+    fn resolve(&self, path: &Path) -> PathBuf {
+        // Only includes are resolved, and they may have any name.
+        if let Some(real) = to_real(path) {
+            self.record(&real);
+        }
+        normalize(path)
+    }
+}
+
+fn to_virtual(real: &Path) -> PathBuf {
+    Path::new(VIRTUAL_ROOT).join(real.strip_prefix("/").unwrap_or(real))
+}
+
+fn to_real(path: &Path) -> Option<PathBuf> {
+    Some(Path::new("/").join(normalize(path).strip_prefix(VIRTUAL_ROOT).ok()?))
+}
+
+/// Removes `..` from an absolute path, without looking at the disk.
+pub(super) fn normalize(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for part in path.components() {
+        if part == Component::ParentDir {
+            normal.pop();
+        } else {
+            normal.push(part);
+        }
+    }
+    normal
+}
+
+fn relative_to(path: &Path, dir: &Path) -> PathBuf {
+    let shared = path.components().zip(dir.components()).take_while(|(a, b)| a == b).count();
+    dir.components()
+        .skip(shared)
+        .map(|_| Component::ParentDir)
+        .chain(path.components().skip(shared))
+        .collect()
+}

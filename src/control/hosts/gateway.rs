@@ -1,0 +1,276 @@
+//! Makes the daemons of other hosts appear as sockets in a private directory, so that a local client works unchanged.
+//!
+//! A lost connection is opened again. Meanwhile the host's sockets answer every request with the reason.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+use axum::extract::{self, State};
+use axum::response::{IntoResponse, Response};
+use http_body_util::{BodyExt, Empty};
+use hyper::body::Bytes;
+use hyper_util::rt::TokioIo;
+use nix::unistd::{Pid, geteuid};
+use tokio::net::UnixListener;
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+use super::link::{Link, Transport, longer_delay};
+use super::protocol::{Query, Request, Survey};
+use super::rename;
+use crate::control::json_lines_response;
+use crate::control::message::Problem;
+use crate::control::places::Host;
+use crate::spawn::spawn;
+use crate::util::report::{Code, Failure};
+use crate::util::sync::Locked;
+
+const DIRECTORY_PREFIX: &str = "woodward-hosts-";
+/// The time between two searches for a host's daemons.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
+/// Once a host has answered, the client starts without the others after this time.
+const STARTUP_GRACE: Duration = Duration::from_secs(2);
+
+/// How requests are passed on.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Mode {
+    /// Bytes are copied unchanged, which also carries HTTP upgrades.
+    Raw,
+    /// Paths are prefixed with `HOST:`.
+    Renamed,
+}
+
+/// The directory of sockets. It is removed when this value is dropped.
+pub(crate) struct Gateway(PathBuf);
+
+impl Gateway {
+    /// Connects to the hosts that have no link on `runtime` yet. Fails if none of them has a daemon that answers.
+    pub(crate) fn open(
+        runtime: Runtime,
+        transport: &Transport,
+        hosts: &[(String, Option<Link>)],
+        query: &Query,
+        mode: Mode,
+    ) -> Result<Gateway, Failure> {
+        let cannot = |error: std::io::Error| {
+            Failure::new(Code::Failed, format!("cannot forward the daemons' sockets: {error}"))
+        };
+        let gateway = Gateway(create_directory().map_err(cannot)?);
+        let (first_results, results) = mpsc::channel();
+        for (number, (name, link)) in hosts.iter().enumerate() {
+            let connecting =
+                Problem::with_code(Code::TryAgain, format!("cannot reach {name}: no answer yet"));
+            let host = Arc::new(Forwarded { name: name.clone(), mode, answer: Mutex::new(Err(connecting)) });
+            let stem = gateway.0.join(format!("{number:05}"));
+            runtime.spawn(host.maintain(
+                link.clone(),
+                transport.clone(),
+                query.clone(),
+                stem,
+                first_results.clone(),
+            ));
+        }
+        std::thread::Builder::new()
+            .spawn(move || runtime.block_on(std::future::pending::<()>()))
+            .map_err(cannot)?;
+        let mut problems = Vec::new();
+        for (answered, result) in results.iter().take(hosts.len()).enumerate() {
+            match result {
+                Some(problem) => problems.push(problem),
+                None => {
+                    let _ = (answered + 1..hosts.len())
+                        .try_for_each(|_| results.recv_timeout(STARTUP_GRACE).map(drop));
+                    return Ok(gateway);
+                }
+            }
+        }
+        crate::control::client::together(problems).map_or(Ok(gateway), |problem| Err(problem.into()))
+    }
+
+    /// Returns the directories in which a client finds exactly the forwarded daemons.
+    pub(crate) fn places(&self) -> Host {
+        Host {
+            uid: geteuid().as_raw(),
+            runtime: vec![self.0.clone()],
+            named: true,
+            others: Vec::new(),
+            state: None,
+        }
+    }
+}
+
+impl Drop for Gateway {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Creates a directory with mode 0700, and removes those of clients that were killed.
+fn create_directory() -> std::io::Result<PathBuf> {
+    let parent = std::env::temp_dir();
+    for entry in fs::read_dir(&parent)?.flatten() {
+        let name = entry.file_name();
+        let pid = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(DIRECTORY_PREFIX)?.split_once('-')?.0.parse().ok());
+        if pid.is_some_and(|pid| {
+            nix::sys::signal::kill(Pid::from_raw(pid), None) == Err(nix::errno::Errno::ESRCH)
+        }) && entry.metadata().is_ok_and(|meta| meta.is_dir() && meta.uid() == geteuid().as_raw())
+        {
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+    let template = format!("{DIRECTORY_PREFIX}{}-{}", std::process::id(), "X".repeat(6));
+    Ok(nix::unistd::mkdtemp(&parent.join(template))?)
+}
+
+/// One host and its latest answer.
+struct Forwarded {
+    name: String,
+    mode: Mode,
+    answer: Mutex<Result<(Link, Survey), Problem>>,
+}
+
+impl Forwarded {
+    /// Keeps one local socket for each daemon of the host, and one more while there is a problem to report.
+    async fn maintain(
+        self: Arc<Self>,
+        mut link: Option<Link>,
+        transport: Transport,
+        query: Query,
+        stem: PathBuf,
+        first_result: mpsc::Sender<Option<Problem>>,
+    ) {
+        let mut first_result = Some(first_result);
+        let mut servers = Vec::new();
+        let mut failure = self.resize(&mut servers, 1, &stem).err();
+        let mut delay = SURVEY_INTERVAL;
+        loop {
+            let answer = transport.survey(&self.name, link.take(), &query).await;
+            link = answer.as_ref().ok().map(|(link, _)| link.clone());
+            delay = if link.is_some() { SURVEY_INTERVAL } else { longer_delay(delay) };
+            let wanted = match &answer {
+                Ok((_, survey)) => survey.sockets.len() + usize::from(survey.problem.is_some()),
+                Err(_) => servers.len(),
+            };
+            *self.answer.locked() = answer;
+            failure = self.resize(&mut servers, wanted, &stem).err().or(failure);
+            if let Some(sender) = first_result.take() {
+                let _ = sender.send(failure.take().or_else(|| self.daemon(0).err()));
+            }
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    fn resize(
+        self: &Arc<Self>,
+        servers: &mut Vec<JoinHandle<()>>,
+        wanted: usize,
+        stem: &Path,
+    ) -> Result<(), Problem> {
+        let path = |number: usize| stem.with_extension(format!("{number}.sock"));
+        while servers.len() > wanted
+            && let Some(server) = servers.pop()
+        {
+            server.abort();
+            let _ = fs::remove_file(path(servers.len()));
+        }
+        for number in servers.len()..wanted {
+            let listener = UnixListener::bind(path(number)).map_err(|error| {
+                Problem::with_code(
+                    Code::Failed,
+                    format!("cannot listen on {}: {error}", path(number).display()),
+                )
+                .hint("set TMPDIR to a writable directory with a short path")
+            })?;
+            servers.push(spawn(self.clone().serve(listener, number)));
+        }
+        Ok(())
+    }
+
+    /// Returns the connection and the socket of the host's daemon with this number.
+    fn daemon(&self, number: usize) -> Result<(Link, PathBuf), Problem> {
+        let answer = self.answer.locked();
+        let (link, survey) = answer.as_ref().map_err(Problem::clone)?;
+        let socket = survey.sockets.get(number).ok_or_else(|| {
+            let problem = survey.problem.clone();
+            let problem =
+                problem.unwrap_or_else(|| Problem::with_code(Code::NoDaemon, "the daemon has exited"));
+            Problem { error: format!("{}: {}", self.name, problem.error), ..problem }
+        })?;
+        Ok((link.clone(), socket.clone()))
+    }
+
+    async fn serve(self: Arc<Self>, listener: UnixListener, number: usize) {
+        if self.mode == Mode::Renamed {
+            let _ =
+                axum::serve(listener, axum::Router::new().fallback(proxy).with_state((self, number))).await;
+            return;
+        }
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let Ok((link, socket)) = self.daemon(number) else { continue };
+            spawn(async move {
+                let mut channel = link.request(&Request::Connect(socket)).await;
+                let _ = tokio::io::copy_bidirectional(&mut stream, &mut channel).await;
+            });
+        }
+    }
+
+    /// Passes one request to a daemon, and renames the paths in both directions.
+    async fn forward(
+        &self,
+        number: usize,
+        request: hyper::http::request::Parts,
+    ) -> Result<Response, Problem> {
+        let (link, socket) = self.daemon(number)?;
+        let failed = |error: &dyn std::fmt::Display| link.problem(&std::io::Error::other(error.to_string()));
+        let prefix = format!("{}:", self.name);
+        let channel = TokioIo::new(link.request(&Request::Connect(socket)).await);
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(channel).await.map_err(|error| failed(&error))?;
+        spawn(connection);
+        let request = hyper::Request::builder()
+            .method(request.method)
+            .uri(rename::request(&request.uri.to_string(), &prefix))
+            .header(hyper::header::HOST, "w")
+            .body(Empty::<Bytes>::new())
+            .map_err(|error| failed(&error))?;
+        // The names of failover groups are the same on every node, and stay as they are.
+        let prefix = if request.uri().path().starts_with("/v1/cluster") { String::new() } else { prefix };
+        let (head, mut body) =
+            sender.send_request(request).await.map_err(|error| failed(&error))?.into_parts();
+        let (lines, mut response) = json_lines_response();
+        *response.status_mut() = head.status;
+        if let Some(kind) = head.headers.get(hyper::header::CONTENT_TYPE) {
+            response.headers_mut().insert(hyper::header::CONTENT_TYPE, kind.clone());
+        }
+        spawn(async move {
+            let mut rest = Vec::new();
+            loop {
+                let frame = tokio::select! { frame = body.frame() => frame, () = lines.closed() => return };
+                let Some(Ok(frame)) = frame else { break };
+                let Ok(data) = frame.into_data() else { continue };
+                let end = memchr::memrchr(b'\n', &data).map(|at| rest.len() + at + 1);
+                rest.extend_from_slice(&data);
+                let Some(end) = end else { continue };
+                let complete = rest[..end].split_inclusive(|byte| *byte == b'\n');
+                let renamed: Vec<u8> = complete.flat_map(|line| rename::response(line, &prefix)).collect();
+                rest.drain(..end);
+                let _ = lines.send(renamed.into()).await;
+            }
+            if !rest.is_empty() {
+                let _ = lines.send(rename::response(&rest, &prefix).into()).await;
+            }
+        });
+        Ok(response)
+    }
+}
+
+async fn proxy(State((host, number)): State<(Arc<Forwarded>, usize)>, request: extract::Request) -> Response {
+    // With this code, clients show the host's services as unknown instead of hiding them.
+    let unknown = |problem| Problem { code: Code::TryAgain.number(), ..problem }.into_response();
+    host.forward(number, request.into_parts().0).await.unwrap_or_else(unknown)
+}

@@ -1,0 +1,350 @@
+//! Checks and stores a [`Bundle`] on the host that receives it.
+//!
+//! The tree file replaces the file that the running tree was read from. `${dir}` therefore keeps its value, and the host starts
+//! with the new tree after a reboot. The check reads the new files as if they were in place, and writes nothing.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use base64ct::{Base64, Encoding};
+use nix::unistd::{AccessFlags, access};
+
+use super::bundle::{Bundle, normalize};
+use crate::control::client::Client;
+use crate::control::message::Problem;
+use crate::control::target;
+use crate::plan::{Plan, diff};
+use crate::runtime::applied::Applied;
+use crate::settings::Setting;
+use crate::sort::StableSort;
+use crate::tree::files::Overlay;
+use crate::tree::{self, Options, describe_io_error};
+use crate::util::diagnostic::Severity;
+use crate::util::diagnostic::source::is_toml;
+use crate::util::input;
+use crate::util::report::Code;
+
+/// The contents and the permissions of files, by their real paths. `None` stands for a file that does not exist.
+#[derive(Clone, Debug, Default)]
+struct FileSet(BTreeMap<PathBuf, Option<(Vec<u8>, u32)>>);
+
+/// A bundle that has passed the check.
+pub(crate) struct Installation {
+    /// The socket of the daemon that takes the tree.
+    pub socket: PathBuf,
+    /// Where the tree file is stored.
+    pub file: PathBuf,
+    /// What will change, as lines of text.
+    pub summary: Vec<String>,
+    run: PathBuf,
+    running: Option<Plan>,
+    new: FileSet,
+    old: FileSet,
+}
+
+impl Installation {
+    /// Finds the place for `bundle` and checks the tree there, with the daemon's variables and environment.
+    pub(crate) fn prepare(bundle: &Bundle) -> Result<Installation, Problem> {
+        let Destination { socket, run, trees, applied, file } = Destination::find(bundle)?;
+        let staged = stage(bundle, &file, &trees)?;
+        let source = applied.sources().iter().find(|source| source.file == file);
+        let mut vars = source.map(|source| source.vars.clone()).unwrap_or_default();
+        vars.retain(|(name, _)| !bundle.vars.iter().any(|(given, _)| given == name));
+        vars.extend(bundle.vars.iter().cloned());
+        let options = applied.options();
+        let files = options.files.clone().overlaid(Arc::new(staged.clone()));
+        let plan =
+            tree::load(&file, &Options { vars, files, ..options }).map(|(plan, _)| plan).map_err(|all| {
+                let errors = all.iter().filter(|one| one.severity == Severity::Error);
+                let details: String = errors.map(|error| format!("\n{error}")).collect();
+                Problem::with_code(
+                    Code::Config,
+                    format!("cannot apply {}: it is invalid{details}", bundle.name.display()),
+                )
+            })?;
+        let cannot = |why: String| {
+            Problem::with_code(Code::Usage, format!("cannot apply {}: {why}", bundle.name.display()))
+        };
+        match source {
+            Some(source) if *source.id != *plan.tree.id => {
+                return Err(cannot(format!("{} holds the running tree {}", file.display(), source.id))
+                    .hint("give the new tree's file another name"));
+            }
+            None if plan.failover.is_some() || plan.pacemaker.is_some() => {
+                return Err(cannot("a failover group cannot be added to a running daemon".to_owned())
+                    .hint("copy the file to that host, and restart woodward there"));
+            }
+            _ => {}
+        }
+        let (mut new, mut old, mut summary) = (FileSet::default(), FileSet::default(), Vec::new());
+        for (path, content) in staged.0 {
+            let before = read_if_exists(&path).map_err(|error| cannot_write(&path, &error))?;
+            let action = match (&before, &content) {
+                (Some((before, _)), Some((after, _))) if before == after => continue,
+                (None, None) => continue,
+                (Some(_), Some(_)) => "replace",
+                (None, Some(_)) => "create",
+                (Some(_), None) => "remove",
+            };
+            let dir = path.ancestors().skip(1).find(|dir| dir.exists()).unwrap_or(&path);
+            access(dir, AccessFlags::W_OK).map_err(|error| cannot_write(&path, &error.into()))?;
+            if path != real_path(&manifest_path(&file)) {
+                summary.push(format!("{action} {}", path.display()));
+            }
+            old.0.insert(path.clone(), before);
+            new.0.insert(path, content);
+        }
+        let running = running_plan(&applied, &file);
+        summary.extend(describe_services(running.as_ref(), &plan));
+        if summary.is_empty() {
+            summary.push(format!("{} is up to date", file.display()));
+        }
+        Ok(Installation { socket, file, summary, run, running, new, old })
+    }
+
+    /// Writes the files. If one cannot be written, the others are restored.
+    pub(crate) fn store(&self) -> Result<(), Problem> {
+        self.new.write().inspect_err(|_| drop(self.old.write()))
+    }
+
+    /// Restores the previous files if the daemon still runs the previous tree, because it refused the new one or rolled it
+    /// back. Returns whether it did.
+    pub(crate) fn restore_if_unused(&self) -> Result<bool, Problem> {
+        let Some(applied) = Applied::kept(&self.run) else { return Ok(false) };
+        let now = running_plan(&applied, &self.file);
+        if now.is_none() && applied.sources().iter().any(|source| source.file == self.file) {
+            // It is not known which files are in effect.
+            return Ok(false);
+        }
+        if self.old.0.is_empty()
+            || now.as_ref().map(|plan| &plan.version) != self.running.as_ref().map(|plan| &plan.version)
+        {
+            return Ok(false);
+        }
+        self.old.write().map(|()| true)
+    }
+}
+
+/// A daemon, and the place of a tree's file.
+struct Destination {
+    socket: PathBuf,
+    run: PathBuf,
+    /// The daemon's `trees` setting.
+    trees: PathBuf,
+    applied: Applied,
+    file: PathBuf,
+}
+
+impl Destination {
+    fn find(bundle: &Bundle) -> Result<Destination, Problem> {
+        let socket = bundle.socket.clone().or_else(|| target::Target::any().socket());
+        let client = Client::find(socket.as_deref(), &target::host())?;
+        let name = bundle.name.display();
+        let mut all = Vec::new();
+        for endpoint in client.endpoints() {
+            let settings: Vec<Setting> = client.get(endpoint, "/v1/settings")?;
+            let path =
+                |key: &str| settings.iter().find(|one| one.key == key).map(|one| PathBuf::from(&one.value));
+            let (run, trees) = (path("run state").unwrap_or_default(), path("trees").unwrap_or_default());
+            let Some(applied) = Applied::kept(&run) else {
+                if bundle.id.as_ref().is_some_and(|id| !endpoint.daemon.trees.contains(id))
+                    && client.endpoints().len() > 1
+                {
+                    continue;
+                }
+                let error = format!(
+                    "cannot apply {name}: the daemon's run state in {} is not readable",
+                    run.display()
+                );
+                return Err(Problem::with_code(Code::NotPermitted, error)
+                    .hint("log in as the daemon's user or as root"));
+            };
+            let source = applied.sources().iter().find(|source| match &bundle.id {
+                Some(id) => source.id == *id,
+                None => source.file.ends_with(&bundle.name),
+            });
+            let file = source.map(|source| source.file.clone());
+            let is_running = file.is_some();
+            let file = file.unwrap_or_else(|| trees.join(&bundle.name));
+            let destination = Destination { socket: endpoint.socket.clone(), run, trees, applied, file };
+            if is_running {
+                return Ok(destination);
+            }
+            all.push(destination);
+        }
+        if let Some(silent) = client.silent() {
+            return Err(silent.clone());
+        }
+        // A file without a readable id is invalid, and any daemon can report that.
+        all.pop().filter(|_| client.endpoints().len() == 1 || bundle.id.is_none()).ok_or_else(|| {
+            let error =
+                format!("cannot apply {name}: its tree is not running, and several daemons could take it");
+            Problem::with_code(Code::Usage, error).hint("choose a daemon with --socket")
+        })
+    }
+}
+
+/// Returns the files as they should be when the bundle's tree file is stored as `file`.
+fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem> {
+    let dir = file.parent().unwrap_or(file);
+    let (mut staged, mut layers) = (FileSet::default(), Vec::new());
+    for (name, content) in &bundle.files {
+        let path = match name.strip_prefix(bundle.name.with_extension("d")) {
+            _ if *name == bundle.name => file.to_owned(),
+            Ok(layer) => file.with_extension("d").join(layer),
+            Err(_) => dir.join(name),
+        };
+        let path = real_path(&path);
+        let starts_at_boot = is_toml(&path) && path.parent() == Some(&real_path(trees));
+        if starts_at_boot && *name != bundle.name && !path.exists() {
+            let error =
+                format!("cannot store {}: woodward would start it as a tree of its own", path.display());
+            return Err(
+                Problem::with_code(Code::Config, error).hint("move included files into a subdirectory")
+            );
+        }
+        if path.parent().and_then(Path::extension).is_some_and(|extension| extension == "d") {
+            layers.push(path.clone());
+        }
+        let bytes = Base64::decode_vec(&content.base64).map_err(|error| {
+            Problem::with_code(Code::Failed, format!("cannot decode {}: {error}", name.display()))
+        })?;
+        staged.0.insert(path, Some((bytes, content.mode)));
+    }
+    // A layer takes effect by existing. So layers that were copied earlier must go when their originals have gone, while the
+    // host's own layers stay.
+    let manifest = real_path(&manifest_path(file));
+    let earlier =
+        input::read(&manifest).ok().and_then(|bytes| serde_json::from_slice::<Vec<PathBuf>>(&bytes).ok());
+    for layer in earlier.unwrap_or_default() {
+        staged.0.entry(layer).or_insert(None);
+    }
+    let list = serde_json::to_vec(&layers).ok().filter(|_| !layers.is_empty());
+    staged.0.insert(manifest, list.map(|list| (list, 0o644)));
+    Ok(staged)
+}
+
+/// Returns the path of the file that lists the layers that were copied for a tree file.
+fn manifest_path(file: &Path) -> PathBuf {
+    hidden_sibling(file, "copied")
+}
+
+fn hidden_sibling(file: &Path, extension: &str) -> PathBuf {
+    file.with_file_name(format!(".{}.{extension}", file.file_name().unwrap_or_default().display()))
+}
+
+/// Resolves the symbolic links in the part of `path` that exists.
+fn real_path(path: &Path) -> PathBuf {
+    let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    normalize(&path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned()))
+}
+
+fn running_plan(applied: &Applied, file: &Path) -> Option<Plan> {
+    let source = applied.sources().iter().find(|source| source.file == file)?;
+    tree::read(file, &Options { vars: source.vars.clone(), ..applied.options_as_seen() }).plan
+}
+
+/// Names the services that are added, changed or removed.
+fn describe_services(old: Option<&Plan>, new: &Plan) -> Vec<String> {
+    let mut old: HashMap<&str, _> =
+        old.iter().flat_map(|plan| &plan.workers).map(|one| (&*one.path, one)).collect();
+    let mut lines = Vec::new();
+    for worker in &new.workers {
+        match old.remove(&*worker.path).map(|old| diff::worker(old, worker)) {
+            None => lines.push(format!("add {}", worker.path)),
+            Some(changes) if changes.is_empty() => {}
+            Some(changes) => {
+                let keys: Vec<String> = changes.into_iter().map(|change| change.key).collect();
+                lines.push(format!("change {}: {}", worker.path, keys.join(", ")));
+            }
+        }
+    }
+    let mut removed: Vec<String> = old.keys().map(|path| format!("remove {path}")).collect();
+    removed.order();
+    [lines, removed].concat()
+}
+
+fn read_if_exists(path: &Path) -> io::Result<Option<(Vec<u8>, u32)>> {
+    match input::read(path) {
+        Ok(bytes) => Ok(Some((bytes, path.metadata()?.mode() & 0o777))),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn cannot_write(path: &Path, error: &io::Error) -> Problem {
+    let message = format!("cannot write {}: {}", path.display(), describe_io_error(error));
+    match error.kind() {
+        ErrorKind::PermissionDenied => Problem::with_code(Code::NotPermitted, message)
+            .hint("log in as a user who may write the tree's files"),
+        _ => Problem::with_code(Code::Failed, message),
+    }
+}
+
+impl FileSet {
+    /// Makes the disk match this set. It tries every file, and returns the first error.
+    fn write(&self) -> Result<(), Problem> {
+        let results = self.0.iter().map(|(path, content)| {
+            let written = match content {
+                Some((bytes, mode)) => replace(path, bytes, *mode),
+                None if path.exists() => fs::remove_file(path),
+                None => Ok(()),
+            };
+            written.map_err(|error| cannot_write(path, &error))
+        });
+        results.collect::<Vec<_>>().into_iter().collect()
+    }
+}
+
+/// Replaces a file in one step. An existing file keeps its permissions and, if possible, its owner.
+fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let dir = path.parent().unwrap_or(path);
+    fs::create_dir_all(dir)?;
+    let temporary = hidden_sibling(path, &format!("{}.new", std::process::id()));
+    let write = || {
+        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let existing = path.metadata().ok();
+        if let Some(existing) = &existing {
+            let _ = std::os::unix::fs::fchown(&file, Some(existing.uid()), Some(existing.gid()));
+        }
+        file.set_permissions(fs::Permissions::from_mode(
+            existing.map_or(mode & 0o644, |old| old.mode() & 0o777),
+        ))?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)?;
+        fs::File::open(dir)?.sync_all()
+    };
+    write().inspect_err(|_| drop(fs::remove_file(&temporary)))
+}
+
+impl Overlay for FileSet {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let real = real_path(path);
+        // The path may lead through a directory that exists only in this set, as in `new/../host.env`.
+        let Some(content) = self.0.get(&real) else { return input::read(&real) };
+        content.as_ref().map(|(bytes, _)| bytes.clone()).ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        let real = real_path(dir);
+        let mut entries = match input::list(&real) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            entries => entries?,
+        };
+        for (path, content) in self.0.iter().filter(|(path, _)| path.parent() == Some(&real)) {
+            let entry = real.join(path.file_name().unwrap_or_default());
+            entries.retain(|other| other.file_name() != entry.file_name());
+            entries.extend(content.is_some().then_some(entry));
+        }
+        Ok(entries)
+    }
+
+    fn resolve(&self, path: &Path) -> PathBuf {
+        real_path(path)
+    }
+}

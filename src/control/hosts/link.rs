@@ -1,0 +1,236 @@
+//! One ssh connection to the bridge on a host.
+#![allow(clippy::disallowed_methods, reason = "a client starts ssh, and there is no keeper in this process")]
+
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::process::Stdio;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, DuplexStream};
+use tokio::net::UnixStream;
+use tokio::net::unix::{OwnedReadHalf, pipe};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::Process;
+use super::mux::Mux;
+use super::protocol::{self, GREETING, HEARTBEAT_INTERVAL, Query, Request, Survey};
+use crate::control::message::Problem;
+use crate::record::format::{printable, span};
+use crate::settings::Settings;
+use crate::spawn::spawn;
+use crate::util::report::{Code, Failure};
+use crate::util::sync::Locked;
+
+/// How much a login script may print before the greeting.
+const MAX_PREAMBLE: u64 = 1 << 20;
+/// How much of the end of ssh's standard error is kept.
+const MAX_ERRORS: usize = 4096;
+/// The time that ssh gets to exit after it has closed the connection.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the time to wait after another failed connection. Many failed logins in a row would get the operator banned.
+pub(crate) fn longer_delay(delay: Duration) -> Duration {
+    (delay * 2).min(Duration::from_secs(30))
+}
+
+/// How hosts are reached.
+#[derive(Clone)]
+pub(crate) struct Transport {
+    ssh: Vec<String>,
+    program: Vec<String>,
+    /// The time after which a silent host counts as unknown.
+    timeout: Duration,
+}
+
+impl Transport {
+    pub(crate) fn new(settings: &Settings, timeout: Option<Duration>) -> Result<Transport, Failure> {
+        let words = |key: &str, text: &str| {
+            shlex::split(text).filter(|words| !words.is_empty()).ok_or_else(|| {
+                Failure::new(
+                    Code::Config,
+                    format!("cannot use the setting {key}: it is empty or has an unclosed quote"),
+                )
+                .hint("woodward settings shows where it is set")
+            })
+        };
+        Ok(Transport {
+            ssh: words("ssh_command", &settings.ssh_command)?,
+            program: words("remote_program", &settings.remote_program)?,
+            timeout: timeout.unwrap_or(settings.host_timeout.0),
+        })
+    }
+
+    /// Connects to `host` unless there is a `link` already, and asks what runs there.
+    pub(crate) async fn survey(
+        &self,
+        host: &str,
+        link: Option<Link>,
+        query: &Query,
+    ) -> Result<(Link, Survey), Problem> {
+        let ask = async {
+            let link = match link.filter(|link| link.lost.get().is_none()) {
+                Some(link) => link,
+                None => self.connect(host).await?,
+            };
+            let survey = protocol::read(&mut link.request(&Request::Survey(query.clone())).await).await;
+            let survey = survey.map_err(|error| link.problem(&error))?;
+            Ok((link, survey))
+        };
+        timeout(self.timeout, ask).await.unwrap_or_else(|_| {
+            let error = format!("cannot reach {host}: no answer within {}", span(self.timeout));
+            Err(Problem::with_code(Code::TryAgain, error)
+                .hint(format!("check the host with ssh {host} woodward status, or raise --host-timeout")))
+        })
+    }
+
+    async fn connect(&self, host: &str) -> Result<Link, Problem> {
+        let (mut ssh, stream) = self.spawn(host).map_err(|error| {
+            Problem::with_code(
+                Code::NoDaemon,
+                format!("cannot reach {host}: cannot run {}: {error}", self.ssh[0]),
+            )
+            .hint("install an ssh client, or change the setting ssh_command")
+        })?;
+        let (reader, writer) = stream.into_split();
+        let mut reader = BufReader::new(reader);
+        if !find_greeting(&mut reader).await {
+            let (code, message) = ssh.finish().await;
+            return Err(self.explain(host, code, &message));
+        }
+        let link = Link { host: host.into(), mux: Mux::new(writer), lost: Arc::default() };
+        let (watched, silence) = (link.clone(), self.timeout.max(4 * HEARTBEAT_INTERVAL));
+        // When this program exits, ssh sees the end of its input and exits too. Killing it would also cut the other sessions
+        // of a shared connection.
+        let child = ssh.process.0.take();
+        spawn(async move {
+            let error = watched.mux.receive(reader, silence, drop).await;
+            ssh.process.0 = child;
+            let why = match error.kind() {
+                ErrorKind::TimedOut => format!("silent for {}", span(silence)),
+                ErrorKind::InvalidData => "it sent invalid data".to_owned(),
+                _ => ssh.finish().await.1,
+            };
+            let _ = watched.lost.set(why);
+            watched.mux.close();
+        });
+        Ok(link)
+    }
+
+    /// Starts ssh. The host name is an argument of its own, and the remote command is the same for every request.
+    fn spawn(&self, host: &str) -> io::Result<(Ssh, UnixStream)> {
+        let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+        let (errors, error_writer) = io::pipe()?;
+        let child = std::process::Command::new(&self.ssh[0])
+            .args(&self.ssh[1..])
+            .arg(host)
+            .args(&self.program)
+            .arg("bridge")
+            .stdin(Stdio::from(OwnedFd::from(theirs.try_clone()?)))
+            .stdout(Stdio::from(OwnedFd::from(theirs)))
+            .stderr(error_writer)
+            .spawn()?;
+        let process = Process(Some(child));
+        let mut errors = pipe::Receiver::from_owned_fd(errors.into())?;
+        let stderr = Arc::new(Mutex::new(Vec::new()));
+        let kept = stderr.clone();
+        let reading = spawn(async move {
+            let mut buffer = [0; 1024];
+            while let Ok(length @ 1..) = errors.read(&mut buffer).await {
+                let mut kept = kept.locked();
+                kept.extend_from_slice(&buffer[..length]);
+                let excess = kept.len().saturating_sub(MAX_ERRORS);
+                kept.drain(..excess);
+            }
+        });
+        ours.set_nonblocking(true)?;
+        Ok((Ssh { process, stderr, reading }, UnixStream::from_std(ours)?))
+    }
+
+    /// Explains why the bridge did not start, from the exit code and the last error message of ssh.
+    fn explain(&self, host: &str, code: Option<i32>, message: &str) -> Problem {
+        let (why, hint) = match code {
+            Some(126 | 127) => (
+                format!("woodward is not installed there, or is not in the PATH ({message})"),
+                "install woodward on that host, or set remote_program to its path".to_owned(),
+            ),
+            // Releases without the bridge, and the small build, report an unknown command.
+            Some(code) if code == i32::from(Code::Usage.number()) => (
+                "its woodward is too old for -H, or is the small build".to_owned(),
+                format!("install this release on that host, then run woodward upgrade -H {host}"),
+            ),
+            _ => {
+                let words = [&self.ssh[..], &[host.to_owned()], &self.program[..]].concat();
+                let command = shlex::try_join(words.iter().map(String::as_str)).unwrap_or_default();
+                (message.to_owned(), format!("check that this works without a prompt: {command} --version"))
+            }
+        };
+        Problem::with_code(Code::NoDaemon, format!("cannot reach {host}: {why}")).hint(hint)
+    }
+}
+
+/// Skips whatever login scripts print. Returns whether the greeting came.
+async fn find_greeting(reader: &mut BufReader<OwnedReadHalf>) -> bool {
+    let (mut reader, mut line) = (reader.take(MAX_PREAMBLE), Vec::new());
+    while let Ok(1..) = reader.read_until(b'\n', &mut line).await {
+        if line.ends_with(GREETING.as_bytes()) {
+            return true;
+        }
+        line.clear();
+    }
+    false
+}
+
+struct Ssh {
+    process: Process,
+    stderr: Arc<Mutex<Vec<u8>>>,
+    reading: JoinHandle<()>,
+}
+
+impl Ssh {
+    /// Returns the exit code and the last error message.
+    async fn finish(&mut self) -> (Option<i32>, String) {
+        let status = self.process.exit_status(EXIT_TIMEOUT).await;
+        // A proxy command may keep the pipe open.
+        let _ = timeout(EXIT_TIMEOUT, &mut self.reading).await;
+        let stderr = String::from_utf8_lossy(&self.stderr.locked()).into_owned();
+        let message = match (stderr.lines().map(str::trim).rfind(|line| !line.is_empty()), status) {
+            (Some(line), _) => printable(line).into_owned(),
+            (None, Some(status)) => format!("the connection was closed ({status})"),
+            (None, None) => "the connection was closed".to_owned(),
+        };
+        (status.and_then(|status| status.code()), message)
+    }
+}
+
+/// A connection to a host. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Link {
+    host: Arc<str>,
+    mux: Arc<Mux>,
+    /// Why the connection was lost.
+    lost: Arc<OnceLock<String>>,
+}
+
+impl Link {
+    /// Opens a channel and sends its request. If the connection is lost, reading the response fails.
+    pub(crate) async fn request(&self, request: &Request) -> BufReader<DuplexStream> {
+        let mut channel = self.mux.open();
+        let _ = protocol::write(&mut channel, request).await;
+        BufReader::new(channel)
+    }
+
+    /// Returns the problem to report when reading from a channel has failed.
+    pub(crate) fn problem(&self, error: &io::Error) -> Problem {
+        let host = &self.host;
+        match self.lost.get() {
+            Some(why) => Problem::with_code(Code::TryAgain, format!("lost the connection to {host}: {why}"))
+                .hint(format!("woodward status -H {host}")),
+            None => {
+                Problem::with_code(Code::TryAgain, format!("cannot read the response of {host}: {error}"))
+                    .hint("install the same release of woodward on both hosts")
+            }
+        }
+    }
+}

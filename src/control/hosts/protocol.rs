@@ -1,0 +1,162 @@
+//! The messages between a command and the bridge on another host. Each is one line of JSON.
+//!
+//! The two ends may be different releases, so fields may only be added, and need defaults.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use super::bundle::Bundle;
+use crate::control::message::Problem;
+use crate::record::condition::Verdict;
+use crate::util::input::limits::TOTAL_FILE_SIZE;
+
+/// The line with which the bridge starts. Frames follow it.
+pub(crate) const GREETING: &str = "woodward bridge 1\n";
+/// The time between two heartbeats of the bridge.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The first line of a channel.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    /// The response is a [`Survey`].
+    Survey(Query),
+    /// The rest of the channel is a connection to this daemon's socket.
+    Connect(PathBuf),
+    /// The response is a series of [`Output`].
+    Run(Command),
+    /// Checks the files without storing them. The response is a series of [`Output`].
+    Check(Bundle),
+    /// Stores the files, and runs the command with the stored tree file as its last argument.
+    Apply(Bundle, Command),
+}
+
+/// A woodward command to run on the host. No shell sees its arguments.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Command {
+    pub args: Vec<String>,
+    /// The operator, as `USER@HOST`.
+    pub by: String,
+    /// Whether the operator's terminal can show non-ASCII symbols.
+    pub unicode: bool,
+}
+
+/// What a command has printed, or how it has exited.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Output {
+    Stdout(String),
+    Stderr(String),
+    Error(Problem),
+    Exit(u8),
+}
+
+/// What a [`Survey`] should cover.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Query {
+    /// The `--socket` option.
+    pub socket: Option<PathBuf>,
+    /// The PATH arguments. Without any, the survey covers the whole host.
+    pub paths: Vec<String>,
+    /// Whether paths outside failover groups are ignored.
+    pub only_groups: bool,
+    pub with_rows: bool,
+}
+
+/// What runs on a host.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Survey {
+    /// The host's own short name, which is the value of `${host}`.
+    pub host: String,
+    /// The sockets of the daemons that answer.
+    pub sockets: Vec<PathBuf>,
+    /// The running trees that are not failover groups.
+    pub trees: Vec<String>,
+    /// The host's name in its cluster.
+    pub node: Option<String>,
+    /// The failover groups that this node may run.
+    pub groups: Vec<Group>,
+    /// The result for each of the query's paths.
+    pub matches: Vec<Match>,
+    /// The most urgent condition among the matches, or of the whole host.
+    pub verdict: Option<Verdict>,
+    /// The status rows that the verdict is about.
+    pub rows: Vec<Value>,
+    /// Why the survey is incomplete: no daemon is running, one does not answer, or a path is ambiguous.
+    pub problem: Option<Problem>,
+}
+
+/// A failover group as one of its nodes sees it.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Group {
+    pub name: String,
+    pub cluster: String,
+    /// The node that runs it.
+    pub owner: Option<String>,
+    pub verdict: Verdict,
+    /// Why this node has no lease, such as `no quorum`, with the remedy as the hint. `owner` may then be out of date.
+    #[serde(default)]
+    pub outage: Option<Problem>,
+}
+
+/// What one PATH argument means on a host.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Match {
+    /// The full paths on this host.
+    pub paths: Vec<String>,
+    /// The failover groups that contain the path and do not run on this host.
+    pub elsewhere: Vec<String>,
+    /// The error to show if no other host has the path either.
+    pub missing: Option<Problem>,
+}
+
+impl Survey {
+    /// Returns whether this host runs the group.
+    pub(crate) fn owns(&self, group: &Group) -> bool {
+        group.owner.is_some() && group.owner == self.node
+    }
+
+    /// Returns the failover group of a match if no node runs that group.
+    pub(crate) fn stopped_group(&self, found: &Match) -> Option<&Group> {
+        self.groups.iter().find(|group| group.owner.is_none() && found.elsewhere.contains(&group.name))
+    }
+
+    /// Returns the full paths of all matches.
+    pub(crate) fn paths(&self) -> Vec<String> {
+        let mut seen = std::collections::HashSet::new();
+        self.matches.iter().flat_map(|one| &one.paths).filter(|path| seen.insert(*path)).cloned().collect()
+    }
+}
+
+/// Returns the name of the tree that contains `path`.
+pub(crate) fn tree_of(path: &str) -> &str {
+    path.trim_start_matches('/').split('/').next().unwrap_or(path)
+}
+
+pub(crate) async fn write(
+    channel: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
+) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    channel.write_all(&line).await
+}
+
+pub(crate) async fn read<T: DeserializeOwned>(channel: &mut (impl AsyncBufRead + Unpin)) -> io::Result<T> {
+    let mut line = Vec::new();
+    // The largest message is a tree with all its files in Base64.
+    channel.take(2 * TOTAL_FILE_SIZE.max as u64).read_until(b'\n', &mut line).await?;
+    if !line.ends_with(b"\n") {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    serde_json::from_slice(&line).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}

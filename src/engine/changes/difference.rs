@@ -1,0 +1,427 @@
+//! Compares the running tree with a new plan. An apply and its preview use the same comparison.
+
+use super::apply::ApplyToken;
+use crate::Engine;
+use crate::effect::ErrorKind;
+use crate::event::{Apply, Gen, Key, PathId};
+use crate::records::child::{ChildIx, ChildStatus, DesiredState, Stop};
+use crate::records::forest;
+use crate::records::node::{NodeIx, Phase};
+use crate::records::plan::{ChildSpec, SupervisorSpec};
+use crate::spec::{self, Restart, Strategy, restart_groups};
+use crate::view::State;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+/// How the children of one supervisor differ from a new plan.
+#[derive(Debug, Default)]
+pub(crate) struct Difference {
+    /// Children that are no longer in the plan.
+    pub removed: Vec<ChildIx>,
+    /// Children that must restart because their configuration has changed.
+    pub changed: Vec<ChildIx>,
+    /// Pairs of a child that restarts with a changed sibling, and that sibling.
+    pub along: Vec<(ChildIx, ChildIx)>,
+}
+
+/// What an apply would do to one path.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Prospect {
+    /// The full path.
+    pub path: String,
+    /// What would happen to the path.
+    pub what: Outlook,
+    /// The generation that is running now, or 0 if there is none.
+    pub generation: Gen,
+    /// For a worker, the key that it runs.
+    pub key: Option<Key>,
+    /// The child restarts as part of a rolling restart, while the other instances of its pool keep running.
+    pub in_turn: bool,
+}
+
+/// The effect of an apply on one path.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Outlook {
+    /// The child is left alone, although its next start may use a new configuration.
+    Stays,
+    /// The child restarts. Contains the path of the sibling that causes this, or `None` if the child itself
+    /// has changed.
+    Restarts(Option<String>),
+    /// The child starts.
+    Starts,
+    /// The child stops and is removed.
+    Stops,
+}
+
+impl Engine {
+    /// Compares the children of a running supervisor with its new plan.
+    pub(crate) fn difference(&self, n: NodeIx, new: &SupervisorSpec, keys: &ApplyToken) -> Difference {
+        let old = &self.nodes[n].sup;
+        let mut difference = Difference::default();
+        let alike = |a: &ChildSpec, b: &ChildSpec| a.supervisor().is_some() == b.supervisor().is_some();
+        if old.is_pool() || new.is_pool() {
+            let (a, b) = (&old.items.first(), &new.items.first());
+            let same =
+                old.is_pool() && new.is_pool() && a.zip(*b).is_some_and(|(a, b)| a.id == b.id && alike(a, b));
+            for c in self.children(n) {
+                if !same {
+                    difference.removed.push(c);
+                } else if self.wanted_instance_key(c, &old.items[0], &new.items[0], keys) != self.child[c].key
+                    && self.restarts_on_key_change(c, new.items[0].restart)
+                {
+                    difference.changed.push(c);
+                }
+            }
+            return difference;
+        }
+        let before: HashSet<&str> = old.items.iter().map(|item| &*item.id).collect();
+        let after: HashMap<&str, (usize, &ChildSpec)> =
+            new.items.iter().enumerate().map(|(i, item)| (&*item.id, (i, &**item))).collect();
+        let mut stay: Vec<(usize, ChildIx)> = Vec::new();
+        for c in self.children(n) {
+            let item = &self.child[c].item;
+            match after.get(&*item.id) {
+                Some(&(i, planned)) if alike(item, planned) => {
+                    stay.push((i, c));
+                    if self.needs_new_start(c, planned) && self.restarts_on_key_change(c, planned.restart) {
+                        difference.changed.push(c);
+                    }
+                }
+                None if !before.contains(&*item.id) => stay.push((usize::MAX, c)),
+                _ => difference.removed.push(c),
+            }
+        }
+        stay.sort_by_key(|&(i, _)| i);
+        let places: HashMap<ChildIx, usize> = stay.iter().enumerate().map(|(at, &(_, c))| (c, at)).collect();
+        difference.changed.sort_by_key(|c| places.get(c));
+        difference.along = self.restarted_siblings(new, &after, &stay, &difference.changed);
+        difference
+    }
+
+    /// Returns whether `c` differs from `planned` in a way that cannot be changed in place.
+    pub(crate) fn needs_new_start(&self, c: ChildIx, planned: &ChildSpec) -> bool {
+        let (Some(old), Some(new)) = (self.child[c].worker(), planned.worker()) else {
+            return self.is_unparked_by(c, planned);
+        };
+        let unready = matches!(self.child[c].st, ChildStatus::Starting | ChildStatus::Up { ready: false });
+        if old.job || new.job {
+            // A changed job is neither interrupted nor run. Its next run uses the new plan.
+            return old.job != new.job;
+        }
+        self.child[c].key != planned.key
+            || old.oneshot != new.oneshot
+            || unready && old.ready.probe != new.ready.probe
+    }
+
+    /// Returns whether `c` is a parked supervisor and the new plan changes what runs below it.
+    pub(crate) fn is_unparked_by(&self, c: ChildIx, planned: &ChildSpec) -> bool {
+        fn differs(old: &ChildSpec, new: &ChildSpec) -> bool {
+            match (old.supervisor(), new.supervisor()) {
+                (None, None) => old.key != new.key,
+                (Some(old), Some(new)) => {
+                    old.items.len() != new.items.len()
+                        || old.items.iter().zip(&new.items).any(|(a, b)| a.id != b.id || differs(a, b))
+                }
+                _ => true,
+            }
+        }
+        self.child[c].st == ChildStatus::Parked && differs(&self.child[c].item, planned)
+    }
+
+    /// Returns whether a planned child that its supervisor has dropped stays away. A changed one-shot runs again, and so does a
+    /// changed child that had failed.
+    pub(crate) fn stays_dropped(&self, n: NodeIx, old: &ChildSpec, new: &ChildSpec) -> bool {
+        let row = || self.paths.below(self.nodes[n].path, &new.id).and_then(|place| self.row(place));
+        let has_failed = || row().is_some_and(|row| row.state == State::Parked);
+        match (old.worker(), new.worker()) {
+            (None, None) => true,
+            (Some(_), Some(worker)) => old.key == new.key || !(worker.oneshot || has_failed()),
+            _ => false,
+        }
+    }
+
+    /// Returns whether a changed key restarts the child now, rather than taking effect at its next start.
+    pub(crate) fn restarts_on_key_change(&self, c: ChildIx, restart: Restart) -> bool {
+        let child = &self.child[c];
+        let runs = match child.st {
+            ChildStatus::Up { .. }
+            | ChildStatus::Starting
+            | ChildStatus::Ended { .. }
+            | ChildStatus::Pending { .. }
+            | ChildStatus::Done => true,
+            ChildStatus::Stopping { why: Stop::Declined, .. } => false,
+            ChildStatus::Stopping { .. } => child.want == DesiredState::Up,
+            ChildStatus::Down | ChildStatus::Waiting | ChildStatus::Parked => false,
+        };
+        // The new plan may be the fix for what parked it.
+        let has_failed = child.st == ChildStatus::Parked;
+        (has_failed || runs && restart != Restart::Temporary) && !self.is_held(c)
+    }
+
+    /// Returns the siblings that are in the restart groups of the changed children under the new plan, each
+    /// with the child that causes its restart.
+    fn restarted_siblings(
+        &self,
+        new: &SupervisorSpec,
+        planned: &HashMap<&str, (usize, &ChildSpec)>,
+        stay: &[(usize, ChildIx)],
+        changed: &[ChildIx],
+    ) -> Vec<(ChildIx, ChildIx)> {
+        let mut seen: HashSet<ChildIx> = changed.iter().copied().collect();
+        let mut along = Vec::new();
+        if changed.is_empty() || new.strategy == Strategy::OneForOne {
+            return along;
+        }
+        let takes_part = |x: ChildIx| !self.is_held(x) && self.child[x].st != ChildStatus::Parked;
+        let id_of = |c: ChildIx| &*self.child[c].item.id;
+        let after = |x: ChildIx| {
+            let own = &self.child[x].item.after;
+            planned.get(id_of(x)).map_or(own, |(_, item)| &item.after)
+        };
+        let places: HashMap<&str, usize> =
+            stay.iter().enumerate().map(|(at, &(_, x))| (id_of(x), at)).collect();
+        let edges = |&(_, x): &(usize, ChildIx)| {
+            after(x).iter().filter_map(|id| places.get(&**id).copied()).collect::<Vec<usize>>()
+        };
+        let edges: Vec<Vec<usize>> = stay.iter().map(edges).collect();
+        let group = restart_groups(new.strategy, new.order, &edges);
+        let mut known = vec![false; stay.len()];
+        for &c in changed {
+            // If a child is already in a restart group, its own group adds no further members.
+            let Some(&at) = places.get(id_of(c)).filter(|&&at| !known[at]) else { continue };
+            for at in group(at) {
+                known[at] = true;
+                let x = stay[at].1;
+                if takes_part(x) && seen.insert(x) {
+                    along.push((x, c));
+                }
+            }
+        }
+        along
+    }
+}
+
+impl Engine {
+    /// Previews what [`crate::Verb::Apply`] would do to each path, using the same comparison as the apply
+    /// itself. Paths that stay or start come first, in the order of the new plan, followed by the removed
+    /// ones.
+    pub fn foresee(&self, path: &str, apply: &Apply) -> Result<Vec<Prospect>, ErrorKind> {
+        let root = self.validate_apply(path, apply)?;
+        let item = forest::root_spec(apply.tree.clone());
+        let mut prospects = Vec::new();
+        let is_revived = self.is_unparked_by(root, &item) && !self.is_held(root);
+        let what = if is_revived { Outlook::Starts } else { Outlook::Stays };
+        self.preview_child(root, &item, &what, &Arc::new(apply.instances.clone()), &mut prospects);
+        Ok(prospects)
+    }
+
+    /// Returns what adding this tree would do.
+    #[doc(hidden)]
+    pub fn foresee_addition(&self, tree: spec::Tree) -> Vec<Prospect> {
+        let root = forest::root_spec(tree);
+        let (path, what) = (root.id.to_string(), Outlook::Starts);
+        let mut prospects = vec![Prospect { path, what, generation: Gen(0), key: None, in_turn: false }];
+        for item in root.supervisor().filter(|sup| !sup.is_pool()).into_iter().flat_map(|sup| &sup.items) {
+            self.preview_new_child(&root.id, item, &mut prospects);
+        }
+        prospects
+    }
+
+    /// Returns what removing this tree would do.
+    #[doc(hidden)]
+    pub fn foresee_removal(&self, id: &str) -> Vec<Prospect> {
+        let mut prospects = Vec::new();
+        if let Some(root) = self.paths.find(id).and_then(|place| self.paths[place].child) {
+            let item = &self.child[root].item;
+            self.preview_child(root, item, &Outlook::Stops, &ApplyToken::default(), &mut prospects);
+        }
+        prospects
+    }
+
+    fn preview_child(
+        &self,
+        c: ChildIx,
+        item: &ChildSpec,
+        what: &Outlook,
+        keys: &ApplyToken,
+        prospects: &mut Vec<Prospect>,
+    ) {
+        let child = &self.child[c];
+        let generation = if child.st.is_live() { child.generation } else { Gen(0) };
+        let key = child.worker().map(|_| child.key);
+        prospects.push(Prospect {
+            path: self.paths.spell(child.path),
+            what: what.clone(),
+            generation,
+            key,
+            in_turn: false,
+        });
+        let Some(new) = item.supervisor() else { return };
+        match child.sub.filter(|&n| self.nodes[n].phase != Phase::Opening) {
+            Some(n) if *what == Outlook::Stays && !self.nodes[n].is_ending() => {
+                self.preview_supervisor(n, new, keys, prospects)
+            }
+            Some(n) if *what == Outlook::Stops => {
+                for c in self.children(n) {
+                    self.preview_child(c, &self.child[c].item.clone(), what, keys, prospects);
+                }
+            }
+            Some(n) => self.preview_restarted_children(n, child.path, new, what, prospects),
+            None if matches!(what, Outlook::Restarts(_) | Outlook::Starts) => {
+                self.preview_new_children(child.path, new, prospects)
+            }
+            None => {}
+        }
+    }
+
+    fn preview_supervisor(
+        &self,
+        n: NodeIx,
+        new: &SupervisorSpec,
+        keys: &ApplyToken,
+        prospects: &mut Vec<Prospect>,
+    ) {
+        let Difference { removed, changed, along } = self.difference(n, new, keys);
+        let rolled = self.children_to_roll(n, new, &changed);
+        let removed: HashSet<ChildIx> = removed.into_iter().collect();
+        let changed: HashSet<ChildIx> = changed.into_iter().collect();
+        let along: HashMap<ChildIx, ChildIx> = along.into_iter().collect();
+        let above = self.nodes[n].path;
+        let planned: HashMap<&str, &ChildSpec> = new.items.iter().map(|item| (&*item.id, &**item)).collect();
+        let released: HashSet<ChildIx> = new
+            .items
+            .iter()
+            .filter_map(|item| self.child_by_id(n, &item.id).filter(|&c| self.gains_autostart(c, item)))
+            .collect();
+        let outlook_of = |c: ChildIx| {
+            let own = &*self.child[c].item;
+            let item = planned.get(&*own.id).copied().unwrap_or(own);
+            // A temporary child that is stopped with its group comes back only if it has changed.
+            let is_dropped =
+                item.restart == Restart::Temporary && (item.worker().is_none() || item.key == own.key);
+            let runs = !matches!(self.child[c].st, ChildStatus::Down);
+            let with = along.get(&c).map(|&with| self.paths.spell(self.child[with].path));
+            match with {
+                _ if removed.contains(&c) => Outlook::Stops,
+                _ if changed.contains(&c) => Outlook::Restarts(None),
+                Some(_) if is_dropped => Outlook::Stops,
+                Some(with) if runs => Outlook::Restarts(Some(with)),
+                Some(_) => Outlook::Starts,
+                None if released.contains(&c) => Outlook::Starts,
+                None => Outlook::Stays,
+            }
+        };
+        let was = &self.nodes[n].sup;
+        let mut listed = HashSet::new();
+        for item in new.items.iter().filter(|_| !new.is_pool()) {
+            match self.child_by_id(n, &item.id) {
+                Some(c) if removed.contains(&c) => {
+                    listed.insert(c);
+                    self.preview_kind_change(c, item, prospects);
+                }
+                Some(c) => {
+                    listed.insert(c);
+                    let at = prospects.len();
+                    self.preview_child(c, item, &outlook_of(c), keys, prospects);
+                    prospects[at].in_turn = rolled.contains(&c);
+                }
+                None => {
+                    let stays_away =
+                        |old: &Arc<ChildSpec>| old.id == item.id && self.stays_dropped(n, old, item);
+                    if was.is_pool() || !was.items.iter().any(stays_away) {
+                        self.preview_new_child(&self.paths.spell(above), item, prospects);
+                    }
+                }
+            }
+        }
+        for c in self.children(n).filter(|c| !listed.contains(c)) {
+            self.preview_child(c, &self.child[c].item.clone(), &outlook_of(c), keys, prospects);
+        }
+    }
+
+    /// Previews a worker that becomes a supervisor, or the reverse.
+    fn preview_kind_change(&self, c: ChildIx, new: &ChildSpec, prospects: &mut Vec<Prospect>) {
+        let first = prospects.len();
+        self.preview_child(
+            c,
+            &self.child[c].item.clone(),
+            &Outlook::Stops,
+            &ApplyToken::default(),
+            prospects,
+        );
+        if self.is_held(c) {
+            return;
+        }
+        if prospects[first].generation != Gen(0) {
+            prospects[first].what = Outlook::Restarts(None);
+        } else {
+            prospects[first].what = Outlook::Starts;
+        }
+        if let Some(sup) = new.supervisor() {
+            self.preview_new_children(self.child[c].path, sup, prospects);
+        }
+    }
+
+    /// Previews the children of a supervisor that restarts. The planned children come back, and no others.
+    pub(crate) fn preview_restarted_children(
+        &self,
+        n: NodeIx,
+        above: PathId,
+        new: &SupervisorSpec,
+        why: &Outlook,
+        prospects: &mut Vec<Prospect>,
+    ) {
+        let items: HashMap<&str, &Arc<ChildSpec>> =
+            new.items.iter().filter(|_| !new.is_pool()).map(|item| (&*item.id, item)).collect();
+        let mut there = HashSet::new();
+        for c in self.children(n) {
+            let id = &*self.child[c].item.id;
+            let planned = items.get(id).copied();
+            let stays_down = self.is_held(c) || self.child[c].st == ChildStatus::Parked;
+            there.insert(id);
+            let what = match planned {
+                None => Outlook::Stops,
+                Some(_) if stays_down && !self.child[c].st.is_live() => Outlook::Stays,
+                Some(_) if stays_down => Outlook::Stops,
+                Some(_) if self.child[c].st.is_live() => why.clone(),
+                Some(_) => Outlook::Starts,
+            };
+            let item = planned.unwrap_or(&self.child[c].item).clone();
+            self.preview_child(c, &item, &what, &ApplyToken::default(), prospects);
+        }
+        for item in new.items.iter().filter(|item| !new.is_pool() && !there.contains(&*item.id)) {
+            self.preview_new_child(&self.paths.spell(above), item, prospects);
+        }
+    }
+
+    fn preview_new_children(&self, above: PathId, new: &SupervisorSpec, prospects: &mut Vec<Prospect>) {
+        for item in new.items.iter().filter(|_| !new.is_pool()) {
+            self.preview_new_child(&self.paths.spell(above), item, prospects);
+        }
+    }
+
+    fn preview_new_child(&self, above: &str, item: &ChildSpec, prospects: &mut Vec<Prospect>) {
+        let path = format!("{above}/{}", item.id);
+        let mut nearest = &*path;
+        while self.paths.find(nearest).is_none()
+            && let Some((above, _)) = nearest.rsplit_once('/')
+        {
+            nearest = above;
+        }
+        let kept_down =
+            self.paths.find(nearest).is_some_and(|p| self.paths.is_held(p) || self.paths.is_kept_down(p));
+        let is_known = self.paths.find(&path).is_some();
+        let kept_down = kept_down || !is_known && (item.is_manual() || self.saved_stops.contains(&path));
+        let what = if kept_down { Outlook::Stays } else { Outlook::Starts };
+        prospects.push(Prospect {
+            path: path.clone(),
+            what: what.clone(),
+            generation: Gen(0),
+            key: None,
+            in_turn: false,
+        });
+        if let Some(sup) = item.supervisor().filter(|sup| !sup.is_pool() && what == Outlook::Starts) {
+            sup.items.iter().for_each(|item| self.preview_new_child(&path, item, prospects));
+        }
+    }
+}

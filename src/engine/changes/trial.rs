@@ -1,0 +1,152 @@
+//! Children that an apply starts are on trial: their failure parks them and never ends their supervisor.
+//!
+//! OTP has no equivalent. A restart cannot repair a bad release, and escalating the failure would stop the services that the
+//! release did not touch. Outside a trial every decision is OTP's.
+//!
+//! ```text
+//!  apply ─► Next ─► Starting ─► Probation ─► None
+//!             start   ready for 1 s   ready for 10 s
+//! ```
+
+use crate::Engine;
+use crate::event::PathId;
+use crate::records::child::{Child, ChildIx, ChildStatus};
+use crate::time::Time;
+use std::time::Duration;
+
+/// A service has failed to start if it exits within this time of becoming ready. Many report readiness before they have loaded
+/// the application, and many have no readiness condition at all.
+pub const MIN_UPTIME: Duration = Duration::from_secs(1);
+/// The trial is over when one process has been ready for this long.
+const PROBATION: Duration = Duration::from_secs(10);
+
+/// The stage of a child's trial.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Trial {
+    /// The child is not on trial.
+    #[default]
+    None,
+    /// The child's next start begins a trial.
+    Next,
+    /// The child has not come up yet. A failure parks it at once and is not counted.
+    Starting,
+    /// The child came up recently. It is restarted as usual, but is parked when its supervisor would
+    /// otherwise give up.
+    Probation,
+    /// A one-shot that the embedder has already run for this apply. Its next start succeeds without a process.
+    AlreadyRun,
+}
+
+impl Child {
+    /// Returns its trial, taking into account how long the current process has been ready.
+    pub(crate) fn trial_at(&self, now: Time) -> Trial {
+        let trial = self.past.trial;
+        if !matches!(trial, Trial::Starting | Trial::Probation) {
+            return trial;
+        }
+        let ready_for = now.since(self.past.since);
+        match self.st {
+            ChildStatus::Done => Trial::None,
+            ChildStatus::Up { ready: true } if ready_for >= PROBATION => Trial::None,
+            ChildStatus::Up { ready: true } if ready_for >= MIN_UPTIME => Trial::Probation,
+            _ => trial,
+        }
+    }
+}
+
+impl Engine {
+    /// Returns the trial of a path. It has to be saved together with [`Engine::saved`].
+    #[doc(hidden)]
+    pub fn trial(&self, id: PathId) -> Trial {
+        match self.paths[id].child {
+            Some(c) => self.child[c].past.trial,
+            None => self.paths[id].past().trial,
+        }
+    }
+
+    /// Returns whether a path is parked because it failed its trial.
+    #[doc(hidden)]
+    pub fn has_failed_trial(&self, id: PathId) -> bool {
+        self.paths[id].child.is_some_and(|c| self.child[c].st == ChildStatus::Parked && self.is_on_trial(c))
+    }
+
+    /// Returns whether an apply has started a path, or is about to, and the path has not come up yet or has failed its trial.
+    #[doc(hidden)]
+    pub fn is_unfinished(&self, id: PathId) -> bool {
+        let Some(c) = self.paths[id].child.filter(|&c| !self.is_held(c)) else { return false };
+        let trial = self.child[c].trial_at(self.now);
+        match self.child[c].st {
+            ChildStatus::Waiting => matches!(trial, Trial::Next | Trial::Starting),
+            ChildStatus::Starting | ChildStatus::Up { .. } => trial == Trial::Starting,
+            ChildStatus::Parked => self.is_on_trial(c),
+            _ => false,
+        }
+    }
+
+    /// Sets the trials of these paths as soon as the next `Apply`, `AddTree` or `adopt` has made the paths known.
+    #[doc(hidden)]
+    pub fn expect_trials(&mut self, trials: Vec<(String, Trial)>) {
+        self.expected_trials = trials;
+    }
+
+    /// Sets those of the expected trials whose paths are known by now.
+    pub(crate) fn set_expected_trials(&mut self) {
+        for (path, trial) in std::mem::take(&mut self.expected_trials) {
+            match self.paths.find(&path) {
+                Some(id) => self.set_trial(id, trial),
+                None => self.expected_trials.push((path, trial)),
+            }
+        }
+    }
+
+    pub(crate) fn set_trial(&mut self, id: PathId, trial: Trial) {
+        match self.paths[id].child {
+            Some(c) => self.child[c].past.trial = trial,
+            None => {
+                let mut past = self.paths[id].past();
+                past.trial = trial;
+                self.paths[id].remember(past);
+            }
+        }
+        self.paths.touch(id);
+    }
+
+    /// Makes the next start of a path, and of everything below it, a trial.
+    pub(crate) fn put_on_trial(&mut self, id: PathId) {
+        if self.trial(id) != Trial::AlreadyRun {
+            self.set_trial(id, Trial::Next);
+        }
+        for below in self.paths.all_below(id) {
+            self.put_on_trial(below);
+        }
+    }
+
+    /// Advances the trial of a child that is about to start. Returns whether the start is to be skipped.
+    pub(crate) fn begin_trial(&mut self, c: ChildIx) -> bool {
+        let child = &mut self.child[c];
+        let skip = child.past.trial == Trial::AlreadyRun && child.worker().is_some_and(|w| w.oneshot);
+        child.past.trial = match child.past.trial {
+            _ if skip || child.is_supervisor() => Trial::None,
+            // The failure of a service on another host says nothing about the release that was applied here.
+            Trial::Next if child.worker().is_some_and(|w| w.is_external()) => Trial::None,
+            Trial::Next | Trial::AlreadyRun => Trial::Starting,
+            trial => trial,
+        };
+        skip
+    }
+
+    pub(crate) fn is_on_trial(&self, c: ChildIx) -> bool {
+        matches!(self.child[c].trial_at(self.now), Trial::Starting | Trial::Probation)
+    }
+
+    /// Returns whether a child has not come up since an apply started it.
+    pub(crate) fn is_unproven(&self, c: ChildIx) -> bool {
+        self.child[c].past.trial == Trial::Starting
+    }
+
+    /// Parks a child that failed its trial. It is retried only if its own `limit` has a `retry_after`.
+    pub(crate) fn fail_trial(&mut self, c: ChildIx) {
+        let retry_after = self.child[c].worker().and_then(|w| w.limit.as_ref()?.retry_after);
+        self.park(c, retry_after.map(|after| self.now + after));
+    }
+}

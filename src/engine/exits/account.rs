@@ -1,0 +1,608 @@
+//! The restart budget of a supervisor whose tree was converted to systemd units.
+//!
+//! systemd restarts a crashed child and its restart group, but asks for permission before each start.
+//! [`Account::notice`] records the restarts since the last call, and [`Account::answer`] decides whether a
+//! start may proceed. The first member of a restart group asks before any member starts, so a restart that
+//! exceeds the limit never happens.
+//!
+//! An [`Account`] lasts as long as its supervisor runs, and is stored as text between calls.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+use std::str::FromStr;
+use std::time::Duration;
+
+use super::restart::{self, RestartWindow};
+use crate::spec::{Backoff, Exhausted, Limit, Restart};
+use crate::time::Time;
+
+/// Pairs of a second and the number of restarts in that second, oldest first.
+type RestartCounts = Vec<(u64, u32)>;
+
+/// The restart budget of one supervisor, with the restart history of its children.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Account {
+    /// The restart limit was exceeded, so no child may start any more.
+    pub over: bool,
+    /// The supervisor has already been asked to stop.
+    pub closing: bool,
+    /// Restarts that count against the supervisor.
+    restarts: RestartCounts,
+    /// The number of crashes so far. Crashes are numbered in sequence.
+    crashes: u64,
+    members: BTreeMap<String, ChildRecord>,
+}
+
+/// The restart history of a child that has been started.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct ChildRecord {
+    terms: Terms,
+    /// The value of systemd's restart counter that was recorded last.
+    counted: u32,
+    /// When the child was last allowed to start.
+    started_at: Time,
+    /// The number of restarts since the backoff was last reset.
+    tries: u32,
+    /// Restarts that count against the child's own limit.
+    restarts: RestartCounts,
+    /// The number of the child's last crash.
+    last_crash: u64,
+    /// When the last crash happened.
+    crashed_at: Time,
+    /// When the backoff after the last crash ends.
+    backoff_until: Time,
+    /// The supervisor's crash count when the child last asked to start.
+    crashes_seen: u64,
+    /// The child has been ready at least once.
+    was_ready: bool,
+    parked: bool,
+}
+
+/// The restart policy of a child.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Terms {
+    /// The supervisor's restart limit, as a number of restarts and a period in seconds. `None` means that
+    /// restarts are not counted.
+    pub intensity: Option<(u32, u32)>,
+    /// The delay between restarts.
+    pub backoff: Option<Backoff>,
+    /// The child's own restart limit, which replaces the supervisor's.
+    pub limit: Option<Limit>,
+    /// The child is a supervisor with `initial_start = "retry"`.
+    pub retries: bool,
+}
+
+/// The state of a child's unit, as systemd reports it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Look {
+    /// The restart type.
+    pub restart: Restart,
+    /// The number of automatic restarts since the unit was last started explicitly (`NRestarts`).
+    pub restarts: u32,
+    /// The units with which this unit stops and restarts (`PartOf=`).
+    pub with: Vec<String>,
+    /// The units after which this unit starts (`After=`).
+    pub after: Vec<String>,
+    /// The unit is running or starting.
+    pub lives: bool,
+    /// The unit is down because it exited successfully, not because it was stopped.
+    pub ended: bool,
+    /// When the unit last became ready.
+    pub ready: Time,
+    /// When the unit last stopped being ready.
+    pub left: Time,
+    /// When the unit last became inactive.
+    pub down: Time,
+}
+
+/// The decision about a requested start.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Answer {
+    /// The child may start at this time.
+    Start(Time),
+    /// The child does not start, and this is not a failure.
+    Skip,
+    /// The child has exceeded its own restart limit and stays down.
+    Park,
+    /// This restart exceeds the limit, so the supervisor gives up.
+    GiveUp,
+}
+
+impl Account {
+    /// Returns the names of all children that have been started.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.members.keys().map(String::as_str)
+    }
+
+    /// Records the first start of a child and decides whether it may proceed.
+    pub fn admit(&mut self, name: &str, terms: Terms, now: Time) -> Answer {
+        let crashes_seen = self.crashes;
+        self.members.insert(
+            name.to_owned(),
+            ChildRecord { terms, started_at: now, crashes_seen, ..ChildRecord::default() },
+        );
+        if self.over { Answer::Skip } else { Answer::Start(now) }
+    }
+
+    /// Updates the restart policy of a child.
+    pub fn agree(&mut self, name: &str, terms: Terms) {
+        self.members.entry(name.to_owned()).or_default().terms = terms;
+    }
+
+    /// Records the restarts since the last call. `asked` is the child that is asking to start.
+    ///
+    /// Returns the transient children that had exited normally and must now restart with a crashed sibling.
+    pub fn notice(&mut self, asked: &str, looks: &BTreeMap<String, Look>, now: Time) -> Vec<String> {
+        let mut crashed = Vec::new();
+        for (name, member) in &mut self.members {
+            let Some(look) = looks.get(name) else { continue };
+            let mut new = look.restarts.checked_sub(member.counted).unwrap_or(look.restarts);
+            // The counter may have been reset in between. If it is not zero when the child asks to start,
+            // this start is an automatic restart.
+            if name == asked && new == 0 && look.restarts > 0 && member.last_crash <= member.crashes_seen {
+                new = 1;
+            }
+            member.counted = look.restarts;
+            if new == 0 {
+                continue;
+            }
+            self.crashes += 1;
+            crashed.push(name.clone());
+            self.over |= member.record_crash(name, new, look, &mut self.restarts, now);
+            member.last_crash = self.crashes;
+        }
+        if self.over {
+            return Vec::new();
+        }
+        let goes_along = |name: &&String| {
+            let (Some(look), Some(member)) = (looks.get(*name), self.members.get(*name)) else {
+                return false;
+            };
+            look.ended
+                && !member.parked
+                && look.restart == Restart::Transient
+                && look.with.iter().any(|with| crashed.contains(with))
+        };
+        self.members.keys().filter(goes_along).cloned().collect()
+    }
+
+    /// Decides whether a child may start. For a manual start, also returns the siblings that were stopped
+    /// with the child and must start with it.
+    pub fn answer(&mut self, name: &str, looks: &BTreeMap<String, Look>, now: Time) -> (Answer, Vec<String>) {
+        let (Some(member), Some(look)) = (self.members.get(name), looks.get(name)) else {
+            return (Answer::Start(now), Vec::new());
+        };
+        let own = member.last_crash > member.crashes_seen;
+        let others: Vec<&ChildRecord> = (look.with.iter().filter_map(|with| self.members.get(with)))
+            .filter(|other| other.last_crash > member.crashes_seen)
+            .collect();
+        // A child that was already down was not stopped by this crash.
+        let along = others.iter().any(|other| look.down >= other.crashed_at);
+        let waits =
+            others.iter().copied().chain(own.then_some(member)).map(|member| member.backoff_until).max();
+        let by_hand = !own && others.is_empty();
+        let (parked, over) = (member.parked, self.over);
+        let stopped = |(other, look): (&String, &Look)| {
+            let member = self.members.get(other)?;
+            let goes = !look.lives && !look.ended && !member.parked && look.restart != Restart::Temporary;
+            (goes && look.with.iter().any(|with| with == name)).then(|| other.clone())
+        };
+        let with: Vec<String> =
+            looks.iter().filter(|_| by_hand && !over).filter_map(stopped).filter(|o| o != name).collect();
+        let answered = self.crashes;
+        let Some(member) = self.members.get_mut(name) else { return (Answer::Skip, Vec::new()) };
+        member.crashes_seen = answered;
+        if by_hand {
+            // A manual start unparks the child and resets its backoff, which also releases siblings that wait
+            // for that backoff.
+            (member.parked, member.tries, member.backoff_until) = (false, 0, now);
+            if parked {
+                member.restarts.clear();
+            }
+        }
+        let answer = match (parked, over) {
+            (true, _) if own => Answer::Park,
+            (true, _) if !by_hand => Answer::Skip,
+            (_, true) if own => Answer::GiveUp,
+            (_, true) => Answer::Skip,
+            _ if along && look.restart == Restart::Temporary => Answer::Skip,
+            _ => Answer::Start(waits.unwrap_or(now).max(now)),
+        };
+        if let Answer::Start(at) = answer {
+            member.started_at = at;
+        }
+        (answer, with)
+    }
+
+    /// Records that a child has become ready.
+    pub fn is_up(&mut self, name: &str) {
+        self.members.entry(name.to_owned()).or_default().was_ready = true;
+    }
+
+    /// Returns whether a child has been ready at least once.
+    pub fn was_up(&self, name: &str) -> bool {
+        self.members.get(name).is_some_and(|member| member.was_ready)
+    }
+
+    /// Returns whether all of these children have been ready at least once. A supervisor that retries its
+    /// initial start only needs to have been started.
+    pub fn were_all_up<'n>(&self, mut names: impl Iterator<Item = &'n str>) -> bool {
+        names
+            .all(|name| self.members.get(name).is_some_and(|member| member.was_ready || member.terms.retries))
+    }
+
+    /// Returns when a child was last allowed to start, or `None` if it has not been started.
+    #[doc(hidden)]
+    pub fn started_at(&self, name: &str) -> Option<Time> {
+        self.members.get(name).map(|member| member.started_at)
+    }
+
+    /// Returns how often a child has been restarted since its backoff was last reset.
+    pub fn tries(&self, name: &str) -> u32 {
+        self.members.get(name).map_or(0, |member| member.tries)
+    }
+}
+
+impl ChildRecord {
+    /// Counts `new` restarts and updates the backoff. Returns whether the supervisor must give up.
+    fn record_crash(
+        &mut self,
+        name: &str,
+        new: u32,
+        look: &Look,
+        supervisor_restarts: &mut RestartCounts,
+        now: Time,
+    ) -> bool {
+        let ran = look.left > self.started_at;
+        self.crashed_at = if ran { look.left } else { self.started_at };
+        self.backoff_until = now;
+        if let Some(backoff) = &self.terms.backoff {
+            if ran && look.ready >= self.started_at && look.left.since(look.ready) >= backoff.reset_after {
+                self.tries = 0;
+            }
+            let from = if ran { look.left } else { now };
+            self.backoff_until =
+                from + restart::backoff_delay(backoff, self.tries, restart::jitter_salt(0, name));
+        }
+        self.tries = self.tries.saturating_add(1);
+        match &self.terms.limit {
+            Some(limit) => {
+                let many = count_exceeds_limit(&mut self.restarts, new, (limit.intensity, limit.period), now);
+                self.parked |= many && limit.exhausted == Exhausted::Park;
+                many && limit.exhausted != Exhausted::Park
+            }
+            None => self
+                .terms
+                .intensity
+                .is_some_and(|most| count_exceeds_limit(supervisor_restarts, new, most, now)),
+        }
+    }
+}
+
+impl Terms {
+    /// Returns the delay before a restart that is not tracked by an [`Account`]. No restart limit applies in
+    /// that case, so the delay is at least one second.
+    pub fn pause(&self, name: &str, restarts: u32) -> Duration {
+        let n = restarts.saturating_sub(1);
+        let delay = self
+            .backoff
+            .as_ref()
+            .map(|backoff| restart::backoff_delay(backoff, n, restart::jitter_salt(0, name)));
+        delay.unwrap_or_default().max(Duration::from_secs(1))
+    }
+}
+
+/// Adds `new` restarts to `runs`. Returns whether there are now more than `intensity` within `period`.
+fn count_exceeds_limit(
+    runs: &mut RestartCounts,
+    new: u32,
+    (intensity, period): (u32, u32),
+    now: Time,
+) -> bool {
+    let mut window = RestartWindow::from_runs(runs.iter().copied());
+    let many = (0..new).fold(0, |_, _| window.add(now, period));
+    *runs = window.runs().collect();
+    many > intensity
+}
+
+/// Formats as `intensity=3/10s backoff=1,100ms,2,30000ms,10,60000ms limit=3/60s,park,300000ms retries`.
+impl Display for Terms {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut words = Vec::new();
+        words.extend(self.intensity.map(|(most, period)| format!("intensity={most}/{period}s")));
+        words.extend(self.backoff.as_ref().map(|b| {
+            let [first, max, reset] = [b.first, b.max, b.reset_after].map(|time| time.as_millis());
+            let (immediate, factor, jitter) = (b.immediate, b.factor, b.jitter_percent);
+            format!("backoff={immediate},{first}ms,{factor},{max}ms,{jitter},{reset}ms")
+        }));
+        words.extend(self.limit.as_ref().map(|limit| {
+            let parks = if limit.exhausted == Exhausted::Park { ",park" } else { "" };
+            let retry = limit.retry_after.map(|time| format!(",{}ms", time.as_millis()));
+            format!("limit={}/{}s{parks}{}", limit.intensity, limit.period, retry.unwrap_or_default())
+        }));
+        words.extend(self.retries.then(|| "retries".to_owned()));
+        f.write_str(&words.join(" "))
+    }
+}
+
+impl FromStr for Terms {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Terms, String> {
+        let mut terms = Terms::default();
+        for word in text.split_whitespace() {
+            let known = match word.split_once('=') {
+                Some(("intensity", value)) => parse_intensity(value).map(|most| terms.intensity = Some(most)),
+                Some(("backoff", value)) => parse_backoff(value).map(|backoff| terms.backoff = Some(backoff)),
+                Some(("limit", value)) => parse_limit(value).map(|limit| terms.limit = Some(limit)),
+                None if word == "retries" => {
+                    terms.retries = true;
+                    Some(())
+                }
+                _ => None,
+            };
+            known.ok_or_else(|| format!("\"{word}\" is not one of intensity=, backoff=, limit=, retries"))?;
+        }
+        Ok(terms)
+    }
+}
+
+fn parse_intensity(text: &str) -> Option<(u32, u32)> {
+    let (most, period) = text.split_once('/')?;
+    Some((most.parse().ok()?, period.strip_suffix('s')?.parse().ok()?))
+}
+
+fn parse_millis(text: &str) -> Option<Duration> {
+    text.strip_suffix("ms")?.parse().ok().map(Duration::from_millis)
+}
+
+fn parse_backoff(text: &str) -> Option<Backoff> {
+    let words: Vec<&str> = text.split(',').collect();
+    let [immediate, first, factor, max, jitter, reset] = words[..] else { return None };
+    Some(Backoff {
+        immediate: immediate.parse().ok()?,
+        first: parse_millis(first)?,
+        factor: factor.parse().ok()?,
+        max: parse_millis(max)?,
+        jitter_percent: jitter.parse().ok()?,
+        reset_after: parse_millis(reset)?,
+    })
+}
+
+fn parse_limit(text: &str) -> Option<Limit> {
+    let mut words = text.split(',');
+    let (intensity, period) = parse_intensity(words.next()?)?;
+    let mut limit =
+        Limit { intensity, period, exhausted: Exhausted::Escalate, retry_after: None, min_uptime: None };
+    for word in words {
+        match word {
+            "park" => limit.exhausted = Exhausted::Park,
+            other => limit.retry_after = Some(parse_millis(other)?),
+        }
+    }
+    Some(limit)
+}
+
+/// Writes one line for the supervisor and one for each child, with tab-separated fields.
+impl Display for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (over, closing) = (u8::from(self.over), u8::from(self.closing));
+        writeln!(f, "{over}\t{closing}\t{}\t{}", self.crashes, format_counts(&self.restarts))?;
+        for (name, m) in &self.members {
+            let (up, parked) = (u8::from(m.was_ready), u8::from(m.parked));
+            write!(f, "{name}\t{}\t{}\t{}\t{}\t", m.terms, m.counted, m.started_at.0, m.tries)?;
+            write!(
+                f,
+                "{}\t{}\t{}\t{}\t{up}\t{parked}\t",
+                m.last_crash, m.crashed_at.0, m.backoff_until.0, m.crashes_seen
+            )?;
+            writeln!(f, "{}", format_counts(&m.restarts))?;
+        }
+        Ok(())
+    }
+}
+
+fn format_counts(runs: &RestartCounts) -> String {
+    runs.iter().map(|(second, n)| format!("{second}:{n}")).collect::<Vec<_>>().join(" ")
+}
+
+impl FromStr for Account {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Account, String> {
+        let wrong = |line: &str| format!("\"{line}\" is not a valid line of a restart record");
+        let mut lines = text.lines();
+        let head = lines.next().unwrap_or_default();
+        let mut account = parse_supervisor_line(head).ok_or_else(|| wrong(head))?;
+        for line in lines {
+            let (name, member) = parse_child_line(line).ok_or_else(|| wrong(line))?;
+            account.members.insert(name, member);
+        }
+        Ok(account)
+    }
+}
+
+fn parse_supervisor_line(line: &str) -> Option<Account> {
+    let words: Vec<&str> = line.split('\t').collect();
+    let [over, closing, crashes, restarts] = words[..] else { return None };
+    Some(Account {
+        over: over == "1",
+        closing: closing == "1",
+        restarts: parse_counts(restarts)?,
+        crashes: crashes.parse().ok()?,
+        members: BTreeMap::new(),
+    })
+}
+
+fn parse_child_line(line: &str) -> Option<(String, ChildRecord)> {
+    let words: Vec<&str> = line.split('\t').collect();
+    let [name, terms, counted, begun, tries, crash, at, until, answered, up, parked, restarts] = words[..]
+    else {
+        return None;
+    };
+    let number = |word: &str| word.parse::<u64>().ok();
+    let member = ChildRecord {
+        terms: terms.parse().ok()?,
+        counted: counted.parse().ok()?,
+        started_at: Time(number(begun)?),
+        tries: tries.parse().ok()?,
+        restarts: parse_counts(restarts)?,
+        last_crash: number(crash)?,
+        crashed_at: Time(number(at)?),
+        backoff_until: Time(number(until)?),
+        crashes_seen: number(answered)?,
+        was_ready: up == "1",
+        parked: parked == "1",
+    };
+    Some((name.to_owned(), member))
+}
+
+fn parse_counts(text: &str) -> Option<RestartCounts> {
+    let one = |word: &str| {
+        let (second, n) = word.split_once(':')?;
+        Some((second.parse().ok()?, n.parse().ok()?))
+    };
+    text.split_whitespace().map(one).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unit_state(
+        restart: Restart,
+        restarts: u32,
+        with: &[&str],
+        (ready, left, down): (u64, u64, u64),
+    ) -> Look {
+        Look {
+            restart,
+            restarts,
+            with: with.iter().map(|name| (*name).to_owned()).collect(),
+            after: Vec::new(),
+            lives: left < ready || restarts > 0,
+            ended: false,
+            ready: Time(ready),
+            left: Time(left),
+            down: Time(down),
+        }
+    }
+
+    /// Returns an account in which these children were started at time 1000.
+    fn account(names: &[&str], terms: &str) -> Account {
+        let mut account = Account::default();
+        for name in names {
+            let started = account.admit(name, terms.parse().unwrap(), Time(1000));
+            assert_eq!(started, Answer::Start(Time(1000)));
+        }
+        account
+    }
+
+    fn unit_states(all: &[(&str, Look)]) -> BTreeMap<String, Look> {
+        all.iter().map(|(name, look)| ((*name).to_owned(), look.clone())).collect()
+    }
+
+    #[test]
+    fn a_restart_beyond_the_limit_is_refused() {
+        let mut account = account(&["a"], "intensity=1/10s");
+        for (n, answer) in [(1, Answer::Start(Time(3000))), (2, Answer::GiveUp)] {
+            let looks = unit_states(&[(
+                "a",
+                unit_state(Restart::Permanent, n, &[], (1000, 1999 + u64::from(n) * 500, 2000)),
+            )]);
+            account.notice("a", &looks, Time(3000));
+            assert_eq!(account.answer("a", &looks, Time(3000)).0, answer);
+        }
+    }
+
+    #[test]
+    fn only_the_crashed_member_of_a_group_gives_up() {
+        let mut account = account(&["a", "b"], "intensity=0/10s");
+        let dragged = unit_state(Restart::Permanent, 0, &["b"], (1000, 2000, 2001));
+        let crashed = unit_state(Restart::Permanent, 1, &["a"], (1000, 1999, 2002));
+        let looks = unit_states(&[("a", dragged), ("b", crashed)]);
+        account.notice("a", &looks, Time(2003));
+        assert_eq!(account.answer("a", &looks, Time(2003)).0, Answer::Skip);
+        account.notice("b", &looks, Time(2004));
+        assert_eq!(account.answer("b", &looks, Time(2004)).0, Answer::GiveUp);
+    }
+
+    #[test]
+    fn a_manual_start_ends_the_backoff_of_the_whole_group() {
+        let mut account = account(&["a", "b"], "intensity=9/10s backoff=0,500ms,2,9000ms,0,60000ms");
+        let dragged = unit_state(Restart::Permanent, 0, &["a"], (1000, 2000, 2001));
+        let crashed = unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2002));
+        let both = unit_states(&[("a", crashed.clone()), ("b", dragged.clone())]);
+        account.notice("a", &both, Time(2003));
+        assert_eq!(account.answer("a", &both, Time(2003)).0, Answer::Start(Time(2499)));
+        let both = unit_states(&[("a", Look { restarts: 0, ..crashed }), ("b", dragged)]);
+        account.notice("a", &both, Time(2010));
+        assert_eq!(account.answer("a", &both, Time(2010)).0, Answer::Start(Time(2010)));
+        account.notice("b", &both, Time(2011));
+        assert_eq!(account.answer("b", &both, Time(2011)).0, Answer::Start(Time(2011)));
+    }
+
+    #[test]
+    fn a_group_waits_for_the_backoff_of_the_crashed_child() {
+        let mut account = account(&["a", "b"], "intensity=9/10s backoff=0,500ms,2,9000ms,0,60000ms");
+        let dragged = unit_state(Restart::Permanent, 0, &["b"], (1000, 2000, 2001));
+        let looks = unit_states(&[
+            ("a", dragged),
+            ("b", unit_state(Restart::Permanent, 1, &["a"], (1000, 1999, 2002))),
+        ]);
+        account.notice("a", &looks, Time(2003));
+        assert_eq!(account.answer("a", &looks, Time(2003)).0, Answer::Start(Time(2499)));
+    }
+
+    #[test]
+    fn a_temporary_child_skips_a_group_restart_but_starts_manually() {
+        let mut account = account(&["a", "b"], "intensity=9/10s");
+        let crashed = unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2000));
+        let looks = unit_states(&[
+            ("a", crashed),
+            ("b", unit_state(Restart::Temporary, 0, &["a"], (1000, 2000, 2001))),
+        ]);
+        account.notice("a", &looks, Time(2002));
+        account.answer("a", &looks, Time(2002));
+        assert_eq!(account.answer("b", &looks, Time(2003)).0, Answer::Skip);
+        assert_eq!(account.answer("b", &looks, Time(2004)).0, Answer::Start(Time(2004)));
+    }
+
+    #[test]
+    fn a_manual_start_also_starts_the_siblings_that_were_stopped() {
+        let mut account = account(&["a", "b"], "intensity=9/10s");
+        let down = |with: &[&str]| Look {
+            lives: false,
+            ..unit_state(Restart::Permanent, 0, with, (1000, 2000, 2001))
+        };
+        let looks = unit_states(&[("a", down(&[])), ("b", down(&["a"]))]);
+        assert!(account.notice("a", &looks, Time(3000)).is_empty());
+        assert_eq!(
+            account.answer("a", &looks, Time(3000)),
+            (Answer::Start(Time(3000)), vec!["b".to_owned()])
+        );
+    }
+
+    #[test]
+    fn a_parked_child_stays_down_until_started_manually() {
+        let mut account = account(&["a"], "limit=0/10s,park");
+        let crashed = unit_states(&[("a", unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2000)))]);
+        account.notice("a", &crashed, Time(2001));
+        assert_eq!(account.answer("a", &crashed, Time(2001)).0, Answer::Park);
+        let by_hand = unit_states(&[("a", unit_state(Restart::Permanent, 0, &[], (1000, 1999, 2000)))]);
+        account.notice("a", &by_hand, Time(5000));
+        assert_eq!(account.answer("a", &by_hand, Time(5000)).0, Answer::Start(Time(5000)));
+    }
+
+    #[test]
+    fn an_account_survives_a_round_trip_through_text() {
+        let terms = "intensity=3/10s backoff=1,100ms,2,30000ms,10,60000ms limit=3/60s,park,300000ms retries";
+        assert_eq!(terms.parse::<Terms>().unwrap().to_string(), terms);
+        let mut account = account(&["t-a\\x2db.service"], terms);
+        let looks =
+            unit_states(&[("t-a\\x2db.service", unit_state(Restart::Permanent, 2, &[], (1000, 1999, 2000)))]);
+        account.notice("t-a\\x2db.service", &looks, Time(2001));
+        account.is_up("t-a\\x2db.service");
+        assert_eq!(account.to_string().parse::<Account>().unwrap(), account);
+    }
+}

@@ -1,0 +1,116 @@
+//! Final exits, and how the final exit of an essential child ends its tree.
+//!
+//! An exit is *final* if only an operator can start the child again:
+//!
+//! * The child exited, and its restart type does not restart it.
+//! * Its start failed and is not retried.
+//! * Its exit status prevents a restart, or its restart limit parks it.
+//! * It is a one-shot that has finished.
+//! * It is temporary and was stopped with its restart group.
+//!
+//! All of these lead to [`Engine::handle_final_exit`], the only place where `essential` ends a tree. The tree
+//! then has that child's exit status.
+//!
+//! An exit is not final if an operator stopped the child, an apply removed it, or its supervisor is stopping.
+
+use crate::effect::TreeEnd;
+use crate::event::{Exit, PathId};
+use crate::records::child::{ChildIx, ChildStatus};
+use crate::records::node::NodeIx;
+use crate::records::plan::{ChildSpec, SupervisorSpec};
+use crate::{Engine, Reason};
+
+impl Engine {
+    /// Handles the final exit of `c`, and drops its record if the supervisor does not keep it. Returns
+    /// whether the tree ends as a result.
+    pub(crate) fn handle_final_exit(&mut self, c: ChildIx) -> bool {
+        let n = self.child[c].node;
+        let (status, tree) = (self.essential_status(c), self.tree_root(n));
+        let ends = !self.nodes[n].is_ending() && !self.is_root(c);
+        if self.is_dropped_when_down(c) && self.child[c].st != ChildStatus::Parked {
+            self.remove_from_operation(c);
+            self.drop_child(c);
+        }
+        match status.filter(|_| ends) {
+            Some(status) => {
+                self.stop_tree(tree, TreeEnd::Essential(status));
+                true
+            }
+            None => false,
+        }
+    }
+
+    /// Returns the exit status that the final exit of `c` gives its tree, or `None` if neither `c` nor
+    /// anything below it is essential.
+    fn essential_status(&self, c: ChildIx) -> Option<Exit> {
+        let child = &self.child[c];
+        match (child.worker(), child.item.supervisor()) {
+            (Some(worker), _) => worker.essential.then(|| self.final_status(c)),
+            (None, Some(sup)) => match child.gave_up() {
+                Some(blamed @ Some(_)) => blamed,
+                Some(None) => {
+                    self.essential_status_below(child.path, sup).map(|exit| as_failure(exit, Reason::Crash))
+                }
+                None => self.essential_status_below(child.path, sup),
+            },
+            (None, None) => None,
+        }
+    }
+
+    /// Returns a worker's exit status. A worker that was stopped because of a failure counts as failed even
+    /// if it exited with code 0.
+    fn final_status(&self, c: ChildIx) -> Exit {
+        let child = &self.child[c];
+        if child.is_unexecuted() {
+            return Exit::Reason(Reason::FailedStart);
+        }
+        let exit = child.past.exit.unwrap_or(Exit::Reason(Reason::Normal));
+        match child.past.reason {
+            _ if child.is_sick() => as_failure(exit, Reason::Sick),
+            Some(Reason::NotReady) => as_failure(exit, Reason::NotReady),
+            // The worker was stopped with its restart group because a sibling failed.
+            Some(Reason::Shutdown) if exit == Exit::Code(0) => Exit::Reason(Reason::Killed),
+            _ => exit,
+        }
+    }
+
+    /// Returns the last exit status of the first essential worker below a supervisor that is no longer
+    /// running.
+    fn essential_status_below(&self, above: PathId, sup: &SupervisorSpec) -> Option<Exit> {
+        let status = |path: PathId, item: &ChildSpec| match (item.worker(), item.supervisor()) {
+            _ if self.paths[path].is_stopped() => None,
+            (Some(worker), _) if worker.essential => self.paths[path].past().exit,
+            (_, Some(sup)) => self.essential_status_below(path, sup),
+            _ => None,
+        };
+        if sup.is_pool() {
+            return self.paths.all_below(above).into_iter().find_map(|path| status(path, &sup.items[0]));
+        }
+        sup.items.iter().find_map(|item| status(self.paths.below(above, &item.id)?, item))
+    }
+
+    /// Returns the exit status of the essential child that made a supervisor give up.
+    pub(crate) fn culprit_status(&self, n: NodeIx) -> Option<Exit> {
+        let c = self.nodes[n].culprit.filter(|&c| self.child[c].node == n)?;
+        match self.child[c].worker() {
+            Some(worker) => worker.essential.then(|| self.final_status(c)),
+            None => self.child[c].gave_up().flatten(),
+        }
+    }
+
+    /// Returns the exit status of the essential child that last made the tree `root` give up, or `None` if
+    /// the cause was not an essential child.
+    pub fn blamed_exit(&self, root: PathId) -> Option<Exit> {
+        let c = self.paths[root].child?;
+        self.child[c].gave_up().flatten().map(|exit| as_failure(exit, Reason::Crash))
+    }
+}
+
+/// Replaces a successful exit status with `reason`, so that the status shows the failure.
+fn as_failure(exit: Exit, reason: Reason) -> Exit {
+    match exit {
+        Exit::Code(0) => Exit::Reason(reason),
+        Exit::Reason(normal) if normal.is_normal() && normal != Reason::FailedStart => Exit::Reason(reason),
+        exit => exit,
+    }
+}

@@ -1,0 +1,8 @@
+//! Decides what follows when a child reports an outcome or exits.
+
+pub mod account;
+pub(super) mod decide;
+pub(super) mod final_exit;
+pub(super) mod outcome;
+pub(super) mod restart;
+pub(super) mod uptime;

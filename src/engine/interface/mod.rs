@@ -1,0 +1,8 @@
+//! The types that an embedder passes to the engine and gets back from it.
+
+pub mod effect;
+pub mod event;
+pub mod fact;
+pub mod spec;
+pub mod time;
+pub mod view;

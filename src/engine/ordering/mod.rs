@@ -1,0 +1,6 @@
+//! Starts and stops the children of a supervisor in the right order.
+
+pub(super) mod dependencies;
+pub(super) mod listed;
+pub(super) mod queued;
+pub(super) mod stop;

@@ -1,0 +1,524 @@
+//! Child records, one for each child of a running supervisor, and their state machine.
+//!
+//! ```text
+//!             ┌──────── declined, one-shot done ──────► Done
+//!  Waiting ─► Starting ─► Up{ready:false} ─► Up{ready:true} ──► Ended ──► (decided) ─► Waiting, Pending, Down, Parked
+//!     ▲           └───────── failed start ──┴────────────► Pending          or the record is dropped (temporary)
+//!     └── Pending (retry, or after a delay)          Stopping: from Starting or Up; the exit is handled according to `Stop`
+//! ```
+//!
+//! * `Starting`: the start effect was emitted, and its outcome is unknown.
+//! * `Up{ready:false}`: the program was executed but is not ready yet.
+//! * `Ended`: the child has exited, but its supervisor has not handled the exit. OTP reports such a child as
+//!   running.
+//! * `Pending{None}`: OTP's `restarting`. A retry message is in the supervisor's mailbox.
+//! * `Pending{Some}`: the restart has been counted and waits for its backoff.
+//!
+//! Only [`Engine::set_state`] changes the state.
+
+use super::node::{Node, NodeIx, WaitKind};
+use super::paths::{FOREST, PathHistory};
+use super::plan::ChildSpec;
+use super::timers::{Alarm, TimerId};
+use crate::effect::ErrorKind;
+use crate::event::{Exit, Gen, Key, PathId};
+use crate::exits::restart::RestartWindow;
+use crate::fact::{Fact, Incident, What};
+use crate::spec::{Ends, Restart, Shutdown, Worker};
+use crate::time::Time;
+use crate::{Effect, Engine, Reason, Reply};
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The index of a [`Child`] in [`Children`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct ChildIx(pub u32);
+
+/// Marks the end of a list of siblings.
+pub(crate) const NO_CHILD: ChildIx = ChildIx(u32::MAX);
+
+/// The state of a child.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChildStatus {
+    /// The child is not running, and no start is planned.
+    Down,
+    /// The child waits for its turn to start.
+    Waiting,
+    /// The start effect was emitted, and its outcome is not known yet.
+    Starting,
+    /// The program is running.
+    Up {
+        /// Whether the child has become ready.
+        ready: bool,
+    },
+    /// The child has exited, and its supervisor has not handled the exit yet.
+    Ended {
+        /// The exit reason.
+        reason: Reason,
+        /// The child exited before it was ready.
+        early: bool,
+    },
+    /// The child was asked to stop or was killed, and has not exited yet.
+    Stopping {
+        /// Why the child is being stopped.
+        why: Stop,
+        /// The child has been killed.
+        killed: bool,
+    },
+    /// A restart is pending.
+    Pending {
+        /// When the backoff ends. `None` means that the supervisor retries, and counts the restart, when it
+        /// reaches the retry message.
+        until: Option<Time>,
+    },
+    /// The child is a one-shot that has finished, or it declined to start.
+    Done,
+    /// The child stays down until an operator starts it or its retry time comes.
+    Parked,
+}
+
+/// Why a child is being stopped, which determines how its exit is handled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// The supervisor wants the child down.
+    Asked,
+    /// The child was not ready in time. Its exit counts as a failed start.
+    TooLate,
+    /// An operator stopped the child while it was starting. It is treated as if it had declined to start.
+    Declined,
+}
+
+impl ChildStatus {
+    /// Returns whether a process may be running, or its exit has not been handled yet.
+    pub(crate) fn is_live(self) -> bool {
+        matches!(
+            self,
+            ChildStatus::Starting
+                | ChildStatus::Up { .. }
+                | ChildStatus::Ended { .. }
+                | ChildStatus::Stopping { .. }
+        )
+    }
+
+    pub(crate) fn is_pending(self) -> bool {
+        matches!(self, ChildStatus::Pending { .. })
+    }
+}
+
+/// Whether a child should be started again once it is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DesiredState {
+    Up,
+    Down,
+}
+
+/// A child's direct neighbours in the dependency graph defined by `after`.
+#[derive(Debug, Default)]
+pub(crate) struct Edges {
+    pub after: Vec<ChildIx>,
+    pub dependents: Vec<ChildIx>,
+}
+
+/// The state of one child of a running supervisor.
+#[derive(Debug)]
+pub(crate) struct Child {
+    /// The child's supervisor.
+    pub node: NodeIx,
+    pub path: PathId,
+    pub st: ChildStatus,
+    pub generation: Gen,
+    pub incident: Incident,
+    /// When the child became ready or, if it is down, when it exited or failed.
+    pub at: Time,
+    /// The key that the current generation runs.
+    pub key: Key,
+    /// The key that the next generation will run.
+    pub wanted_key: Key,
+    pub traits: SpecSummary,
+    /// The child's path is already on the list of changed paths.
+    pub dirty: bool,
+    pub past: PathHistory,
+    pub item: Arc<ChildSpec>,
+    pub prev: ChildIx,
+    pub next: ChildIx,
+    /// The position among its siblings in start order. A later sibling has a greater number.
+    pub seq: u32,
+    /// The running incarnation, if this child is a supervisor.
+    pub sub: Option<NodeIx>,
+    pub want: DesiredState,
+    /// In dependency order, the child is marked to stop.
+    pub mark: bool,
+    /// The child has been ready at least once in this incarnation of its supervisor.
+    pub was_ready: bool,
+    pub timer: TimerId,
+    /// When `timer` expires.
+    pub deadline: Time,
+    pub edges: Option<Box<Edges>>,
+    pub extensions: Option<Box<Extensions>>,
+}
+
+/// Rarely needed state of a child, allocated on first use.
+#[derive(Debug, Default)]
+pub(crate) struct Extensions {
+    /// The restart delay of an unhealthy child that is still being stopped. It applies once the child is
+    /// down.
+    pub delay: Duration,
+    /// The restarts that count against the child's own limit.
+    pub window: RestartWindow,
+    /// The generation whose failed health check the supervisor has acted on. It is considered hung until it
+    /// exits.
+    pub sick: Gen,
+    /// The generation whose program could not be executed, and which therefore has no exit status.
+    pub unexecuted: Gen,
+    /// `Some` if this child is a supervisor that gave up. The inner value is the exit status of the essential
+    /// child that caused it, if any.
+    pub gave_up: Option<Option<Exit>>,
+}
+
+/// The parts of a specification that are needed at every exit, copied for fast access.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpecSummary {
+    pub restart: Restart,
+    pub significant: bool,
+    pub supervisor: bool,
+    pub job: bool,
+    /// The child is a worker that uses no feature beyond OTP.
+    pub plain: bool,
+}
+
+impl SpecSummary {
+    fn new(item: &ChildSpec) -> SpecSummary {
+        let plain = |worker: &Worker| {
+            let ends = Ends { stop_signal: worker.ends.stop_signal, ..Ends::default() };
+            *worker == Worker { ends, ..Worker::default() }
+        };
+        SpecSummary {
+            restart: item.restart,
+            significant: item.significant,
+            supervisor: item.supervisor().is_some(),
+            job: item.worker().is_some_and(|worker| worker.job),
+            plain: item.backoff.is_none() && item.worker().is_some_and(plain),
+        }
+    }
+}
+
+impl Child {
+    pub fn is_temporary(&self) -> bool {
+        self.traits.restart == Restart::Temporary
+    }
+
+    pub fn worker(&self) -> Option<&Worker> {
+        self.item.worker()
+    }
+
+    /// Returns whether the current generation has failed a health check and the supervisor has acted on that.
+    pub fn is_sick(&self) -> bool {
+        self.extensions
+            .as_ref()
+            .is_some_and(|extensions| extensions.sick == self.generation && self.generation != Gen(0))
+    }
+
+    /// Returns whether the last start failed before a program was executed.
+    pub fn is_unexecuted(&self) -> bool {
+        self.extensions.as_ref().is_some_and(|b| b.unexecuted == self.generation && self.generation != Gen(0))
+    }
+
+    /// See [`Extensions::gave_up`].
+    pub fn gave_up(&self) -> Option<Option<Exit>> {
+        self.extensions.as_ref()?.gave_up
+    }
+
+    /// Returns the shutdown policy that applies now, which may differ for an unhealthy child.
+    pub fn shutdown(&self) -> Shutdown {
+        let sick = self.worker().filter(|_| self.is_sick()).and_then(|worker| worker.shutdown_if_sick);
+        sick.unwrap_or(self.item.shutdown)
+    }
+
+    pub fn is_supervisor(&self) -> bool {
+        self.traits.supervisor
+    }
+
+    pub fn extensions(&mut self) -> &mut Extensions {
+        self.extensions.get_or_insert_default()
+    }
+
+    /// Returns whether this child keeps its supervisor from becoming ready.
+    fn blocks_supervisor_readiness(&self) -> bool {
+        !self.was_ready
+            && matches!(
+                self.st,
+                ChildStatus::Starting
+                    | ChildStatus::Up { ready: false }
+                    | ChildStatus::Pending { .. }
+                    | ChildStatus::Stopping { why: Stop::TooLate, .. }
+                    | ChildStatus::Ended { early: true, .. }
+            )
+    }
+
+    /// Returns whether the child counts for `all_significant`: it is significant, and is running or has a
+    /// pending restart.
+    fn is_live_significant(&self) -> bool {
+        self.traits.significant && (self.st.is_live() || self.st.is_pending())
+    }
+}
+
+/// An arena of child records with a free list.
+#[derive(Debug, Default)]
+pub(crate) struct Children {
+    all: Vec<Child>,
+    free: Vec<ChildIx>,
+}
+
+impl Children {
+    pub fn add(&mut self, child: Child) -> ChildIx {
+        match self.free.pop() {
+            Some(c) => {
+                self[c] = child;
+                c
+            }
+            None => {
+                self.all.push(child);
+                ChildIx(u32::try_from(self.all.len() - 1).expect("fewer than 2^32 children"))
+            }
+        }
+    }
+
+    pub fn free(&mut self, c: ChildIx) {
+        self.free.push(c);
+    }
+}
+
+impl Index<ChildIx> for Children {
+    type Output = Child;
+    fn index(&self, c: ChildIx) -> &Child {
+        &self.all[c.0 as usize]
+    }
+}
+
+impl IndexMut<ChildIx> for Children {
+    fn index_mut(&mut self, c: ChildIx) -> &mut Child {
+        &mut self.all[c.0 as usize]
+    }
+}
+
+impl Engine {
+    /// Sets the state of a child; nothing else may write it. Also updates the supervisor's counters, marks
+    /// the child as changed, and wakes the supervisor if necessary.
+    pub(crate) fn set_state(&mut self, c: ChildIx, st: ChildStatus) {
+        let child = &mut self.child[c];
+        let node = &mut self.nodes[child.node];
+        let before = (child.st.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
+        child.past.trial = child.trial_at(self.now);
+        child.st = st;
+        if let ChildStatus::Up { ready: true } = st {
+            child.was_ready = true;
+        }
+        let after = (child.st.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
+        adjust_counter(&mut node.live, before.0, after.0);
+        adjust_counter(&mut node.live_significant, before.1, after.1);
+        adjust_counter(&mut node.unready, before.2, after.2);
+        node.notice(c);
+        let (n, wanted) = (child.node, node.wants_to_look());
+        child.past.since = self.now;
+        self.mark_dirty(c);
+        if wanted {
+            self.wake(n);
+        }
+    }
+
+    /// Puts a new child at the end of the start order.
+    pub(crate) fn add_child(
+        &mut self,
+        n: NodeIx,
+        item: Arc<ChildSpec>,
+        path: PathId,
+        st: ChildStatus,
+    ) -> ChildIx {
+        let node = &mut self.nodes[n];
+        let past = self.paths[path].take_past();
+        node.last_seq += 1;
+        node.len += 1;
+        let key = item.key;
+        let c = self.child.add(Child {
+            node: n,
+            path,
+            st: ChildStatus::Down,
+            generation: past.generation,
+            traits: SpecSummary::new(&item),
+            dirty: false,
+            past,
+            item,
+            incident: self.current_incident,
+            at: self.now,
+            prev: node.last,
+            next: NO_CHILD,
+            seq: node.last_seq,
+            key,
+            wanted_key: key,
+            sub: None,
+            want: DesiredState::Up,
+            mark: false,
+            was_ready: false,
+            timer: TimerId::default(),
+            deadline: Time(0),
+            edges: None,
+            extensions: None,
+        });
+        if node.last == NO_CHILD {
+            node.first = c;
+        } else {
+            self.child[node.last].next = c;
+        }
+        node.last = c;
+        self.paths[path].child = Some(c);
+        self.set_state(c, st);
+        c
+    }
+
+    /// Replaces the specification of a child and updates the counters of its supervisor.
+    pub(crate) fn replace_spec(&mut self, c: ChildIx, item: Arc<ChildSpec>) {
+        let child = &mut self.child[c];
+        let before = child.is_live_significant();
+        child.traits = SpecSummary::new(&item);
+        child.item = item;
+        let after = child.is_live_significant();
+        adjust_counter(&mut self.nodes[child.node].live_significant, before, after);
+    }
+
+    /// Forgets a child and its specification.
+    pub(crate) fn drop_child(&mut self, c: ChildIx) {
+        // No later event could answer these requests.
+        self.reply_to_waiters(c, |of| of == WaitKind::Stopped, Reply::Ok);
+        self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::StartFailed));
+        self.set_state(c, ChildStatus::Down);
+        self.cancel_timer(c);
+        self.unlink_edges(c);
+        let Child { node: n, prev, next, path, past, .. } = self.child[c];
+        let node = &mut self.nodes[n];
+        node.len -= 1;
+        node.forget(c);
+        if prev == NO_CHILD {
+            node.first = next;
+        } else {
+            self.child[prev].next = next;
+        }
+        if next == NO_CHILD {
+            node.last = prev;
+        } else {
+            self.child[next].prev = prev;
+        }
+        self.paths.vacate(path, c, past);
+        self.child[c].generation = Gen(0);
+        self.child.free(c);
+    }
+
+    /// Drops all children of a supervisor that has exited.
+    pub(crate) fn drop_all_children(&mut self, n: NodeIx) {
+        for c in self.list_children(n) {
+            self.cancel_timer(c);
+            self.paths.vacate(self.child[c].path, c, self.child[c].past);
+            self.child[c].generation = Gen(0);
+            self.child.free(c);
+        }
+        // The rows of children that were dropped earlier change too.
+        for below in self.paths.all_below(self.nodes[n].path) {
+            self.paths.touch(below);
+        }
+        let node = &mut self.nodes[n];
+        (node.first, node.last, node.len) = (NO_CHILD, NO_CHILD, 0);
+    }
+
+    /// Returns the children of a supervisor in start order.
+    pub(crate) fn children(&self, n: NodeIx) -> impl DoubleEndedIterator<Item = ChildIx> + '_ {
+        Siblings {
+            child: &self.child,
+            front: self.nodes[n].first,
+            back: self.nodes[n].last,
+            remaining: self.nodes[n].len,
+        }
+    }
+
+    /// Collects [`Engine::children`] into a vector, for callers that modify the engine while they iterate.
+    pub(crate) fn list_children(&self, n: NodeIx) -> Vec<ChildIx> {
+        self.children(n).collect()
+    }
+
+    /// Sets the timer of a child, replacing any previous one.
+    pub(crate) fn set_timer(&mut self, c: ChildIx, at: Time, alarm: Alarm) {
+        self.cancel_timer(c);
+        let timer = self.timers.set(at, alarm);
+        (self.child[c].timer, self.child[c].deadline) = (timer, at);
+        self.mark_dirty(c);
+    }
+
+    pub(crate) fn cancel_timer(&mut self, c: ChildIx) {
+        if self.child[c].timer != TimerId::default() {
+            self.child[c].timer = TimerId::default();
+            self.timers.forget();
+            self.mark_dirty(c);
+        }
+    }
+
+    /// Notes that the child's row or saved state has changed.
+    pub(crate) fn mark_dirty(&mut self, c: ChildIx) {
+        if !std::mem::replace(&mut self.child[c].dirty, true) {
+            self.paths.touch(self.child[c].path);
+        }
+    }
+
+    /// Emits a [`Fact`] about a child for the history.
+    pub(crate) fn record_fact(&mut self, c: ChildIx, what: What) {
+        let child = &self.child[c];
+        let fact = Fact { incident: child.incident, path: child.path, generation: child.generation, what };
+        self.effects.push(Effect::Fact(fact));
+    }
+
+    pub(crate) fn is_held(&self, c: ChildIx) -> bool {
+        self.paths.is_held(self.child[c].path)
+    }
+
+    pub(crate) fn node_of(&self, c: ChildIx) -> &Node {
+        &self.nodes[self.child[c].node]
+    }
+
+    pub(crate) fn is_root(&self, c: ChildIx) -> bool {
+        self.paths[self.child[c].path].parent == FOREST
+    }
+
+    /// Returns whether the supervisor drops this child once it is down, as it does with temporary children
+    /// and pool instances.
+    pub(crate) fn is_dropped_when_down(&self, c: ChildIx) -> bool {
+        self.child[c].is_temporary() || self.node_of(c).sup.is_pool()
+    }
+}
+
+fn adjust_counter(counter: &mut u32, before: bool, after: bool) {
+    *counter = *counter + u32::from(after) - u32::from(before);
+}
+
+struct Siblings<'a> {
+    child: &'a Children,
+    front: ChildIx,
+    back: ChildIx,
+    remaining: u32,
+}
+
+impl Iterator for Siblings<'_> {
+    type Item = ChildIx;
+    fn next(&mut self) -> Option<ChildIx> {
+        self.remaining = self.remaining.checked_sub(1)?;
+        let c = self.front;
+        self.front = self.child[c].next;
+        Some(c)
+    }
+}
+
+impl DoubleEndedIterator for Siblings<'_> {
+    fn next_back(&mut self) -> Option<ChildIx> {
+        self.remaining = self.remaining.checked_sub(1)?;
+        let c = self.back;
+        self.back = self.child[c].prev;
+        Some(c)
+    }
+}

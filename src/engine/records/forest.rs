@@ -1,0 +1,165 @@
+//! The forest: the built-in supervisor of all trees, which never restarts anything.
+//!
+//! Its children are the root supervisors. They run independently of each other, and its mailbox is always
+//! open. A tree ends when its root exits, and the root's `exhausted` setting determines what that means.
+
+use super::child::{ChildIx, ChildStatus, DesiredState, NO_CHILD};
+use super::node::{FOREST_NODE, Node, Phase, WaitKind};
+use super::paths::FOREST;
+use super::plan::{ChildSpec, SupervisorSpec};
+use crate::changes::apply::ApplyToken;
+use crate::effect::{Effect, ErrorKind, TreeEnd};
+use crate::event::ReqId;
+use crate::fact::What;
+use crate::spec::{self, Exhausted, Order, Restart, Shutdown};
+use crate::{Engine, Reply, Time};
+use std::sync::Arc;
+
+/// The state of a tree in addition to its root's child record.
+#[derive(Debug)]
+pub(crate) struct Tree {
+    pub root: ChildIx,
+    /// The seed for the jitter of its backoffs.
+    pub seed: u64,
+    /// Why the tree is ending. The first reason that is recorded is kept.
+    pub end: Option<TreeEnd>,
+    /// The request and the token of the apply in progress.
+    pub applying: Option<(ReqId, ApplyToken)>,
+}
+
+/// Returns the specification of a tree's root as a child of the forest.
+pub(crate) fn root_spec(tree: spec::Tree) -> ChildSpec {
+    ChildSpec::new(spec::Child {
+        id: tree.id,
+        restart: Restart::Permanent,
+        significant: false,
+        shutdown: tree.shutdown.map_or(Shutdown::Infinity, Shutdown::Time),
+        after: Vec::new(),
+        backoff: None,
+        kind: spec::Kind::Supervisor(tree.root),
+    })
+}
+
+pub(crate) fn forest_node() -> Node {
+    let sup = SupervisorSpec::new(spec::Supervisor { order: Order::Dependencies, ..Default::default() });
+    let mut node = Node::new(None, FOREST, Arc::new(sup), Phase::Running);
+    node.ready = true;
+    node
+}
+
+impl Engine {
+    pub(crate) fn add_tree(&mut self, id: ReqId, tree: spec::Tree) {
+        match self.insert_tree(tree) {
+            Some(c) if self.has_saved_stop(self.child[c].path) => {
+                self.child[c].want = DesiredState::Down;
+                self.set_tree_end(c, TreeEnd::Stopped);
+                self.reply(id, Reply::Ok);
+            }
+            Some(c) => {
+                self.set_expected_trials();
+                self.add_waiter(c, id, WaitKind::OperatorStart);
+                self.bring_up(c);
+            }
+            None => self.reply(id, Reply::Error(ErrorKind::TreeExists)),
+        }
+    }
+
+    /// Creates the root's child record in the `Down` state. Returns `None` if a tree with this name is
+    /// running or about to restart.
+    pub(crate) fn insert_tree(&mut self, tree: spec::Tree) -> Option<ChildIx> {
+        let seed = tree.seed;
+        let item = root_spec(tree);
+        let place = self.paths.intern(FOREST, &item.id, false);
+        if let Some(old) = self.paths[place].child {
+            if self.child[old].st.is_live() || self.child[old].st.is_pending() {
+                return None;
+            }
+            self.trees.retain(|t| t.root != old);
+            self.drop_child(old);
+        }
+        self.intern_subtree(place, &item);
+        self.mark_saved_stops(&item.id);
+        self.reset_backoff_below(place);
+        let c = self.add_child(FOREST_NODE, Arc::new(item), place, ChildStatus::Down);
+        self.trees.push(Tree { root: c, seed, end: None, applying: None });
+        Some(c)
+    }
+
+    pub(crate) fn stop_tree_by_request(&mut self, id: ReqId, path: &str) {
+        let root = self.paths.below(FOREST, path).and_then(|place| self.paths[place].child);
+        match root {
+            Some(c) if self.child[c].st.is_live() => {
+                self.add_waiter(c, id, WaitKind::Stopped);
+                self.stop_tree(c, TreeEnd::Stopped);
+            }
+            Some(c) if self.child[c].st == ChildStatus::Parked => {
+                self.cancel_timer(c);
+                self.set_state(c, ChildStatus::Down);
+                self.clear_tree_end(c);
+                self.set_tree_end(c, TreeEnd::Stopped);
+                self.report_tree_ended(c);
+                self.reply(id, Reply::Ok);
+            }
+            Some(_) | None => self.reply(id, Reply::Error(ErrorKind::Noproc)),
+        }
+    }
+
+    /// Forgets a tree that has ended, with everything an operator has set on its paths. Returns `false` if it still runs.
+    #[doc(hidden)]
+    pub fn forget_tree(&mut self, now: Time, id: &str, effects: &mut Vec<Effect>) -> bool {
+        let Some(place) = self.paths.below(FOREST, id) else { return true };
+        let Some(root) = self.paths[place].child else { return true };
+        if self.child[root].st != ChildStatus::Down && self.child[root].st != ChildStatus::Done {
+            return false;
+        }
+        self.begin_turn(now, effects);
+        self.trees.retain(|tree| tree.root != root);
+        self.remove_planned_path(place);
+        self.drop_child(root);
+        self.end_turn(effects);
+        true
+    }
+
+    pub(crate) fn set_tree_end(&mut self, root: ChildIx, how: TreeEnd) {
+        if let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) {
+            tree.end.get_or_insert(how);
+            self.mark_dirty(root);
+        }
+    }
+
+    /// Clears the recorded reason for the end of a tree, because the tree was parked or is starting again.
+    pub(crate) fn clear_tree_end(&mut self, root: ChildIx) {
+        if let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) {
+            tree.end = None;
+            self.mark_dirty(root);
+        }
+    }
+
+    pub(crate) fn seed_of(&self, root: ChildIx) -> u64 {
+        self.trees.iter().find(|tree| tree.root == root && root != NO_CHILD).map_or(0, |tree| tree.seed)
+    }
+
+    /// Records why a tree ends when its root has given up. Must be called before the root's exit is handled.
+    pub(crate) fn root_gave_up(&mut self, root: ChildIx, exhausted: Exhausted) {
+        self.set_tree_end(
+            root,
+            match exhausted {
+                Exhausted::Failover => TreeEnd::Failover,
+                Exhausted::Reboot => TreeEnd::Reboot,
+                Exhausted::Escalate | Exhausted::Park | Exhausted::Exit => TreeEnd::GaveUp,
+            },
+        );
+    }
+
+    /// Reports that a tree has ended, after all of its services have stopped.
+    pub(crate) fn report_tree_ended(&mut self, root: ChildIx) {
+        self.child[root].want = DesiredState::Down;
+        let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) else { return };
+        let started = self.child[root].was_ready;
+        let how = tree.end.take().unwrap_or(if started { TreeEnd::Shutdown } else { TreeEnd::GaveUp });
+        self.child[root].was_ready = false;
+        let path = self.child[root].path;
+        self.record_fact(root, What::TreeEnded { how });
+        self.effects.push(Effect::TreeEnded { path, how });
+    }
+}

@@ -1,0 +1,457 @@
+//! Supervisor records, one per incarnation, each with its own mailbox.
+//!
+//! A supervisor handles its messages in arrival order. In listed order ([`crate::ordering::listed`]) it carries out one
+//! operation at a time, and its mailbox is closed unless that operation only waits for readiness. In
+//! dependency order ([`crate::ordering::dependencies`]) the mailbox is always open.
+//!
+//! The outcomes of children are not messages: they change the child at once and wake the supervisor. An
+//! unrequested exit is both. The child becomes `Ended` at once, and a message determines when the supervisor
+//! handles the exit.
+//!
+//! ```text
+//!  Opening ─► Starting ─► Running ─► Ending(reason) ─► Gone
+//!                 └─────────────────────▲
+//! ```
+//!
+//! A restart creates a new record. The old incarnation's dynamically added children, counters and messages
+//! are lost.
+
+use super::child::{ChildIx, ChildStatus, NO_CHILD};
+use super::paths::FOREST;
+use super::plan::SupervisorSpec;
+use crate::changes::apply::{ApplyPart, PendingSwap};
+use crate::changes::rolling_restart::RollingRestart;
+use crate::event::{Event, Gen, PathId, ReqId, Verb};
+use crate::exits::restart::RestartWindow;
+use crate::fact::Incident;
+use crate::ordering::listed::{Op, Progress};
+use crate::spec::{Exhausted, Order};
+use crate::time::Time;
+use crate::{Effect, Engine, Reason, Reply};
+use std::collections::{HashMap, VecDeque};
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The index of a [`Node`] in [`Nodes`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct NodeIx(pub u32);
+
+/// The parent of all trees.
+pub(crate) const FOREST_NODE: NodeIx = NodeIx(0);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// The supervisor is being opened and has no children yet.
+    Opening,
+    /// The initial start is in progress.
+    Starting,
+    Running,
+    Ending(Reason),
+    Gone,
+}
+
+/// A message in a supervisor's mailbox.
+#[derive(Debug)]
+pub(crate) enum Msg {
+    /// A child exited without being asked to.
+    Exited(ChildIx, Gen),
+    /// A child failed its health check.
+    Unhealthy(ChildIx, Gen),
+    /// A failed restart is to be retried.
+    Retry(PathId),
+    /// A child's backoff or parking time has elapsed.
+    DelayElapsed(ChildIx, Gen),
+    /// A hold was released.
+    Release,
+    /// A new plan is to be applied.
+    Apply(Box<ApplyPart>),
+    Request(Box<Request>),
+}
+
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub id: ReqId,
+    /// The supervisor for OTP's API, or the target of an operator command.
+    pub to: PathId,
+    pub verb: Verb,
+    pub incident: Incident,
+    /// For `StartInstance`, the number of the new instance.
+    pub instance: u32,
+}
+
+/// A request that several children answer. The combined reply is the first error, or else the last reply.
+#[derive(Debug)]
+pub(crate) struct SharedReply {
+    /// The number of replies that are still outstanding.
+    pub left: usize,
+    pub error: Option<Reply>,
+}
+
+/// A request whose reply depends on a child starting or stopping.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Waiter {
+    pub child: ChildIx,
+    pub id: ReqId,
+    pub of: WaitKind,
+}
+
+/// What a [`Waiter`] is waiting for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitKind {
+    /// The start requested by `start_child`. On failure the child is dropped.
+    StartChild,
+    /// The start requested by `restart_child`. On failure the child stays down.
+    RestartChild,
+    /// A start requested by an operator. On failure the start is retried.
+    OperatorStart,
+    /// The result of the run of a job that has been started.
+    JobResult,
+    /// The child being down.
+    Stopped,
+}
+
+/// The deadline by which a whole subtree must have stopped.
+#[derive(Clone, Debug)]
+pub(crate) struct StopDeadline {
+    pub end: Time,
+    /// The total time allowed.
+    pub whole: Duration,
+    /// In listed order, the sum of the shutdown times of all children that still have to stop.
+    pub left: Duration,
+    /// In dependency order, for each child, the longest sum of shutdown times along a chain from that child
+    /// through those that stop after it.
+    pub chains: HashMap<ChildIx, Duration>,
+}
+
+/// One incarnation of a supervisor. It has nothing to do with the nodes of a cluster.
+#[derive(Debug)]
+pub(crate) struct Node {
+    /// This supervisor's record as a child of its parent. `None` for the forest, and for a killed supervisor
+    /// whose children are still stopping.
+    pub child: Option<ChildIx>,
+    pub path: PathId,
+    pub sup: Arc<SupervisorSpec>,
+    pub phase: Phase,
+    /// The first child in start order. The children form a doubly linked list.
+    pub first: ChildIx,
+    pub last: ChildIx,
+    pub len: u32,
+    pub last_seq: u32,
+    pub mail: VecDeque<Msg>,
+    pub op: Option<Op>,
+    pub suspended: bool,
+    /// The supervisor is in the engine's run queue.
+    pub queued: bool,
+    pub window: RestartWindow,
+    /// The number of live children.
+    pub live: u32,
+    pub live_significant: u32,
+    /// The number of children that keep the supervisor from being ready.
+    pub unready: u32,
+    pub ready: bool,
+    pub waiters: Vec<Waiter>,
+    /// The `StopSelf` requests to answer when the supervisor has exited.
+    pub stoppers: Vec<ReqId>,
+    pub deadline: Option<StopDeadline>,
+    /// The `exhausted` policy to apply, if the supervisor has given up.
+    pub gave_up: Option<Exhausted>,
+    /// The child whose failure made the supervisor give up or fail to start.
+    pub culprit: Option<ChildIx>,
+    /// For a stopping pool, how many instances exited with each unexpected reason.
+    pub improper: Vec<(Reason, u32)>,
+    /// In dependency order, the children whose state has changed.
+    pub changed: Vec<ChildIx>,
+    /// In dependency order, the children that could start but must wait for a sibling to stop.
+    pub barred: Vec<ChildIx>,
+    /// In dependency order, the number of children that are marked to stop.
+    pub marked: u32,
+    /// In dependency order, a new plan that takes effect once the children it stops are down.
+    pub swap: Option<Box<PendingSwap>>,
+    /// The rolling restart in progress.
+    pub roll: Option<Box<RollingRestart>>,
+}
+
+impl Node {
+    pub fn new(child: Option<ChildIx>, path: PathId, sup: Arc<SupervisorSpec>, phase: Phase) -> Node {
+        Node {
+            child,
+            path,
+            sup,
+            phase,
+            first: NO_CHILD,
+            last: NO_CHILD,
+            len: 0,
+            last_seq: 0,
+            mail: VecDeque::new(),
+            op: None,
+            suspended: false,
+            queued: false,
+            window: RestartWindow::default(),
+            live: 0,
+            live_significant: 0,
+            unready: 0,
+            ready: false,
+            waiters: Vec::new(),
+            stoppers: Vec::new(),
+            deadline: None,
+            gave_up: None,
+            culprit: None,
+            improper: Vec::new(),
+            changed: Vec::new(),
+            barred: Vec::new(),
+            marked: 0,
+            swap: None,
+            roll: None,
+        }
+    }
+
+    pub fn by_dependencies(&self) -> bool {
+        self.sup.order == Order::Dependencies && !self.sup.is_pool()
+    }
+
+    pub fn is_ending(&self) -> bool {
+        matches!(self.phase, Phase::Ending(_) | Phase::Gone)
+    }
+
+    /// Notes that a child has changed, so that the dependency rules are evaluated for it.
+    pub fn notice(&mut self, c: ChildIx) {
+        if self.by_dependencies() {
+            self.changed.push(c);
+        }
+    }
+
+    /// Returns whether the supervisor has work to do besides its mailbox.
+    pub fn wants_to_look(&self) -> bool {
+        self.op.is_some() || !self.changed.is_empty() || !self.ready || self.roll.is_some()
+    }
+
+    /// Removes a dropped child from the work lists.
+    pub fn forget(&mut self, c: ChildIx) {
+        self.changed.retain(|&x| x != c);
+        self.barred.retain(|&x| x != c);
+    }
+}
+
+/// An arena of supervisor records with a free list.
+#[derive(Debug)]
+pub(crate) struct Nodes {
+    all: Vec<Node>,
+    free: Vec<NodeIx>,
+}
+
+impl Nodes {
+    pub fn new(forest: Node) -> Nodes {
+        Nodes { all: vec![forest], free: Vec::new() }
+    }
+
+    pub fn add(&mut self, node: Node) -> NodeIx {
+        match self.free.pop() {
+            Some(n) => {
+                self[n] = node;
+                n
+            }
+            None => {
+                self.all.push(node);
+                NodeIx(u32::try_from(self.all.len() - 1).expect("fewer than 2^32 supervisors"))
+            }
+        }
+    }
+
+    pub fn free(&mut self, n: NodeIx) {
+        self.free.push(n);
+    }
+}
+
+impl Index<NodeIx> for Nodes {
+    type Output = Node;
+    fn index(&self, n: NodeIx) -> &Node {
+        &self.all[n.0 as usize]
+    }
+}
+
+impl IndexMut<NodeIx> for Nodes {
+    fn index_mut(&mut self, n: NodeIx) -> &mut Node {
+        &mut self.all[n.0 as usize]
+    }
+}
+
+impl Engine {
+    pub(crate) fn wake(&mut self, n: NodeIx) {
+        let node = &mut self.nodes[n];
+        if !node.queued && node.phase != Phase::Gone {
+            node.queued = true;
+            self.runnable.push_back(n);
+        }
+    }
+
+    pub(crate) fn post(&mut self, n: NodeIx, msg: Msg) {
+        self.nodes[n].mail.push_back(msg);
+        self.wake(n);
+    }
+
+    /// Runs all woken supervisors until each of them has to wait.
+    pub(crate) fn run_supervisors(&mut self) {
+        while let Some(n) = self.runnable.pop_front() {
+            self.run_supervisor(n);
+            self.nodes[n].queued = false;
+        }
+    }
+
+    fn run_supervisor(&mut self, n: NodeIx) {
+        loop {
+            if matches!(self.nodes[n].phase, Phase::Opening | Phase::Gone) {
+                return;
+            }
+            let progress = if self.nodes[n].by_dependencies() {
+                self.advance_by_dependencies(n)
+            } else {
+                self.advance_operation(n)
+            };
+            match progress {
+                Progress::Blocked => return,
+                Progress::AwaitingReady => self.report_started(n),
+                Progress::Idle => {
+                    self.check_ready(n);
+                    if self.advance_rolling_restart(n) {
+                        continue;
+                    }
+                }
+            }
+            if self.nodes[n].suspended {
+                return;
+            }
+            let msg = match progress {
+                Progress::AwaitingReady => self.take_urgent_message(n),
+                _ => self.nodes[n].mail.pop_front(),
+            };
+            match msg {
+                Some(msg) => self.handle_message(n, msg),
+                None => return,
+            }
+        }
+    }
+
+    /// Takes the next message that may be handled while the operation waits for readiness. Releases, and
+    /// requests other than stops, stay queued.
+    fn take_urgent_message(&mut self, n: NodeIx) -> Option<Msg> {
+        let mail = &mut self.nodes[n].mail;
+        let i = mail.iter().position(|msg| match msg {
+            Msg::Exited(..) | Msg::Unhealthy(..) | Msg::Retry(_) | Msg::DelayElapsed(..) => true,
+            // The child may never become ready, and the new plan may be the fix.
+            Msg::Apply(_) => true,
+            Msg::Release => false,
+            Msg::Request(request) => {
+                matches!(request.verb, Verb::StopSelf(_) | Verb::TerminateChild(_) | Verb::Stop { .. })
+            }
+        })?;
+        mail.remove(i)
+    }
+
+    fn handle_message(&mut self, n: NodeIx, msg: Msg) {
+        match msg {
+            Msg::Exited(c, generation) => {
+                if self.is_current(c, generation) && matches!(self.child[c].st, ChildStatus::Ended { .. }) {
+                    self.current_incident = self.child[c].incident;
+                    self.handle_unrequested_exit(n, c);
+                }
+            }
+            Msg::Unhealthy(c, generation) => {
+                if self.is_current(c, generation)
+                    && matches!(self.child[c].st, ChildStatus::Up { .. })
+                    && !self.child[c].is_sick()
+                {
+                    self.current_incident = self.child[c].incident;
+                    self.handle_unhealthy(n, c);
+                }
+            }
+            Msg::Retry(path) => {
+                if let Some(c) = self.paths[path].child
+                    && self.child[c].node == n
+                    && self.child[c].st == (ChildStatus::Pending { until: None })
+                {
+                    self.current_incident = self.child[c].incident;
+                    self.retry_failed_start(n, c);
+                }
+            }
+            Msg::DelayElapsed(c, generation) => {
+                if self.is_current(c, generation) {
+                    self.current_incident = self.child[c].incident;
+                    self.handle_delay_elapsed(n, c);
+                }
+            }
+            Msg::Release => {
+                self.current_incident = self.new_incident();
+                self.resume_after_release(n);
+            }
+            Msg::Apply(part) => self.apply_part(n, *part),
+            Msg::Request(request) => {
+                self.current_incident = request.incident;
+                self.serve_request(n, *request);
+            }
+        }
+    }
+
+    pub(crate) fn is_current(&self, c: ChildIx, generation: Gen) -> bool {
+        self.child[c].generation == generation
+    }
+
+    /// Returns the supervisor that is running at a path, if any.
+    pub(crate) fn node_at(&self, path: PathId) -> Option<NodeIx> {
+        if path == FOREST {
+            return Some(FOREST_NODE);
+        }
+        self.paths[path].child.and_then(|c| self.child[c].sub)
+    }
+
+    pub(crate) fn reply(&mut self, id: ReqId, reply: Reply) {
+        let mut reply = reply;
+        if let Some(shared) = self.shared_replies.get_mut(&id) {
+            shared.left -= 1;
+            if matches!(reply, Reply::Error(_)) {
+                shared.error.get_or_insert(reply.clone());
+            }
+            if shared.left > 0 {
+                return;
+            }
+            reply = self.shared_replies.remove(&id).and_then(|shared| shared.error).unwrap_or(reply);
+        }
+        self.effects.push(Effect::Reply { id, reply });
+    }
+
+    /// Replies to the requests that wait for this child and whose kind matches `filter`.
+    pub(crate) fn reply_to_waiters(&mut self, c: ChildIx, filter: impl Fn(WaitKind) -> bool, reply: Reply) {
+        let n = self.child[c].node;
+        if self.nodes[n].waiters.is_empty() {
+            return;
+        }
+        let (mine, others) = std::mem::take(&mut self.nodes[n].waiters)
+            .into_iter()
+            .partition(|w| w.child == c && filter(w.of));
+        self.nodes[n].waiters = others;
+        let mine: Vec<Waiter> = mine;
+        for waiter in mine {
+            self.reply(waiter.id, reply.clone());
+        }
+    }
+
+    pub(crate) fn has_waiter(&self, c: ChildIx, of: WaitKind) -> bool {
+        self.node_of(c).waiters.iter().any(|w| w.child == c && w.of == of)
+    }
+}
+
+impl Engine {
+    /// Returns the child whose current generation the event names.
+    pub(crate) fn child_of_event(&self, event: &Event) -> Option<ChildIx> {
+        match event {
+            Event::Started { generation }
+            | Event::Ready { generation }
+            | Event::Declined { generation }
+            | Event::Failed { generation, .. }
+            | Event::Ended { generation, .. }
+            | Event::Sick { generation }
+            | Event::Extended { generation, .. } => self.generations.get(generation).copied(),
+            Event::Request { .. } | Event::Tick => None,
+        }
+    }
+}

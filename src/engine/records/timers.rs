@@ -1,0 +1,113 @@
+//! The engine's timers, kept in a binary heap. Each child has at most one valid timer, and stores its ID.
+//!
+//! Cancelling a timer only clears that ID. The heap is purged when more than half of its entries are
+//! cancelled.
+
+use super::child::ChildIx;
+use crate::event::PathId;
+use crate::time::Time;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+/// What to do when a timer fires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Alarm {
+    /// The child was not ready in time.
+    ReadyTimeout(ChildIx),
+    /// The child has been up long enough to count as ready.
+    Settled(ChildIx),
+    /// The child has not stopped in time and is to be killed.
+    StopTimeout(ChildIx),
+    /// The child was killed and has still not exited.
+    RepeatKill(ChildIx),
+    /// The child's backoff has elapsed.
+    BackoffElapsed(ChildIx),
+    /// A parked child is tried again.
+    Unpark(ChildIx),
+    /// The deadline for stopping this supervisor's subtree has passed.
+    SubtreeTimeout(ChildIx),
+    /// A hold on this path expires.
+    Release(PathId),
+}
+
+/// Identifies a child's valid timer. 0 means that it has none. The lowest two bits are the kind of timeout, so
+/// that finding it needs no search of the heap.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TimerId(u64);
+
+#[derive(Debug, Default)]
+pub(crate) struct Timers {
+    heap: BinaryHeap<Reverse<(Time, TimerId, Alarm)>>,
+    last: u64,
+    cancelled: usize,
+}
+
+impl Alarm {
+    pub fn child(self) -> Option<ChildIx> {
+        match self {
+            Alarm::ReadyTimeout(c)
+            | Alarm::Settled(c)
+            | Alarm::StopTimeout(c)
+            | Alarm::RepeatKill(c)
+            | Alarm::BackoffElapsed(c)
+            | Alarm::Unpark(c)
+            | Alarm::SubtreeTimeout(c) => Some(c),
+            Alarm::Release(_) => None,
+        }
+    }
+}
+
+impl TimerId {
+    /// Returns the alarm of this timer of `c`, if it is the timeout of a worker.
+    pub fn timeout_of(self, c: ChildIx) -> Option<Alarm> {
+        match self.0 & 3 {
+            1 => Some(Alarm::ReadyTimeout(c)),
+            2 => Some(Alarm::StopTimeout(c)),
+            3 => Some(Alarm::RepeatKill(c)),
+            _ => None,
+        }
+    }
+}
+
+impl Timers {
+    pub fn set(&mut self, at: Time, alarm: Alarm) -> TimerId {
+        self.last += 1;
+        let kind = match alarm {
+            Alarm::ReadyTimeout(_) => 1,
+            Alarm::StopTimeout(_) => 2,
+            Alarm::RepeatKill(_) => 3,
+            _ => 0,
+        };
+        let timer = TimerId((self.last << 2) | kind);
+        self.heap.push(Reverse((at, timer, alarm)));
+        timer
+    }
+
+    /// Notes that a timer has been cancelled. Its entry stays in the heap for now.
+    pub fn forget(&mut self) {
+        self.cancelled += 1;
+    }
+
+    pub fn first(&self) -> Option<(Time, TimerId, Alarm)> {
+        self.heap.peek().map(|Reverse(entry)| *entry)
+    }
+
+    pub fn pop(&mut self) {
+        self.heap.pop();
+    }
+
+    /// Removes cancelled timers from the top of the heap, and from the whole heap once they are the majority.
+    pub fn tidy(&mut self, is_valid: impl Fn(Time, TimerId, Alarm) -> bool) {
+        while let Some((at, timer, alarm)) = self.first() {
+            if is_valid(at, timer, alarm) {
+                break;
+            }
+            self.pop();
+            self.cancelled = self.cancelled.saturating_sub(1);
+        }
+        if self.cancelled > 64 && self.cancelled > self.heap.len() / 2 {
+            self.heap.retain(|Reverse((at, timer, alarm))| is_valid(*at, *timer, *alarm));
+            self.cancelled = 0;
+        }
+    }
+}

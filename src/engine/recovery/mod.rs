@@ -1,0 +1,4 @@
+//! Saves the engine's state, and restores it after a daemon restart.
+
+pub mod adopt;
+pub(super) mod restore;

@@ -1,0 +1,7 @@
+//! Handles the requests of operators and of the embedder.
+
+pub(super) mod hold;
+#[doc(hidden)]
+pub mod job;
+pub(super) mod request;
+pub(super) mod saved_stops;

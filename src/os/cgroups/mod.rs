@@ -1,0 +1,11 @@
+//! The cgroups of services, with their limits, usage and pressure.
+
+pub(super) mod cgroup;
+pub(super) mod cgroup_cache;
+pub(super) mod legacy_layout;
+pub(super) mod limits;
+pub mod pressure;
+pub(super) mod remover;
+pub(super) mod tree_group;
+#[cfg(feature = "full")]
+pub mod usage;

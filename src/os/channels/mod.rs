@@ -1,0 +1,9 @@
+//! The sockets, pipes and terminals through which services communicate.
+
+pub(super) mod address_holders;
+pub mod held_sockets;
+#[cfg(feature = "full")]
+pub(crate) mod keepalive;
+pub mod notify;
+pub mod pipe;
+pub(crate) mod terminal;

@@ -1,0 +1,165 @@
+//! Connects to the keeper: reads its snapshot, and cleans up what an earlier daemon left behind.
+
+use std::collections::HashSet;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use tokio::io::unix::AsyncFd;
+use tokio::sync::{Notify, mpsc};
+use woodward_keeper::drain::Turn;
+use woodward_keeper::wire::{self, Order, Records, Report};
+
+use super::Client;
+use super::reader::serve;
+use crate::os::cgroups::cgroup::{self, Cgroups, Group};
+use crate::os::cgroups::limits::Limits;
+use crate::os::held_sockets::HeldSockets;
+use crate::os::keeper::slots::{Slot, SlotState, Table};
+use crate::os::keeper::socket::{Descriptor, malformed, receive, set_nonblocking};
+use crate::os::{Found, Role, hosted, lease};
+use crate::spawn::spawn;
+
+impl Client {
+    /// Reads the snapshot, kills processes that the keeper does not know, and starts the reader task.
+    pub async fn connect(
+        channel: OwnedFd,
+        cgroups: Option<Cgroups>,
+        limits: Limits,
+    ) -> io::Result<Arc<Client>> {
+        set_nonblocking(&channel)?;
+        // SAFETY: an `OwnedFd` keeps its descriptor open and unchanged.
+        let channel = Arc::new(unsafe { AsyncFd::register(channel) }?);
+        let mut buffer = vec![0; wire::MESSAGE];
+        let (mut keeper, mut page, mut ended) = (0, None, false);
+        let mut table = Table::default();
+        let (mut found, mut held) = (Vec::new(), Vec::new());
+        let (mut standing, mut bound) = (None, Vec::new());
+        while !ended {
+            let (length, descriptors) = receive(&channel, &mut buffer).await?;
+            let mut descriptors = descriptors.into_iter();
+            let mut records = Records::of(&buffer[..length]).map_err(malformed)?;
+            while let Some(report) = records.report().map_err(malformed)? {
+                match report {
+                    Report::Hello { pid } => (keeper, page) = (pid as i32, descriptors.next()),
+                    Report::HeldDescriptors { name } => {
+                        let name = String::from_utf8_lossy(name).into_owned();
+                        held.extend(descriptors.next().map(|fd| (name, fd)));
+                    }
+                    Report::Entry { slot, generation, state, pid, name } => {
+                        found.extend(table.add_snapshot_entry(slot, generation, state, pid, name));
+                    }
+                    Report::Lease(lease) => standing = Some(lease),
+                    Report::Bound { group, term } => {
+                        bound.push((Arc::from(String::from_utf8_lossy(group)), term));
+                    }
+                    Report::End => ended = true,
+                    _ => {}
+                }
+            }
+        }
+        let page = page.ok_or_else(|| malformed(wire::Malformed))?;
+        let mut has_spared = false;
+        if let Some(cgroups) = &cgroups {
+            let term = standing.filter(|standing| standing.fired == 0).map(|standing| standing.term);
+            let has_right = |tree: &str| bound.iter().any(|(name, of)| **name == *tree && Some(*of) == term);
+            let kept;
+            (kept, has_spared) = remove_stale_cgroups(cgroups, &found, has_right).await;
+            table.found_groups = found.iter().map(|found| found.path.clone()).zip(kept).collect();
+        }
+        let (inbox, locals) = mpsc::unbounded_channel();
+        let (signals, receiver) = mpsc::unbounded_channel();
+        (table.signal_sender, table.signal_receiver) = (Some(signals), Some(receiver));
+        let lease = lease::LeaseTracker::new(keeper, standing, bound, cgroups.as_ref());
+        let client = Arc::new(Client {
+            channel: channel.clone(),
+            keeper,
+            turn: Turn::map(&page)?,
+            logs_handed_over: Notify::new(),
+            cgroups,
+            held_sockets: HeldSockets::from_snapshot(held),
+            limits,
+            exe: hosted::open_stage()?,
+            state: Mutex::new(table),
+            inbox,
+            runtime: tokio::runtime::Handle::current(),
+            found_index: found.iter().enumerate().map(|(at, found)| (found.path.clone(), at)).collect(),
+            found,
+            has_spared,
+            lease,
+            notify_flush: OnceLock::new(),
+            leftovers: Mutex::default(),
+        });
+        {
+            let mut table = client.lock();
+            if let Some(Ok(file)) = client.cgroups.as_ref().map(Cgroups::kill_file) {
+                client.send_request(&mut table, &Order::Cgroup, vec![Descriptor::Own(file)]);
+            }
+            client.send_request(&mut table, &Order::Logs, Vec::new());
+            client.clean_up_old_helpers(&mut table);
+        }
+        spawn(serve(Arc::downgrade(&client), channel, locals, buffer));
+        Ok(client)
+    }
+
+    /// Kills the helper processes of an earlier daemon and frees their slots, because nothing waits for them
+    /// any more.
+    fn clean_up_old_helpers(&self, table: &mut Table) {
+        for slot in 0..table.slots.len() as u32 {
+            let Slot { role, generation, stage, .. } = table.slots[slot as usize];
+            match (role, stage) {
+                (Role::Main, _) => {}
+                (_, SlotState::Requested | SlotState::Running) => {
+                    let signal = libc::SIGKILL as u8;
+                    self.send_request(
+                        table,
+                        &Order::Signal { slot, generation, signal, group: true },
+                        Vec::new(),
+                    );
+                }
+                (_, SlotState::Idle | SlotState::Ended) if !table.free.contains(&slot) => {
+                    self.send_request(table, &Order::Ack { slot, generation }, Vec::new());
+                    self.release_slot(table, slot);
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Kills and removes the cgroups of an earlier run, because the state of their services is unknown and
+/// nothing may run twice. The cgroups of found processes and of spared processes are kept.
+///
+/// `has_lease` returns whether a tree is bound to a valid lease. Returns the cgroup of each found process,
+/// and whether there are any spared processes.
+async fn remove_stale_cgroups(
+    cgroups: &Cgroups,
+    found: &[Found],
+    has_lease: impl Fn(&str) -> bool,
+) -> (Vec<Group>, bool) {
+    let kept = cgroups.existing_groups(found.iter().map(|f| (&*f.path, f.generation)));
+    let living = found.iter().zip(&kept).filter(|(found, _)| found.ended.is_none() && found.pid > 0);
+    living.for_each(|(found, group)| group.adopt_processes(found.pid));
+    let all = cgroups.all();
+    let mut alone = cgroup::spared_groups(&all, |group| {
+        cgroups
+            .relative_path(group.directory())
+            .is_some_and(|place| place.split('/').next().is_some_and(&has_lease))
+    });
+    alone.retain(|group| !kept.contains(group));
+    let themselves: HashSet<&Path> = kept.iter().chain(&alone).map(Group::directory).collect();
+    let above: HashSet<&Path> = themselves.iter().flat_map(|dir| dir.ancestors()).collect();
+    for group in all.iter().skip(1).rev() {
+        let is_theirs = above.contains(group.directory())
+            || group.directory().ancestors().any(|dir| themselves.contains(dir));
+        if !is_theirs {
+            group.wait_until_empty(true).await;
+            group.remove();
+        }
+    }
+    drop((themselves, above));
+    let any_alone = !alone.is_empty();
+    alone.into_iter().for_each(Group::retire);
+    (kept, any_alone)
+}

@@ -1,0 +1,289 @@
+//! Turns the keeper's reports about a slot into the events of its process. [`Slot::transition`] decides which
+//! events a report means, and [`Client::handle_slot_state`] delivers them.
+
+use std::io;
+use std::sync::Arc;
+
+use woodward_keeper::image::Step;
+use woodward_keeper::wire::{self, Order, State};
+
+use super::{Client, LocalEvent};
+use crate::os::cgroups::cgroup::Group;
+use crate::os::keeper::slots::{Slot, SlotState, Staging, StopCommand, Table};
+use crate::os::process::program;
+use crate::os::stage::Outcome;
+use crate::os::{ExitStatus, ProcessEvent, Role, SpawnError};
+use crate::plan::KillMode;
+use crate::spawn::spawn;
+use crate::util::sync::Locked;
+
+/// The state of a start whose process was killed before its first instruction.
+const KILLED_ON_ENTRY: State = State::Failed { step: Step::Cgroup as u8, errno: wire::KILLED_ON_ENTRY };
+
+impl Slot {
+    /// Marks the pending request as answered. Returns `false` for the exit of a previous main process, which
+    /// the keeper reports if it has not handled the `Follow` request yet.
+    fn accept_report(&mut self, state: State, pid: i32) -> bool {
+        if let Some(defined) = &mut self.defined {
+            (defined.in_flight, defined.retry) = (None, None);
+        }
+        self.pending_main_pid.take_if(|followed| *followed == pid);
+        self.pending_main_pid.is_none() || !matches!(state, State::Ended(_))
+    }
+
+    /// Moves the slot to the reported state, without any I/O. Returns the events of the start and of the exit,
+    /// or `None` if the report changes nothing.
+    fn transition(&mut self, state: State, pid: i32) -> Option<[Option<ProcessEvent>; 2]> {
+        use ProcessEvent::{Exited, Failed, Started};
+        use SlotState::{Requested, Running};
+        let events = match (self.stage, state, std::mem::take(&mut self.staging)) {
+            (Requested, State::Running, _) => [Some(Started { pid }), None],
+            (Running, State::Running, _) if self.pid != pid => [Some(Started { pid }), None],
+            (_, State::Ended(_), Staging::Failed(error)) => [Some(Failed(*error)), None],
+            (Requested, State::Ended(status), _) => [Some(Started { pid }), Some(Exited(status))],
+            (Running, State::Ended(status), _) => [None, Some(Exited(status))],
+            (Requested, State::Failed { step, errno }, _) => {
+                [self.defined.as_ref().map(|d| Failed(program::start_error(&d.details, step, errno))), None]
+            }
+            _ => return None,
+        };
+        match state {
+            State::Running => (self.stage, self.pid) = (Running, pid),
+            _ => (self.stage, self.ack_due) = (SlotState::Idle, true),
+        }
+        Some(events)
+    }
+}
+
+impl Client {
+    /// Handles the keeper's report of a slot's state.
+    pub(super) fn handle_slot_state(&self, slot: u32, generation: u64, state: State, pid: i32) {
+        if state == KILLED_ON_ENTRY && self.retry_in_new_cgroup(slot, generation) {
+            return;
+        }
+        if let State::Ended(_) = state {
+            let mut table = self.lock();
+            let place = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation);
+            if let Some(place) = place.filter(|place| place.stage == SlotState::Requested) {
+                // If the process started and exited between two reports, only this PID links its sd_notify
+                // messages to the service.
+                place.pid = pid;
+            }
+            drop(table);
+            self.flush_notify_messages();
+        }
+        let mut table = self.lock();
+        let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) else {
+            self.send_request(&mut table, &Order::Ack { slot, generation }, Vec::new());
+            return;
+        };
+        let (path, role, was_requested) =
+            (place.path.clone(), place.role, place.stage == SlotState::Requested);
+        if !place.accept_report(state, pid) {
+            return;
+        }
+        if was_requested && self.defer_for_stage(place, slot, state, pid) {
+            if let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
+                && role == Role::Main
+            {
+                child.leader = pid;
+            }
+            return;
+        }
+        let Some(events) = place.transition(state, pid) else { return };
+        let over = state != State::Running;
+        if over {
+            self.undefine(&mut table, slot);
+            if role != Role::Main {
+                self.ack_if_due(&mut table, slot);
+            }
+        }
+        if role == Role::Main
+            && let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
+        {
+            child.killed = state == State::Ended(ExitStatus::Signal(libc::SIGKILL));
+            if was_requested && pid > 0 {
+                child.leader = pid;
+            }
+        }
+        drop(table);
+        let exited = matches!(events, [_, Some(ProcessEvent::Exited(_))]);
+        events.into_iter().flatten().for_each(|event| self.call_sink(slot, generation, event));
+        match role {
+            Role::Main if exited => self.handle_main_exit(slot, &path, generation),
+            Role::Main if !over => self.finish_start(slot),
+            _ => {}
+        }
+        if over {
+            self.release_if_unused(slot, &path, generation);
+        }
+    }
+
+    /// Frees a slot that will not be used again: it belongs to a helper, or its service has been forgotten.
+    fn release_if_unused(&self, slot: u32, path: &str, generation: u64) {
+        let mut table = self.lock();
+        let place = &table.slots[slot as usize];
+        // A sink may already have started the next generation in this slot.
+        let same = place.generation == generation && *place.path == *path && place.stage == SlotState::Idle;
+        if same && (place.role != Role::Main || !table.children.contains_key(path)) {
+            self.release_slot(&mut table, slot);
+        }
+    }
+
+    /// Fails a start that the keeper refused because another generation occupies the slot.
+    pub(super) fn fail_refused_start(&self, slot: u32, generation: u64) {
+        let mut table = self.lock();
+        let place = &mut table.slots[slot as usize];
+        if (place.generation, place.stage) == (generation, SlotState::Requested) {
+            place.stage = SlotState::Idle;
+            self.undefine(&mut table, slot);
+            drop(table);
+            let source = io::Error::other("a previous generation is still running");
+            let error = SpawnError::Step { step: "start".to_owned(), source };
+            self.call_sink(slot, generation, ProcessEvent::Failed(error));
+        }
+    }
+
+    /// Delivers the pending sd_notify messages. They must come before a process's exit, because they may give
+    /// the reason for it or name a new main process.
+    pub(super) fn flush_notify_messages(&self) {
+        if let Some(flush) = self.notify_flush.get() {
+            flush();
+        }
+    }
+
+    /// Releases what was needed only for the start, now that the main process has executed its program.
+    fn finish_start(&self, slot: u32) {
+        if self.cgroups.is_none() {
+            // The process may have sent sd_notify messages before its PID was known.
+            self.flush_notify_messages();
+        }
+        self.retire_stale_cgroups();
+        let mut table = self.lock();
+        self.undefine(&mut table, slot);
+        let child = table.children.get(&table.slots[slot as usize].path);
+        child.and_then(|child| child.group.as_ref()).inspect(|group| group.open_ahead());
+    }
+
+    /// Drops a slot's definition, and closes the keeper's copy if that is a file.
+    fn undefine(&self, table: &mut Table, slot: u32) {
+        if table.slots[slot as usize].defined.take().is_some_and(|defined| defined.in_file) {
+            self.send_request(table, &Order::Undefine { slot }, Vec::new());
+        }
+    }
+
+    /// Returns true if the start is waiting for the stage's outcome. The keeper's report is then deferred
+    /// until that outcome arrives.
+    fn defer_for_stage(&self, entry: &mut Slot, slot: u32, state: State, pid: i32) -> bool {
+        if !matches!(state, State::Running | State::Ended(_)) {
+            return false;
+        }
+        let generation = entry.generation;
+        let on = match std::mem::take(&mut entry.staging) {
+            Staging::Waiting(watch) => {
+                let inbox = self.inbox.clone();
+                spawn(async move {
+                    let outcome = watch.outcome().await;
+                    let _ = inbox.send(LocalEvent::StageFinished(slot, generation, outcome));
+                });
+                Staging::Watched
+            }
+            other @ (Staging::Watched | Staging::Exited(_)) => other,
+            other @ (Staging::None | Staging::Failed(_)) => {
+                entry.staging = other;
+                return false;
+            }
+        };
+        entry.pid = pid;
+        entry.staging = if matches!(state, State::Ended(_)) { Staging::Exited(state) } else { on };
+        true
+    }
+
+    pub(super) fn handle_stage_outcome(&self, slot: u32, generation: u64, outcome: Outcome) {
+        let mut table = self.lock();
+        let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) else {
+            return;
+        };
+        let (before, pid) = (std::mem::take(&mut place.staging), place.pid);
+        match outcome {
+            Outcome::Executed if matches!(before, Staging::Watched) => {
+                place.stage = SlotState::Running;
+                let role = place.role;
+                drop(table);
+                self.call_sink(slot, generation, ProcessEvent::Started { pid });
+                if role == Role::Main {
+                    self.finish_start(slot);
+                }
+                return;
+            }
+            Outcome::Executed | Outcome::Died => {}
+            Outcome::Failed(why) => {
+                let error = place.defined.take().map(|d| why(&d.details));
+                place.staging = error.map_or(Staging::None, |error| Staging::Failed(Box::new(error)));
+            }
+        }
+        drop(table);
+        if let Staging::Exited(state) = before {
+            self.handle_slot_state(slot, generation, state, pid);
+        }
+    }
+
+    /// Handles the exit of a main process. Delivers `Emptied` immediately, or once the remaining processes
+    /// are gone.
+    pub(super) fn handle_main_exit(&self, slot: u32, path: &Arc<str>, generation: u64) {
+        let mut table = self.lock();
+        let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation) else { return };
+        if child.stop_command != StopCommand::NotRunning {
+            child.stop_command = StopCommand::MainExited;
+            return;
+        }
+        let left = match child.kill {
+            KillMode::Process => {
+                self.spare_leftovers(path, child);
+                None
+            }
+            KillMode::Mixed | KillMode::Group => {
+                Some(self.process_set(path, child)).filter(|left| !left.is_empty())
+            }
+        };
+        let Some(left) = left else {
+            child.empty = child.kill != KillMode::Process;
+            drop(table);
+            self.call_sink(slot, generation, ProcessEvent::Emptied);
+            return;
+        };
+        let kill = !child.all_signalled;
+        drop(table);
+        if let Some(description) = left.describe().filter(|_| kill) {
+            let callback = self.leftovers.locked().clone();
+            callback.inspect(|callback| callback(generation, description));
+        }
+        let (inbox, path) = (self.inbox.clone(), path.clone());
+        spawn(async move {
+            left.wait_until_empty(kill).await;
+            let _ = inbox.send(LocalEvent::Emptied(path, generation));
+        });
+    }
+
+    /// Calls the sink of a slot without holding the lock.
+    pub(super) fn call_sink(&self, slot: u32, generation: u64, event: ProcessEvent) {
+        let sink = |table: &mut Table| {
+            let place = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation);
+            place.and_then(|p| p.sink.take())
+        };
+        let Some(mut called) = sink(&mut self.lock()) else { return };
+        called(event);
+        let mut table = self.lock();
+        let place =
+            table.slots.get_mut(slot as usize).filter(|p| p.generation == generation && p.sink.is_none());
+        if let Some(place) = place {
+            place.sink = Some(called);
+        }
+    }
+
+    /// Removes the cgroups of previous generations.
+    fn retire_stale_cgroups(&self) {
+        let stale = std::mem::take(&mut self.lock().stale);
+        stale.into_iter().for_each(Group::retire);
+    }
+}

@@ -1,0 +1,8 @@
+//! The daemon's side of the keeper: starting it, and the requests and reports on its channel.
+
+pub(super) mod client;
+pub(crate) mod hosted;
+pub(super) mod keeper_file;
+pub(super) mod requests;
+pub(super) mod slots;
+pub(super) mod socket;

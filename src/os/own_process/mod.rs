@@ -1,0 +1,9 @@
+//! Sets up woodward's own process: its signals, memory, async runtime and run state.
+
+#[cfg(feature = "full")]
+pub mod detach;
+pub mod memory;
+pub(crate) mod run_state;
+pub(crate) mod runtime;
+pub(crate) mod signal_pipe;
+pub(crate) mod stop_signals;

@@ -1,0 +1,81 @@
+//! Recreates the run state directory if it or its contents are deleted while the daemon runs.
+//!
+//! Cleanup jobs for `/tmp` and `/run` do that, and so do operators. The keeper restores its own files in the
+//! same way.
+
+use std::fs::{self, DirBuilder, Metadata};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use tokio::io::{Interest, unix::AsyncFd};
+
+use crate::os::cgroups::cgroup;
+
+/// The delay between the first deletion and the repair. Without it, a recursive delete would find the
+/// directory filled again.
+const RESTORE_DELAY: Duration = Duration::from_secs(1);
+/// The delay before a failed repair is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Calls `on_removal` shortly after each deletion in this directory. Before that, it recreates the directory
+/// and the cgroup location file if possible. Returns if inotify is unavailable.
+pub async fn watch(directory: PathBuf, on_removal: impl Fn()) {
+    let note = directory.join(cgroup::LOCATION_FILE);
+    let groups = fs::read(&note);
+    let mut watched = watch_removals(&directory);
+    let mut open = public_ancestors(&directory);
+    loop {
+        match &watched {
+            Ok(removals) => {
+                if removals.readable().await.is_err() {
+                    return;
+                }
+                tokio::time::sleep(RESTORE_DELAY).await;
+            }
+            Err(_) if directory.exists() => return,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+        }
+        let _ = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+        open.iter().for_each(restore_permissions);
+        open = public_ancestors(&directory);
+        // Watch first, so that a deletion during the repair is not missed.
+        watched = watch_removals(&directory);
+        if let Ok(groups) = &groups
+            && !note.exists()
+        {
+            let _ = fs::write(&note, groups);
+        }
+        on_removal();
+    }
+}
+
+/// Returns the directory and those of its ancestors that other users can access. Services that run as other
+/// users need that access.
+fn public_ancestors(directory: &Path) -> Vec<(PathBuf, Metadata)> {
+    let all = directory.ancestors().filter_map(|path| Some((path.to_owned(), fs::metadata(path).ok()?)));
+    all.filter(|(_, found)| found.mode() & 0o077 != 0).collect()
+}
+
+/// Restores the previous permissions of a directory that was recreated as private.
+fn restore_permissions((path, before): &(PathBuf, Metadata)) {
+    // Also compare the creation time, because file systems reuse inode numbers.
+    let which = |found: &Metadata| (found.dev(), found.ino(), found.created().ok());
+    let is_new = |now: &Metadata| which(now) != which(before) && now.mode() & 0o777 == 0o700;
+    if fs::metadata(path).is_ok_and(|now| is_new(&now)) {
+        // This fails if another user owns the directory.
+        let _ = fs::set_permissions(path, before.permissions());
+    }
+}
+
+/// Returns an inotify descriptor that becomes readable when the directory or a file in it is deleted.
+fn watch_removals(directory: &Path) -> io::Result<AsyncFd<OwnedFd>> {
+    let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
+    let events = AddWatchFlags::IN_DELETE | AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;
+    inotify.add_watch(directory, events | AddWatchFlags::IN_ONLYDIR)?;
+    // SAFETY: an owned descriptor stays the same and open as long as its owner.
+    Ok(unsafe { AsyncFd::register_with_interest(OwnedFd::from(inotify), Interest::READABLE) }?)
+}

@@ -1,0 +1,179 @@
+//! Observes the container that a wrapper process (`woodward contain`) stands for.
+//!
+//! The wrapper has a recognizable name, and keeps `/proc/PID/cgroup` of the container's first process open. Any daemon can find the
+//! container from that, even one that has adopted the wrapper, and a service without a container costs one small read.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::os::cgroups::cgroup::directory_of;
+
+/// The process name of a wrapper.
+const WRAPPER_NAME: &str = "woodward-ctr";
+
+/// What the main process of a service stands for.
+pub(crate) enum Wrapped {
+    /// The service is not a container, or its processes are not on this host.
+    Nothing,
+    /// The container has not started yet.
+    Starting,
+    Running(ContainerProcess),
+}
+
+/// The first process of a container.
+pub(crate) struct ContainerProcess {
+    pid: i32,
+    wrapper: i32,
+}
+
+/// Returns the container of the service whose main process is `main`.
+pub(crate) fn wrapped_by(main: i32) -> Wrapped {
+    if !fs::read(format!("/proc/{main}/comm")).is_ok_and(|name| name.trim_ascii() == WRAPPER_NAME.as_bytes())
+    {
+        return Wrapped::Nothing;
+    }
+    let Ok(descriptors) = fs::read_dir(format!("/proc/{main}/fd")) else { return Wrapped::Nothing };
+    let mut pids = descriptors.flatten().filter_map(|descriptor| {
+        let file = fs::read_link(descriptor.path()).ok()?;
+        let (pid, name) = file.to_str()?.strip_prefix("/proc/")?.split_once('/')?;
+        Some((pid.parse::<i32>().ok()?, name.to_owned()))
+    });
+    // The wrapper also opens its own `cgroup` file for a moment, so another file means that it has found nothing.
+    let found = pids.find_map(|(pid, name)| match (pid == main, name.as_str()) {
+        (false, "cgroup") => Some(Wrapped::Running(ContainerProcess { pid, wrapper: main })),
+        (true, "limits") => Some(Wrapped::Nothing),
+        _ => None,
+    });
+    found.unwrap_or(Wrapped::Starting)
+}
+
+/// Marks this process as a wrapper.
+#[cfg(feature = "full")]
+pub(crate) fn name_wrapper() {
+    // Without the name, the service is only measured as an ordinary one.
+    let _ = std::ffi::CString::new(WRAPPER_NAME).map(|name| nix::sys::prctl::set_name(&name));
+}
+
+/// Makes the container's first process known for the rest of this wrapper's life. `None` means that it is not on this host.
+#[cfg(feature = "full")]
+pub(crate) fn announce(first: Option<i32>) -> Option<ContainerProcess> {
+    let found = first.and_then(|pid| Some((pid, fs::File::open(format!("/proc/{pid}/cgroup")).ok()?)));
+    let Some((pid, file)) = found else {
+        std::mem::forget(fs::File::open("/proc/self/limits"));
+        return None;
+    };
+    std::mem::forget(file);
+    Some(ContainerProcess { pid, wrapper: std::process::id().cast_signed() })
+}
+
+/// Returns a process of the container with this ID. The runtime reports `pid`, which is wrong if it runs in another PID namespace.
+#[cfg(feature = "full")]
+pub(crate) fn find_by_id(id: &str, pid: i32) -> Option<i32> {
+    let is_member = |pid: &i32| {
+        // The file of the thread is read, because an open `/proc/PID/cgroup` would look like an announcement.
+        fs::read_to_string(format!("/proc/{pid}/task/{pid}/cgroup")).is_ok_and(|groups| groups.contains(id))
+    };
+    let all = fs::read_dir("/proc").ok().filter(|_| has_container_id(id))?.flatten();
+    std::iter::once(pid)
+        .chain(all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()))
+        .find(is_member)
+}
+
+fn has_container_id(name: &str) -> bool {
+    name.split(|c: char| !c.is_ascii_hexdigit()).any(|digits| digits.len() == 64)
+}
+
+/// Returns the cgroup of a process for a controller, and whether that controller is on cgroup v1.
+fn cgroup_of(pid: i32, controller: &str) -> Option<(PathBuf, bool)> {
+    let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let groups = || text.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let v1 = groups().find(|(controllers, _)| controllers.split(',').any(|name| name == controller));
+    let (_, group) = v1.or_else(|| groups().find(|(controllers, _)| controllers.is_empty()))?;
+    Some((group.into(), v1.is_some()))
+}
+
+/// The cgroup of a container for one controller.
+pub(crate) struct ContainerCgroup {
+    directory: PathBuf,
+    is_v1: bool,
+}
+
+impl ContainerCgroup {
+    /// Reads a file, whose name depends on the cgroup version.
+    pub(crate) fn read(&self, v1: &str, v2: &str) -> Option<String> {
+        fs::read_to_string(self.directory.join(if self.is_v1 { v1 } else { v2 })).ok()
+    }
+
+    /// Reads a file that contains one number.
+    pub(crate) fn number(&self, v1: &str, v2: &str) -> Option<u64> {
+        self.read(v1, v2)?.trim().parse().ok()
+    }
+
+    /// Returns whether the OOM killer has killed a process in this memory cgroup.
+    #[cfg(feature = "full")]
+    pub(crate) fn has_oom_kills(&self) -> bool {
+        let events = self.read("memory.oom_control", "memory.events").unwrap_or_default();
+        events.lines().filter_map(|line| line.strip_prefix("oom_kill ")).any(|count| count != "0")
+    }
+}
+
+impl ContainerProcess {
+    /// Returns the container's cgroup for a controller, unless the container shares it with the wrapper.
+    pub(crate) fn cgroup(&self, controller: &str) -> Option<ContainerCgroup> {
+        let (group, is_v1) = cgroup_of(self.pid, controller)?;
+        let (outside, _) = cgroup_of(self.wrapper, controller)?;
+        // An init in the container may have moved itself into a cgroup below the container's.
+        let is_top =
+            |group: &&Path| group.file_name().is_some_and(|name| has_container_id(&name.to_string_lossy()));
+        let top = group.ancestors().find(is_top).into_iter();
+        let group = top.chain([group.as_path()]).find(|group| !outside.starts_with(group))?;
+        let directory = match is_v1 {
+            true => Path::new("/sys/fs/cgroup").join(controller).join(group.strip_prefix("/").ok()?),
+            false => directory_of(group.to_str()?)?,
+        };
+        Some(ContainerCgroup { directory, is_v1 })
+    }
+
+    /// Returns the bytes of memory that the container uses.
+    pub(crate) fn memory(&self) -> Option<u64> {
+        self.cgroup("memory")?.number("memory.usage_in_bytes", "memory.current")
+    }
+
+    /// Returns whether a socket in the container's network namespace listens on a TCP port, other than on a loopback address.
+    pub(crate) fn is_listening(&self, port: u16) -> bool {
+        use std::io::BufRead;
+        const LISTEN: &str = "0A";
+        let port = format!("{port:04X}");
+        let loopback = [0x7f00_0001_u32, 1].map(|word| format!("{:08X}", word.to_be()));
+        ["tcp", "tcp6"]
+            .iter()
+            .filter_map(|table| fs::File::open(format!("/proc/{}/net/{table}", self.pid)).ok())
+            .any(|table| {
+                let rows = std::io::BufReader::new(table).lines().map_while(Result::ok).skip(1);
+                // Listening sockets come first, so the connections of a busy server need not be read.
+                let mut listening = rows.map_while(|row| {
+                    let fields: Vec<&str> = row.split_whitespace().take(4).collect();
+                    (fields.get(3) == Some(&LISTEN)).then(|| fields[1].to_owned())
+                });
+                listening.any(|local| {
+                    let (address, own) = local.split_once(':').unwrap_or_default();
+                    own == port && !loopback.iter().any(|word| address.ends_with(word.as_str()))
+                })
+            })
+    }
+}
+
+/// Moves a process into the cgroups of this process's parent, so that it outlives this service.
+#[cfg(feature = "full")]
+pub(crate) fn move_to_parent_cgroups(pid: i32) {
+    let parent = nix::unistd::getppid();
+    let groups = fs::read_to_string(format!("/proc/{parent}/task/{parent}/cgroup")).unwrap_or_default();
+    for (controllers, group) in groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')) {
+        let directory = match controllers {
+            "" => directory_of(group),
+            _ => Some(format!("/sys/fs/cgroup/{}{group}", controllers.trim_start_matches("name=")).into()),
+        };
+        // A hierarchy that this user cannot write to is not one in which the service is stopped.
+        let _ = directory.map(|directory| fs::write(directory.join("cgroup.procs"), pid.to_string()));
+    }
+}

@@ -1,0 +1,9 @@
+//! Prepares the processes of services, and finds out about them.
+
+pub(crate) mod container;
+pub(crate) mod core_dump;
+pub(crate) mod credentials;
+pub(super) mod prepare;
+pub(super) mod process_list;
+pub(super) mod process_tree;
+pub(super) mod program;

@@ -1,0 +1,299 @@
+//! Finds the processes of a generation without cgroups, and reads process information from `/proc`.
+//!
+//! Every service starts in its own session and process group. A process that leaves both and loses its parent
+//! is reparented to the keeper, which is a subreaper. It is then identified by its environment marker
+//! ([`MARK`]). A program that sets its process title overwrites its environment, so sessions and ancestors
+//! are used too.
+//!
+//! This is weaker than a cgroup. A process that leaves its session, overwrites its environment and loses its
+//! parent is not found. If the keeper is a thread, it inherits no orphans, so losing the parent is enough.
+
+use std::fs;
+use std::io::{self, Read};
+use std::os::fd::{AsFd, FromRawFd, OwnedFd};
+use std::time::Duration;
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+use crate::sort::StableSort;
+
+/// The environment variable that marks the processes of a generation. Its value is `path#generation`.
+pub(in crate::os) use woodward_keeper::wire::MARK;
+
+/// The processes of one generation.
+#[derive(Clone, Debug)]
+pub(in crate::os) struct ProcessTree {
+    /// The keeper's PID.
+    pub keeper: i32,
+    /// The PID of the main process, which leads the session, or 0 if there was none.
+    pub leader: i32,
+    /// The value of [`MARK`].
+    pub mark: String,
+}
+
+impl ProcessTree {
+    /// Returns the processes that remain after the main process has been reaped: the keeper's orphans with
+    /// this marker or session, and their relatives. A negative value stands for the process group.
+    ///
+    /// Fails if the processes cannot be listed, for example without a free descriptor.
+    pub fn remaining(&self) -> io::Result<Vec<i32>> {
+        let own = std::process::id() as i32;
+        let mut orphans = try_children(self.keeper)?;
+        orphans.retain(|&pid| pid != own && pid != self.leader && !is_zombie(pid));
+        let mut left: Vec<i32> = orphans
+            .iter()
+            .copied()
+            .filter(|&pid| session(pid) == self.leader || self.is_marked(pid))
+            .collect();
+        // Include other members of their sessions and their descendants, which may have overwritten their
+        // environment.
+        let sessions: Vec<i32> = left.iter().map(|&pid| session(pid)).collect();
+        let ours = [session(0), session(self.keeper), 0];
+        let related = |pid: &i32| {
+            let session = session(*pid);
+            !ours.contains(&session) && sessions.contains(&session) && !left.contains(pid)
+        };
+        let more: Vec<i32> = orphans.iter().copied().filter(related).collect();
+        left.extend(more);
+        let mut at = 0;
+        while let Some(&pid) = left.get(at) {
+            let below = children(pid);
+            left.extend(below.into_iter().filter(|&pid| !is_zombie(pid)));
+            at += 1;
+        }
+        if self.leader > 1 && process_group_is_alive(self.leader) {
+            left.push(-self.leader);
+        }
+        Ok(left)
+    }
+
+    /// Like [`ProcessTree::remaining`], but with the process group expanded into PIDs.
+    pub fn members(&self) -> Vec<i32> {
+        let mut members = self.remaining().unwrap_or_default();
+        if members.iter().any(|pid| *pid < 0) {
+            members.retain(|pid| *pid > 0);
+            members.extend(woodward_keeper::process_tree(&[self.leader], &[]));
+        }
+        members.order();
+        members.dedup();
+        members
+    }
+
+    /// Waits until no process is left. With `kill`, it keeps killing them meanwhile. Nothing signals their
+    /// exit, so this polls at growing intervals.
+    pub async fn wait_until_empty(&self, kill: bool) {
+        let mut pause = Duration::from_millis(1);
+        loop {
+            let left = self.remaining();
+            if left.as_ref().is_ok_and(Vec::is_empty) {
+                return;
+            }
+            for pid in left.into_iter().flatten().filter(|_| kill) {
+                // SAFETY: the call takes no pointers. A negative PID is a process group.
+                unsafe { libc::kill(pid, libc::SIGKILL) };
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(Duration::from_secs(1));
+        }
+    }
+
+    fn is_marked(&self, pid: i32) -> bool {
+        is_marked(pid, &self.mark)
+    }
+}
+
+/// Returns all processes with this environment marker.
+pub(in crate::os) fn marked(mark: &str) -> Vec<i32> {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.filter(|&pid| is_marked(pid, mark)).collect()
+}
+
+/// Returns all processes of a tree. `leaders` are its known main processes.
+pub(in crate::os) fn tree_processes(tree: &str, leaders: &[i32]) -> Vec<i32> {
+    woodward_keeper::process_tree(leaders, &[format!("{MARK}={tree}/").into_bytes()])
+}
+
+/// Keeps killing the processes of a tree, and resolves when none is left.
+pub(in crate::os) async fn kill_tree(tree: &str, leaders: &[i32]) {
+    loop {
+        let left = tree_processes(tree, leaders);
+        // Without a free descriptor the list is empty too, which proves nothing.
+        if left.is_empty() && fs::read_dir("/proc").is_ok() {
+            return;
+        }
+        for pid in left {
+            // SAFETY: the call takes no pointers.
+            unsafe { libc::kill(pid, libc::SIGKILL) };
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+fn is_marked(pid: i32, mark: &str) -> bool {
+    let environment = woodward_keeper::environment(pid);
+    let mark = format!("{MARK}={mark}");
+    environment.split(|&b| b == 0).any(|variable| variable == mark.as_bytes())
+}
+
+/// Describes processes briefly, as in `nginx, pid 4711, and 3 more`. Returns `None` if they are already
+/// exiting.
+pub(in crate::os) fn describe(mut pids: Vec<i32>) -> Option<String> {
+    pids.retain(|&pid| !is_zombie(pid));
+    pids.order();
+    let first = *pids.first()?;
+    let name = fs::read(format!("/proc/{first}/comm")).ok()?;
+    let name = String::from_utf8_lossy(&name);
+    let more = match pids.len() - 1 {
+        0 => String::new(),
+        more => format!(", and {more} more"),
+    };
+    Some(format!("{}, pid {first}{more}", name.trim_end()))
+}
+
+/// Returns the session ID of a process, or 0 if the process does not exist.
+pub(in crate::os) fn session(pid: i32) -> i32 {
+    // SAFETY: the call takes no pointers.
+    unsafe { libc::getsid(pid) }.max(0)
+}
+
+/// Returns whether this process group contains a process that is not a zombie.
+fn process_group_is_alive(group: i32) -> bool {
+    // SAFETY: the call takes no pointers, and signal 0 only checks for processes.
+    if unsafe { libc::kill(-group, 0) } != 0 && io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
+    {
+        return false;
+    }
+    let Ok(processes) = fs::read_dir("/proc") else { return true };
+    processes.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).any(|pid| {
+        let stat = stat(pid);
+        !has_ended(&stat) && stat.split(' ').nth(2) == Some(&group.to_string())
+    })
+}
+
+/// Opens a pidfd. Fails with `ESRCH` if the process does not exist.
+pub(in crate::os) fn pidfd(pid: i32) -> io::Result<OwnedFd> {
+    // SAFETY: the call takes no pointers.
+    let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
+    if fd < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    let fd = i32::try_from(fd).map_err(io::Error::other)?;
+    // SAFETY: the descriptor is new and has no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// Returns whether the kernel lacks `pidfd_open`, as RHEL 8 does, or a container runtime blocks the call.
+pub(crate) fn lacks_pidfd_open() -> bool {
+    pidfd(std::process::id() as i32)
+        .is_err_and(|e| matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)))
+}
+
+/// Waits up to `time` for a process to exit, and returns whether it has.
+pub fn ends_within(pid: i32, time: Duration) -> bool {
+    let pidfd = match pidfd(pid) {
+        Ok(pidfd) => pidfd,
+        Err(error) => return error.raw_os_error() == Some(libc::ESRCH) || poll_for_exit(pid, time),
+    };
+    let time = PollTimeout::try_from(time).unwrap_or(PollTimeout::MAX);
+    poll(&mut [PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)], time).is_ok_and(|ended| ended > 0)
+}
+
+/// Like [`ends_within`], for when no pidfd can be opened, such as at the descriptor limit.
+fn poll_for_exit(pid: i32, time: Duration) -> bool {
+    const INTERVAL_MS: u16 = 50;
+    let has_exited = || {
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), None) == Err(nix::errno::Errno::ESRCH)
+            || stat(pid).starts_with('Z')
+    };
+    for _ in 0..time.as_millis().div_ceil(INTERVAL_MS.into()) {
+        if has_exited() {
+            return true;
+        }
+        let _ = poll(&mut [], INTERVAL_MS);
+    }
+    has_exited()
+}
+
+/// Returns whether a process is stopped by a signal such as SIGSTOP. A stop by a debugger does not count.
+pub fn is_suspended(pid: i32) -> bool {
+    stat(pid).starts_with('T')
+}
+
+/// Returns the children of a process's main thread.
+pub(in crate::os) fn children(pid: i32) -> Vec<i32> {
+    try_children(pid).unwrap_or_default()
+}
+
+fn try_children(pid: i32) -> io::Result<Vec<i32>> {
+    let children = read_proc_file(&format!("/proc/{pid}/task/{pid}/children"))?;
+    Ok(children.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect())
+}
+
+/// Returns whether a process is a zombie or does not exist.
+pub(in crate::os) fn is_zombie(pid: i32) -> bool {
+    read_proc_file(&format!("/proc/{pid}/stat")).is_ok_and(|stat| has_ended(after_name(&stat)))
+}
+
+/// Returns whether the `stat` fields after the name describe an exited process. If `main` has called
+/// pthread_exit(3), the process shows as a zombie while its other threads keep running.
+fn has_ended(stat: &str) -> bool {
+    let mut fields = stat.split_ascii_whitespace();
+    match fields.next() {
+        Some("Z" | "X") => fields.nth(16).is_none_or(|threads| matches!(threads, "0" | "1")),
+        state => state.is_none(),
+    }
+}
+
+pub(in crate::os) fn parent(pid: i32) -> Option<i32> {
+    stat(pid).split_ascii_whitespace().nth(1)?.parse().ok()
+}
+
+/// Returns the fields of `/proc/PID/stat` after the name: state, parent, process group and so on.
+pub(in crate::os) fn stat(pid: i32) -> String {
+    after_name(&read_proc_file(&format!("/proc/{pid}/stat")).unwrap_or_default()).to_owned()
+}
+
+fn after_name(stat: &str) -> &str {
+    stat.rsplit_once(") ").map_or("", |(_, rest)| rest)
+}
+
+/// Reads a file under `/proc/PID`, and returns an empty string if the process does not exist. Invalid UTF-8
+/// is replaced, because a process name can be Latin-1 or cut off in the middle of a character.
+pub(in crate::os) fn read_proc_file(file: &str) -> io::Result<String> {
+    // These files report no size, so `fs::read` would need six reads. That matters because every TCP health
+    // check comes here.
+    let mut bytes = Vec::with_capacity(1024);
+    let read = fs::File::open(file).and_then(|file| file.take(u64::MAX).read_to_end(&mut bytes));
+    match read.map(|_| bytes) {
+        Err(e) if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => Ok(String::new()),
+        text => text.map(|text| String::from_utf8_lossy(&text).into_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_with_a_non_utf8_name_can_be_read() {
+        // A thread has its own entry in `/proc`, with its own name.
+        // SAFETY: the name is a valid C string.
+        let thread = unsafe {
+            libc::prctl(libc::PR_SET_NAME, c"Gr\xf6\xdfe".as_ptr());
+            libc::syscall(libc::SYS_gettid) as i32
+        };
+        assert!(stat(thread).starts_with(['R', 'S']), "{}", stat(thread));
+        assert!(crate::os::clock::started(thread) > 0);
+    }
+
+    #[test]
+    fn a_process_is_alive_if_only_its_main_thread_exited() {
+        let of = |state: &str, threads: u8| {
+            format!("{state} 1 7 7 0 -1 4227084 9 0 0 0 5 3 0 0 20 0 {threads} 0 29659 0 0")
+        };
+        let ended = [("S", 1), ("Z", 2), ("Z", 1)].map(|(state, threads)| has_ended(&of(state, threads)));
+        assert_eq!(ended, [false, false, true]);
+        assert!(has_ended(""), "nobody");
+    }
+}

@@ -1,0 +1,168 @@
+//! Keeps the timelines between queries, so that each query reads only the events since the previous one.
+//!
+//! The state of a service at the start of a period can depend on an event of any age, so the first query reads the
+//! whole history, block by block. So does the first query after the oldest file was deleted or the clock was set,
+//! because both change the past. The result is therefore the same as that of reading everything each time.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::os::unix::fs::{FileExt, MetadataExt};
+
+use memchr::memmem::Finder;
+
+use super::WINDOWS;
+use super::timeline::{TimelineBuilder, Timelines};
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::record::history_tail::{self, BLOCK_SIZE, Files, Mark};
+use crate::record::kinds::FactKind;
+use crate::record::steady::steady;
+use crate::record::{Record, TIMEOUT, history};
+use crate::spawn::spawn_blocking;
+use crate::util::sync::Locked;
+
+/// The timelines up to a position in the history.
+pub(in crate::record) struct Cache {
+    builder: TimelineBuilder,
+    /// The first event. Together with the inodes, it shows whether the history still begins in the same place.
+    first: Mark,
+    /// The inode of each file that was read, and the number of bytes that were read from it.
+    read: Vec<(u64, u64)>,
+}
+
+impl std::fmt::Debug for Cache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Cache").field("read", &self.read).finish_non_exhaustive()
+    }
+}
+
+/// Returns the timelines of a running daemon, and their end. They may lack the time before `since`. Returns `None` if the
+/// history is empty or unreadable, or lacks a change of the clock.
+pub(crate) async fn timelines(record: &Record, since: Option<u64>) -> Option<(Timelines, u64)> {
+    record.keep();
+    let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
+    let record = record.clone();
+    spawn_blocking(move || read_timelines(&record, since)).await.ok()?
+}
+
+fn read_timelines(record: &Record, since: Option<u64>) -> Option<(Timelines, u64)> {
+    let places = &record.0.places;
+    // Concurrent queries wait for each other, so that the history is read only once.
+    let mut kept = record.0.timelines.locked();
+    let files = history_tail::open(places.history.as_deref()).ok()?;
+    let mut unwritten: Vec<FactLine> = Vec::new();
+    let collect = &mut |_: Mark, json: &[u8]| {
+        unwritten.extend(serde_json::from_slice(json).ok());
+        ControlFlow::Continue(())
+    };
+    let _ = history_tail::unwritten(&files, Some(&places.run), collect).ok()?;
+    if unwritten.iter().any(|fact| fact.is(FactKind::ClockSet)) {
+        return None;
+    }
+    let now = clock::wall();
+    let (cache, is_complete) = advance(kept.take(), &files, now).ok()??;
+    // The targets need the longest window. The extra day keeps the beginning of an outage at the edge.
+    let margin = WINDOWS[2].1 + WINDOWS[0].1;
+    let from = since.map_or(0, |since| since.saturating_sub(WINDOWS[0].1).min(now.saturating_sub(margin)));
+    let mut builder = cache.builder.copy_from(from);
+    *kept = is_complete.then_some(cache);
+    unwritten.iter().rev().filter(|fact| fact.at <= now).for_each(|fact| builder.handle_event(fact));
+    Some((builder.finish(now, true), now))
+}
+
+/// Brings a cache up to the end of `files`. Also returns whether it has all events, which it does not if some are later than `now`.
+fn advance(earlier: Option<Cache>, files: &Files, now: u64) -> io::Result<Option<(Cache, bool)>> {
+    let mut first = None;
+    forwards(files, &[], &mut |json| {
+        first = Mark::read(json);
+        ControlFlow::Break(())
+    })?;
+    let Some(first) = first else { return Ok(None) };
+    let is_unchanged = |((file, length), (inode, read)): (&(std::fs::File, u64), &(u64, u64))| {
+        length >= read && file.metadata().is_ok_and(|metadata| metadata.ino() == *inode)
+    };
+    let mut earlier = earlier.filter(|cache| {
+        cache.first == first
+            && cache.read.len() <= files.len()
+            && files.iter().zip(&cache.read).all(is_unchanged)
+    });
+    let mut shifts = corrections(files, earlier.as_ref().map_or(&[], |cache| &cache.read))?;
+    if earlier.is_some() && shifts.iter().any(|(_, by)| *by != 0) {
+        earlier = None;
+        shifts = corrections(files, &[])?;
+    }
+    let (mut builder, read) = earlier.map_or((None, Vec::new()), |cache| (Some(cache.builder), cache.read));
+    let (mut shifts, mut by, mut is_complete) = (shifts.into_iter().peekable(), 0, true);
+    let read = forwards(files, &read, &mut |json| {
+        let Ok(mut fact) = serde_json::from_slice::<FactLine>(json) else { return ControlFlow::Continue(()) };
+        let mark = Mark { seq: fact.seq, at: fact.at };
+        while let Some((_, next)) = shifts.next_if(|(from, _)| from.is_none_or(|from| from == mark)) {
+            by = next;
+        }
+        fact.at = fact.at.saturating_add_signed(by);
+        let builder = builder.get_or_insert_with(|| TimelineBuilder::new(fact.at));
+        match fact.at <= now {
+            true => builder.handle_event(&fact),
+            false => is_complete = false,
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(builder.map(|builder| (Cache { builder, first, read }, is_complete)))
+}
+
+/// Returns the corrections that [`steady`] makes to the times after `read`. Each applies from the event that is given
+/// with it, and the first applies from the beginning.
+fn corrections(files: &Files, read: &[(u64, u64)]) -> io::Result<Vec<(Option<Mark>, i64)>> {
+    // All times are replaced by this one, so that the correction is the difference from it.
+    const BASE: u64 = 1 << 62;
+    let kinds = [Finder::new(r#""kind":"clock_set""#), Finder::new(r#""kind":"daemon_started""#)];
+    let (mut marks, mut facts) = (vec![None], vec![FactLine::note(BASE, 0, "", 0, "", String::new())]);
+    forwards(files, read, &mut |json| {
+        if kinds.iter().any(|kind| kind.find(json).is_some())
+            && let Ok(fact) = serde_json::from_slice::<FactLine>(json)
+        {
+            marks.push(Some(Mark { seq: fact.seq, at: fact.at }));
+            facts.push(FactLine { at: BASE, ..fact });
+        }
+        ControlFlow::Continue(())
+    })?;
+    let shifts = steady(facts).into_iter().map(|fact| fact.at.wrapping_sub(BASE).cast_signed());
+    Ok(marks.into_iter().zip(shifts).collect())
+}
+
+/// Calls `each` with the JSON of every intact event after the position `read`, until it returns `Break`. Returns the new position.
+fn forwards(
+    files: &Files,
+    read: &[(u64, u64)],
+    each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+) -> io::Result<Vec<(u64, u64)>> {
+    let (mut position, mut block) = (Vec::new(), Vec::new());
+    for (n, (file, length)) in files.iter().enumerate() {
+        let (mut start, mut size) = (read.get(n).map_or(0, |(_, bytes)| *bytes), BLOCK_SIZE);
+        while start < *length {
+            block.resize(size.min(length - start) as usize, 0);
+            file.read_exact_at(&mut block, start)?;
+            let is_last_block = start + block.len() as u64 == *length;
+            let whole = match memchr::memrchr(b'\n', &block) {
+                // A rotated file is complete, even if its last line has no newline.
+                _ if is_last_block && n + 1 < files.len() => block.len(),
+                Some(newline) => newline + 1,
+                None if is_last_block => break,
+                None => {
+                    size *= 2;
+                    continue;
+                }
+            };
+            let mut from = 0;
+            for end in memchr::memchr_iter(b'\n', &block[..whole]).chain([whole]) {
+                if history::verified(&block[from..end]).is_some_and(|json| each(json).is_break()) {
+                    return Ok(position);
+                }
+                from = whole.min(end + 1);
+            }
+            start += whole as u64;
+        }
+        position.push((file.metadata()?.ino(), start));
+    }
+    Ok(position)
+}

@@ -1,0 +1,237 @@
+//! Computes availability figures from events.
+//!
+//! Each moment in the life of a child falls into one of these categories:
+//!
+//! * *Up*: it is ready, or has completed.
+//! * *Down*: a fault interrupted it. This lasts from the exit of the process, or from the stop request if a
+//!   sibling's fault caused the restart, until it is ready again.
+//! * *Planned*: it is not up on purpose. This covers manual stops, restarts and holds, applies, an orderly
+//!   stop of the tree, and host downtime.
+//! * *Unknown*: no daemon was watching, and the state cannot be reconstructed.
+//! * Not counted: the time before its first event, and after it was removed from the tree.
+//!
+//! The ratio is up ÷ (up + down). Planned and unknown time is reported separately and never improves the
+//! ratio.
+//!
+//! A supervisor, and thus a tree, is up while all its current children are up. Otherwise it has the state of
+//! its worst child, in the order down, unknown, planned. An interruption is one continuous period of being
+//! down, and is attributed to the cause that began it.
+
+#[cfg(feature = "full")]
+pub(crate) mod cache;
+mod figures;
+#[cfg(feature = "full")]
+pub(crate) mod strips;
+#[cfg(test)]
+mod tests;
+pub(crate) mod timeline;
+
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::record::fact::FactLine;
+use crate::record::format::{is_within, parent};
+use timeline::{Span, Timelines};
+
+/// The windows over which availability targets are evaluated, as a name and a length in milliseconds.
+const WINDOWS: [(&str, u64); 3] = [("day", 86_400_000), ("week", 7 * 86_400_000), ("month", 30 * 86_400_000)];
+/// The availability targets, in thousandths of a percent.
+const GOALS: [u32; 4] = [99_000, 99_900, 99_990, 99_999];
+
+/// An availability query, together with the events to answer it from.
+#[derive(Clone, Copy, Debug)]
+pub struct Asked<'a> {
+    /// The events of successive daemons, oldest first.
+    pub facts: &'a [FactLine],
+    /// The child or supervisor to report on, including its descendants. An empty path selects everything.
+    pub path: &'a str,
+    /// The start of the period, in milliseconds since 1970 (UTC).
+    pub since: Option<u64>,
+    /// The end of the period.
+    pub now: u64,
+    /// Whether a daemon is running. If not, the time after the last event is unknown.
+    pub live: bool,
+}
+
+/// The availability of a set of paths over one period.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Availability {
+    /// The time of the first recorded event, in milliseconds since 1970 (UTC).
+    pub records_since: u64,
+    /// The start of the period.
+    pub since: u64,
+    /// The end of the period.
+    pub until: u64,
+    /// One row per path. Supervisors precede their children.
+    pub rows: Vec<Figures>,
+}
+
+/// The availability figures of one path.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Figures {
+    /// The path of the child.
+    pub path: String,
+    /// Whether the path is a supervisor.
+    pub supervisor: bool,
+    /// The milliseconds spent up or completed.
+    pub up_ms: u64,
+    /// The milliseconds spent down because of a fault.
+    pub down_ms: u64,
+    /// The milliseconds of planned downtime.
+    pub planned_ms: u64,
+    /// The milliseconds in which the state is unknown.
+    pub unknown_ms: u64,
+    /// Up ÷ (up + down), from 0 to 1, or `None` if both are zero.
+    pub ratio: Option<f64>,
+    /// How often it went down.
+    pub interruptions: u32,
+    /// The mean time to recovery in milliseconds, over the interruptions that have ended.
+    pub mttr_ms: Option<u64>,
+    /// The mean time between failures in milliseconds: uptime ÷ interruptions.
+    pub mtbf_ms: Option<u64>,
+    /// The causes of unplanned downtime, most frequent first.
+    pub causes: Vec<Share>,
+    /// The causes of planned downtime, most frequent first.
+    pub planned: Vec<Share>,
+    /// The targets that were met over the last day, week and month.
+    pub goals: Vec<Goal>,
+}
+
+/// A period during which one path was in one availability state.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Stretch {
+    /// The start, in milliseconds since 1970 (UTC).
+    pub from: u64,
+    /// The end (exclusive).
+    pub until: u64,
+    /// One of `up`, `down`, `planned`, `unknown` and `absent`.
+    pub condition: String,
+    /// The path at which the downtime originated. It is empty if the cause is outside the tree.
+    pub path: String,
+    /// The cause, in one clause.
+    pub text: String,
+}
+
+/// One cause of downtime and its total effect.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Share {
+    /// The path at which the downtime originated. It is empty if the cause is outside the tree.
+    pub path: String,
+    /// The cause, in one clause.
+    pub text: String,
+    /// How often the cause occurred.
+    pub times: u32,
+    /// The total downtime from this cause, in milliseconds.
+    pub ms: u64,
+}
+
+/// The availability over one window, and the target that it meets.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Goal {
+    /// One of `day`, `week` and `month`.
+    pub window: String,
+    /// The milliseconds of the window that the history covers.
+    pub recorded_ms: u64,
+    /// The length of the window in milliseconds.
+    pub of_ms: u64,
+    /// Up ÷ (up + down) within the window.
+    pub ratio: Option<f64>,
+    /// The highest of 99, 99.9, 99.99 and 99.999 percent that was met, in thousandths of a percent. It is
+    /// `None` below 99 percent.
+    pub met: Option<u32>,
+}
+
+/// Computes the availability figures for a query.
+pub fn availability(asked: &Asked<'_>) -> Availability {
+    availability_in(&timeline::build(asked.facts, asked.now, asked.live), asked)
+}
+
+/// Like [`availability`], but uses timelines instead of the query's events.
+pub(crate) fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availability {
+    let begin = lines.begin;
+    let since = asked.since.unwrap_or(begin).clamp(begin, asked.now.max(begin));
+    let mut rows = Vec::new();
+    for path in paths_in_tree_order(lines) {
+        if !is_within(path, asked.path) {
+            continue;
+        }
+        let supervisor = !lines.spans.contains_key(path);
+        rows.push(figures_with_goals(path, supervisor, &timeline_for(lines, path), since, begin, asked.now));
+    }
+    Availability { records_since: begin, since, until: asked.now, rows }
+}
+
+/// Returns the successive availability states of the queried path.
+pub fn stretches(asked: &Asked<'_>) -> Vec<Stretch> {
+    stretches_in(&timeline::build(asked.facts, asked.now, asked.live), asked)
+}
+
+/// Like [`stretches`], but uses timelines instead of the query's events.
+pub(crate) fn stretches_in(lines: &Timelines, asked: &Asked<'_>) -> Vec<Stretch> {
+    let since = asked.since.unwrap_or(0);
+    let spans = timeline_for(lines, asked.path);
+    let counted = spans.iter().filter(|span| span.until > since && span.until > span.from);
+    let stretch = |span: &Span| Stretch {
+        from: span.from.max(since),
+        until: span.until,
+        condition: span.condition.name().to_owned(),
+        path: span.cause.path.clone(),
+        text: span.cause.text.clone(),
+    };
+    counted.map(stretch).collect()
+}
+
+/// Returns the timeline of a service, or the merged timeline of all services below a supervisor.
+fn timeline_for<'l>(lines: &'l Timelines, path: &str) -> Cow<'l, [Span]> {
+    match lines.spans.get(path) {
+        Some(spans) => Cow::Borrowed(spans),
+        None => {
+            let below = lines.spans.iter().filter(|(key, _)| is_within(key, path));
+            Cow::Owned(figures::merge_timelines(below.map(|(_, spans)| spans.as_slice())))
+        }
+    }
+}
+
+fn figures_with_goals(
+    path: &str,
+    supervisor: bool,
+    spans: &[Span],
+    since: u64,
+    begin: u64,
+    now: u64,
+) -> Figures {
+    let goals = WINDOWS.iter().map(|(name, length)| {
+        let from = now.saturating_sub(*length).max(begin);
+        let ratio = figures::summarize(path, spans, from, now).ratio;
+        Goal {
+            window: (*name).to_owned(),
+            recorded_ms: now.saturating_sub(from),
+            of_ms: *length,
+            ratio,
+            met: ratio.and_then(figures::highest_goal_met),
+        }
+    });
+    Figures { supervisor, goals: goals.collect(), ..figures::summarize(path, spans, since, now) }
+}
+
+/// Returns all paths, with supervisors before their children and otherwise in order of first appearance.
+fn paths_in_tree_order(lines: &Timelines) -> Vec<&str> {
+    let known: HashSet<&str> = lines.order.iter().map(String::as_str).collect();
+    let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
+    let mut tops = Vec::new();
+    for path in &lines.order {
+        match parent(path).filter(|above| known.contains(above)) {
+            Some(above) => children.entry(above).or_default().push(path),
+            None => tops.push(path.as_str()),
+        }
+    }
+    let mut sorted = Vec::with_capacity(lines.order.len());
+    let mut stack: Vec<&str> = tops.into_iter().rev().collect();
+    while let Some(path) = stack.pop() {
+        sorted.push(path);
+        stack.extend(children.remove(path).into_iter().flatten().rev());
+    }
+    sorted
+}

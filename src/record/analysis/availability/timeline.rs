@@ -1,0 +1,547 @@
+//! Builds a timeline for each service from events: when it was up, down, down on purpose, or unknown.
+//!
+//! ```text
+//!             ready, done, declined                    stop or exit because of a fault
+//! planned ───────────────────────────► up ───────────────────────────────────────────────► down
+//!    ▲  ▲                              │ ▲                       ready                       │
+//!    │  └─ stopped by an operator ─────┘ └────────────────────────────────────────────────── ┤
+//!    └───────────── stopped or held by an operator while it was down ────────────────────────┘
+//! ```
+//!
+//! All consequences of one cause share an incident number, so the first event of an incident decides whether
+//! its downtime is planned. Incident numbers start over in a daemon that has no predecessor in the same boot.
+//!
+//! Between two daemons there is a gap. A service that is adopted after the gap was up throughout. A service
+//! that has to be started again exited at an unknown time, and counts as down from the start of the second
+//! daemon.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use crate::record::fact::FactLine;
+use crate::record::format::{is_within, leaf};
+use crate::record::kinds::FactKind;
+
+/// The availability state of a child at one moment, ordered from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Condition {
+    /// It is not in the tree yet, or has been removed.
+    Absent,
+    /// It is up, or has completed.
+    Up,
+    /// It is down on purpose.
+    Planned,
+    /// No daemon observed it.
+    Unknown,
+    /// It is down because of a fault.
+    Down,
+}
+
+impl Condition {
+    /// Returns the name that is used in JSON.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Condition::Absent => "absent",
+            Condition::Up => "up",
+            Condition::Planned => "planned",
+            Condition::Unknown => "unknown",
+            Condition::Down => "down",
+        }
+    }
+}
+
+/// The cause of a period of downtime.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct Cause {
+    /// The path at which the downtime originated. It is empty if the cause is outside the tree.
+    pub(super) path: String,
+    /// The cause in one clause, such as `killed by SIGKILL` or `stopped by ana`.
+    pub(super) text: String,
+}
+
+/// A period in one availability state.
+#[derive(Clone, Debug)]
+pub(super) struct Span {
+    /// The start, in milliseconds since 1970 (UTC).
+    pub(super) from: u64,
+    /// The end (exclusive).
+    pub(super) until: u64,
+    pub(super) condition: Condition,
+    pub(super) cause: Arc<Cause>,
+}
+
+/// The timelines of all services.
+pub(crate) struct Timelines {
+    /// The time of the first event, or the end of the timelines if that is earlier.
+    pub(super) begin: u64,
+    /// The paths of all supervisors and services, in order of first appearance.
+    pub(super) order: Vec<String>,
+    /// The spans of each service. They have no gaps from the first span onwards.
+    pub(super) spans: HashMap<String, Vec<Span>>,
+}
+
+/// Builds the timelines from `facts`, oldest first, up to `now`. If `live` is set, a daemon is running, so
+/// the state after the last event still applies.
+pub(crate) fn build(facts: &[FactLine], now: u64, live: bool) -> Timelines {
+    let mut reader = TimelineBuilder::new(facts.first().map_or(now, |fact| fact.at));
+    facts.iter().filter(|fact| fact.at <= now).for_each(|fact| reader.handle_event(fact));
+    reader.finish(now, live)
+}
+
+/// The number of recent incidents whose origins are kept even if no child's latest event belongs to them.
+const RECENT_INCIDENTS: u64 = 1024;
+
+/// Turns events into timelines, one event at a time. Its size grows with the outages, and not with the events.
+pub(super) struct TimelineBuilder {
+    begin: u64,
+    /// The time of the latest event. It never decreases, even if the wall clock was set back.
+    at: u64,
+    order: Vec<String>,
+    tracks: HashMap<String, Track>,
+    /// The origin of each incident in the current numbering.
+    origins: HashMap<u64, Origin>,
+    held: HashMap<String, Arc<Cause>>,
+    /// The trees that have ended, so that their state is known without a daemon.
+    ended_trees: HashSet<String>,
+    gap: Option<Gap>,
+    /// The boot ID of the most recent daemon.
+    boot: Option<String>,
+    /// The time of the first event of the current daemon.
+    daemon_start: u64,
+    no_cause: Arc<Cause>,
+    /// The causes so far. A service in a crash loop has the same one in thousands of spans.
+    causes: HashSet<Arc<Cause>>,
+}
+
+/// The timeline of one child while it is being built.
+struct Track {
+    spans: Vec<Span>,
+    since: u64,
+    condition: Condition,
+    cause: Arc<Cause>,
+    generation: u64,
+    /// The incident of its latest event.
+    incident: u64,
+    /// Whether it has exited normally by itself. That is an interruption only if it is restarted.
+    exited_normally: bool,
+    /// Whether it has completed. Running it again is then not an interruption.
+    done: bool,
+    /// Whether the current daemon has recorded an event about it.
+    mentioned: bool,
+    /// Whether it is being removed from the tree.
+    is_removed: bool,
+    supervisor: bool,
+}
+
+/// The time between the last event of one daemon and the start of the next.
+#[derive(Clone, Copy)]
+struct Gap {
+    from: u64,
+    rebooted: bool,
+}
+
+/// The cause of an incident, and whether the resulting downtime is planned.
+#[derive(Clone)]
+struct Origin {
+    condition: Condition,
+    cause: Arc<Cause>,
+}
+
+impl Track {
+    fn set(&mut self, at: u64, condition: Condition, cause: Arc<Cause>) {
+        if condition == self.condition {
+            return;
+        }
+        let from = self.since;
+        self.since = at.max(from);
+        let before = std::mem::replace(&mut self.condition, condition);
+        let because = std::mem::replace(&mut self.cause, cause);
+        // An interruption counts even if it lasted less than a millisecond.
+        if self.since > from || before == Condition::Down {
+            self.spans.push(Span { from, until: self.since, condition: before, cause: because });
+        }
+    }
+
+    /// Counts the time since a normal exit as uptime, because no restart followed.
+    fn resolve_normal_exit(&mut self) {
+        if std::mem::take(&mut self.exited_normally) && self.condition == Condition::Down {
+            self.condition = Condition::Up;
+        }
+    }
+}
+
+impl TimelineBuilder {
+    /// Creates a builder for events that begin at `daemon_start`.
+    pub(super) fn new(daemon_start: u64) -> TimelineBuilder {
+        TimelineBuilder {
+            begin: daemon_start,
+            causes: HashSet::new(),
+            at: daemon_start,
+            order: Vec::new(),
+            tracks: HashMap::new(),
+            origins: HashMap::new(),
+            held: HashMap::new(),
+            ended_trees: HashSet::new(),
+            gap: None,
+            boot: None,
+            daemon_start,
+            no_cause: new_cause("", ""),
+        }
+    }
+
+    /// Returns a copy without the spans that end before `from`.
+    #[cfg(feature = "full")]
+    pub(super) fn copy_from(&self, from: u64) -> TimelineBuilder {
+        let copy = |(path, track): (&String, &Track)| {
+            let spans = track.spans[track.spans.partition_point(|span| span.until < from)..].to_vec();
+            (path.clone(), Track { spans, cause: track.cause.clone(), ..*track })
+        };
+        TimelineBuilder {
+            order: self.order.clone(),
+            tracks: self.tracks.iter().map(copy).collect(),
+            origins: self.origins.clone(),
+            held: self.held.clone(),
+            ended_trees: self.ended_trees.clone(),
+            boot: self.boot.clone(),
+            no_cause: self.no_cause.clone(),
+            causes: HashSet::new(),
+            ..*self
+        }
+    }
+
+    /// Adds the next event.
+    pub(super) fn handle_event(&mut self, fact: &FactLine) {
+        let before = self.at;
+        self.at = self.at.max(fact.at);
+        if fact.is(FactKind::DaemonStarted) {
+            return self.daemon_started(before, fact);
+        }
+        if fact.path.is_empty() || fact.incident == 0 && !fact.is(FactKind::Evicted) {
+            return;
+        }
+        let origin = self.origin(fact);
+        let fresh = self.ensure_track(fact);
+        match fact.kind() {
+            FactKind::Starting => self.on_starting(fact, &origin, fresh),
+            FactKind::Adopted => self.on_adopted(fact),
+            FactKind::Ready | FactKind::Done | FactKind::Declined => {
+                let nothing = self.no_cause.clone();
+                self.set(&fact.path, Condition::Up, nothing);
+                if let Some(track) = self.tracks.get_mut(&fact.path) {
+                    track.done = !fact.is(FactKind::Ready);
+                }
+                if fact.is(FactKind::Ready) && !fact.path.contains('/') {
+                    self.remove_unmentioned(&fact.path);
+                }
+            }
+            FactKind::Ended => self.on_exit(fact, &origin),
+            FactKind::Asked => self.on_requested_stop(&fact.path, &origin),
+            FactKind::StartFailed => {
+                self.count_exit_as_fault(&fact.path);
+                let cause = new_cause(&fact.path, fact.outcome());
+                self.mark_down(&fact.path, cause);
+            }
+            FactKind::Restart => {
+                self.count_exit_as_fault(&fact.path);
+                if fact.number("count") != Some(0) {
+                    // A held child is never restarted automatically, so the hold must have ended.
+                    self.held.retain(|held, _| !is_within(&fact.path, held));
+                }
+            }
+            FactKind::Backoff | FactKind::LimitExceeded | FactKind::Parked => {
+                self.count_exit_as_fault(&fact.path)
+            }
+            FactKind::AutoShutdown => {
+                let cause = new_cause(&fact.path, "exited and shut its supervisor down");
+                self.origins.insert(fact.incident, Origin { condition: Condition::Planned, cause });
+            }
+            FactKind::StoppedByHand => self.mark_planned(&fact.path, &origin.cause),
+            FactKind::StoppedByApply => self.mark_removed(&fact.path),
+            FactKind::Held => {
+                let cause = new_cause(&fact.path, &describe_request("held", fact));
+                self.held.insert(fact.path.clone(), cause.clone());
+                self.mark_planned(&fact.path, &cause);
+            }
+            FactKind::Released => drop(self.held.remove(&fact.path)),
+            FactKind::Evicted => {
+                let nothing = self.no_cause.clone();
+                self.set(&fact.path, Condition::Absent, nothing);
+            }
+            FactKind::TreeEnded => {
+                self.ended_trees.insert(fact.path.clone());
+                let is_planned = match fact.word("how") {
+                    Some("stopped" | "shutdown") => true,
+                    Some("essential") => fact.number("exit_code") == Some(0),
+                    _ => false,
+                };
+                if is_planned {
+                    self.mark_planned(&fact.path, &new_cause(&fact.path, "the tree has ended"));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn daemon_started(&mut self, before: u64, fact: &FactLine) {
+        let boot = fact.word("boot").map(str::to_owned);
+        let last = std::mem::replace(&mut self.boot, boot);
+        let rebooted = last.is_some() && self.boot.is_some() && last != self.boot;
+        self.gap = (!self.tracks.is_empty()).then_some(Gap { from: before, rebooted });
+        self.daemon_start = self.at;
+        if !fact.flag("follows") {
+            self.origins.clear();
+        }
+        self.tracks.values_mut().for_each(|track| track.mentioned = false);
+    }
+
+    /// Returns the origin of this event's incident. The first event of an incident defines it.
+    fn origin(&mut self, fact: &FactLine) -> Origin {
+        // Each run of a job is an incident, so the origins of those that are over must be dropped.
+        if self.origins.len() > 2 * (self.tracks.len() + RECENT_INCIDENTS as usize) {
+            let latest: HashSet<u64> = self.tracks.values().map(|track| track.incident).collect();
+            let newest = self.origins.keys().copied().max().unwrap_or(0);
+            self.origins.retain(|number, _| newest - number < RECENT_INCIDENTS || latest.contains(number));
+        }
+        let origin = self.origins.entry(fact.incident).or_insert_with(|| {
+            let (condition, text) = match fact.kind() {
+                FactKind::Ended if !fact.flag("asked") => (Condition::Down, describe_exit(fact)),
+                FactKind::Sick => (Condition::Down, "its health check failed".to_owned()),
+                FactKind::StartFailed => (Condition::Down, fact.outcome().to_owned()),
+                FactKind::LimitExceeded | FactKind::Stuck => (Condition::Down, fact.text.clone()),
+                FactKind::StoppedByHand => (Condition::Planned, describe_request("stopped", fact)),
+                FactKind::Restart if fact.number("count") == Some(0) => {
+                    (Condition::Planned, describe_request("restarted", fact))
+                }
+                FactKind::StartedByHand => (Condition::Planned, describe_request("started", fact)),
+                FactKind::StartedByApply | FactKind::StoppedByApply | FactKind::RestartedByApply => {
+                    (Condition::Planned, fact.kind.replace('_', " "))
+                }
+                FactKind::Released => (Condition::Planned, describe_request("released", fact)),
+                FactKind::Starting => (Condition::Planned, "was being started".to_owned()),
+                FactKind::Asked | FactKind::Stopping if !fact.path.contains('/') => {
+                    (Condition::Planned, "the tree was stopped".to_owned())
+                }
+                _ => (Condition::Planned, "stopped as planned".to_owned()),
+            };
+            Origin { condition, cause: shared(&mut self.causes, new_cause(&fact.path, &text)) }
+        });
+        origin.clone()
+    }
+
+    /// Starts a timeline at the first event about a path. Returns whether this is the current daemon's first
+    /// event about that path.
+    fn ensure_track(&mut self, fact: &FactLine) -> bool {
+        if let Some(track) = self.tracks.get_mut(&fact.path) {
+            track.incident = fact.incident;
+            track.supervisor |= fact.flag("supervisor");
+            return !std::mem::replace(&mut track.mentioned, true);
+        }
+        self.order.push(fact.path.clone());
+        // A child that exits or is stopped was running before. Its start was in a history file that has been
+        // deleted.
+        let was_up = matches!(
+            fact.kind(),
+            FactKind::Ended | FactKind::Asked | FactKind::Sick | FactKind::DraggedAlong
+        );
+        let condition = if was_up { Condition::Up } else { Condition::Absent };
+        let track = Track {
+            spans: Vec::new(),
+            since: self.daemon_start,
+            condition,
+            cause: self.no_cause.clone(),
+            generation: fact.generation,
+            incident: fact.incident,
+            exited_normally: false,
+            done: false,
+            mentioned: true,
+            is_removed: false,
+            supervisor: fact.flag("supervisor"),
+        };
+        self.tracks.insert(fact.path.clone(), track);
+        true
+    }
+
+    fn on_starting(&mut self, fact: &FactLine, origin: &Origin, fresh: bool) {
+        let (at, gap) = (self.at, self.gap);
+        if !fact.path.contains('/') {
+            self.ended_trees.remove(&fact.path);
+        }
+        let Some(track) = self.tracks.get_mut(&fact.path) else { return };
+        track.resolve_normal_exit();
+        track.is_removed = false;
+        // If it had survived the gap, it would have been adopted instead of started.
+        let died_in = gap.filter(|_| fresh);
+        track.generation = fact.generation;
+        match (track.condition, died_in) {
+            (Condition::Up, _) if track.done => {}
+            (Condition::Up | Condition::Down, Some(gap)) if gap.rebooted => {
+                track.set(gap.from, Condition::Planned, new_cause("", "the host was down"));
+            }
+            (Condition::Up, Some(gap)) => {
+                let cause = new_cause("", "unknown: its exit was not observed");
+                track.set(gap.from, Condition::Unknown, cause.clone());
+                track.set(self.daemon_start, Condition::Down, cause);
+            }
+            (Condition::Up, None) => track.set(at, origin.condition, origin.cause.clone()),
+            (Condition::Absent, _) => {
+                track.set(at, Condition::Planned, new_cause(&fact.path, "was being started"));
+            }
+            (Condition::Down | Condition::Planned | Condition::Unknown, _) => {}
+        }
+    }
+
+    fn on_adopted(&mut self, fact: &FactLine) {
+        let (at, gap) = (self.at, self.gap);
+        let nothing = self.no_cause.clone();
+        let Some(track) = self.tracks.get_mut(&fact.path) else { return };
+        match gap {
+            // The generation has changed, so the previous daemon restarted it but did not record that.
+            Some(gap) if track.generation != fact.generation && track.condition == Condition::Up => {
+                track.set(gap.from, Condition::Unknown, new_cause("", "unknown: its exit was not observed"));
+                track.set(at, Condition::Up, nothing);
+            }
+            _ if track.condition == Condition::Absent => track.set(at, Condition::Up, nothing),
+            _ => {}
+        }
+        track.generation = fact.generation;
+    }
+
+    fn on_exit(&mut self, fact: &FactLine, origin: &Origin) {
+        if fact.flag("asked") {
+            return self.on_requested_stop(&fact.path, origin);
+        }
+        let normal = matches!(fact.word("reason"), Some("normal" | "shutdown"));
+        if let Some(held) = self.held.iter().find(|(held, _)| is_within(&fact.path, held)) {
+            let cause = held.1.clone();
+            return self.set(&fact.path, Condition::Planned, cause);
+        }
+        let Some(track) = self.tracks.get_mut(&fact.path) else { return };
+        if normal && track.done {
+            return;
+        }
+        if normal && track.condition == Condition::Up {
+            track.exited_normally = true;
+        }
+        if !normal || track.exited_normally {
+            self.mark_down(&fact.path, new_cause(&fact.path, &describe_exit(fact)));
+        }
+    }
+
+    /// Handles a stop that an operator requested, or that woodward initiated because of another event.
+    fn on_requested_stop(&mut self, path: &str, origin: &Origin) {
+        let Some(track) = self.tracks.get(path).filter(|track| track.condition == Condition::Up) else {
+            return;
+        };
+        // A manually stopped instance ceases to exist, as does a child that was removed from the tree.
+        let made = leaf(path).contains('#') && origin.condition == Condition::Planned;
+        let condition = if made || track.is_removed { Condition::Absent } else { origin.condition };
+        self.set(path, condition, origin.cause.clone());
+    }
+
+    /// Marks the children at or below `path` as removed. A running child stays up until it is asked to stop.
+    fn mark_removed(&mut self, path: &str) {
+        let (at, nothing) = (self.at, self.no_cause.clone());
+        for (_, track) in self.tracks.iter_mut().filter(|(key, _)| is_within(key, path)) {
+            track.is_removed = true;
+            if track.condition != Condition::Up {
+                track.set(at, Condition::Absent, nothing.clone());
+            }
+        }
+    }
+
+    /// Marks a child as down because of a fault. If it is already down, the first cause is kept.
+    fn mark_down(&mut self, path: &str, cause: Arc<Cause>) {
+        let cause = shared(&mut self.causes, cause);
+        self.set(path, Condition::Down, cause);
+    }
+
+    fn set(&mut self, path: &str, condition: Condition, cause: Arc<Cause>) {
+        let at = self.at;
+        if let Some(track) = self.tracks.get_mut(path) {
+            track.set(at, condition, cause);
+        }
+    }
+
+    /// Makes a preceding normal exit count as an interruption, because the child is supposed to keep running.
+    fn count_exit_as_fault(&mut self, path: &str) {
+        if let Some(track) = self.tracks.get_mut(path) {
+            track.exited_normally = false;
+        }
+    }
+
+    /// Turns the current downtime at or below `path` into planned downtime from now on.
+    fn mark_planned(&mut self, path: &str, cause: &Arc<Cause>) {
+        let at = self.at;
+        let below = self.tracks.iter_mut().filter(|(key, _)| is_within(key, path));
+        for (_, track) in below.filter(|(_, track)| track.condition == Condition::Down) {
+            track.resolve_normal_exit();
+            if track.condition == Condition::Down {
+                track.set(at, Condition::Planned, cause.clone());
+            }
+        }
+    }
+
+    /// Called when a tree is ready. Children that its new daemon has not mentioned are no longer in the tree.
+    fn remove_unmentioned(&mut self, root: &str) {
+        let Some(gap) = self.gap else { return };
+        for (path, track) in &mut self.tracks {
+            if !track.mentioned && is_within(path, root) {
+                track.set(gap.from, Condition::Absent, self.no_cause.clone());
+            }
+        }
+    }
+
+    /// Ends the timelines at `now`. `live` is as in [`build`].
+    pub(super) fn finish(mut self, now: u64, live: bool) -> Timelines {
+        let mut spans = HashMap::new();
+        let supervisors: HashSet<&str> =
+            self.order.iter().filter_map(|path| path.rsplit_once('/')).map(|(above, _)| above).collect();
+        let unseen = new_cause("", "no daemon is running");
+        for (path, mut track) in std::mem::take(&mut self.tracks) {
+            if track.supervisor || supervisors.contains(path.as_str()) {
+                continue;
+            }
+            track.resolve_normal_exit();
+            let root = path.split('/').next().unwrap_or_default();
+            let seen = live || self.ended_trees.contains(root);
+            if !seen && matches!(track.condition, Condition::Up | Condition::Down) {
+                track.set(self.at, Condition::Unknown, unseen.clone());
+            }
+            if now > track.since {
+                let Track { since: from, condition, cause, .. } = track;
+                track.spans.push(Span { from, until: now, condition, cause });
+            }
+            spans.insert(path, track.spans);
+        }
+        Timelines { begin: self.begin.min(now), order: self.order, spans }
+    }
+}
+
+/// Returns the equal cause from `known`, to which a new one is added.
+fn shared(known: &mut HashSet<Arc<Cause>>, cause: Arc<Cause>) -> Arc<Cause> {
+    known.get(&cause).cloned().unwrap_or_else(|| {
+        known.insert(cause.clone());
+        cause
+    })
+}
+
+fn new_cause(path: &str, text: &str) -> Arc<Cause> {
+    Arc::new(Cause { path: path.to_owned(), text: text.to_owned() })
+}
+
+/// Returns a clause such as `stopped by ana`.
+fn describe_request(what: &str, fact: &FactLine) -> String {
+    format!("{what} {}", fact.by_whom())
+}
+
+/// Describes an unrequested exit, such as `killed by SIGKILL` or `exit 1`.
+fn describe_exit(ended: &FactLine) -> String {
+    let exit = ended.word("exit").unwrap_or("not known");
+    match (ended.word("reason"), ended.number("exit_signal")) {
+        (Some("sick"), _) => "its health check failed".to_owned(),
+        (Some("not_ready"), _) => "not ready in time".to_owned(),
+        (_, Some(_)) => format!("killed by {exit}"),
+        _ if exit == "not known" => "unknown: its exit was not observed".to_owned(),
+        _ => exit.to_owned(),
+    }
+}

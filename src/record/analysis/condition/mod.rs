@@ -1,0 +1,186 @@
+//! Computes the condition of every service and supervisor: the one verdict that all commands, pages and
+//! metrics display.
+//!
+//! [`Conditions::compute`] is a pure function of the rows of whole trees and the time. The daemon applies it
+//! when it answers a request, because health results change without a new view being published. A client
+//! applies it to the rows of a daemon that is too old to report conditions, and to rows that were rebuilt
+//! from the history.
+
+// The small build only serves conditions. It has no command that displays them.
+#![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports))]
+
+mod report;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::record::fact::FactLine;
+use crate::record::view::{Kind, Row, State};
+pub(crate) use report::{ExternalStatus, Externals, Report, Status, json_array};
+
+/// Starts the `reason` of a supervisor that gave up. The cause follows it.
+pub(crate) const GAVE_UP: &str = "gave up: ";
+/// Starts the `reason` of a row that was stopped on request. The requester follows it.
+pub(crate) const STOPPED_BY: &str = "stopped by ";
+/// The end of a reason that describes a saved decision.
+pub(crate) const SAVED: &str = " (saved)";
+/// Ends the `reason` of a stopped service whose non-zero exit status is declared to be a success.
+pub(crate) const NORMAL_EXIT: &str = " (a normal exit)";
+
+/// Whether a service or supervisor is doing its job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Condition {
+    /// The child is running, or has completed.
+    Healthy,
+    /// The child is coming up without the help of an operator.
+    Starting,
+    /// The child fails health checks, cannot be checked or restarts often, or one of its descendants is down.
+    Degraded,
+    /// The child is down because of a failure, and its supervisor does not restart it.
+    Failed,
+    /// The child is down on purpose.
+    Stopped,
+    /// The daemon does not answer, or reports a condition that this release does not know.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Condition {
+    /// Returns whether something in this condition is down until an operator acts.
+    pub(crate) fn stays_down(self) -> bool {
+        matches!(self, Condition::Failed | Condition::Stopped)
+    }
+
+    /// Returns the name that is used in JSON, in metrics and on the screen.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Condition::Healthy => "healthy",
+            Condition::Starting => "starting",
+            Condition::Degraded => "degraded",
+            Condition::Failed => "failed",
+            Condition::Stopped => "stopped",
+            Condition::Unknown => "unknown",
+        }
+    }
+
+    /// Returns a rank for choosing the row that an operator should look at first. Higher is more urgent.
+    pub(crate) fn urgency(self) -> u8 {
+        match self {
+            Condition::Healthy => 0,
+            Condition::Starting => 1,
+            Condition::Stopped => 2,
+            Condition::Degraded => 3,
+            Condition::Unknown => 4,
+            Condition::Failed => 5,
+        }
+    }
+}
+
+/// The number of services that are up or have completed, out of those that are supposed to run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Count {
+    pub up: usize,
+    pub total: usize,
+}
+
+impl Count {
+    /// Returns what one row adds to a count. Supervisors and services that wait for a manual start add nothing.
+    pub(crate) fn for_row(kind: Kind, state: State, manual: bool) -> Count {
+        let counts = kind != Kind::Supervisor && !manual;
+        Count { up: usize::from(counts && matches!(state, State::Up | State::Done)), total: counts.into() }
+    }
+
+    /// Counts the services among `rows`.
+    pub(crate) fn for_rows<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Count {
+        rows.into_iter().map(|row| Count::for_row(row.kind, row.state, row.manual)).sum()
+    }
+}
+
+impl std::ops::AddAssign for Count {
+    fn add_assign(&mut self, other: Count) {
+        self.up += other.up;
+        self.total += other.total;
+    }
+}
+
+impl std::iter::Sum for Count {
+    fn sum<I: Iterator<Item = Count>>(counts: I) -> Count {
+        let mut sum = Count::default();
+        counts.for_each(|count| sum += count);
+        sum
+    }
+}
+
+impl std::fmt::Display for Count {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} of {} up", self.up, self.total)
+    }
+}
+
+/// The condition of one row, with its explanation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Verdict {
+    pub condition: Condition,
+    /// One sentence. It contains no durations, so it only changes when something happens.
+    #[serde(rename = "condition_reason")]
+    pub reason: Cow<'static, str>,
+    /// The count of the services below a supervisor. It is `None` for a service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub services: Option<Count>,
+}
+
+impl Verdict {
+    pub(crate) fn new(condition: Condition, reason: impl Into<Cow<'static, str>>) -> Verdict {
+        Verdict { condition, reason: reason.into(), services: None }
+    }
+
+    /// Returns the verdict for a row whose daemon does not answer.
+    pub(crate) fn unknown() -> Verdict {
+        Verdict::new(Condition::Unknown, "Its daemon does not answer.")
+    }
+}
+
+static RUNNING: Verdict =
+    Verdict { condition: Condition::Healthy, reason: Cow::Borrowed("It is running."), services: None };
+static COMPLETED: Verdict =
+    Verdict { condition: Condition::Healthy, reason: Cow::Borrowed("It has completed."), services: None };
+
+/// The verdicts for a set of rows. Healthy services take no memory here, since there may be ten thousand of them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Conditions(HashMap<String, Verdict>);
+
+impl Conditions {
+    /// Computes the verdicts. Each supervisor must precede its children. `now` is in milliseconds since 1970.
+    pub(crate) fn compute<'a>(rows: impl IntoIterator<Item = Cow<'a, Row>>, now: u64) -> Conditions {
+        Conditions(rules::assess(rows, now))
+    }
+
+    /// Returns the verdict at `path`. Returns `None` for a healthy service and for a path that does not exist.
+    pub(crate) fn at(&self, path: &str) -> Option<&Verdict> {
+        self.0.get(path)
+    }
+
+    /// Returns the verdict for one of the rows that these conditions were computed from.
+    pub(crate) fn get(&self, row: &Row) -> &Verdict {
+        self.0.get(&row.path).unwrap_or(if row.state == State::Done { &COMPLETED } else { &RUNNING })
+    }
+}
+
+/// Returns the cause if `row` is a supervisor that gave up and has not been started since.
+fn give_up_cause(row: &Row) -> Option<&str> {
+    row.reason.as_deref()?.strip_prefix(GAVE_UP)
+}
+
+/// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was stopped or finished its work.
+pub(crate) fn tree_failure_cause(end: &FactLine) -> Option<&str> {
+    let is_orderly = matches!(end.word("how"), Some("stopped" | "shutdown"))
+        || end.number("exit_code") == Some(0)
+        || end.word("exit") == Some("normal");
+    end.word("cause").or_else(|| (!is_orderly).then(|| end.outcome()))
+}

@@ -1,0 +1,226 @@
+//! Condenses the events of a time range into incidents, for `woodward incidents` and the web console.
+//!
+//! The engine numbers each crash and its consequences. An incident in this module is what an operator would tell the next
+//! shift: it lasts until everything that went down is up again, so a crash loop and the commands that ended it are one entry.
+
+mod builder;
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::record::steady::steady;
+use crate::record::view::{Row, State, View};
+use crate::record::{Line, Record, TIMEOUT};
+use crate::sort::StableSort;
+use crate::spawn::spawn_blocking;
+use crate::util::sync::Locked;
+use builder::Builder;
+use window::Window;
+
+/// The length of the time range if no start is given, in milliseconds.
+pub(crate) const DEFAULT_RANGE: u64 = 86_400_000;
+/// The number of incidents that are listed by default, and the most that can be requested.
+pub(crate) const DEFAULT_COUNT: usize = 200;
+pub(crate) const MAX_COUNT: usize = 10_000;
+
+/// Selects incidents. All times in this module are in milliseconds since 1970 (UTC).
+#[derive(Clone, Debug)]
+pub(crate) struct Query {
+    /// Full paths. An incident must affect something at or below one of them, unless there are none.
+    pub paths: Vec<String>,
+    pub since: u64,
+    /// The end of the range, or `None` for the present.
+    pub until: Option<u64>,
+    /// The most incidents to list.
+    pub count: usize,
+}
+
+/// The incidents of a time range.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Incidents {
+    pub since: u64,
+    pub until: u64,
+    /// The number of incidents that were omitted because of the requested count.
+    pub left_out: usize,
+    /// The incidents, oldest first.
+    pub incidents: Vec<Incident>,
+}
+
+/// One cause, with everything that followed from it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Incident {
+    /// The time and the sequence number of the first event.
+    pub id: String,
+    pub kind: Kind,
+    /// The child at which the incident began. It is empty if the incident concerns the whole host.
+    pub path: String,
+    /// The cause in one clause, such as `exit 3` or `stopped by ana`.
+    pub cause: String,
+    pub began: u64,
+    /// `None` while the incident is open.
+    pub ended: Option<u64>,
+    /// The time from the beginning to the end, or to the present.
+    pub duration_ms: u64,
+    pub outcome: Outcome,
+    /// The number of crashes, failed starts and failed health checks.
+    pub failures: u32,
+    /// The first of the other services that were stopped or restarted, and the number of all of them.
+    pub affected: Vec<String>,
+    pub affected_count: usize,
+    /// The first of the services that are still down.
+    pub down: Vec<String>,
+    pub escalations: Vec<Escalation>,
+    pub actions: Vec<Action>,
+    /// The last output of the most recent failure that had any.
+    pub lines: Vec<Line>,
+}
+
+/// What began an incident.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Kind {
+    /// A service failed.
+    Failure,
+    /// An operator gave a command.
+    Operator,
+    /// Something happened to woodward, its host or its cluster. Kinds of later releases are read as this one.
+    #[serde(other)]
+    Host,
+}
+
+/// How an incident ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Outcome {
+    /// Something is still down.
+    Open,
+    /// Everything is up again.
+    Recovered,
+    /// What was down has been stopped or removed on request.
+    Stopped,
+    /// A service that went down is not meant to come back, such as a temporary instance of a template.
+    NotRestarted,
+    /// A command is complete, or the incident is a single event.
+    Done,
+    /// No daemon has seen the end.
+    #[serde(other)]
+    Unknown,
+}
+
+/// An event that made an incident worse, such as an exceeded restart limit.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Escalation {
+    pub at: u64,
+    pub path: String,
+    pub text: String,
+}
+
+/// A command that an operator gave during an incident or just before it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Action {
+    pub at: u64,
+    pub by: String,
+    /// The name of the command, or `input` for a line typed into a console.
+    pub action: String,
+    pub path: String,
+    /// The operator's comment.
+    pub text: Option<String>,
+}
+
+impl Incidents {
+    /// Combines the incidents of two daemons.
+    pub(crate) fn merge(mut self, other: Incidents) -> Incidents {
+        self.incidents.extend(other.incidents);
+        self.incidents.order_by_key(|incident| incident.began);
+        Incidents {
+            since: self.since.min(other.since),
+            until: self.until.max(other.until),
+            left_out: self.left_out + other.left_out,
+            incidents: self.incidents,
+        }
+    }
+
+    /// Keeps at most `count` incidents. Open incidents are kept first, and then the newest.
+    pub(crate) fn limited(mut self, count: usize) -> Incidents {
+        let excess = self.incidents.len().saturating_sub(count);
+        let closed = self.incidents.iter().filter(|incident| incident.ended.is_some()).count();
+        let mut to_drop = [excess.saturating_sub(closed), excess];
+        self.incidents.retain(|incident| {
+            let left = &mut to_drop[usize::from(incident.ended.is_some())];
+            std::mem::replace(left, left.saturating_sub(1)) == 0
+        });
+        Incidents { left_out: self.left_out + excess, ..self }
+    }
+}
+
+/// Lists the incidents in a history directory and a run state. No daemon is needed.
+pub(crate) fn of_history(history: Option<&Path>, run: Option<&Path>, query: &Query) -> io::Result<Incidents> {
+    Ok(condense(Window::read(history, run, query.since)?.events(), None, query, clock::wall()))
+}
+
+/// Lists the incidents of a running daemon, including those of earlier daemons.
+pub(crate) async fn of_daemon(record: &Record, view: Arc<View>, query: Query) -> io::Result<Incidents> {
+    record.keep();
+    let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
+    let record = record.clone();
+    let list = move || {
+        let places = &record.0.places;
+        let window = Window::read(places.history.as_deref(), Some(&places.run), query.since)?;
+        let mut events = window.events().peekable();
+        let start = events.peek().map_or(u64::MAX, |first| first.at);
+        let earlier = events_of_failed(&record, &view).into_iter().filter(|fact| fact.at < start);
+        Ok(condense(earlier.chain(events), Some(&view), &query, clock::wall()))
+    };
+    spawn_blocking(list).await.map_err(io::Error::other)?
+}
+
+/// Returns whether a child is down because of a failure.
+fn has_failed(row: &Row) -> bool {
+    matches!(row.state, State::Parked | State::Backoff) || row.job_failure().is_some()
+}
+
+/// Returns the events in memory that concern the children that are down now. They explain an open incident that began before
+/// the time range, without reading the history before the range.
+fn events_of_failed(record: &Record, view: &View) -> Vec<FactLine> {
+    let mut numbers = Vec::new();
+    for row in view.rows().filter(|row| has_failed(row)) {
+        let own = record.0.store.locked().within(&row.path);
+        numbers.extend(own.iter().map(|fact| fact.incident).filter(|number| *number != 0));
+    }
+    if numbers.is_empty() {
+        return Vec::new();
+    }
+    let facts = record.0.store.locked().in_incidents(&numbers);
+    // The events about the daemon are only needed to correct the times.
+    steady(facts).into_iter().filter(|fact| !fact.path.is_empty()).collect()
+}
+
+/// Builds the incidents from events, oldest first. `view` is the present state, if a daemon is running.
+fn condense(
+    events: impl Iterator<Item = FactLine>,
+    view: Option<&View>,
+    query: &Query,
+    now: u64,
+) -> Incidents {
+    let mut builder = Builder::default();
+    for fact in events {
+        // Later events are needed only until the incidents of the range have ended.
+        if query.until.is_some_and(|until| fact.at > until && builder.is_settled(until, fact.at)) {
+            break;
+        }
+        builder.add(fact);
+    }
+    if let Some(view) = view {
+        builder.compare_with(view, now);
+    }
+    let (since, until) = (query.since, query.until.unwrap_or(now));
+    Incidents { since, until, left_out: 0, incidents: builder.finish(query, now) }.limited(query.count)
+}

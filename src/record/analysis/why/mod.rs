@@ -1,0 +1,371 @@
+//! Implements `woodward why`: explains a child's last change with the chain of events behind it, and says
+//! what would happen next.
+//!
+//! The chain is the last incident that affected the path, that is, everything that followed from one crash,
+//! request or timeout. The answer has four parts:
+//!
+//! 1. One sentence with full paths. It also explains what did not happen ("has not started: it is waiting for
+//!    acs/cdb").
+//! 2. The events from cause to effect, with offsets in milliseconds. They cover the path, the child that
+//!    caused the incident, and the supervisors in between. Other children are only named.
+//! 3. `now` and `next`, which come from the view and are missing without a daemon.
+//! 4. The last output of the child that exited.
+//!
+//! The answer is a pure function of [`Known`].
+
+mod answer;
+mod outlook;
+mod text;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::record::Line;
+use crate::record::fact::FactLine;
+use crate::record::format::{is_within, leaf, parent};
+use crate::record::kinds::FactKind;
+use crate::record::view::Row;
+use crate::sort::StableSort;
+
+/// The number of output lines that are shown for the child that exited.
+const LAST_LINES: usize = crate::record::output::last_lines::COUNT;
+/// The number of steps that are shown from the start and from the end of a long chain.
+pub(crate) const FIRST_STEPS: usize = 6;
+const LAST_STEPS: usize = 18;
+
+/// The input to [`explain`].
+#[derive(Clone, Copy, Debug)]
+pub struct Known<'a> {
+    /// The full path to explain.
+    pub path: &'a str,
+    /// The events, oldest first, including those about other children.
+    pub facts: &'a [FactLine],
+    /// The rows of the published view, or none if no daemon is running.
+    pub rows: &'a [&'a Row],
+    /// Recent output of the children, oldest first. Only the relevant lines are shown.
+    pub lines: &'a [Arc<Line>],
+    /// The current time, in milliseconds since 1970 (UTC).
+    pub now: u64,
+    /// The UTC offset in seconds, for times of day.
+    pub zone: i32,
+}
+
+/// The answer of `woodward why`. `text()` formats it for a terminal, and the fields are the output of
+/// `why --json`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Why {
+    /// The path that was asked about.
+    pub path: String,
+    /// The answer in one sentence, with full paths.
+    pub answer: String,
+    /// The events from cause to effect.
+    pub facts: Vec<Step>,
+    /// The number of events that were omitted from the middle of a long chain.
+    pub left_out: usize,
+    /// The current state.
+    pub now: Option<String>,
+    /// What further crashes would lead to.
+    pub next: Option<String>,
+    /// The last output of the child that exited.
+    pub lines: Vec<Line>,
+    /// When the answer was composed, in milliseconds since 1970 (UTC).
+    pub at: u64,
+    /// The UTC offset in seconds, for times of day.
+    pub zone: i32,
+}
+
+/// One event in the chain.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Step {
+    /// The milliseconds since the cause.
+    pub after: u64,
+    /// The path under which the step is shown. For a restart decision, it is the supervisor.
+    pub who: String,
+    /// The text to display. It is the event's text, but names siblings where the event only counts them.
+    pub text: String,
+    /// The underlying event.
+    pub fact: FactLine,
+}
+
+/// Explains the last change of a path.
+pub fn explain(known: &Known<'_>) -> Why {
+    explain_with(known, |_| known.lines.to_vec())
+}
+
+/// Like [`explain`], but calls `lines` to fetch the output of just the child that exited. The output of all
+/// children of a large site can be gigabytes.
+pub(in crate::record) fn explain_with(known: &Known<'_>, lines: impl FnOnce(&str) -> Vec<Arc<Line>>) -> Why {
+    let chain = Chain::find(known);
+    let mut facts = chain.steps();
+    let left_out = facts.len().saturating_sub(FIRST_STEPS + LAST_STEPS);
+    if left_out > 0 {
+        facts.drain(FIRST_STEPS..FIRST_STEPS + left_out);
+    }
+    Why {
+        path: known.path.to_owned(),
+        answer: answer::answer(known, &chain),
+        facts,
+        left_out,
+        now: outlook::now(known),
+        next: outlook::next(known, &chain),
+        lines: chain.last_lines(lines),
+        at: known.now,
+        zone: known.zone,
+    }
+}
+
+/// The cause of a path's last change, in the form in which it is passed to the hosts that depend on the path.
+#[cfg(feature = "full")]
+pub(crate) struct Cause {
+    pub incident: u64,
+    /// A clause such as `because it was killed` or `by ana`.
+    pub clause: Option<String>,
+    /// Whether the incident is the start of the whole tree.
+    pub is_tree_start: bool,
+}
+
+#[cfg(feature = "full")]
+pub(in crate::record) fn cause(known: &Known<'_>) -> Option<Cause> {
+    let chain = Chain::find(known);
+    let first = chain.cause()?;
+    let is_tree_start = first.is(FactKind::Starting) && parent(&first.path).is_none();
+    Some(Cause { incident: first.incident, clause: answer::describe_cause(&chain, first), is_tree_start })
+}
+
+impl<'a> Known<'a> {
+    fn row(&self, path: &str) -> Option<&'a Row> {
+        self.rows.iter().find(|row| row.path == path).copied()
+    }
+}
+
+/// The last incident that affected a path.
+struct Chain<'a> {
+    path: &'a str,
+    /// The events of the incident, beginning with the cause. It is empty if nothing has happened to the path.
+    events: Vec<&'a FactLine>,
+    /// What an operator typed into the service or ran in it just before the cause, if anything.
+    operator: Option<&'a FactLine>,
+    /// The injected fault that led to the cause, if there was one.
+    chaos: Option<&'a FactLine>,
+}
+
+impl<'a> Chain<'a> {
+    fn find(known: &Known<'a>) -> Chain<'a> {
+        let path = known.path;
+        // Incident numbers start over in a daemon that has no predecessor in the same boot.
+        let starts_numbering = |fact: &FactLine| fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
+        let runs = || known.facts.split(starts_numbering).rev();
+        let touched =
+            |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0 && !is_evidence(fact);
+        // Skip incidents in which a new daemon merely took over, unless nothing else has happened.
+        let happened = |run: &'a [FactLine]| {
+            let taken_over = takeover_incidents(run);
+            let found = run.iter().rfind(|fact| touched(fact) && !taken_over.contains(&fact.incident));
+            Some((run, found?.incident))
+        };
+        let any = |run: &'a [FactLine]| Some((run, run.iter().rfind(touched)?.incident));
+        let last = runs().find_map(happened).or_else(|| runs().find_map(any));
+        let Some((run, incident)) = last else {
+            return Chain { path, events: Vec::new(), operator: None, chaos: None };
+        };
+        let events = match failure_that_ended(run, path) {
+            // The last events of a tree can carry the incident of its first start, which explains nothing.
+            Some(failure) => {
+                let is_its_end = |fact: &FactLine| fact.path == path && fact.seq > failure.seq;
+                run.iter().filter(|fact| fact.incident == failure.incident || is_its_end(fact)).collect()
+            }
+            None => run.iter().filter(|fact| fact.incident == incident).collect(),
+        };
+        let chain = Chain { path, events, operator: None, chaos: None };
+        let chaos = chain.cause().and_then(|cause| injected_fault(run, cause));
+        let operator = chain.cause().and_then(|cause| operator_action(run, cause));
+        Chain { operator, chaos, ..chain }
+    }
+
+    /// Returns the event that began the incident.
+    fn cause(&self) -> Option<&'a FactLine> {
+        self.events.iter().find(|fact| !fact.is_report()).copied()
+    }
+
+    /// Returns the events about the path itself, oldest first.
+    fn own_events(&self) -> impl DoubleEndedIterator<Item = &'a FactLine> {
+        self.events
+            .iter()
+            .filter(|fact| fact.path == self.path && !fact.is_report() && !is_evidence(fact))
+            .copied()
+    }
+
+    fn steps(&self) -> Vec<Step> {
+        let Some(cause) = self.cause() else { return Vec::new() };
+        let step = |(at, fact): (usize, &&FactLine)| Step {
+            after: fact.at.saturating_sub(cause.at),
+            who: match fact.kind() {
+                FactKind::Restart => parent(&fact.path).unwrap_or(&fact.path).to_owned(),
+                _ => fact.path.clone(),
+            },
+            text: match fact.kind() {
+                FactKind::Restart => crate::record::fact::restart_clause(fact, &self.describe_siblings(at)),
+                // The preceding step shows that woodward did send the signal, as an injected fault.
+                FactKind::Ended if self.chaos.is_some() => fact.text.replace(", not sent by woodward", ""),
+                _ => fact.text.clone(),
+            },
+            fact: (**fact).clone(),
+        };
+        let told = self.events.iter().enumerate().filter(|(at, fact)| self.is_shown(*at, fact));
+        let earlier = self.operator.into_iter().chain(self.chaos).map(|fact| Step {
+            after: 0,
+            who: fact.path.clone(),
+            text: fact.text.clone(),
+            fact: fact.clone(),
+        });
+        earlier.chain(told.map(step)).collect()
+    }
+
+    /// Returns whether an event concerns this path and is not covered better by another event.
+    fn is_shown(&self, at: usize, fact: &FactLine) -> bool {
+        let later = &self.events[at + 1..];
+        let followed_by = |kinds: &[FactKind]| {
+            later.iter().any(|next| next.path == fact.path && kinds.contains(&next.kind()))
+        };
+        let told_elsewhere = match fact.kind() {
+            FactKind::Starting => {
+                followed_by(&[FactKind::Started, FactKind::StartFailed, FactKind::Declined, FactKind::Done])
+            }
+            FactKind::Backoff => followed_by(&[FactKind::Started]),
+            // The restart decision already names the siblings.
+            FactKind::DraggedAlong => self.events[..at].iter().any(|before| before.is(FactKind::Restart)),
+            _ => fact.is_report(),
+        };
+        let about = is_within(&fact.path, self.path)
+            || is_within(self.path, &fact.path)
+            || self.cause().is_some_and(|cause| cause.path == fact.path);
+        about && !told_elsewhere
+    }
+
+    /// Returns the names of the children below the path that were restarted, in order.
+    fn restarted_children(&self) -> Vec<&'a str> {
+        if !self.events.iter().any(|fact| fact.is(FactKind::Restart)) {
+            return Vec::new();
+        }
+        let started = self.events.iter().filter(|fact| fact.is(FactKind::Started) && fact.path != self.path);
+        let mut names: Vec<&str> = Vec::new();
+        for fact in started.filter(|fact| is_within(&fact.path, self.path)) {
+            let name = leaf(&fact.path);
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+        names
+    }
+
+    /// Names the siblings that are restarted with the restart at index `at`, as in `also restarts logger`.
+    fn describe_siblings(&self, at: usize) -> String {
+        let restart = self.events[at];
+        let later = self.events[at + 1..].iter().take_while(|fact| !fact.is(FactKind::Restart));
+        let goes = |fact: &&&FactLine| {
+            fact.is(FactKind::DraggedAlong) && fact.word("with") == Some(restart.path.as_str())
+        };
+        let mut names: Vec<&str> = later.filter(goes).map(|fact| leaf(&fact.path)).collect();
+        // List the queried child first.
+        names.order_by_key(|name| (*name != leaf(self.path), *name));
+        names.dedup();
+        match names.as_slice() {
+            [] => match restart.number("others").unwrap_or(0) {
+                0 => String::new(),
+                1 => "also restarts 1 sibling".to_owned(),
+                n => format!("also restarts {n} siblings"),
+            },
+            [one] => format!("also restarts {one}"),
+            names => format!("also restarts {}", list_names(names)),
+        }
+    }
+
+    /// Returns the last output of the child that exited.
+    fn last_lines(&self, lines: impl FnOnce(&str) -> Vec<Arc<Line>>) -> Vec<Line> {
+        let ends = |fact: &&&FactLine| matches!(fact.kind(), FactKind::Ended | FactKind::StartFailed);
+        // Use the cause if it is an exit or a failed start, and otherwise the path's last failed attempt.
+        let Some(cause) = self.cause() else { return Vec::new() };
+        let ended = match ends(&&cause) {
+            true => Some(cause),
+            false => self.events.iter().filter(ends).rfind(|fact| fact.path == self.path).copied(),
+        };
+        let Some(ended) = ended else { return Vec::new() };
+        let lines = lines(&ended.path);
+        let its = lines.iter().filter(|line| line.path == ended.path && line.generation == ended.generation);
+        let mut last: Vec<Line> = its.rev().take(LAST_LINES).map(|line| (**line).clone()).collect();
+        last.reverse();
+        // The in-memory log has whole lines, but it may have lost them, or their times, since the crash.
+        let stored = ended.last_lines();
+        let is_intact = last.len() >= stored.len() && last.iter().all(|line| line.at > 0);
+        if is_intact || stored.is_empty() { last } else { stored }
+    }
+}
+
+/// Returns whether an event adds evidence to an incident. It may be recorded after later incidents have begun.
+fn is_evidence(fact: &FactLine) -> bool {
+    fact.is(FactKind::CoreDump) || fact.is(FactKind::Evidence)
+}
+
+/// If the tree `path` gave up and has not been started since, returns the failure below it that made it give up.
+fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLine> {
+    let last_run = || run.iter().rev().take_while(|fact| !(fact.path == path && fact.is(FactKind::Starting)));
+    let end = last_run().find(|fact| fact.path == path && fact.is(FactKind::TreeEnded))?;
+    super::condition::tree_failure_cause(end).filter(|_| end.word("how") != Some("essential"))?;
+    let below = |kind: FactKind| {
+        last_run().find(|fact| fact.path != path && is_within(&fact.path, path) && fact.kind() == kind)
+    };
+    let failures = [below(FactKind::LimitExceeded), below(FactKind::StartFailed)];
+    failures.into_iter().flatten().max_by_key(|fact| fact.seq)
+}
+
+/// Returns the incidents in which a new daemon only took over running services.
+fn takeover_incidents(facts: &[FactLine]) -> HashSet<u64> {
+    let adopted = facts.iter().filter(|fact| fact.is(FactKind::Adopted)).map(|fact| fact.incident);
+    let mut found: HashSet<u64> = adopted.collect();
+    let calm = |kind: &str| ["adopted", "starting", "started", "ready"].contains(&kind);
+    for fact in facts.iter().filter(|fact| !calm(&fact.kind)) {
+        found.remove(&fact.incident);
+    }
+    found
+}
+
+/// Joins names as `a`, `a and b`, or `a, b and 3 more`.
+fn list_names(names: &[&str]) -> String {
+    match names {
+        [] => String::new(),
+        [one] => (*one).to_owned(),
+        [one, two] => format!("{one} and {two}"),
+        [one, two, more @ ..] => format!("{one}, {two} and {} more", more.len()),
+    }
+}
+
+/// Returns the last line that an operator typed into a service, or the last command run in it, if the service
+/// exited by itself soon afterwards.
+fn operator_action<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
+    /// An action counts if it was at most this many milliseconds before the exit.
+    const SOON: u64 = 10_000;
+    let is_action = |fact: &&FactLine| {
+        (fact.path == cause.path && fact.generation == cause.generation && fact.seq < cause.seq)
+            && (fact.is(FactKind::ConsoleInput) || fact.is(FactKind::ExecStarted))
+    };
+    let has_exited = cause.is(FactKind::Ended) && !cause.flag("asked");
+    run.iter().rfind(is_action).filter(|fact| has_exited && cause.at.saturating_sub(fact.at) <= SOON)
+}
+
+/// Returns the `woodward chaos` event that killed the process whose exit is `cause`, if there is one.
+fn injected_fault<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
+    let killed = cause.is(FactKind::Ended) && cause.word("exit") == Some("SIGKILL") && !cause.flag("asked");
+    let done = |fact: &&FactLine| {
+        fact.is(FactKind::Chaos)
+            && fact.path == cause.path
+            && fact.generation == cause.generation
+            && fact.text.contains("SIGKILL")
+            && fact.at <= cause.at
+    };
+    run.iter().rfind(done).filter(|_| killed)
+}
+
+#[cfg(test)]
+mod tests;

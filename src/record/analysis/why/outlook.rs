@@ -1,0 +1,135 @@
+//! Composes the `now` and `next` lines of `woodward why`.
+
+use std::time::Duration;
+
+use woodward_engine::spec::{Order, Strategy, restart_group};
+
+use super::answer::{describe_hold, nearest_hold, state_name};
+use super::{Chain, Known, list_names};
+use crate::record::format::{about, clock, from_rfc3339, leaf, parent, span};
+use crate::record::kinds::FactKind;
+use crate::record::view::{Exhausted, Kind, Limit, Row, State};
+
+/// Returns the `now` line, such as `up for 38s`.
+pub(super) fn now(known: &Known<'_>) -> Option<String> {
+    let row = known.row(known.path)?;
+    let since = from_rfc3339(&row.since).map(|at| known.now.saturating_sub(at));
+    if let Some(schedule) = row.schedule() {
+        let state = if row.state == State::Up { "running" } else { "idle" };
+        let result = row.reason.as_ref().map(|result| format!("; {result}")).unwrap_or_default();
+        return Some(format!("{state}, on the schedule {schedule}{result}"));
+    }
+    let lasts = since.map(|ms| format!(" for {}", about(Duration::from_millis(ms)))).unwrap_or_default();
+    let mut text = format!("{}{lasts}", state_name(row.state));
+    if let Some(health) = &row.health {
+        text.push_str(&format!(", health checks passed: {}", health.now().words(known.zone)));
+    }
+    if let Some(wanted) = row.waits_for.as_ref() {
+        text.push_str(&format!("; waits for {wanted}"));
+    }
+    if let Some(left) = time_left(known, row) {
+        let what = match row.state {
+            State::Starting => "times out in",
+            _ => "next start in",
+        };
+        text.push_str(&format!("; {what} {left}"));
+    }
+    if let Some((at, held)) = nearest_hold(known, known.path) {
+        let whole = if at == known.path { String::new() } else { format!("{at} is ") };
+        text.push_str(&format!("; {whole}held{}", describe_hold(held, known.zone)));
+    }
+    if row.dropped_lines > 0 {
+        text.push_str(&format!("; {} lines of its output dropped", row.dropped_lines));
+    }
+    Some(text)
+}
+
+/// Returns the `next` line: how many more crashes exceed the restart limit, and what happens then.
+pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
+    let row = known.row(known.path)?;
+    if row.schedule().is_some() {
+        let due = from_rfc3339(row.next.as_deref()?)?;
+        let when = crate::record::format::stamp(due, known.zone);
+        return Some(match due > known.now {
+            true => format!("runs at {when}, in {}", time_left(known, row)?),
+            false => format!("the run due at {when} is pending and starts as soon as possible"),
+        });
+    }
+    if matches!(row.state, State::Parked | State::Stopped | State::Done) {
+        return None;
+    }
+    // Use the row's own restart budget if it has one, and otherwise its supervisor's. A supervisor's budget
+    // counts the crashes of its children.
+    let account = match row.limit {
+        Some(_) => row,
+        None => known.row(parent(known.path)?)?,
+    };
+    let limit = account.limit?;
+    let more = (limit.intensity + 1).saturating_sub(limit.used).max(1);
+    let crashes = if more == 1 { "crash" } else { "crashes" };
+    let below = if account.kind == Kind::Supervisor { "below" } else { "of" };
+    let counted =
+        chain.events.iter().rfind(|fact| fact.is(FactKind::Restart) && fact.number("count") != Some(0));
+    let period = Duration::from_secs(limit.period.into());
+    let window = counted.filter(|_| limit.used > 0).map(|fact| fact.at + u64::from(limit.period) * 1000);
+    let window = match window.filter(|end| *end > known.now) {
+        Some(end) => format!("by {}", clock(end, known.zone)),
+        None => format!("within {}", span(period)),
+    };
+    let again = if limit.used > 0 { "more " } else { "" };
+    let then = describe_consequence(known, account, &limit);
+    Some(format!("after {more} {again}{crashes} {below} {} {window}, it {then}", account.path))
+}
+
+/// Describes what happens when the limit is exceeded, such as `gives up: the tree stops`.
+fn describe_consequence(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
+    match (limit.exhausted, parent(&row.path)) {
+        (Some(Exhausted::Park), _) => "is parked".to_owned(),
+        (Some(Exhausted::Failover), _) => "gives up: the tree fails over to another node".to_owned(),
+        (Some(Exhausted::Reboot), _) => "gives up: the host is rebooted".to_owned(),
+        (Some(Exhausted::Exit), _) | (_, None) => "gives up: the tree stops".to_owned(),
+        (_, Some(_)) if row.kind != Kind::Supervisor => "gives up".to_owned(),
+        (_, Some(above)) => {
+            let Some(above) = known.row(above) else { return "gives up".to_owned() };
+            let counts = above.limit.map(|limit| {
+                let period = span(Duration::from_secs(limit.period.into()));
+                format!(" and counts that restart ({} of {} in {period})", limit.used, limit.intensity)
+            });
+            let counts = counts.unwrap_or_default();
+            format!(
+                "gives up: {} restarts it{counts}{}",
+                leaf(&above.path),
+                describe_unaffected(known, above, row)
+            )
+        }
+    }
+}
+
+/// Names the running siblings that a restart of `row` does not affect, as in `; naming and cdb stay up`.
+fn describe_unaffected(known: &Known<'_>, above: &Row, row: &Row) -> String {
+    let siblings: Vec<&Row> =
+        known.rows.iter().copied().filter(|other| parent(&other.path) == Some(above.path.as_str())).collect();
+    let group = siblings.iter().position(|other| other.path == row.path).map(|at| {
+        let place = |id: &String| siblings.iter().position(|other| leaf(&other.path) == id);
+        let after: Vec<Vec<usize>> =
+            siblings.iter().map(|row| row.after.iter().filter_map(place).collect()).collect();
+        let order = if above.order.is_some() { Order::Dependencies } else { Order::Listed };
+        let strategy = above.strategy.as_deref().and_then(Strategy::named).unwrap_or(Strategy::OneForOne);
+        restart_group(strategy, order, at, &after)
+    });
+    let group = group.unwrap_or_default();
+    let spared = siblings.iter().enumerate().filter(|(at, _)| !group.contains(at));
+    let names: Vec<&str> =
+        spared.filter(|(_, other)| other.state == State::Up).map(|(_, other)| leaf(&other.path)).collect();
+    match names.as_slice() {
+        [] => String::new(),
+        [one] => format!("; {one} stays up"),
+        names => format!("; {} stay up", list_names(names)),
+    }
+}
+
+/// Returns the time until the current backoff, parking period or readiness timeout ends.
+fn time_left(known: &Known<'_>, row: &Row) -> Option<String> {
+    let next = from_rfc3339(row.next.as_deref()?)?;
+    Some(about(Duration::from_millis(next.saturating_sub(known.now))))
+}

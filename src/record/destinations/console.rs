@@ -1,0 +1,190 @@
+//! Writes service output and events to woodward's own standard output and error, either as text prefixed with
+//! the path, as JSON, or unchanged.
+
+use std::io::IsTerminal;
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+use super::sink_thread::JobHandler;
+use crate::record::Line;
+use crate::record::fact::FactLine;
+use crate::record::format::rfc3339;
+use crate::record::output::raw_lines::RawLines;
+use crate::record::output::stream::Batch;
+use crate::settings::Format;
+
+/// A job for the console thread.
+#[derive(Debug)]
+pub(in crate::record) enum Job {
+    /// Writes output lines of a child.
+    Lines(StdStream, Arc<Batch>),
+    /// Writes output lines of a child unchanged.
+    Raw(StdStream, Arc<Batch>),
+    /// Writes events.
+    Facts(Arc<Vec<FactLine>>),
+    /// Writes one of woodward's own diagnostics, which includes its newline.
+    Diagnostic(String),
+}
+
+/// Selects standard output or standard error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::record) enum StdStream {
+    Output,
+    Error,
+}
+
+/// The state of the console thread.
+pub(in crate::record) struct Console {
+    format: Format,
+    terminal: bool,
+    colour: bool,
+    /// The log file of a detached woodward, if standard error points to it. No other program rotates that
+    /// file.
+    log: Option<PathBuf>,
+    raw: RawLines,
+}
+
+/// The name of the file, next to the history, to which a detached woodward writes its standard error.
+pub const LOG: &str = "woodward.log";
+/// The size above which the log of a detached woodward is rotated.
+const MAX_LOG: u64 = 4 << 20;
+
+/// The kinds of events that the console omits, because an adjacent event reports the same thing better.
+const HIDDEN_KINDS: [&str; 5] =
+    ["starting", "dragged_along", "report_child_terminated", "report_start_error", "report_shutdown_error"];
+
+fn is_shown(line: &FactLine) -> bool {
+    !HIDDEN_KINDS.contains(&line.kind.as_str())
+}
+
+impl Console {
+    pub(in crate::record) fn new(format: Format) -> Console {
+        let terminal = std::io::stderr().is_terminal();
+        let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+        let log = std::fs::read_link("/proc/self/fd/2").ok();
+        let log = log.filter(|path| path.file_name().is_some_and(|name| name == LOG));
+        Console { format, terminal, colour, log, raw: RawLines::default() }
+    }
+
+    /// Rotates the log by copying and truncating it, because both the keeper and the daemon have it open. If
+    /// the copy fails, the log keeps growing.
+    fn rotate(&self) {
+        let Some(log) = &self.log else { return };
+        if std::fs::metadata(log).is_ok_and(|meta| meta.len() > MAX_LOG)
+            && std::fs::copy(log, log.with_extension("log.old")).is_ok()
+        {
+            let _ = nix::unistd::ftruncate(std::io::stderr(), 0);
+        }
+    }
+
+    fn write(&self, out: StdStream, text: &[u8]) {
+        match out {
+            StdStream::Output => write_all(&std::io::stdout(), text),
+            StdStream::Error => {
+                write_all(&std::io::stderr(), text);
+                self.rotate();
+            }
+        }
+    }
+
+    /// Returns whether standard error is a terminal.
+    pub(in crate::record) fn is_terminal(&self) -> bool {
+        self.terminal
+    }
+
+    /// Returns the prefix of a text line. The log file of `run -d` gets timestamps, because nothing else adds them there.
+    fn timestamp(&self, at: u64) -> String {
+        if self.log.is_some() && self.format == Format::Text { rfc3339(at) + " " } else { String::new() }
+    }
+
+    fn format_lines(&self, batch: &Batch) -> Vec<u8> {
+        let path = &*batch.source.path;
+        let (on, off) = if self.colour { ("\x1b[36m", "\x1b[0m") } else { ("", "") };
+        let prefix = format!("{}{on}{path}{off}: ", self.timestamp(batch.at));
+        let mut text = Vec::with_capacity(batch.bytes.len() + batch.lines as usize * prefix.len());
+        batch.for_each_line(|seq, line| match self.format {
+            Format::Text => {
+                text.extend_from_slice(prefix.as_bytes());
+                text.extend_from_slice(line);
+                text.push(b'\n');
+            }
+            Format::Json => {
+                let line = String::from_utf8_lossy(line).into_owned();
+                let generation = batch.origin.generation;
+                let (path, stream) = (path.to_owned(), batch.source.stream());
+                push_json_line(&mut text, &Line { seq, at: batch.at, path, generation, text: line, stream });
+            }
+        });
+        text
+    }
+
+    fn format_event(&self, line: &FactLine) -> Vec<u8> {
+        let mut text = Vec::new();
+        match self.format {
+            Format::Text => {
+                let (on, off) = if self.colour { ("\x1b[1m", "\x1b[0m") } else { ("", "") };
+                let space = if line.path.is_empty() { "" } else { " " };
+                let time = self.timestamp(line.at);
+                text.extend_from_slice(
+                    format!("{time}{on}woodward:{off} {}{space}{}\n", line.path, line.text).as_bytes(),
+                );
+            }
+            Format::Json => push_json_line(&mut text, line),
+        }
+        text
+    }
+}
+
+impl JobHandler for Console {
+    type Job = Job;
+
+    fn may_pause_after(job: &Job) -> bool {
+        matches!(job, Job::Facts(_))
+    }
+
+    fn handle(&mut self, job: Job) {
+        // The job is dropped only after the write, because dropping a batch marks its lines as delivered.
+        let (out, text) = match &job {
+            Job::Lines(out, batch) => (*out, self.format_lines(batch)),
+            Job::Raw(out, batch) if self.raw.is_whole(batch.source.token, batch.offset, &batch.bytes) => {
+                return self.write(*out, &batch.bytes);
+            }
+            Job::Raw(out, batch) => (*out, self.raw.push(batch.source.token, batch.offset, &batch.bytes)),
+            Job::Facts(lines) => {
+                let shown = lines.iter().filter(|line| is_shown(line));
+                (StdStream::Error, shown.flat_map(|line| self.format_event(line)).collect())
+            }
+            Job::Diagnostic(text) => {
+                (StdStream::Error, (self.timestamp(crate::os::clock::wall()) + text).into_bytes())
+            }
+        };
+        self.write(out, &text);
+    }
+}
+
+fn push_json_line(text: &mut Vec<u8>, value: &impl serde::Serialize) {
+    if let Ok(json) = serde_json::to_vec(value) {
+        text.extend_from_slice(&json);
+        text.push(b'\n');
+    }
+}
+
+/// Writes all of `text`, and waits for a slow reader even if the descriptor is non-blocking. Errors are
+/// ignored, because there is nowhere to report them.
+fn write_all(to: &impl AsFd, mut text: &[u8]) {
+    while !text.is_empty() {
+        match nix::unistd::write(to, text) {
+            Ok(n) => text = &text[n..],
+            Err(Errno::EINTR) => {}
+            Err(Errno::EAGAIN) => {
+                let mut room = [PollFd::new(to.as_fd(), PollFlags::POLLOUT)];
+                let _ = poll(&mut room, PollTimeout::NONE);
+            }
+            Err(_) => return,
+        }
+    }
+}

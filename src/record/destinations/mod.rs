@@ -1,0 +1,7 @@
+//! Routes output and events to the journal, the console and files.
+
+pub mod console;
+pub(super) mod diagnostics;
+pub(super) mod journal;
+pub(super) mod sink_thread;
+pub(super) mod sinks;

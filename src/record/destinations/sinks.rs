@@ -1,0 +1,283 @@
+//! Routes output lines and events to their destinations: the journal, the console, log files and the history.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use tracing::Dispatch;
+
+use super::console::{self, Console, StdStream};
+use super::diagnostics::Diagnostics;
+use super::journal::{self, JournalWriter};
+use super::sink_thread::SinkThread;
+use crate::plan::{Output, WorkerPlan};
+use crate::record::fact::FactLine;
+use crate::record::files::file_writer::{self, FileWriter};
+use crate::record::files::log_file::LogFile;
+use crate::record::files::mounts;
+use crate::record::output::logger::Logger;
+use crate::record::output::stream::{Batch, Sink, StreamName};
+use crate::record::recent::InheritedEvent;
+use crate::record::{EventCallback, Places, history};
+use crate::settings;
+use crate::util::sync::Locked;
+
+type FileThread = Arc<SinkThread<file_writer::Job>>;
+
+/// The sink threads of this daemon.
+#[derive(Debug)]
+pub(in crate::record) struct Sinks {
+    journal: Option<Arc<SinkThread<journal::Job>>>,
+    console: Arc<SinkThread<console::Job>>,
+    /// Whether woodward may write to the console when the tree file does not ask for it. It is false when
+    /// woodward is embedded.
+    owns_console: bool,
+    /// Whether the console is a terminal. It then gets the same lines and events as the journal.
+    terminal: bool,
+    /// The thread that writes the history.
+    history: Option<SinkThread<file_writer::Job>>,
+    /// The threads that write log files, by mount point.
+    files: Mutex<BTreeMap<PathBuf, FileThread>>,
+    /// The log files that are in use, by path.
+    logs: Mutex<BTreeMap<PathBuf, (Weak<LogFile>, FileThread)>>,
+    queue_capacity: usize,
+    logger: Weak<Logger>,
+    callback: EventCallback,
+    /// The number of events and diagnostics that the journal's queue refused.
+    unsent: Arc<AtomicU64>,
+    /// The subscriber for woodward's own diagnostics.
+    diagnostics: Dispatch,
+}
+
+impl Sinks {
+    /// Starts the threads for the console and, if they are in use, the journal and the history.
+    pub(in crate::record) fn start(
+        places: &Places,
+        logger: &Arc<Logger>,
+        back: &EventCallback,
+    ) -> io::Result<Sinks> {
+        let room = || space_callback(Arc::downgrade(logger));
+        let settings = &places.settings;
+        let queue_capacity = settings.memory_queue.bytes();
+        let unsent = Arc::new(AtomicU64::new(0));
+        let wanted = match settings.journal {
+            settings::Journal::Auto => places.journal.exists(),
+            settings::Journal::On => true,
+            settings::Journal::Off => false,
+        };
+        let journal = match wanted {
+            true => Some(JournalWriter::open(&places.journal, unsent.clone(), back.clone())?),
+            false => None,
+        };
+        let journal = journal
+            .map(|journal| SinkThread::start("journal", queue_capacity, journal, room()))
+            .transpose()?;
+        let journal = journal.map(Arc::new);
+        let history = places.history.as_deref().map(|history| history::open(history, settings));
+        let history = history.map(|history| FileWriter::for_history(history, queue_capacity, back.clone()));
+        let history =
+            history.map(|files| SinkThread::start("history", queue_capacity, files, room())).transpose()?;
+        let console = Console::new(settings.format);
+        let owns_console = places.console;
+        let terminal = owns_console && console.is_terminal();
+        let console = Arc::new(SinkThread::start("console", queue_capacity, console, room())?);
+        let looked_at = Some(console.clone()).filter(|_| terminal || (owns_console && journal.is_none()));
+        let to = journal.as_ref().map(|journal| (journal.clone(), unsent.clone()));
+        let own = Diagnostics::new(to, looked_at, settings.log_level);
+        Ok(Sinks {
+            unsent,
+            diagnostics: Dispatch::new(own),
+            journal,
+            owns_console,
+            terminal,
+            console,
+            history,
+            files: Mutex::default(),
+            logs: Mutex::default(),
+            queue_capacity,
+            logger: Arc::downgrade(logger),
+            callback: back.clone(),
+        })
+    }
+
+    /// Returns the sinks for a worker's `output` key, given the destinations that are available.
+    pub(in crate::record) fn for_worker(&self, worker: &WorkerPlan, stream: Option<StreamName>) -> Vec<Sink> {
+        let is_error_output = stream == Some(StreamName::Stderr) && worker.error_output.is_some();
+        let inherited = if is_error_output { StdStream::Error } else { StdStream::Output };
+        match &worker.output {
+            Output::Null => Vec::new(),
+            Output::Inherit if worker.raw_output => vec![Sink::Raw(inherited)],
+            Output::Inherit => vec![Sink::Console(inherited)],
+            Output::Auto | Output::Journal if self.journal.is_none() && !self.owns_console => Vec::new(),
+            Output::Auto | Output::Journal if self.journal.is_none() => vec![Sink::Console(StdStream::Error)],
+            Output::Auto if self.terminal => vec![Sink::Journal, Sink::Console(StdStream::Error)],
+            Output::Auto | Output::Journal => vec![Sink::Journal],
+            Output::File { file, max_size, keep } => match self.get_or_open_log(file) {
+                Ok((log, device)) => vec![Sink::File(log.add_writer(worker, *max_size, *keep), device)],
+                Err(error) => {
+                    let text = format!("cannot start a thread for {}: {error}", file.display());
+                    self.callback.note("", "output_lost", text);
+                    vec![Sink::Console(StdStream::Error)]
+                }
+            },
+        }
+    }
+
+    /// Returns the log file at this path and its thread. Other services may already write to it.
+    fn get_or_open_log(&self, file: &Path) -> io::Result<(Arc<LogFile>, FileThread)> {
+        let mut logs = self.logs.locked();
+        // Prune only occasionally. With thousands of services, pruning every time takes as long as starting
+        // them.
+        if logs.len().is_power_of_two() {
+            logs.retain(|_, (log, _)| log.strong_count() > 0);
+        }
+        if let Some((log, device)) = logs.get(file)
+            && let Some(log) = log.upgrade()
+        {
+            return Ok((log, device.clone()));
+        }
+        let device = self.thread_for(file)?;
+        let log = Arc::new(LogFile::new(file.to_owned()));
+        logs.insert(file.to_owned(), (Arc::downgrade(&log), device.clone()));
+        Ok((log, device))
+    }
+
+    /// Asks every log file to reopen itself if it has been moved or deleted.
+    pub(in crate::record) fn reopen_moved_files(&self) {
+        for (log, device) in self.logs.locked().values() {
+            if let Some(log) = log.upgrade() {
+                device.send(file_writer::Job::Reopen(log), 0);
+            }
+        }
+    }
+
+    /// Returns the thread for the file system that contains `file`, and starts it if necessary. The file
+    /// system is not accessed, because it may hang.
+    fn thread_for(&self, file: &Path) -> io::Result<FileThread> {
+        let mount = mounts::mount_point(file);
+        let mut devices = self.files.locked();
+        if let Some(device) = devices.get(&mount) {
+            return Ok(device.clone());
+        }
+        let work = FileWriter::new(self.callback.clone());
+        let device = Arc::new(SinkThread::start(
+            "files",
+            self.queue_capacity,
+            work,
+            space_callback(self.logger.clone()),
+        )?);
+        devices.insert(mount, device.clone());
+        Ok(device)
+    }
+
+    /// Returns whether all of these sinks would accept lines now.
+    pub(in crate::record) fn have_space(&self, sinks: &[Sink]) -> bool {
+        sinks.iter().all(|sink| match sink {
+            Sink::Journal => self.journal.as_ref().is_none_or(|journal| journal.has_space()),
+            Sink::Console(_) | Sink::Raw(_) => self.console.has_space(),
+            Sink::File(_, device) => device.has_space(),
+        })
+    }
+
+    /// Queues a batch for all sinks of its child. Returns the number of lines that were refused.
+    pub(in crate::record) fn send_lines(&self, batch: Batch) -> u64 {
+        let bytes = batch.bytes.len();
+        // Losing a piece of a long line counts as one lost line.
+        let lines = batch.lines.max(u64::from(bytes > 0));
+        let batch = Arc::new(batch);
+        let mut lost = 0;
+        for sink in &batch.source.sinks {
+            let taken = match sink {
+                Sink::Journal => match &self.journal {
+                    Some(journal) => journal.send(journal::Job::Lines(batch.clone()), bytes),
+                    None => false,
+                },
+                Sink::Console(out) => self.console.send(console::Job::Lines(*out, batch.clone()), bytes),
+                // Raw output contains only what the service wrote.
+                Sink::Raw(_) if batch.is_notice => {
+                    self.console.send(console::Job::Lines(StdStream::Error, batch.clone()), bytes)
+                }
+                Sink::Raw(out) => self.console.send(console::Job::Raw(*out, batch.clone()), bytes),
+                Sink::File(share, device) => {
+                    device.send(file_writer::Job::Lines(share.clone(), batch.clone()), bytes)
+                }
+            };
+            lost += if taken { 0 } else { lines };
+        }
+        lost
+    }
+
+    /// Adds to the history those events of earlier daemons of this boot that it lacks. They are given oldest
+    /// first.
+    pub(in crate::record) fn catch_up_history(&self, facts: Vec<InheritedEvent>) {
+        if let Some(history) = &self.history {
+            history.send(file_writer::Job::CatchUp(facts), 0);
+        }
+    }
+
+    /// Queues events for the history, the journal and the console. `lines` is their encoding for the history.
+    /// Events that a queue refuses are still in memory. Losses on the console are not counted.
+    pub(in crate::record) fn send_events(&self, facts: Vec<FactLine>, lines: Vec<u8>) {
+        let (count, bytes) = (facts.len() as u64, lines.len());
+        if let Some(history) = &self.history {
+            history.send(file_writer::Job::Facts(lines), bytes);
+        }
+        let facts = Arc::new(facts);
+        if let Some(journal) = &self.journal
+            && !journal.send(journal::Job::Facts(facts.clone()), bytes)
+        {
+            self.unsent.fetch_add(count, Ordering::Relaxed);
+        }
+        if self.terminal || (self.owns_console && self.journal.is_none()) {
+            self.console.send(console::Job::Facts(facts), bytes);
+        }
+    }
+
+    /// Returns the subscriber for woodward's own diagnostics.
+    pub(in crate::record) fn diagnostics(&self) -> Dispatch {
+        self.diagnostics.clone()
+    }
+
+    /// Makes the next flush wait until journald has processed all records. Call this after the last record.
+    pub(in crate::record) fn drain_journal(&self) {
+        if let Some(journal) = &self.journal {
+            journal.send(journal::Job::Drain, 0);
+        }
+    }
+
+    /// Resolves when everything queued so far has been written.
+    pub(in crate::record) async fn flushed(&self) {
+        if let Some(journal) = &self.journal {
+            let _ = journal.flushed().await;
+        }
+        let _ = self.console.flushed().await;
+        if let Some(history) = &self.history {
+            let _ = history.flushed().await;
+        }
+        self.files_flushed().await;
+    }
+
+    /// Returns whether output can go to the journal.
+    pub(in crate::record) fn has_journal(&self) -> bool {
+        self.journal.is_some()
+    }
+
+    /// Resolves when the lines queued so far are in their log files.
+    pub(in crate::record) async fn files_flushed(&self) {
+        let devices: Vec<_> = self.files.locked().values().cloned().collect();
+        for device in devices {
+            let _ = device.flushed().await;
+        }
+    }
+}
+
+/// Returns the callback with which a sink thread tells the logger that it has space again.
+fn space_callback(logger: Weak<Logger>) -> impl Fn() + Send + 'static {
+    move || {
+        if let Some(logger) = logger.upgrade() {
+            logger.poll_blocked();
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Reads the history from its end, so that a question about the recent past does not depend on its length.
+
+use std::fs::File;
+use std::io;
+use std::ops::ControlFlow;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use super::fact::FactLine;
+use super::{history, recent};
+
+pub(in crate::record) const BLOCK_SIZE: u64 = 64 << 10;
+
+/// Open files of events, oldest first. Their lengths are fixed, so that events that are appended meanwhile are not read.
+pub(in crate::record) type Files = Vec<(File, u64)>;
+
+/// Returns the last events of a history and a run state, oldest first, as [`history::read_with`] does for all events.
+/// `is_first` sees the events newest first. Reading ends with the first event that it accepts.
+pub(crate) fn read_back_to(
+    directory: Option<&Path>,
+    run: Option<&Path>,
+    is_first: &mut dyn FnMut(&FactLine) -> bool,
+) -> io::Result<Vec<FactLine>> {
+    let stored = open(directory)?;
+    let mut facts = Vec::new();
+    let mut take = |_: Mark, json: &[u8]| {
+        let Ok(fact) = serde_json::from_slice::<FactLine>(json) else { return ControlFlow::Continue(()) };
+        let is_last_needed = is_first(&fact);
+        facts.push(fact);
+        if is_last_needed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    if unwritten(&stored, run, &mut take)?.is_continue() {
+        let _ = backwards(&stored, &mut take)?;
+    }
+    facts.reverse();
+    Ok(facts)
+}
+
+/// Opens the files of a history directory.
+pub(in crate::record) fn open(directory: Option<&Path>) -> io::Result<Files> {
+    let files = directory.map(|directory| history::open_all(&history::history_file(directory)));
+    with_lengths(files.transpose()?.unwrap_or_default())
+}
+
+/// Calls `each` with the events of the run state that have not reached `stored`, newest first, until it returns `Break`.
+pub(in crate::record) fn unwritten(
+    stored: &Files,
+    run: Option<&Path>,
+    each: Visitor<'_>,
+) -> io::Result<ControlFlow<()>> {
+    let mut last_stored = None;
+    let _ = backwards(stored, &mut |mark, _| {
+        last_stored = Some(mark);
+        ControlFlow::Break(())
+    })?;
+    let recent = run.and_then(|run| history::open_all(&recent::events_file(run)).ok());
+    let mut flow = ControlFlow::Continue(());
+    let _ = backwards(&with_lengths(recent.unwrap_or_default())?, &mut |mark, json| {
+        if last_stored.is_some_and(|last| mark == last || mark.at < last.at) {
+            return ControlFlow::Break(());
+        }
+        flow = each(mark, json);
+        flow
+    })?;
+    Ok(flow)
+}
+
+/// Receives an event's identity and its JSON.
+pub(in crate::record) type Visitor<'a> = &'a mut dyn FnMut(Mark, &[u8]) -> ControlFlow<()>;
+
+/// The fields that identify an event.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::record) struct Mark {
+    pub(in crate::record) seq: u64,
+    pub(in crate::record) at: u64,
+}
+
+impl Mark {
+    /// Reads the first two fields of an event's JSON, which is much faster than decoding all of it.
+    pub(in crate::record) fn read(json: &[u8]) -> Option<Mark> {
+        let mut fields = json.splitn(3, |byte| *byte == b',');
+        let mut number =
+            |name: &[u8]| std::str::from_utf8(fields.next()?.strip_prefix(name)?).ok()?.parse::<u64>().ok();
+        Some(Mark { seq: number(br#"{"seq":"#)?, at: number(br#""at":"#)? })
+    }
+}
+
+fn with_lengths(files: Vec<File>) -> io::Result<Files> {
+    files.into_iter().map(|file| file.metadata().map(|metadata| (file, metadata.len()))).collect()
+}
+
+/// Calls `each` with every intact event of `files`, newest first, until it returns `Break`.
+pub(in crate::record) fn backwards(files: &Files, each: Visitor<'_>) -> io::Result<ControlFlow<()>> {
+    for (file, length) in files.iter().rev() {
+        // `carried` is the end of a line whose beginning is in an earlier block.
+        let (mut end, mut carried) = (*length, Vec::new());
+        while end > 0 {
+            // The block grows with a long line, so that the line is not copied again and again.
+            let start = end.saturating_sub(BLOCK_SIZE.max(carried.len() as u64));
+            let mut block = vec![0; (end - start) as usize];
+            match file.read_exact_at(&mut block, start) {
+                // The writer has cut off a line that it could not complete. The missing bytes stay zero.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+                result => result?,
+            }
+            block.append(&mut carried);
+            let cut = if start == 0 { 0 } else { memchr::memchr(b'\n', &block).unwrap_or(block.len()) };
+            for json in block[cut..].rsplit(|byte| *byte == b'\n').filter_map(history::verified) {
+                if Mark::read(json).is_some_and(|mark| each(mark, json).is_break()) {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+            block.truncate(cut);
+            (end, carried) = (start, block);
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}

@@ -1,0 +1,11 @@
+//! Events: their kinds and texts, and how they are stored in memory and in the history.
+
+pub(super) mod event_store;
+pub(crate) mod external;
+pub mod fact;
+pub mod history;
+pub(crate) mod history_tail;
+pub mod kinds;
+pub(super) mod packed;
+pub mod recent;
+pub mod steady;

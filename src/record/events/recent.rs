@@ -1,0 +1,118 @@
+//! Keeps the most recent events in the run state, for the next daemon.
+//!
+//! The history is written asynchronously, because its disk may be slow, full or missing. A daemon that is
+//! killed loses what it has not written yet, and the next daemon must not wait for a disk before it takes
+//! over its services. The events of each dispatcher turn are therefore also appended to the file `facts` in
+//! the run state, with one `write(2)` to an in-memory file system.
+//!
+//! The file has the same size limit as the events in memory, and is valid for one boot. `facts.boot`
+//! identifies that boot, in case the run state is kept on a disk.
+
+use std::path::{Path, PathBuf};
+
+use super::event_store::EventStore;
+use super::fact::FactLine;
+use super::history;
+use crate::os::clock;
+use crate::record::files::rotate::RotatingFile;
+#[cfg(feature = "full")]
+use crate::util::atomic_file;
+
+/// The file of recent events in the run state.
+#[derive(Debug)]
+pub(in crate::record) struct RecentEvents {
+    file: RotatingFile,
+    /// Whether the last append failed. The failure has then been logged.
+    failing: bool,
+}
+
+/// An event of an earlier daemon: its JSON, and the fields that identify it in the history.
+#[derive(Clone, Debug)]
+pub(in crate::record) struct InheritedEvent {
+    pub(in crate::record) seq: u64,
+    pub(in crate::record) at: u64,
+    pub(in crate::record) json: Box<[u8]>,
+}
+
+impl RecentEvents {
+    /// Opens the file. The events of earlier daemons of this boot are added to the in-memory store, and also
+    /// returned, oldest first.
+    pub(in crate::record) fn open(
+        run: &Path,
+        bytes: u64,
+        ledger: &mut EventStore,
+    ) -> (RecentEvents, Vec<InheritedEvent>) {
+        let boot = (run.join("facts.boot"), clock::boot().unwrap_or_default());
+        if std::fs::read_to_string(&boot.0).ok().as_deref() != Some(&boot.1) {
+            // Errors are ignored here, because the first append will then fail too and report it.
+            let old = history::files(&events_file(run)).into_iter().chain([alerted_file(run)]);
+            old.for_each(|file| drop(std::fs::remove_file(file)));
+            let _ = std::fs::create_dir_all(run).and_then(|()| std::fs::write(&boot.0, &boot.1));
+        }
+        let mut facts = Vec::new();
+        let each = |line: FactLine, json: &[u8]| {
+            ledger.restore(&line);
+            facts.push(InheritedEvent { seq: line.seq, at: line.at, json: json.into() });
+        };
+        // Events that cannot be read are skipped.
+        let _ = history::for_each_event(&events_file(run), each);
+        (
+            RecentEvents { file: RotatingFile::new(events_file(run), Some(bytes / 2), 1), failing: false },
+            facts,
+        )
+    }
+
+    /// Appends events in the history's encoding. If that fails, they are still in memory and on their way to
+    /// the history.
+    pub(in crate::record) fn append(&mut self, lines: &[u8]) {
+        let failed = self.file.append(lines).err().map(|unwritten| unwritten.error);
+        if let (Some(error), false) = (&failed, self.failing) {
+            let file = self.file.path().display();
+            tracing::error!(%file, %error, "cannot save recent events for the next daemon");
+        }
+        self.failing = failed.is_some();
+    }
+}
+
+/// Returns the events in a run state, oldest first. No daemon is needed.
+pub fn read(run: &Path) -> Vec<FactLine> {
+    let mut facts = Vec::new();
+    let _ = history::for_each_event(&events_file(run), |line, _| facts.push(line));
+    facts
+}
+
+/// Returns the sequence number up to which alerts have been sent, or `None` if none is stored.
+#[cfg(feature = "full")]
+pub(in crate::record) fn last_alerted_seq(run: &Path) -> Option<u64> {
+    std::fs::read_to_string(alerted_file(run)).ok()?.parse().ok()
+}
+
+/// Stores the sequence number up to which alerts have been sent. If that fails, the next daemon repeats them.
+#[cfg(feature = "full")]
+pub(in crate::record) fn set_last_alerted_seq(run: &Path, seq: u64) {
+    // Replace the file atomically, so that the previous value survives if the daemon dies here.
+    let (file, new) = (alerted_file(run), run.join("facts.told.new"));
+    let _ = atomic_file::replace_via(&new, &file, seq.to_string().as_bytes(), atomic_file::ORDINARY);
+}
+
+fn alerted_file(run: &Path) -> PathBuf {
+    run.join("facts.told")
+}
+
+pub(in crate::record) fn events_file(run: &Path) -> PathBuf {
+    run.join("facts")
+}
+
+#[cfg(all(test, feature = "full"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_alert_position_survives_a_failed_update() {
+        let dir = tempfile::tempdir().expect("a directory");
+        set_last_alerted_seq(dir.path(), 7);
+        std::os::unix::fs::symlink("/dev/full", dir.path().join("facts.told.new")).expect("a full disk");
+        set_last_alerted_seq(dir.path(), 8);
+        assert_eq!(last_alerted_seq(dir.path()), Some(7));
+    }
+}

@@ -1,0 +1,234 @@
+//! Writes to disk. There is one thread for the history, and one for the log files on each mounted file
+//! system, so that a hung disk does not delay the others.
+//!
+//! A full disk stops nothing:
+//!
+//! * Lines that cannot be written are dropped and counted. This is reported once as an event, and again in
+//!   the file when it is writable.
+//! * Events are kept in memory, because there are few of them and those during an outage matter most.
+//! * Every later batch tries the disk again.
+
+use std::io;
+use std::sync::Arc;
+
+use super::log_file::{LogFile, LogFileHandle};
+use super::loss_tracking::{AppendOutcome, error_message};
+use super::rotate::{PartialWrite, RotatingFile};
+use crate::record::destinations::sink_thread::JobHandler;
+use crate::record::output::stream::Batch;
+use crate::record::recent::InheritedEvent;
+use crate::record::{EventCallback, history};
+
+/// A job for a file writer thread.
+#[derive(Debug)]
+pub(in crate::record) enum Job {
+    /// Appends lines of a child to its log file.
+    Lines(Arc<LogFileHandle>, Arc<Batch>),
+    /// Reopens a log file if it has been moved or deleted.
+    Reopen(Arc<LogFile>),
+    /// Appends encoded events to the history.
+    Facts(Vec<u8>),
+    /// Appends those events of earlier daemons, given oldest first, that are still missing from the history.
+    CatchUp(Vec<InheritedEvent>),
+}
+
+/// The history file, and the events that wait to be written to it.
+#[derive(Debug)]
+struct History {
+    file: RotatingFile,
+    /// The encoded events that could not be written yet, oldest first.
+    backlog: Vec<u8>,
+    /// The maximum size of the backlog in bytes.
+    max_backlog: usize,
+    /// The number of events that were dropped from the backlog.
+    lost: u64,
+    /// Whether the last append failed. The failure has then been reported.
+    is_failing: bool,
+}
+
+/// The state of a file writer thread.
+pub(in crate::record) struct FileWriter {
+    history: Option<History>,
+    /// Whether events were written since the last sync.
+    dirty: bool,
+    callback: EventCallback,
+}
+
+impl FileWriter {
+    /// Creates a writer for log files.
+    pub(in crate::record) fn new(callback: EventCallback) -> FileWriter {
+        FileWriter { history: None, dirty: false, callback }
+    }
+
+    /// Creates the writer for the history, with a backlog of at most `bound` bytes.
+    pub(in crate::record) fn for_history(
+        file: RotatingFile,
+        max_backlog: usize,
+        callback: EventCallback,
+    ) -> FileWriter {
+        let history = History { file, backlog: Vec::new(), max_backlog, lost: 0, is_failing: false };
+        FileWriter { history: Some(history), dirty: false, callback }
+    }
+
+    fn write_lines(&self, share: &LogFileHandle, batch: &Batch) {
+        let file = &share.log;
+        match share.write(batch) {
+            AppendOutcome::Written => {}
+            AppendOutcome::Failed { missed, first } => {
+                batch.source.count_dropped(missed);
+                if first {
+                    let text = format!(
+                        "cannot write {}: {}; its lines are dropped and counted",
+                        file.name(),
+                        file.error()
+                    );
+                    self.callback.note(&batch.source.path, "output_lost", text);
+                }
+            }
+            AppendOutcome::Recovered { missed } => {
+                let text = format!("writing {} again; {missed} lines were dropped", file.name());
+                self.callback.note(&batch.source.path, "output_back", text);
+            }
+        }
+    }
+
+    fn catch_up(&mut self, facts: &[InheritedEvent]) {
+        let Some(directory) = self.history.as_ref().and_then(|history| history.file.path().parent()) else {
+            return;
+        };
+        let marks: Vec<(u64, u64)> = facts.iter().map(|fact| (fact.seq, fact.at)).collect();
+        let known = history::count_already_written(history::last_event(directory).as_ref(), &marks);
+        let mut lines = Vec::new();
+        facts[known..].iter().for_each(|fact| history::encode_json(&fact.json, &mut lines));
+        if !lines.is_empty() {
+            self.write_events(lines);
+        }
+    }
+
+    fn write_events(&mut self, lines: Vec<u8>) {
+        let Some(history) = &mut self.history else { return };
+        self.dirty = true;
+        if let Some((kind, text)) = history.append(lines) {
+            self.callback.note("", kind, text);
+        }
+    }
+}
+
+impl History {
+    /// Appends the backlog and then `facts`. If writing starts or stops failing, returns the kind and text of
+    /// the event that reports it.
+    fn append(&mut self, facts: Vec<u8>) -> Option<(&'static str, String)> {
+        let mut lines = std::mem::take(&mut self.backlog);
+        match lines.is_empty() {
+            true => lines = facts,
+            false => lines.extend_from_slice(&facts),
+        }
+        let mut result = self.file.append(&lines);
+        if result.as_ref().is_err_and(|unwritten| unwritten.error.kind() == io::ErrorKind::NotFound) {
+            // The directory was removed, or there was no space to create it.
+            let made = self.file.path().parent().map_or(Ok(()), history::create_directory);
+            let made = made.map_err(|error| PartialWrite { written: 0, error });
+            result = made.and_then(|()| self.file.append(&lines));
+        }
+        let fails = result.is_err();
+        let changed = std::mem::replace(&mut self.is_failing, fails) != fails;
+        let error = match result {
+            Ok(()) => String::new(),
+            Err(PartialWrite { written, error }) => {
+                lines.drain(..written);
+                self.store_backlog(lines);
+                error_message(&error)
+            }
+        };
+        let name = self.file.path().display();
+        match (changed, fails) {
+            (false, _) => None,
+            (true, true) => Some((
+                "history_lost",
+                format!("cannot write {name}: {error}; events are kept in memory only"),
+            )),
+            (true, false) => Some((
+                "history_back",
+                match std::mem::take(&mut self.lost) {
+                    0 => format!("writing {name} again; no events are missing"),
+                    lost => format!("writing {name} again; {lost} events are missing from it"),
+                },
+            )),
+        }
+    }
+
+    /// Stores `lines` as the backlog, and drops the oldest if they exceed its size.
+    fn store_backlog(&mut self, mut lines: Vec<u8>) {
+        if lines.len() > self.max_backlog {
+            let from = lines.len() - self.max_backlog;
+            // Drop an extra eighth, so that not every further event has to move the whole backlog.
+            let from = (from + self.max_backlog / 8).min(lines.len());
+            let end = memchr::memchr(b'\n', &lines[from..]).map_or(lines.len(), |at| from + at + 1);
+            self.lost += memchr::memchr_iter(b'\n', &lines[..end]).count() as u64;
+            lines.drain(..end);
+        }
+        self.backlog = lines;
+    }
+}
+
+impl JobHandler for FileWriter {
+    type Job = Job;
+
+    fn handle(&mut self, job: Job) {
+        match job {
+            Job::Lines(share, batch) => self.write_lines(&share, &batch),
+            Job::Reopen(file) => file.reopen_if_moved(),
+            Job::Facts(lines) => self.write_events(lines),
+            Job::CatchUp(facts) => self.catch_up(&facts),
+        }
+    }
+
+    fn may_pause_after(job: &Job) -> bool {
+        matches!(job, Job::Facts(_))
+    }
+
+    fn on_idle(&mut self) {
+        if let Some(history) = self.history.as_mut().filter(|_| self.dirty) {
+            // If the disk has a problem, the next append reports it.
+            let _ = history.file.sync();
+        }
+        self.dirty = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_buffered_for_an_unwritable_history_and_the_oldest_dropped() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("history.jsonl");
+        let file = RotatingFile::new(path.clone(), None, 0);
+        let mut history = History { file, backlog: Vec::new(), max_backlog: 80, lost: 0, is_failing: false };
+        let mut append = |n: u32| history.append(format!("{n:03}\n").into_bytes()).map(|(kind, _)| kind);
+        let text = || std::fs::read_to_string(&path).expect("a file");
+        let numbers = |all: std::ops::Range<u32>| all.map(|n| format!("{n:03}\n")).collect::<String>();
+        std::fs::create_dir(&path).expect("in the way");
+        assert_eq!((append(0), append(1)), (Some("history_lost"), None));
+        std::fs::remove_dir(&path).expect("away");
+        assert_eq!((append(2), append(3)), (Some("history_back"), None));
+        assert_eq!(text(), numbers(0..4));
+
+        std::fs::remove_file(&path).expect("away");
+        std::fs::create_dir(&path).expect("in the way");
+        let said = (4..100).filter_map(&mut append).count();
+        assert_eq!(said, 1);
+        std::fs::remove_dir(&path).expect("away");
+        let (kind, said) = history.append(b"100\n".to_vec()).expect("it is said");
+        let there = text();
+        let lost = 97 - there.lines().count();
+        assert!(
+            kind == "history_back" && said.ends_with(&format!("; {lost} events are missing from it")),
+            "{said}"
+        );
+        std::fs::remove_dir_all(dir.path()).expect("away");
+        assert!(history.append(b"101\n".to_vec()).is_none() && path.exists(), "its directory is made again");
+        assert!((1..=21).contains(&there.lines().count()) && numbers(0..101).ends_with(&there), "{there}");
+    }
+}

@@ -1,0 +1,243 @@
+//! A log file that one or several services write to. Their lines are never interleaved, and they share one
+//! rotation.
+//!
+//! A long line arrives in pieces as it is read. Until it is complete, the lines of other services wait in
+//! their segments, for at most [`LONG_LINE_TIMEOUT`].
+//!
+//! If the daemon dies in the middle of a line, the beginning is in the file and the whole line is in the
+//! segment. The next daemon continues where the file ends.
+
+use std::borrow::Cow;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use super::loss_tracking::{AppendOutcome, LossTrackingFile};
+use super::permissions::LogPermissions;
+use super::rotate::{RotatingFile, UnfinishedLine};
+use super::spans::Spans;
+use crate::os::clock;
+use crate::plan::{Stamp, WorkerPlan};
+use crate::record::format;
+use crate::record::output::stream::Batch;
+use crate::util::sync::Locked;
+
+/// How long an unfinished line may keep other services from writing to the file. A program that writes a line
+/// in one go needs far less.
+pub(in crate::record) const LONG_LINE_TIMEOUT: Duration =
+    Duration::from_secs(if cfg!(test) { 60 } else { 1 });
+
+/// A log file, shared by all services that write to it.
+#[derive(Debug)]
+pub(in crate::record) struct LogFile {
+    pub(in crate::record) path: PathBuf,
+    writer: Mutex<Writer>,
+    /// This has a lock of its own, because the writer's lock is held while a disk hangs.
+    spans: Arc<Mutex<Spans>>,
+    handles: Mutex<Vec<Weak<LogFileHandle>>>,
+    /// The logger token of the service whose long line is in progress.
+    open_line_owner: Mutex<Option<u64>>,
+}
+
+#[derive(Debug)]
+struct Writer {
+    file: LossTrackingFile,
+    /// Whether this daemon has written to the file.
+    has_written: bool,
+    partial_line: Option<PartialLine>,
+}
+
+/// The unfinished line at the end of the file.
+#[derive(Clone, Copy, Debug)]
+struct PartialLine {
+    token: u64,
+    /// How many of its bytes are in the file.
+    written: u64,
+    /// Whether an earlier daemon wrote those bytes, so that they will be read from the segment again.
+    is_replayed: bool,
+}
+
+/// One service's handle to a log file, with that service's settings from the tree file.
+#[derive(Debug)]
+pub(in crate::record) struct LogFileHandle {
+    pub(in crate::record) log: Arc<LogFile>,
+    max_size: Option<u64>,
+    keep: u32,
+    access: Arc<LogPermissions>,
+    pub(in crate::record) stamp: Stamp,
+}
+
+impl LogFile {
+    pub(in crate::record) fn new(path: PathBuf) -> LogFile {
+        let writer = Writer {
+            file: LossTrackingFile::new(RotatingFile::for_service_log(path.clone())),
+            has_written: false,
+            partial_line: None,
+        };
+        LogFile {
+            path,
+            writer: Mutex::new(writer),
+            spans: Arc::default(),
+            handles: Mutex::default(),
+            open_line_owner: Mutex::default(),
+        }
+    }
+
+    /// Registers another service as a writer of this file.
+    pub(in crate::record) fn add_writer(
+        self: Arc<LogFile>,
+        worker: &WorkerPlan,
+        max_size: Option<u64>,
+        keep: u32,
+    ) -> Arc<LogFileHandle> {
+        let (access, stamp) = (Arc::new(LogPermissions::from_plan(worker)), worker.log_file.stamp);
+        let share = Arc::new(LogFileHandle { log: self.clone(), max_size, keep, access, stamp });
+        let mut shares = self.handles.locked();
+        shares.retain(|share| share.strong_count() > 0);
+        shares.push(Arc::downgrade(&share));
+        share
+    }
+
+    /// Returns whether the service with this token may write now.
+    pub(in crate::record) fn is_free_for(&self, token: u64) -> bool {
+        self.open_line_owner.locked().is_none_or(|other| other == token)
+    }
+
+    /// Notes that the service with this token has begun (`open`) or finished a long line.
+    pub(in crate::record) fn set_line_open(&self, token: u64, open: bool) {
+        let mut line_of = self.open_line_owner.locked();
+        match open {
+            true => *line_of = Some(token),
+            false if *line_of == Some(token) => *line_of = None,
+            false => {}
+        }
+    }
+
+    /// Reopens the file if it has been moved, and recreates it if it has been deleted.
+    pub(in crate::record) fn reopen_if_moved(&self) {
+        let mut writer = self.writer.locked();
+        if writer.has_written {
+            // If the file cannot be opened, the next write reports that.
+            let _ = writer.file.file.reopen_if_moved();
+        }
+    }
+
+    pub(in crate::record) fn name(&self) -> String {
+        self.writer.locked().file.name()
+    }
+
+    /// Returns the error of the last failed write.
+    pub(in crate::record) fn error(&self) -> String {
+        self.writer.locked().file.error.clone()
+    }
+
+    /// Simulates a hung disk: writes to this file block until the returned guard is dropped.
+    #[cfg(test)]
+    pub(in crate::record) fn hang(&self) -> impl Sized {
+        self.writer.locked()
+    }
+}
+
+impl LogFileHandle {
+    /// Appends a batch of the service's output.
+    pub(in crate::record) fn write(&self, batch: &Batch) -> AppendOutcome {
+        let mut writer = self.log.writer.locked();
+        let (max_size, keep, access) = self.combined_settings();
+        writer.file.file.configure(max_size, keep, access);
+        let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
+        writer.file.file.index = (!has_time).then(|| (self.log.spans.clone(), batch.at));
+        let token = batch.source.token;
+        if !std::mem::replace(&mut writer.has_written, true) {
+            let unfinished = writer.file.file.unfinished_line();
+            let written = unfinished.and_then(|unfinished| self.already_written(&unfinished, batch));
+            writer.partial_line = written.map(|written| PartialLine { token, written, is_replayed: true });
+        }
+        let long = writer.partial_line.take().filter(|long| {
+            long.token == token
+                && if long.is_replayed { batch.offset <= long.written } else { batch.offset == long.written }
+        });
+        let end = memchr::memchr(b'\n', &batch.bytes).unwrap_or(batch.bytes.len());
+        let there = long.map_or(0, |long| long.written - batch.offset);
+        let skip = usize::try_from(there).unwrap_or(end).min(end);
+        let bytes = self.with_prefixes(batch, skip, long.is_some());
+        let word = |missed: u64, error: &str| {
+            let text = format!("woodward: {missed} lines dropped: {error}\n");
+            [self.line_prefix(batch).as_bytes(), text.as_bytes()].concat()
+        };
+        let outcome = writer.file.append(&bytes, batch.lines, long.is_some(), word);
+        let fails = matches!(outcome, AppendOutcome::Failed { .. });
+        if !fails && !batch.bytes.is_empty() && !batch.bytes.ends_with(b"\n") {
+            let length = batch.offset + batch.bytes.len() as u64;
+            let written = long.map_or(length, |long| long.written.max(length));
+            writer.partial_line = Some(PartialLine { token, written, is_replayed: written > length });
+        }
+        outcome
+    }
+
+    /// Describes the file for a client that wants to read it.
+    pub(in crate::record) fn describe(&self) -> crate::record::stores::StoredFile {
+        let (max_size, keep, _) = self.combined_settings();
+        crate::record::stores::StoredFile {
+            name: self.log.path.clone(),
+            stamp: self.stamp.name().to_owned(),
+            keep: max_size.map(|_| keep),
+            writers: 1,
+            spans: self.log.spans.locked().0.clone(),
+        }
+    }
+
+    /// Combines the settings of all writers: the smallest size limit, the most rotated files, and the first
+    /// configured permissions.
+    fn combined_settings(&self) -> (Option<u64>, u32, Arc<LogPermissions>) {
+        let shares = self.log.handles.locked();
+        let all: Vec<Arc<LogFileHandle>> = shares.iter().filter_map(Weak::upgrade).collect();
+        let max_size = all.iter().filter_map(|share| share.max_size).chain(self.max_size).min();
+        let keep = all.iter().map(|share| share.keep).max().unwrap_or(self.keep);
+        let access = all.iter().find(|share| share.access.is_configured()).map(|share| share.access.clone());
+        (max_size, keep, access.unwrap_or_else(|| self.access.clone()))
+    }
+
+    /// If the file ends with the beginning of this batch, returns how many bytes of it are already written.
+    fn already_written(&self, unfinished: &UnfinishedLine, batch: &Batch) -> Option<u64> {
+        let stamp = self.line_prefix(batch).len();
+        let text = unfinished.start.get(stamp..).filter(|text| !text.is_empty())?;
+        let line = &batch.bytes[..memchr::memchr(b'\n', &batch.bytes).unwrap_or(batch.bytes.len())];
+        let written = unfinished.len - stamp as u64;
+        let whole = line.len() < batch.bytes.len();
+        let len = text.len().min(line.len());
+        let same = batch.offset == 0 && text[..len] == line[..len] && !(whole && written > line.len() as u64);
+        same.then_some(written)
+    }
+
+    /// Returns the prefix of each line: the timestamp, the stream name, both or neither.
+    fn line_prefix(&self, batch: &Batch) -> String {
+        let mut stamp = String::new();
+        if matches!(self.stamp, Stamp::Time | Stamp::Both) {
+            stamp = format::stamp(batch.at, clock::zone(batch.at)) + " ";
+        }
+        if let Some(stream) = batch.source.name.filter(|_| self.stamp.has_stream()) {
+            stamp = stamp + stream.as_str() + " ";
+        }
+        stamp
+    }
+
+    fn with_prefixes<'b>(&self, batch: &'b Batch, skip: usize, goes_on: bool) -> Cow<'b, [u8]> {
+        let bytes = &batch.bytes[skip..];
+        let stamp = self.line_prefix(batch);
+        if stamp.is_empty() || bytes.is_empty() {
+            return Cow::Borrowed(bytes);
+        }
+        let mut out = Vec::with_capacity(bytes.len() + (batch.lines as usize + 1) * stamp.len());
+        let mut start = 0;
+        while start < bytes.len() {
+            let end =
+                memchr::memchr(b'\n', &bytes[start..]).map_or(bytes.len(), |newline| start + newline + 1);
+            if start > 0 || !goes_on {
+                out.extend_from_slice(stamp.as_bytes());
+            }
+            out.extend_from_slice(&bytes[start..end]);
+            start = end;
+        }
+        Cow::Owned(out)
+    }
+}

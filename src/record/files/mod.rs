@@ -1,0 +1,10 @@
+//! Writes and rotates log files.
+
+pub(super) mod file_writer;
+pub(super) mod log_file;
+pub(super) mod loss_tracking;
+pub(super) mod mounts;
+pub(super) mod permissions;
+pub(super) mod rotate;
+pub(super) mod rotated_files;
+pub(crate) mod spans;

@@ -1,0 +1,150 @@
+//! Sets the owner, group and mode of the log files and directories that woodward creates.
+//!
+//! Existing files, such as those created by logrotate, are left unchanged. The exception is a plain file that
+//! woodward's own user owns: it is updated, so that a change in the tree file takes effect before the next
+//! rotation.
+
+use std::fs::{DirBuilder, File, Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, fchown};
+use std::path::Path;
+
+use crate::os::{group_number, user_numbers};
+use crate::plan::WorkerPlan;
+
+/// The default mode of a log file.
+pub(in crate::record) const DEFAULT_MODE: u32 = 0o640;
+
+/// The ownership and mode of a log file, as given in the tree file. Names are resolved when a file is
+/// created.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in crate::record) struct LogPermissions {
+    /// The owner. The default is woodward's own user.
+    user: Option<String>,
+    /// The group. The default is the service's group.
+    group: Option<String>,
+    mode: Option<u32>,
+    /// The user that the service runs as. That user's primary group may read the log.
+    service_user: Option<String>,
+    /// The group that the service runs as, if one is set.
+    service_group: Option<String>,
+}
+
+/// A resolved user ID and group ID.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Owner {
+    uid: Option<u32>,
+    gid: Option<u32>,
+}
+
+/// Creates a service's log file and its directory, for another program to append to.
+#[cfg(feature = "full")]
+pub(crate) fn create_log_file(worker: &WorkerPlan, path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::OpenOptionsExt;
+    let access = LogPermissions::from_plan(worker);
+    access.make_directory(path.parent().unwrap_or(Path::new("")))?;
+    match File::options().append(true).create_new(true).mode(access.creation_mode(None)).open(path) {
+        Ok(file) => access.apply_to_new(&file, None),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        // Opening a FIFO would block, and only a regular file gets an owner and a mode.
+        Err(_) if !path.is_file() => Ok(()),
+        Err(_) => access.apply_to_existing(path, &File::options().append(true).open(path)?),
+    }
+}
+
+impl LogPermissions {
+    pub(in crate::record) fn from_plan(worker: &WorkerPlan) -> LogPermissions {
+        let file = &worker.log_file;
+        LogPermissions {
+            user: file.user.clone(),
+            group: file.group.clone(),
+            mode: file.mode,
+            service_user: worker.identity.user.clone(),
+            service_group: worker.identity.group.clone(),
+        }
+    }
+
+    /// Returns whether the tree file sets the owner, group or mode.
+    pub(in crate::record) fn is_configured(&self) -> bool {
+        self.user.is_some() || self.group.is_some() || self.mode.is_some()
+    }
+
+    fn owner(&self) -> io::Result<Owner> {
+        let numbers = |name: &String| user_numbers(name).map_err(io::Error::other);
+        let uid = self.user.as_ref().map(numbers).transpose()?.map(|(uid, _)| uid);
+        let group = self.group.as_ref().or(self.service_group.as_ref());
+        let gid = match (group, &self.service_user) {
+            (Some(name), _) => Some(group_number(name).map_err(io::Error::other)?),
+            (None, Some(reader)) => Some(numbers(reader)?.1),
+            (None, None) => None,
+        };
+        Ok(Owner { uid, gid })
+    }
+
+    /// Returns the mode for creating a file: the configured mode, else that of the rotated file `before`,
+    /// else the default. A rotation thus never widens access.
+    pub(in crate::record) fn creation_mode(&self, before: Option<&Metadata>) -> u32 {
+        self.mode.or(before.map(|file| file.mode() & 0o777)).unwrap_or(DEFAULT_MODE)
+    }
+
+    /// Sets the owner and mode of a newly created file. Anything that the tree file does not set is copied
+    /// from the rotated file `before`.
+    pub(in crate::record) fn apply_to_new(&self, file: &File, before: Option<&Metadata>) -> io::Result<()> {
+        let owner = self.owner()?;
+        let uid = owner.uid.or(before.map(Metadata::uid));
+        let gid = before.filter(|_| self.group.is_none()).map(Metadata::gid).or(owner.gid);
+        let given = fchown(file, uid, gid);
+        // Without root, changing the owner can fail. That is only an error if the tree file sets an owner or
+        // group.
+        if self.user.is_some() || self.group.is_some() {
+            given?;
+        }
+        // Set a chosen mode explicitly, so that the umask does not affect it.
+        match self.mode.or(before.map(|file| file.mode() & 0o777)) {
+            Some(mode) => file.set_permissions(Permissions::from_mode(mode)),
+            None => Ok(()),
+        }
+    }
+
+    /// Sets the owner and mode of a file from an earlier run, but only if the file is certainly woodward's.
+    pub(in crate::record) fn apply_to_existing(&self, path: &Path, file: &File) -> io::Result<()> {
+        let (there, named) = (file.metadata()?, std::fs::symlink_metadata(path)?);
+        let own = nix::unistd::geteuid().as_raw();
+        let same = (there.dev(), there.ino()) == (named.dev(), named.ino());
+        if !there.is_file() || !same || there.nlink() != 1 || there.uid() != own {
+            return Ok(());
+        }
+        let owner = self.owner()?;
+        let untouched = there.gid() == nix::unistd::getegid().as_raw();
+        let gid = owner.gid.filter(|_| self.group.is_some() || untouched);
+        if owner.uid.is_some_and(|uid| uid != there.uid()) || gid.is_some_and(|gid| gid != there.gid()) {
+            fchown(file, owner.uid, gid)?;
+        }
+        match self.mode.filter(|mode| *mode != there.mode() & 0o7777) {
+            Some(mode) => file.set_permissions(Permissions::from_mode(mode)),
+            None => Ok(()),
+        }
+    }
+
+    /// Creates a directory and its missing parents. Users who may read the log file may enter them.
+    pub(in crate::record) fn make_directory(&self, directory: &Path) -> io::Result<()> {
+        if directory.as_os_str().is_empty() || directory.is_dir() {
+            return Ok(());
+        }
+        if let Some(above) = directory.parent() {
+            self.make_directory(above)?;
+        }
+        match DirBuilder::new().mode(0o755).create(directory) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            Err(_) => return Ok(()),
+            Ok(()) => {}
+        }
+        let owner = self.owner()?;
+        let given = chown(directory, owner.uid, owner.gid);
+        if self.user.is_some() || self.group.is_some() {
+            given?;
+        }
+        let mode = self.mode.unwrap_or(DEFAULT_MODE) & 0o666;
+        std::fs::set_permissions(directory, Permissions::from_mode(mode | (mode & 0o444) >> 2))
+    }
+}

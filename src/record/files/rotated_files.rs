@@ -1,0 +1,334 @@
+//! Renames and deletes the rotated files of a log, without touching files that woodward did not create.
+//!
+//! A file such as `x.log.20260101` or `x.log.2` may be an operator's archive or copy. woodward therefore
+//! lists its own rotated files in a manifest, `.x.log.rotated`, before it renames them:
+//!
+//! ```text
+//! OLD-NUMBER NEW-NUMBER SIZE MODIFIED INODE BORN
+//! ```
+//!
+//! * A file is woodward's if it has one of the two numbers and matches the entry: by inode and creation time
+//!   or, after a restore from backup, by size and modification time.
+//! * Numbers that other files use are skipped.
+//! * Without a manifest, the files may be from an earlier release. They count as woodward's if they form an
+//!   unbroken sequence, have woodward's default permissions, and each was finished before the next was
+//!   created.
+//! * In a directory that belongs to woodward, such as that of the history, all numbered files are woodward's.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::permissions;
+use crate::util::atomic_file;
+
+/// The most rotated files that can be configured. A higher number is a date or a year.
+const MAX_FILES: u32 = 1000;
+
+/// Whether other programs use the directory of a rotated file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::record) enum DirectoryKind {
+    /// Only woodward uses the directory.
+    Own,
+    /// Others may use the directory, so woodward must prove which files are its own.
+    Shared,
+}
+
+/// A rotated file as it is listed in the manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ManifestEntry {
+    from: u32,
+    to: u32,
+    size: u64,
+    modified: u128,
+    inode: u64,
+    born: u128,
+}
+
+impl ManifestEntry {
+    fn new(from: u32, to: u32, file: &Metadata) -> ManifestEntry {
+        ManifestEntry {
+            from,
+            to,
+            size: file.len(),
+            modified: nanos(file.modified()),
+            inode: file.ino(),
+            born: nanos(file.created()),
+        }
+    }
+
+    fn matches(&self, number: u32, file: &Metadata) -> bool {
+        let now = ManifestEntry::new(self.from, self.to, file);
+        let same = (now.inode, now.born) == (self.inode, self.born);
+        (self.from == number || self.to == number)
+            && (same || (now.size, now.modified) == (self.size, self.modified))
+    }
+
+    fn parse(line: &str) -> Option<ManifestEntry> {
+        let mut words = line.split(' ');
+        let mut next = || words.next();
+        Some(ManifestEntry {
+            from: next()?.parse().ok()?,
+            to: next()?.parse().ok()?,
+            size: next()?.parse().ok()?,
+            modified: next()?.parse().ok()?,
+            inode: next()?.parse().ok()?,
+            born: next()?.parse().ok()?,
+        })
+    }
+
+    fn to_line(self) -> String {
+        let ManifestEntry { from, to, size, modified, inode, born } = self;
+        format!("{from} {to} {size} {modified} {inode} {born}\n")
+    }
+}
+
+fn nanos(time: io::Result<SystemTime>) -> u128 {
+    time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |since| since.as_nanos())
+}
+
+/// Returns the rotated files in a directory of woodward's own, oldest first, and then the current file, which
+/// need not exist. The numbers may have a gap if the power failed between two renames.
+pub(in crate::record) fn files(path: &Path) -> Vec<PathBuf> {
+    let numbers = numbered_files(path);
+    numbers.into_keys().rev().map(|n| numbered_path(path, n)).chain([path.to_owned()]).collect()
+}
+
+/// Renames `path` to number 1, shifts the other rotated files as far as necessary, and deletes the oldest
+/// beyond `keep`.
+pub(in crate::record) fn rotate(path: &Path, keep: u32, place: DirectoryKind) -> io::Result<()> {
+    let there = numbered_files(path);
+    let mut ours: Vec<u32> = match place {
+        DirectoryKind::Own => there.keys().copied().collect(),
+        DirectoryKind::Shared => own_numbers(path, &there),
+    };
+    // Delete first, because that frees space on a full disk. Files that cannot be deleted are retried next
+    // time.
+    let mut stay = ours.split_off(ours.len().min(keep.saturating_sub(1) as usize));
+    stay.retain(|n| std::fs::remove_file(numbered_path(path, *n)).is_err());
+    if keep == 0 {
+        return std::fs::remove_file(path);
+    }
+    // A file whose number is needed for a newer one moves on to the next available number.
+    let free = |n: u32| ours.contains(&n) || std::fs::symlink_metadata(numbered_path(path, n)).is_err();
+    let next = |n: u32| (n + 1..).find(|n| free(*n)).unwrap_or(u32::MAX);
+    let mut moves = vec![(0, next(0))];
+    while let Some((_, to)) = moves.last().copied().filter(|(_, to)| ours.contains(to)) {
+        moves.push((to, next(to)));
+    }
+    if place == DirectoryKind::Shared {
+        stay.extend(ours.iter().filter(|n| !moves.iter().any(|(from, _)| from == *n)));
+        let stay = stay.into_iter().map(|n| (n, n));
+        write_manifest(path, &moves.iter().copied().chain(stay).collect::<Vec<_>>())?;
+    }
+    for (from, to) in moves.into_iter().rev() {
+        let from = if from == 0 { path.to_owned() } else { numbered_path(path, from) };
+        match std::fs::rename(from, numbered_path(path, to)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the regular files next to `path` that are numbered as woodward does it, which excludes
+/// `x.log.007`.
+fn numbered_files(path: &Path) -> BTreeMap<u32, Metadata> {
+    let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else { return BTreeMap::new() };
+    let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
+    let number = |entry: std::fs::DirEntry| -> Option<(u32, Metadata)> {
+        let found = entry.file_name();
+        let digits = found.as_bytes().strip_prefix(name.as_bytes())?.strip_prefix(b".")?;
+        let digits = std::str::from_utf8(digits).ok()?;
+        let number: u32 =
+            digits.parse().ok().filter(|n| (1..=MAX_FILES).contains(n) && n.to_string() == digits)?;
+        Some((number, entry.metadata().ok().filter(Metadata::is_file)?))
+    };
+    let entries = std::fs::read_dir(directory);
+    entries.map(|all| all.flatten().filter_map(number).collect()).unwrap_or_default()
+}
+
+/// Returns the numbers of the files that are provably woodward's, newest first.
+fn own_numbers(path: &Path, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
+    let Ok(list) = std::fs::read_to_string(manifest_path(path)) else {
+        return own_numbers_without_manifest(path, there);
+    };
+    let known: Vec<ManifestEntry> = list.lines().filter_map(ManifestEntry::parse).collect();
+    let is_known = |(n, file): &(&u32, &Metadata)| known.iter().any(|known| known.matches(**n, file));
+    there.iter().filter(is_known).map(|(n, _)| *n).collect()
+}
+
+/// Creates an empty manifest when a log is first created, so that existing numbered files count as someone
+/// else's.
+pub(in crate::record) fn init_manifest(path: &Path) {
+    if !manifest_path(path).exists() {
+        // If the directory is not writable, nothing can be rotated either.
+        let _ = write_manifest(path, &[]);
+    }
+}
+
+/// Recognizes the rotated files of a release that kept no manifest. It always created them with the default
+/// permissions, and last wrote to each before it created the next. A copy made by an operator is newer than
+/// that.
+fn own_numbers_without_manifest(path: &Path, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
+    let Ok(current) = std::fs::metadata(path) else { return Vec::new() };
+    let own = nix::unistd::geteuid().as_raw();
+    // In a setgid directory, files get the directory's group.
+    let directory = path.parent().and_then(|above| std::fs::metadata(above).ok());
+    let group = directory.filter(|above| above.mode() & 0o2000 != 0).map(|above| above.gid());
+    let group = group.unwrap_or(nix::unistd::getegid().as_raw());
+    let mut found = Vec::new();
+    let mut younger = &current;
+    for (at, (n, file)) in there.iter().enumerate() {
+        // One number may be missing if the power failed between two renames.
+        let in_row = *n as usize <= at + 2;
+        let rights = (file.uid(), file.gid(), file.nlink()) == (own, group, 1)
+            && file.mode() & 0o7777 & !permissions::DEFAULT_MODE == 0;
+        let born = nanos(younger.created());
+        let before = nanos(file.modified()) <= if born == 0 { nanos(younger.modified()) } else { born };
+        if !in_row || !rights || !before {
+            break;
+        }
+        found.push(*n);
+        younger = file;
+    }
+    found
+}
+
+fn write_manifest(path: &Path, moves: &[(u32, u32)]) -> io::Result<()> {
+    let mut text = format!(
+        "# The old files of {} that woodward made. It removes no others.\n",
+        path.file_name().unwrap_or_default().display()
+    );
+    for (from, to) in moves {
+        let file = if *from == 0 { path.to_owned() } else { numbered_path(path, *from) };
+        if let Ok(file) = std::fs::metadata(file) {
+            text.push_str(&ManifestEntry::new(*from, *to, &file).to_line());
+        }
+    }
+    // Replace the manifest atomically, because a file that is missing from it is never deleted.
+    let (list, new) = (manifest_path(path), hidden_sibling(path, ".rotated.new"));
+    atomic_file::replace_via(&new, &list, text.as_ref(), atomic_file::ORDINARY).map(drop)
+}
+
+fn manifest_path(path: &Path) -> PathBuf {
+    hidden_sibling(path, ".rotated")
+}
+
+fn hidden_sibling(path: &Path, end: &str) -> PathBuf {
+    let mut name = OsString::from(".");
+    name.push(path.file_name().unwrap_or_default());
+    name.push(end);
+    path.with_file_name(name)
+}
+
+fn numbered_path(path: &Path, n: u32) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!(".{n}"));
+    PathBuf::from(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Creates `files` in a directory and rotates `x.log` there `times` times. Returns the directory and its
+    /// visible files.
+    fn rotated(files: &[&str], keep: u32, times: u32) -> (tempfile::TempDir, Vec<String>) {
+        let dir = tempfile::tempdir().expect("a directory");
+        for name in files {
+            std::fs::write(dir.path().join(name), *name).expect("written");
+        }
+        init_manifest(&dir.path().join("x.log"));
+        for n in 0..times {
+            let path = dir.path().join("x.log");
+            std::fs::write(&path, n.to_string()).expect("written");
+            rotate(&path, keep, DirectoryKind::Shared).expect("rotated");
+        }
+        let names = std::fs::read_dir(dir.path()).expect("a directory").map(|entry| entry.expect("an entry"));
+        let mut names: Vec<String> =
+            names.map(|entry| entry.file_name().into_string().expect("a name")).collect();
+        names.retain(|name| !name.starts_with('.'));
+        names.sort();
+        (dir, names)
+    }
+
+    fn text(dir: &tempfile::TempDir, name: &str) -> String {
+        std::fs::read_to_string(dir.path().join(name)).expect("a file")
+    }
+
+    #[test]
+    fn foreign_files_next_to_a_log_are_left_alone() {
+        let others =
+            ["x.log.007", "x.log.1", "x.log.20260101", "x.log.2025", "x.log.3", "x.log.4.gz", "x.logs.1"];
+        let (dir, names) = rotated(&others, 2, 5);
+        // Numbers that are already in use are skipped.
+        let ours = [("x.log.2", "4"), ("x.log.4", "3")];
+        let mut all: Vec<&str> = others.iter().copied().chain(ours.map(|(name, _)| name)).collect();
+        all.sort_unstable();
+        assert_eq!(names, all);
+        for (name, its) in others.into_iter().map(|name| (name, name)).chain(ours) {
+            assert_eq!(text(&dir, name), its, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_number_used_by_a_directory_is_skipped() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("x.log");
+        std::fs::create_dir(numbered_path(&path, 1)).expect("made");
+        for n in 0..3 {
+            std::fs::write(&path, n.to_string()).expect("written");
+            rotate(&path, 1, DirectoryKind::Shared).expect("rotated");
+        }
+        assert!(numbered_path(&path, 1).is_dir());
+        assert_eq!((text(&dir, "x.log.2"), numbered_path(&path, 3).exists()), ("2".to_owned(), false));
+    }
+
+    #[test]
+    fn a_copy_of_a_rotated_file_is_left_alone() {
+        let (dir, _) = rotated(&[], 3, 2);
+        std::fs::copy(dir.path().join("x.log.1"), dir.path().join("x.log.3")).expect("copied");
+        let path = dir.path().join("x.log");
+        for n in ["a", "b", "c", "d"] {
+            std::fs::write(&path, n).expect("written");
+            rotate(&path, 3, DirectoryKind::Shared).expect("rotated");
+        }
+        assert_eq!(
+            ["x.log.1", "x.log.2", "x.log.3", "x.log.4"].map(|name| text(&dir, name)),
+            ["d", "c", "1", "b"]
+        );
+    }
+
+    #[test]
+    fn rotated_files_without_a_manifest_are_recognized_by_their_sequence() {
+        use std::os::unix::fs::PermissionsExt;
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("x.log");
+        let write = |path: &Path, text: &str, mode: u32| {
+            std::fs::write(path, text).expect("written");
+            std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).expect("its own");
+        };
+        for n in [3, 2, 1] {
+            write(&numbered_path(&path, n), &n.to_string(), 0o640);
+        }
+        write(&numbered_path(&path, 2026), "a year", 0o640);
+        write(&path, "0", 0o640);
+        rotate(&path, 2, DirectoryKind::Shared).expect("rotated");
+        assert_eq!((text(&dir, "x.log.1"), text(&dir, "x.log.2")), ("0".to_owned(), "1".to_owned()));
+        assert!(!numbered_path(&path, 3).exists() && numbered_path(&path, 2026).exists());
+
+        // A file with other permissions, or one that is newer than the log, belongs to an operator.
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("x.log");
+        write(&numbered_path(&path, 1), "mine", 0o644);
+        write(&path, "0", 0o640);
+        rotate(&path, 1, DirectoryKind::Shared).expect("rotated");
+        assert_eq!((text(&dir, "x.log.1"), text(&dir, "x.log.2")), ("mine".to_owned(), "0".to_owned()));
+    }
+}

@@ -1,0 +1,121 @@
+//! Keeps the last lines of a service beyond the life of the daemon: in the event that reports a crash, and across an upgrade.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+
+use super::stream::{Source, Stream};
+use crate::os::clock;
+use crate::record::Line;
+use crate::record::fact::FactLine;
+use crate::sort::StableSort;
+use crate::util::sync::Locked;
+
+/// The number of lines that are stored with a crash.
+pub(in crate::record) const COUNT: usize = 5;
+/// Each stored line is cut to this many characters, because a crash loop must not flood the history.
+const MAX_CHARS: usize = 300;
+/// The name of the event field.
+const FIELD: &str = "last_lines";
+
+impl FactLine {
+    /// Stores the last lines that this event's generation wrote to `stream`. `mask` removes secrets from a line.
+    pub(crate) fn keep_last_lines(&mut self, stream: &Stream, mask: impl Fn(&str) -> String) {
+        // Output that the tree discards must not end up in the history.
+        let sources = stream.sources().filter(|source| !source.sinks.is_empty());
+        let mut lines: Vec<Line> = sources.flat_map(|source| final_lines(source, self.generation)).collect();
+        lines.order_by_key(|line| line.at);
+        lines.drain(..lines.len().saturating_sub(COUNT));
+        for line in &mut lines {
+            line.text = mask(&line.text);
+            if let Some((cut, _)) = line.text.char_indices().nth(MAX_CHARS) {
+                line.text.replace_range(cut.., "...");
+            }
+        }
+        if !lines.is_empty()
+            && let Ok(lines) = serde_json::to_value(lines)
+        {
+            self.fields.insert(FIELD.to_owned(), lines);
+        }
+    }
+
+    /// Returns the lines that were stored with this event.
+    pub(crate) fn last_lines(&self) -> Vec<Line> {
+        let stored = self.fields.get(FIELD).cloned();
+        stored.and_then(|lines| serde_json::from_value(lines).ok()).unwrap_or_default()
+    }
+}
+
+/// Returns the last lines of a generation that has exited. The logger may not have read them yet and the caller must not wait
+/// for it, so the text comes from the segment. The in-memory log supplies the times of the lines that it already has.
+fn final_lines(source: &Source, generation: u64) -> Vec<Line> {
+    let bytes = source.reader.locked().final_bytes(generation);
+    let mut known: Vec<Line> = source.last(4 * COUNT, 0).into_iter().map(|(_, line)| line).collect();
+    known.retain(|line| line.generation == generation);
+    if bytes.is_empty() {
+        return known;
+    }
+    let text = String::from_utf8_lossy(&bytes);
+    let (path, stream) = (source.path.to_string(), source.stream());
+    let unread = Line { seq: 0, at: clock::wall(), path, generation, text: String::new(), stream };
+    let mut lines = Vec::new();
+    for text in text.strip_suffix('\n').unwrap_or(&text).rsplit('\n').take(COUNT) {
+        let found = known.iter().rposition(|line| line.text == text);
+        let line = found.and_then(|at| known.drain(at..).next());
+        lines.push(line.unwrap_or_else(|| Line { text: text.to_owned(), ..unread.clone() }));
+    }
+    lines.reverse();
+    for at in 1..lines.len() {
+        if lines[at].seq == 0 && lines[at - 1].seq > 0 {
+            lines[at].seq = lines[at - 1].seq + 1;
+        }
+        // The caller sorts by time, which must keep the order within one stream.
+        lines[at].at = lines[at].at.max(lines[at - 1].at);
+    }
+    lines
+}
+
+/// The number, time and generation of the last lines of each pipe. The segment keeps only their text.
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
+pub(in crate::record) struct LineTimes(HashMap<String, Vec<(u64, u64, u64)>>);
+
+impl LineTimes {
+    /// The number of bytes that the segment keeps.
+    const BYTES: usize = 4 << 10;
+
+    /// Adds the last lines of a pipe.
+    pub(in crate::record) fn add(&mut self, pipe: &str, source: &Source) {
+        let (mut times, mut bytes) = (Vec::new(), 0);
+        for (_, line) in source.last(Self::BYTES, 0).iter().rev() {
+            if bytes > Self::BYTES {
+                break;
+            }
+            bytes += line.text.len() + 1;
+            times.push((line.seq, line.at, line.generation));
+        }
+        if !times.is_empty() {
+            times.reverse();
+            self.0.insert(pipe.to_owned(), times);
+        }
+    }
+
+    /// Writes the times for the next daemon. If that fails, the next daemon shows the lines without times.
+    pub(in crate::record) fn save(&self, run: &Path) {
+        let _ = serde_json::to_vec(self).map(|bytes| std::fs::write(file(run), bytes));
+    }
+
+    /// Reads and removes what the previous daemon saved. Line numbers may be reused later, so the file is valid only once.
+    pub(in crate::record) fn take(run: &Path) -> LineTimes {
+        let Ok(bytes) = std::fs::read(file(run)) else { return LineTimes::default() };
+        let _ = std::fs::remove_file(file(run));
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    /// Removes and returns the entries of one pipe.
+    pub(in crate::record) fn remove(&mut self, pipe: &str) -> Vec<(u64, u64, u64)> {
+        self.0.remove(pipe).unwrap_or_default()
+    }
+}
+
+fn file(run: &Path) -> PathBuf {
+    run.join("log").join("+times.json")
+}

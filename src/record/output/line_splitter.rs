@@ -1,0 +1,430 @@
+//! Splits the output of one child into lines. This is the logger's side of a stream.
+//!
+//! Individual lines are processed only if a follower, the journal or the console needs them. The ring needs
+//! only the tail of a batch, and a file takes the batch as it is. That keeps a flood of output cheap.
+//!
+//! A line can be lost for four reasons:
+//!
+//! * it exceeds the rate limit;
+//! * a sink is too slow;
+//! * there is no space for the segment;
+//! * there was no space while the keeper was draining the pipe.
+//!
+//! Each loss is counted immediately, and reported in the stream itself at most once a second.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::broadcast;
+use woodward_engine::Time;
+
+use super::rate::TokenBucket;
+use super::stream::{Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, Source, split_lines};
+use crate::os::clock;
+use crate::os::pipe::LogPipe;
+use crate::plan::RateLimit;
+use crate::record::Line;
+use crate::record::destinations::sinks::Sinks;
+use crate::record::files::log_file;
+use crate::util::sync::Locked;
+
+/// How long lines wait for a full sink before they are dropped. The child itself blocks only if its segment
+/// fills up too.
+const FULL_SINK_TIMEOUT: Duration = Duration::from_millis(100);
+/// How many bytes of an unfinished line stay in the segment, so that the next daemon can continue it.
+const MAX_UNFINISHED: u64 = 1 << 20;
+/// How long losses are accumulated before they are reported.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The logger's state for one pipe of a child.
+pub(in crate::record) struct LineSplitter {
+    pub(in crate::record) source: Arc<Source>,
+    sinks: Arc<Sinks>,
+    followers: broadcast::Sender<Arc<Line>>,
+    bucket: Option<Box<TokenBucket>>,
+    origin: OutputOrigin,
+    /// The number of the next line.
+    seq: u64,
+    /// The line that has no newline yet.
+    unfinished: Vec<u8>,
+    /// What happened to the earlier pieces of an overlong line, if one is in progress.
+    long_line: Option<LongLine>,
+    /// Whether a long line has just ended. Other services may be waiting to write to the same file.
+    line_ended: bool,
+    /// The segment position after the last byte processed.
+    position: u64,
+    losses: Losses,
+    /// When the losses must be reported.
+    report_at: Option<Time>,
+    flow: Flow,
+}
+
+/// The state of a line that is longer than [`MAX_LINE`] and is passed on in pieces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LongLine {
+    /// This many bytes have been passed on.
+    Passed(u64),
+    /// The rate limit has dropped the line, so the rest of it is discarded.
+    Dropped,
+}
+
+/// Whether lines are currently passed on to the sinks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Flow {
+    /// Lines are passed on as they arrive.
+    Free,
+    /// A sink is full or busy, so lines stay in the segment until this deadline.
+    Waiting(Time),
+    /// The deadline has passed, so lines are dropped until the sink has space.
+    Dropping,
+}
+
+/// The lines that were lost and not yet reported, by cause.
+#[derive(Clone, Copy, Debug, Default)]
+struct Losses {
+    rate_limited: u64,
+    slow_sink: u64,
+    no_space: u64,
+    /// The number of bytes that the keeper discarded while no daemon was running.
+    keeper_bytes: u64,
+}
+
+/// The result of [`LineSplitter::poll`].
+#[derive(Clone, Copy, Debug)]
+pub(in crate::record) enum PollResult {
+    /// There was no new output.
+    Idle,
+    /// Some output was processed, and there may be more. The amount is a fraction of the pipe's capacity.
+    Progress(f32),
+    /// Output is waiting for a sink; see [`LineSplitter::next_deadline`].
+    Blocked,
+}
+
+impl LineSplitter {
+    pub(in crate::record) fn new(
+        source: Arc<Source>,
+        sinks: Arc<Sinks>,
+        followers: broadcast::Sender<Arc<Line>>,
+        rate: Option<RateLimit>,
+    ) -> LineSplitter {
+        // Line numbers continue across daemon restarts.
+        let seq = source.reader.locked().pipe.first_line();
+        let bucket = rate.map(|limit| Box::new(TokenBucket::new(limit, clock::now())));
+        LineSplitter {
+            source,
+            sinks,
+            followers,
+            bucket,
+            origin: OutputOrigin::default(),
+            seq,
+            unfinished: Vec::new(),
+            long_line: None,
+            line_ended: false,
+            position: 0,
+            losses: Losses::default(),
+            report_at: None,
+            flow: Flow::Free,
+        }
+    }
+
+    /// Moves one chunk of output along: from the pipe into the segment, and from there as lines to the sinks.
+    pub(in crate::record) fn poll(&mut self) -> PollResult {
+        let source = self.source.clone();
+        let mut intake = source.reader.locked();
+        let moved = match intake.pipe.pump() {
+            Ok(moved) if moved > 0 || !intake.pipe.is_full().unwrap_or(false) => moved,
+            _ => {
+                let generation = intake.write_origin().generation;
+                self.free_space(&mut intake.pipe, generation)
+            }
+        };
+        let fill = intake.pipe.fill(moved);
+        if intake.read_origin() != self.origin {
+            let turn = intake.read_origin();
+            drop(intake);
+            self.switch_origin(turn);
+            return PollResult::Progress(fill);
+        }
+        if self.has_to_wait() {
+            return if moved > 0 { PollResult::Progress(fill) } else { PollResult::Blocked };
+        }
+        let mut bytes = std::mem::take(&mut self.unfinished);
+        let mut before = bytes.len();
+        let piece = intake.read(&mut bytes);
+        let fill = fill.max(intake.pipe.fill(bytes.len() - before));
+        drop(intake);
+        let Some(piece) = piece.ok().filter(|piece| piece.len > 0 || !piece.marks.is_empty()) else {
+            self.unfinished = bytes;
+            return if moved > 0 { PollResult::Progress(fill) } else { PollResult::Idle };
+        };
+        let start = piece.position - piece.len as u64;
+        let mut done = 0;
+        for (place, turn) in &piece.marks {
+            let rest = bytes.split_off(before + place - done);
+            self.process_bytes(bytes, start + *place as u64);
+            self.switch_origin(*turn);
+            (bytes, done, before) = (rest, *place, 0);
+        }
+        self.process_bytes(bytes, piece.position);
+        source.reader.locked().pending = !self.unfinished.is_empty() || self.report_at.is_some();
+        PollResult::Progress(fill)
+    }
+
+    /// Accounts for the output that the keeper had to discard.
+    pub(in crate::record) fn collect_keeper_losses(&mut self) {
+        let bytes = self.source.reader.locked().pipe.take_missed();
+        if bytes > 0 {
+            // The number of lines is unknown, so count one.
+            self.losses.keeper_bytes += bytes;
+            self.source.count_dropped(1);
+            self.schedule_report();
+        }
+    }
+
+    /// Returns the time by which this splitter must be polled again.
+    pub(in crate::record) fn next_deadline(&self) -> Option<Time> {
+        match self.flow {
+            Flow::Waiting(until) => Some(self.report_at.map_or(until, |say| say.min(until))),
+            Flow::Free | Flow::Dropping => self.report_at,
+        }
+    }
+
+    /// Returns whether lines are waiting for a full sink, as opposed to another service's long line.
+    pub(in crate::record) fn waits_for_sink(&self) -> bool {
+        matches!(self.flow, Flow::Waiting(_)) && self.source.may_write()
+    }
+
+    /// Returns whether a long line has ended since the last call.
+    pub(in crate::record) fn take_line_ended(&mut self) -> bool {
+        std::mem::take(&mut self.line_ended)
+    }
+
+    /// Reports the losses if the report is due.
+    pub(in crate::record) fn report_losses_if_due(&mut self, now: Time) {
+        if self.report_at.is_some_and(|at| at <= now) {
+            self.report_at = Some(now + REPORT_INTERVAL);
+            self.report_losses();
+        }
+    }
+
+    fn has_to_wait(&mut self) -> bool {
+        let patience = match self.sinks.have_space(&self.source.sinks) {
+            false => Some(FULL_SINK_TIMEOUT),
+            true if !self.source.may_write() => Some(log_file::LONG_LINE_TIMEOUT),
+            true => None,
+        };
+        self.flow = match (self.flow, patience) {
+            (_, None) => Flow::Free,
+            (Flow::Free, Some(patience)) => Flow::Waiting(clock::now() + patience),
+            (Flow::Waiting(until), _) if clock::now() < until => Flow::Waiting(until),
+            (Flow::Waiting(_) | Flow::Dropping, _) => Flow::Dropping,
+        };
+        matches!(self.flow, Flow::Waiting(_))
+    }
+
+    /// Writes a notice about lost lines into the stream. It is postponed if the notice would be lost too.
+    pub(in crate::record) fn report_losses(&mut self) {
+        // Do not interrupt a long line.
+        if self.report_at.is_none() || self.long_line.is_some() || !self.sinks.have_space(&self.source.sinks)
+        {
+            return;
+        }
+        self.report_at = None;
+        let missed = std::mem::take(&mut self.losses);
+        if missed.keeper_bytes > 0 {
+            let text = format!(
+                "woodward: {} bytes dropped: the log buffer was full while the daemon was down\n",
+                missed.keeper_bytes
+            );
+            self.emit_notice(text);
+        }
+        for (lines, why) in [
+            (missed.rate_limited, " by log_rate_limit"),
+            (missed.slow_sink, ": the log destination is too slow"),
+            (missed.no_space, ": no space left in the run directory"),
+        ] {
+            if lines > 0 {
+                let some = if lines == 1 { "line" } else { "lines" };
+                self.emit_notice(format!("woodward: {lines} {some} dropped{why}\n"));
+            }
+        }
+    }
+
+    /// Frees space when the segment or the run directory is full, and returns the number of bytes taken from
+    /// the FIFO.
+    ///
+    /// First, everything that was read is marked as consumed. If that is not enough, the contents of the
+    /// FIFO, which `generation` wrote, are discarded.
+    fn free_space(&mut self, pipe: &mut LogPipe, generation: u64) -> usize {
+        let read = pipe.position().saturating_sub(self.unfinished.len() as u64);
+        let _ = pipe.consumed(read, self.seq);
+        if let Ok(moved) = pipe.pump()
+            && (moved > 0 || !pipe.is_full().unwrap_or(false))
+        {
+            return moved;
+        }
+        // Read the rest of the segment before discarding anything.
+        if pipe.unread().unwrap_or(0) > 0 {
+            return 0;
+        }
+        // A `ready.log` probe must still see its line, even though the line is discarded.
+        let thrown =
+            pipe.discard_with(|bytes| self.source.notify_waiters(generation, bytes)).unwrap_or_default();
+        if thrown.bytes > 0 {
+            self.count_loss(|missed| &mut missed.no_space, thrown.lines.max(1));
+        }
+        usize::try_from(thrown.bytes).unwrap_or(usize::MAX)
+    }
+
+    /// Finishes the current generation's output and attributes further output to `turn`.
+    fn switch_origin(&mut self, turn: OutputOrigin) {
+        self.finish_line();
+        self.report_losses();
+        self.origin = turn;
+    }
+
+    /// Processes bytes of one generation. `position` is the segment position after them.
+    fn process_bytes(&mut self, mut bytes: Vec<u8>, position: u64) {
+        self.position = position;
+        match memchr::memrchr(b'\n', &bytes) {
+            Some(last) => {
+                self.unfinished = bytes.split_off(last + 1);
+                self.emit_rate_limited(bytes, position - self.unfinished.len() as u64);
+            }
+            None => self.unfinished = bytes,
+        }
+        if self.unfinished.len() > MAX_LINE + CONTINUATION_MARK.len() {
+            // Hold back at least one byte, so that the last piece of the line is not empty.
+            let pieces = (self.unfinished.len() - 1) / MAX_LINE * MAX_LINE;
+            let rest = self.unfinished.split_off(pieces);
+            let bytes = std::mem::replace(&mut self.unfinished, rest);
+            let held = matches!(self.long_line, Some(LongLine::Passed(passed)) if passed > MAX_UNFINISHED);
+            self.emit_rate_limited(bytes, if held { position - self.unfinished.len() as u64 } else { 0 });
+        }
+        self.source.notify_waiters(self.origin.generation, &self.unfinished);
+        let mut ring = self.source.ring.locked();
+        ring.set_read_time(clock::lasting());
+        ring.set_unfinished(self.seq, clock::wall(), self.origin.generation, &self.unfinished);
+    }
+
+    /// Terminates the unfinished line and passes it on.
+    fn finish_line(&mut self) {
+        if self.unfinished.is_empty() {
+            return;
+        }
+        let mut bytes = std::mem::take(&mut self.unfinished);
+        bytes.push(b'\n');
+        self.emit_rate_limited(bytes, self.position);
+        self.source.ring.locked().set_unfinished(0, 0, 0, &[]);
+    }
+
+    /// Applies the rate limit to whole lines, or to a piece of a long line, and passes on what remains.
+    fn emit_rate_limited(&mut self, mut bytes: Vec<u8>, position: u64) {
+        self.source.notify_waiters(self.origin.generation, &bytes);
+        let piece = !bytes.ends_with(b"\n");
+        let long = self.long_line.take();
+        if long == Some(LongLine::Dropped) {
+            let end = memchr::memchr(b'\n', &bytes).map_or(bytes.len(), |newline| newline + 1);
+            bytes.drain(..end);
+            if piece {
+                self.long_line = long;
+                return;
+            }
+        }
+        let mut lines = memchr::memchr_iter(b'\n', &bytes).count();
+        let mut dropped = 0;
+        if let Some(bucket) = &mut self.bucket {
+            // A line counts against the limit when it begins.
+            let begun = usize::from(matches!(long, Some(LongLine::Passed(_))));
+            let wanted = lines + usize::from(piece) - begun;
+            let given = bucket.take(wanted, clock::now());
+            if piece && given < wanted {
+                self.long_line = Some(LongLine::Dropped);
+                self.count_loss(|missed| &mut missed.rate_limited, 1);
+                return self.emit_batch(Vec::new(), 0, 0, 1, 0);
+            }
+            let given = given + begun;
+            if given < lines {
+                let end = match given {
+                    0 => 0,
+                    n => memchr::memchr_iter(b'\n', &bytes).nth(n - 1).map_or(0, |newline| newline + 1),
+                };
+                bytes.truncate(end);
+                dropped = (lines - given) as u64;
+                self.count_loss(|missed| &mut missed.rate_limited, dropped);
+                lines = given;
+            }
+        }
+        let offset = if let Some(LongLine::Passed(offset)) = long { offset } else { 0 };
+        if piece {
+            self.long_line = Some(LongLine::Passed(offset + bytes.len() as u64));
+        }
+        if piece || long.is_some() {
+            self.source.set_line_open(piece);
+            self.line_ended = !piece;
+        }
+        self.emit_batch(bytes, offset, lines as u64, dropped, position);
+    }
+
+    /// Passes on one line of woodward's own.
+    fn emit_notice(&mut self, line: String) {
+        let mut batch = self.next_batch(line.into_bytes(), 0, 1, 0, 0);
+        batch.is_notice = true;
+        self.send(batch);
+    }
+
+    /// Passes on output of the child. `dropped` lines follow the batch, which leaves a gap in the line numbers.
+    fn emit_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) {
+        let batch = self.next_batch(bytes, offset, lines, dropped, position);
+        self.send(batch);
+    }
+
+    /// Numbers the lines of a new batch.
+    fn next_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) -> Batch {
+        let (at, seq, origin) = (clock::wall(), self.seq, self.origin);
+        let next_seq = seq + lines + dropped;
+        self.seq = next_seq;
+        let source = self.source.clone();
+        let _ = source.first_line.compare_exchange(0, at, Ordering::Relaxed, Ordering::Relaxed);
+        Batch { source, bytes, offset, lines, seq, next_seq, at, origin, position, is_notice: false }
+    }
+
+    /// Passes a batch to the ring, the followers and the sinks.
+    fn send(&mut self, batch: Batch) {
+        let Batch { lines, seq, at, origin, .. } = batch;
+        {
+            let mut ring = self.source.ring.locked();
+            ring.set_read_time(clock::lasting());
+            let worth = ring.fitting_tail(&batch.bytes);
+            let skipped = lines - memchr::memchr_iter(b'\n', worth).count() as u64;
+            split_lines(worth, seq + skipped, true, &mut |seq, text| {
+                ring.push(seq, at, origin.generation, text)
+            });
+        }
+        if self.followers.receiver_count() > 0 {
+            batch.for_each_line(|seq, text| {
+                let text = String::from_utf8_lossy(text).into_owned();
+                let path = self.source.path.to_string();
+                let stream = self.source.stream();
+                let line = Line { seq, at, path, generation: origin.generation, text, stream };
+                // A send error only means that the last follower has left.
+                let _ = self.followers.send(Arc::new(line));
+            });
+        }
+        let lost = self.sinks.send_lines(batch);
+        if lost > 0 {
+            self.count_loss(|missed| &mut missed.slow_sink, lost);
+        }
+    }
+
+    fn count_loss(&mut self, which: impl FnOnce(&mut Losses) -> &mut u64, lines: u64) {
+        *which(&mut self.losses) += lines;
+        self.source.count_dropped(lines);
+        self.schedule_report();
+    }
+
+    fn schedule_report(&mut self) {
+        self.report_at.get_or_insert_with(|| clock::now() + REPORT_INTERVAL);
+    }
+}

@@ -1,0 +1,11 @@
+//! Reads the output of services and splits it into lines.
+
+pub(super) mod last_lines;
+pub(super) mod line_splitter;
+pub(super) mod logger;
+pub(super) mod pacing;
+pub(super) mod rate;
+pub(super) mod raw_lines;
+pub(super) mod ring;
+pub(crate) mod stores;
+pub(super) mod stream;

@@ -1,0 +1,196 @@
+//! Forks woodward into the background, and waits in the foreground until all services are up.
+
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
+
+use super::is_up::{self, UpCheck};
+use crate::control::client::Client;
+use crate::control::cluster::sheet::Sheet;
+use crate::control::message::Up;
+use crate::control::places::Places;
+use crate::control::target::Target;
+use crate::os::detach::detach;
+use crate::record::console::LOG;
+use crate::record::format::{from_rfc3339, is_within, printable};
+use crate::ui::wait::{Timeout, WaitMonitor};
+use crate::util::report::{self, Code, Failure};
+
+/// How long everything must stay up before the start counts as successful.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// The number of log lines shown if woodward has already exited.
+const MAX_LOG_LINES: usize = 20;
+/// A timeout so long that it never expires.
+const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 86_400);
+
+/// Forks. Returns `None` in the background process, which goes on to run woodward. In the foreground process,
+/// waits for the start and returns the exit code.
+pub(crate) fn fork_and_wait(places: &Places, timeout: &Timeout) -> Result<Option<ExitCode>, Failure> {
+    let cannot = |path: &Path, error: std::io::Error| {
+        Failure::new(Code::NotPermitted, format!("cannot run in the background: {}: {error}", path.display()))
+    };
+    let (path, log) = open_log(places).map_err(|(path, error)| cannot(&path, error))?;
+    let before = log.metadata().map_or(0, |meta| meta.len());
+    let Some(pid) = detach(&log).map_err(|error| cannot(&path, error))? else { return Ok(None) };
+    woodward_keeper::first::unblock();
+    // Threads may only be started after the fork.
+    let wait = WaitMonitor::start("bring everything up", timeout);
+    wait.waiting_for_paths(&places.socket, Vec::new());
+    let outcome = wait_and_report(Pid::from_raw(pid), places, &path, before);
+    drop(wait);
+    Ok(Some(report::end(outcome)))
+}
+
+/// Opens the log file of a background woodward. It is in the history directory or, if that fails, in the run
+/// state directory.
+pub(crate) fn open_log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std::io::Error)> {
+    let open = |directory: &PathBuf| {
+        let path = directory.join(LOG);
+        match File::options().create(true).append(true).mode(0o640).open(&path) {
+            Ok(log) => Ok((path, log)),
+            Err(error) => Err((path, error)),
+        }
+    };
+    let beside = places.history.as_ref().and_then(|history| open(history).ok());
+    beside.map_or_else(|| open(&places.run), Ok)
+}
+
+/// Waits until everything at and below `path` has been up for `settle`, or will not come up.
+///
+/// `end` returns woodward's exit code once it has exited. That code is then returned as the outer `Err`.
+pub(crate) fn wait_until_up(
+    path: Option<&str>,
+    target: &Target,
+    settle: Duration,
+    mut end: impl FnMut() -> Option<i32>,
+) -> Result<Result<UpCheck, Failure>, i32> {
+    loop {
+        let mut ended = None;
+        let found = is_up::wait(path, NO_TIMEOUT, target, || {
+            ended = end();
+            ended.is_some()
+        });
+        // A service without a readiness probe is up as soon as it is executed, but may exit right away.
+        Client::pause(settle);
+        if let Some(code) = ended.or_else(&mut end) {
+            return Err(code);
+        }
+        let still = || {
+            settle.is_zero()
+                || is_up::wait(path, Duration::ZERO, target, || false).is_ok_and(|found| found.up.up)
+        };
+        if !found.as_ref().is_ok_and(|found| found.up.up) || still() {
+            return Ok(found);
+        }
+    }
+}
+
+/// Waits until everything is up, something will not come up, or woodward has exited, and reports the result.
+fn wait_and_report(pid: Pid, places: &Places, log: &Path, before: u64) -> Result<Code, Failure> {
+    let target = Target::at(places.socket.clone());
+    let runs = format!("woodward is running in the background, pid {pid}; its log is {}\n", log.display());
+    let found = loop {
+        // Nothing comes up on a standby node, so that ends the wait too. The Pacemaker agent must not do this.
+        let mut standby = None;
+        let waited = wait_until_up(None, &target, SETTLE_TIME, || {
+            try_exit_code(pid).or_else(|| {
+                standby = describe_standby(&target);
+                standby.as_ref().map(|_| 0)
+            })
+        });
+        if let Some(standby) = standby {
+            report::print(&format!("{}; {runs}", printable(&standby)));
+            return Ok(Code::Done);
+        }
+        match waited {
+            // The daemon is gone but the keeper is not. Either a new daemon starts, or woodward is about to
+            // exit, which gives a better error.
+            Ok(Err(failure)) if failure.code == Code::NoDaemon => {}
+            Ok(found) => break found?,
+            Err(code) => return report_early_exit(code, log, before),
+        }
+    };
+    match found.failure() {
+        None => {
+            report::print(&format!("everything is up; {runs}"));
+            Ok(Code::Done)
+        }
+        Some(failure) => {
+            report::print(&runs);
+            Err(failure)
+        }
+    }
+}
+
+/// Returns where the failover groups run if this node has joined its cluster, and everything that is not up here is in a
+/// group that is up on another node.
+fn describe_standby(target: &Target) -> Option<String> {
+    let client = target.client().ok()?;
+    let endpoint = client.endpoints().first()?;
+    let sheet: Sheet =
+        client.get(endpoint, "/v1/cluster").ok().filter(|sheet: &Sheet| sheet.term.is_some())?;
+    let Up { missing, .. } = client.get::<Up>(endpoint, "/v1/up").ok()?;
+    let mut places = std::collections::BTreeSet::new();
+    for path in &missing {
+        let part = sheet.groups.iter().find(|part| is_within(path, &part.group) && sheet.is_up(part))?;
+        let node = part.node.as_ref().filter(|node| **node != sheet.node)?;
+        places.insert(format!("{} runs on {node}", part.group));
+    }
+    let places: Vec<String> = places.into_iter().collect();
+    (!places.is_empty()).then(|| format!("this node is a standby: {}", places.join(", ")))
+}
+
+/// Handles an early exit of woodward: prints the last lines that it logged after offset `before`, and passes
+/// on its exit code.
+fn report_early_exit(code: i32, log: &Path, before: u64) -> Result<Code, Failure> {
+    let output = std::fs::read(log).unwrap_or_default();
+    let output =
+        String::from_utf8_lossy(output.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default());
+    let lines: Vec<&str> = output.lines().collect();
+    if lines.len() > MAX_LOG_LINES {
+        report::print_stderr(format_args!("... ({})", log.display()));
+    }
+    lines[lines.len().saturating_sub(MAX_LOG_LINES)..]
+        .iter()
+        .for_each(|line| report::print_stderr(without_timestamp(line)));
+    if code != 0 {
+        // All of woodward's output ends with a newline, so a missing one suggests lost output, as on a full
+        // disk. Block SIGXFSZ so that reaching `ulimit -f` gives an error instead of killing this process.
+        let _ = SigSet::from(Signal::SIGXFSZ).thread_block();
+        if !output.ends_with('\n')
+            && let Err(error) =
+                File::options().append(true).open(log).and_then(|mut log| log.write_all(b"\n"))
+        {
+            let message = format!("cannot write {}: {error}; woodward's output was lost", log.display());
+            Failure::new(Code::Failed, message)
+                .hint("free some disk space, or use woodward run without -d")
+                .report();
+        }
+        std::process::exit(code);
+    }
+    report::print("everything is done, and woodward has exited\n");
+    Ok(Code::Done)
+}
+
+/// Removes the timestamp from a line of the log. It adds nothing to a line that was written a moment ago.
+fn without_timestamp(line: &str) -> &str {
+    line.split_once(' ').filter(|(first, _)| from_rfc3339(first).is_some()).map_or(line, |(_, rest)| rest)
+}
+
+/// Returns the exit code of the child process, or `None` if it is still running.
+fn try_exit_code(pid: Pid) -> Option<i32> {
+    match waitpid(pid, Some(WaitPidFlag::WNOHANG)) {
+        Ok(WaitStatus::Exited(_, code)) => Some(code),
+        Ok(WaitStatus::Signaled(_, signal, _)) => Some(128 + signal as i32),
+        Ok(_) | Err(Errno::EINTR) => None,
+        Err(_) => Some(1),
+    }
+}

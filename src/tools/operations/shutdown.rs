@@ -1,0 +1,185 @@
+//! Stops all services, then woodward itself and its systemd unit.
+
+#![allow(clippy::disallowed_methods, reason = "a foreground command runs systemctl; it is not a service")]
+
+use std::process::Command;
+use std::time::Duration;
+
+use hyper::Method;
+use nix::unistd::geteuid;
+
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::message::{Problem, Step};
+use crate::control::target::invalid_response;
+use crate::daemon::existing::keeper_of;
+use crate::os::clock;
+use crate::runtime::own_unit::{TIMEOUT, Unit, UnitState};
+use crate::ui::progress::ProgressPrinter;
+use crate::ui::style::Style;
+use crate::ui::wait::{self, WaitMonitor};
+use crate::util::report::{Code, Failure};
+
+/// The time between two checks of whether woodward has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long to wait for the keeper to exit after the daemon. If the daemon exited on purpose, the keeper
+/// follows immediately.
+const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How one shutdown is requested and reported.
+#[derive(Default)]
+pub(crate) struct Request<'a> {
+    pub(crate) message: Option<&'a str>,
+    pub(crate) no_wait: bool,
+    pub(crate) json: bool,
+}
+
+impl Request<'_> {
+    /// Prints `text`, unless the output is JSON.
+    fn print(&self, text: &str) {
+        if !self.json {
+            wait::print(text);
+        }
+    }
+}
+
+/// Shuts down one daemon, and waits for woodward to exit unless `no_wait` is set.
+pub(crate) fn shut_down_daemon(client: &Client, endpoint: &Endpoint, no_wait: bool) -> Result<(), Failure> {
+    shut_down_with_progress(client, endpoint, &Request { no_wait, ..Request::default() }, None)
+}
+
+/// Like [`shut_down_daemon`], and also keeps `wait` informed of what the shutdown is waiting for.
+pub(crate) fn shut_down_with_progress(
+    client: &Client,
+    endpoint: &Endpoint,
+    request: &Request<'_>,
+    wait: Option<&WaitMonitor>,
+) -> Result<(), Failure> {
+    let no_wait = request.no_wait;
+    let trees = endpoint.daemon.trees.join(", ");
+    let daemon = i32::try_from(endpoint.daemon.pid).unwrap_or(0);
+    let (keeper, unit) = (keeper_of(daemon), restarting_unit(daemon));
+    let started = clock::started(keeper);
+    let mut printer = ProgressPrinter::new("shutdown", &trees, true, Style::for_stdout());
+    let query = request.message.map(|text| format!("?text={}", encode(text))).unwrap_or_default();
+    let question = vec![(endpoint, format!("/v1/shutdown{query}"))];
+    let mut begun = false;
+    wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
+    let told = client.stream(&Method::POST, question, |text| {
+        begun = true;
+        let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+        if no_wait {
+            // The shutdown has begun, so abort the stream instead of waiting for the rest.
+            return Err(Problem::new(0, ""));
+        }
+        wait::print(&if request.json { format!("{text}\n") } else { printer.step(&step, clock::wall()) });
+        Ok(())
+    });
+    if no_wait && begun {
+        request.print(&format!("{trees}: shutdown requested; not waiting for the result\n"));
+        return Ok(());
+    }
+    wait::print(&printer.close_line());
+    wait.inspect(|wait| wait.waiting_for(format!("woodward to exit (pid {keeper})")));
+    // The stream may break off when the daemon exits. An error before the first message is a refusal, unless
+    // woodward has exited because there was nothing to stop.
+    if let (Err(problem), false) = (told, begun)
+        && !(problem.code == Code::TryAgain.number() && keeper_exits_soon(keeper, started))
+    {
+        let failure = Failure::from(problem);
+        let Some((unit, _)) = unit.filter(|_| failure.code == Code::NotPermitted && geteuid().is_root())
+        else {
+            return Err(failure);
+        };
+        // The daemon is not permitted to stop its unit, but this process runs as root and is.
+        systemctl(unit.systemctl_args(&["stop"])).map_err(|why| {
+            Failure::new(Code::Failed, format!("cannot stop {unit}: {why}")).hint(unit.command("stop"))
+        })?;
+        request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
+        return Ok(());
+    }
+    while is_running(keeper, started) {
+        Client::pause(POLL_INTERVAL);
+    }
+    request.print(&format!("{trees}: stopped; woodward has exited\n"));
+    let Some((unit, restarts)) = unit else { return Ok(()) };
+    wait.inspect(|wait| wait.waiting_for(format!("systemd to stop {unit}")));
+    wait_for_unit_stop(&unit, restarts, request)
+}
+
+/// Returns whether the keeper exits within a short time. It keeps running if only the daemon has died.
+fn keeper_exits_soon(keeper: i32, started: u64) -> bool {
+    let until = clock::now() + KEEPER_EXIT_TIMEOUT;
+    while is_running(keeper, started) && clock::now() < until {
+        Client::pause(POLL_INTERVAL);
+    }
+    !is_running(keeper, started)
+}
+
+/// Returns the unit that systemd would restart when this daemon's keeper exits, and its restart count so far.
+fn restarting_unit(daemon: i32) -> Option<(Unit, u64)> {
+    // Use the parent PID directly, because not every user may check that the parent runs the same program.
+    let keeper = proc_stat(daemon).split(' ').nth(1)?.parse().ok()?;
+    let unit = Unit::containing(keeper)?;
+    let state = UnitState::parse(&systemctl(unit.show_command()).ok()?);
+    state.could_restart(keeper).then_some((unit, state.restarts))
+}
+
+/// Waits until systemd has finished stopping the unit, and stops it if systemd has restarted it.
+fn wait_for_unit_stop(unit: &Unit, restarts: u64, request: &Request<'_>) -> Result<(), Failure> {
+    let mut state = UnitState::default();
+    while let Ok(answer) = systemctl(unit.show_command()) {
+        state = UnitState::parse(&answer);
+        if !state.is_stopping() {
+            break;
+        }
+        Client::pause(POLL_INTERVAL);
+    }
+    if state.is_restarted(restarts) {
+        // A daemon from the first release does not ask systemd to stop its unit.
+        systemctl(unit.systemctl_args(&["stop"])).map_err(|why| {
+            let message = format!("cannot stop {unit}, which systemd has restarted: {why}");
+            Failure::new(Code::Failed, message).hint(unit.command("stop"))
+        })?;
+    } else if !state.is_down() {
+        // The unit was started again in the meantime.
+        return Ok(());
+    }
+    request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
+    Ok(())
+}
+
+/// Runs a `systemctl` command. Returns its standard output, or its standard error if it fails.
+fn systemctl(command: Vec<String>) -> Result<String, String> {
+    let [program, words @ ..] = &command[..] else { return Err("no command".to_owned()) };
+    // Set a timeout so that a hung systemd does not block the command forever.
+    let mut command = Command::new(program);
+    command.args(words).env("SYSTEMD_BUS_TIMEOUT", TIMEOUT.as_secs().to_string());
+    let output = command.output().map_err(|error| format!("{program}: {error}"))?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+/// Returns whether the process is still running. A zombie does not count, and neither does a process that
+/// reused the PID, which has a different start time than `started`.
+fn is_running(pid: i32, started: u64) -> bool {
+    let stat = proc_stat(pid);
+    !stat.is_empty() && !stat.starts_with(['Z', 'X']) && clock::started(pid) == started
+}
+
+/// Returns `/proc/PID/stat` from the state field on, or an empty string if the process is gone.
+fn proc_stat(pid: i32) -> String {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat.rsplit_once(") ").map(|(_, rest)| rest.to_owned()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reused_pid_does_not_count_as_running() {
+        let own = i32::try_from(std::process::id()).expect("a number");
+        let started = clock::started(own);
+        assert!(is_running(own, started) && !is_running(own, started - 1));
+    }
+}

@@ -1,0 +1,236 @@
+//! The simulator, which runs the engine on a tree file with a virtual clock, without starting any process.
+
+mod fault;
+mod world;
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use serde_json::json;
+use woodward_engine::Time;
+use woodward_engine::effect::TreeEnd;
+use woodward_engine::view::State;
+
+use crate::control::message::Step;
+use crate::control::resolve;
+use crate::plan::Plan;
+use crate::record::fact::FactLine;
+use crate::record::format;
+use crate::record::kinds::FactKind;
+use crate::ui::style::{WIDTH, blanks, width, wrap};
+use crate::util::report::Failure;
+pub(crate) use fault::Fault;
+use fault::FaultKind;
+use world::World;
+
+/// Replaces the fault's path with the full path of the service that it names.
+pub(crate) fn resolve_fault_path(plan: &Plan, fault: Fault) -> Result<Fault, Failure> {
+    let paths = || plan.workers.iter().map(|worker| worker.path.as_str());
+    match resolve::candidates(&fault.path, paths())[..] {
+        [path] => Ok(Fault { path: path.to_owned(), ..fault }),
+        [] => {
+            let failure =
+                Failure::usage(format!("cannot simulate {}: the tree has no such service", fault.path));
+            let near = resolve::nearest(&fault.path, paths());
+            Err(near.map(|near| failure.clone().hint(format!("did you mean {near}?"))).unwrap_or(failure))
+        }
+        ref found => Err(Failure::usage(format!(
+            "cannot simulate {}: the name matches several services: {}",
+            fault.path,
+            found.join(", ")
+        ))
+        .hint("use a longer path")),
+    }
+}
+
+/// Runs the simulation and returns its output.
+pub(crate) fn run_simulation(plan: &Plan, faults: Vec<Fault>, json: bool) -> String {
+    let mut telling = Transcript { plan, json, text: String::new(), lines: 0 };
+    let mut world = World::new(plan);
+    let stops = faults.is_empty() || faults.iter().any(|fault| fault.reason == FaultKind::HangsInStop);
+    let mut rests = true;
+    let (before, later): (Vec<Fault>, Vec<Fault>) = faults
+        .into_iter()
+        .partition(|fault| fault.reason.affects_start() && fault.at == Some(Duration::ZERO));
+    for fault in before {
+        world.inject(&fault);
+    }
+    world.start();
+    if later.first().is_some_and(|fault| fault.at.is_none()) {
+        rests &= world.run_until_settled(None);
+        world.facts.clear();
+        telling.write_up_count(&world);
+    }
+    for fault in later {
+        let at = match fault.at {
+            Some(at) => Time(0) + at,
+            None => {
+                rests &= world.run_until_settled(None);
+                world.now + PAUSE
+            }
+        };
+        world.run_until_settled(Some(at));
+        telling.write_events(&mut world);
+        if world.ended.is_some() || !rests {
+            break;
+        }
+        world.now = world.now.max(at);
+        if !world.inject(&fault) {
+            telling.write_line(world.now, &fault.path, "is not running; the fault is skipped");
+        }
+        telling.write_events(&mut world);
+    }
+    rests &= world.run_until_settled(None);
+    telling.write_events(&mut world);
+    if stops && rests && world.ended.is_none() {
+        telling.write_up_count(&world);
+        world.now = world.now + PAUSE;
+        world.stop();
+        rests &= world.run_until_settled(None);
+        telling.write_events(&mut world);
+    }
+    telling.write_outcome(&world, rests, stops);
+    telling.text
+}
+
+/// The virtual time between the tree settling and the next fault or stop.
+const PAUSE: Duration = Duration::from_secs(10);
+
+struct Transcript<'p> {
+    plan: &'p Plan,
+    json: bool,
+    text: String,
+    lines: usize,
+}
+
+/// The maximum number of lines printed, which matters for a tree that never settles.
+const MAX_LINES: usize = 400;
+
+impl Transcript<'_> {
+    fn write_events(&mut self, world: &mut World<'_>) {
+        for fact in std::mem::take(&mut world.facts).iter().filter(|fact| is_shown(fact)) {
+            if self.json {
+                let _ = writeln!(self.text, "{}", json!(Step::Fact(fact.clone())));
+            } else {
+                self.write_line(Time(fact.at), &fact.path, &fact.text);
+            }
+        }
+    }
+
+    /// Writes one line with the time, the child's name and the text.
+    fn write_line(&mut self, at: Time, path: &str, what: &str) {
+        if self.json {
+            let _ =
+                writeln!(self.text, "{}", json!({"what": "note", "at": at.0, "path": path, "text": what}));
+            return;
+        }
+        self.lines += 1;
+        if self.lines == MAX_LINES {
+            self.text += "            (further events omitted)\n";
+        }
+        if self.lines >= MAX_LINES {
+            return;
+        }
+        let longest = self.paths().map(|path| width(self.short_name(path))).max().unwrap_or(0).clamp(8, 28);
+        let name = self.short_name(path);
+        let front = format!(
+            "{:>10}  {name}{}  ",
+            format_virtual_time(at),
+            blanks(longest.saturating_sub(width(name)))
+        );
+        let lines = wrap(what, WIDTH.saturating_sub(width(&front)).max(20));
+        for (n, line) in lines.iter().enumerate() {
+            let front = if n == 0 { front.clone() } else { blanks(width(&front)) };
+            let _ = writeln!(self.text, "{front}{line}");
+        }
+    }
+
+    fn paths(&self) -> impl Iterator<Item = &str> {
+        let supervisors = self.plan.supervisors.iter().map(|supervisor| supervisor.path.as_str());
+        self.plan.workers.iter().map(|worker| worker.path.as_str()).chain(supervisors)
+    }
+
+    /// Returns the child's ID if it is unique, and otherwise its path below the root.
+    fn short_name<'a>(&self, path: &'a str) -> &'a str {
+        let id = format::leaf(path);
+        match self.paths().filter(|other| format::leaf(other) == id).nth(1) {
+            None => id,
+            Some(_) => path.split_once('/').map_or(path, |(_, below)| below),
+        }
+    }
+
+    /// Writes how many services are up.
+    fn write_up_count(&mut self, world: &World<'_>) {
+        let (up, others) = world.service_states();
+        self.write_line(world.now, &self.plan.tree.id, &format!("{up} of {} up", up + others.len()));
+    }
+
+    fn write_outcome(&mut self, world: &World<'_>, rests: bool, stopped: bool) {
+        let (up, others) = world.service_states();
+        let all = up + others.len();
+        if self.json {
+            let ended = world.ended.as_ref().map(|ended| match ended {
+                TreeEnd::Stopped => "stopped",
+                TreeEnd::Shutdown => "shutdown",
+                TreeEnd::GaveUp => "gave_up",
+                TreeEnd::Failover => "failover",
+                TreeEnd::Reboot => "reboot",
+                TreeEnd::Essential(_) => "essential",
+            });
+            let state = |state: &State| format!("{state:?}").to_lowercase();
+            let not_up: Vec<_> =
+                others.iter().map(|(path, is)| json!({"path": path, "state": state(is)})).collect();
+            let outcome =
+                json!({"what": "outcome", "ended": ended, "settled": rests, "up": up, "not_up": not_up});
+            let _ = writeln!(self.text, "{outcome}");
+            return;
+        }
+        let text = match world.ended {
+            Some(TreeEnd::Stopped) if stopped => return,
+            Some(TreeEnd::Stopped) => "the tree has stopped".to_owned(),
+            Some(TreeEnd::Shutdown) => "the tree has shut itself down".to_owned(),
+            Some(TreeEnd::GaveUp) => "the tree gave up; nothing is left running".to_owned(),
+            Some(TreeEnd::Failover) => "the tree gave up; it would fail over to another node".to_owned(),
+            Some(TreeEnd::Reboot) => "the tree gave up; woodward run would exit with 1, and generated systemd units would reboot the host".to_owned(),
+            Some(TreeEnd::Essential(_)) => "the essential service exited; nothing is left running".to_owned(),
+            None if !rests => format!("{up} of {all} up; the tree keeps restarting and never settles"),
+            None => format!("{up} of {all} up"),
+        };
+        let mut text = format!("now  {text}");
+        for (path, state) in others.iter().filter(|_| world.ended.is_none()) {
+            let _ = write!(text, "; {path} {}", describe_state(*state));
+        }
+        for (n, line) in wrap(&text, WIDTH - 5).iter().enumerate() {
+            let line = if n == 0 { line.replacen("now ", "now  ", 1) } else { format!("     {line}") };
+            let _ = writeln!(self.text, "{line}");
+        }
+    }
+}
+
+/// Returns whether an event is shown. `starting` events and OTP reports only repeat other events.
+fn is_shown(fact: &FactLine) -> bool {
+    !fact.is(FactKind::Starting) && !fact.is_report()
+}
+
+fn describe_state(state: State) -> &'static str {
+    match state {
+        State::Waiting => "is waiting",
+        State::Starting => "is starting",
+        State::Up => "is up",
+        State::Backoff => "is backing off",
+        State::Stopping => "is stopping",
+        State::Stopped => "is stopped",
+        State::Done => "is done",
+        State::Parked => "is parked",
+    }
+}
+
+/// Formats a virtual time, such as `1:02:03.456`.
+fn format_virtual_time(at: Time) -> String {
+    let (seconds, ms) = (at.0 / 1000, at.0 % 1000);
+    match seconds {
+        0..60 => format!("{seconds}.{ms:03}"),
+        60..3600 => format!("{}:{:02}.{ms:03}", seconds / 60, seconds % 60),
+        _ => format!("{}:{:02}:{:02}.{ms:03}", seconds / 3600, seconds / 60 % 60, seconds % 60),
+    }
+}

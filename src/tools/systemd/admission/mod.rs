@@ -1,0 +1,640 @@
+//! Admission of native units: the hidden commands that the lines written by [`crate::units::native`] call.
+//!
+//! | unit line | command | effect |
+//! |---|---|---|
+//! | `ExecCondition=` of a child | `admit` | Exits 0 to start (after any backoff and [`waiting`]), 1 to skip, 255 to fail. |
+//! | `ExecStartPost=` | `up` | Records that the unit became ready. |
+//! | `ExecStopPost=` | `failed` | Makes the supervisor give up if a first start failed. |
+//! | `ExecStopPost=` | `ended` | Stops the supervisor or the tree after a final exit. |
+//! | `ExecStopPost=` of an anchor | `close` | Stops the units left below a supervisor that gave up. |
+//!
+//! The decisions are made by [`Account`], the supervisor's restart budget, which is stored in the anchor's
+//! runtime directory. This module loads it, queries `systemctl` and carries out the decisions.
+//!
+//! A unit that exceeds its restart limit must end up *failed* without being restarted. systemd allows this in
+//! only one way: the unit is stopped while it is starting, and then reports a failure.
+#![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
+
+mod waiting;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, OpenOptions};
+use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::fcntl::posix_fallocate;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use woodward_engine::Time;
+use woodward_engine::account::{Account, Answer, Look};
+use woodward_engine::spec::Restart;
+
+use crate::os::clock;
+use crate::os::sidecar::Manager;
+use crate::sort::StableSort;
+use crate::units::native::gate::{Admission, GAVE_UP};
+use crate::units::native::waits::Rule;
+use crate::util::report::{print_stderr, print_stderr_raw};
+use waiting::Outcome;
+
+/// Tools are called by their absolute paths, because `PATH` here is the service's.
+const SYSTEMCTL: &str = "/usr/bin/systemctl";
+const SYSTEMD_RUN: &str = "/usr/bin/systemd-run";
+/// The files in a supervisor's state directory: its restart budget, and the reason why it gave up.
+const BUDGET_FILE: &str = "account";
+const REASON_FILE: &str = "why";
+/// The exit status with which `ExecCondition=` fails the unit.
+const FAILED: u8 = 255;
+/// The longest wait for the stop that fails a unit. The stop normally arrives much sooner.
+const STOP_WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+/// The margin added to each extension of systemd's start timeout.
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
+
+// No doc comment here, because each subcommand has its own help text.
+#[derive(clap::Args)]
+pub struct Args {
+    /// State directory of the unit's supervisor
+    #[arg(value_name = "DIRECTORY")]
+    state: PathBuf,
+    /// The unit, followed by its settings from the tree
+    #[arg(value_name = "WORD", allow_hyphen_values = true)]
+    words: Vec<String>,
+}
+
+/// Runs `units admit`: decides whether a unit may start, and waits for its backoff.
+pub fn admit(args: &Args) -> ExitCode {
+    let Some((unit, words)) = args.words.split_first() else { return ExitCode::from(FAILED) };
+    let signals = block_signals();
+    let Admission { terms, mut waits, skip } = match Admission::parse(words.iter().map(String::as_str)) {
+        Ok(admission) => admission,
+        Err(why) => {
+            print_stderr(format_args!("cannot admit {unit}: {why}"));
+            return ExitCode::from(FAILED);
+        }
+    };
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    let skipped = ExitCode::from(skip);
+    supervisor.forget_waiting(unit);
+    supervisor.start_waiters(unit);
+    let Some(mut book) = supervisor.lock_budget() else {
+        print_stderr(format_args!("{unit} does not start: {} is down", supervisor.unit));
+        return skipped;
+    };
+    if supervisor.take_from_skip_list(unit) {
+        return skipped;
+    }
+    if book.account.started_at(unit).is_none() {
+        // A unit that has only waited must stay unknown to the budget, so that its next start is its first.
+        drop(book);
+        match supervisor.wait_for_siblings(unit, &waits, signals.as_ref()) {
+            Outcome::Start => {}
+            Outcome::Skip => return skipped,
+            Outcome::Stopped => return ExitCode::SUCCESS,
+        }
+        let Some(mut book) = supervisor.lock_budget() else { return skipped };
+        let now = clock::now();
+        let answer = book.account.admit(unit, terms.clone(), now);
+        let noted = book.save();
+        drop(book);
+        if answer == Answer::Skip {
+            return skipped;
+        }
+        // While the budget cannot be saved (/run is full), every start looks like the first, so use systemd's
+        // restart count.
+        let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
+        let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
+        wait_for_backoff(until, restarts, signals.as_ref());
+        return ExitCode::SUCCESS;
+    }
+    let now = clock::now();
+    let retry = terms.limit.as_ref().and_then(|limit| limit.retry_after);
+    let most = terms.limit.as_ref().map(|l| (l.intensity, l.period)).or(terms.intensity).unwrap_or_default();
+    book.account.agree(unit, terms);
+    let looks = supervisor.query_states(book.account.names());
+    let mut with = book.account.notice(unit, &looks, now);
+    let (answer, stopped) = book.account.answer(unit, &looks, now);
+    with.extend(stopped);
+    let tries = book.account.tries(unit);
+    book.save();
+    // Release the lock, because the units started below need it too.
+    drop(book);
+    // Wait for the units that are ordered before this one. The others will wait for this one.
+    let after = looks.get(unit).map(|look| &*look.after).unwrap_or_default();
+    let (before, behind): (Vec<&String>, Vec<&String>) = with.iter().partition(|other| after.contains(other));
+    supervisor.systemctl(&["start", "--no-block"], &behind);
+    if matches!(answer, Answer::Start(_)) {
+        supervisor.systemctl(&["start"], &before);
+    } else {
+        supervisor.systemctl(&["start", "--no-block"], &before);
+    }
+    let period = crate::util::values::durations::show(Duration::from_secs(most.1.into()));
+    let many = format!("more than {} restart{} within {period}", most.0, if most.0 == 1 { "" } else { "s" });
+    match answer {
+        Answer::Start(at) => {
+            wait_for_backoff(at, tries, signals.as_ref());
+            waits.retain(|wait| wait.rule != Rule::First);
+            let is_over = || supervisor.lock_budget().is_none_or(|book| book.account.over);
+            match supervisor.wait_for_siblings(unit, &waits, signals.as_ref()) {
+                Outcome::Start if !waits.is_empty() && is_over() => skipped,
+                Outcome::Start | Outcome::Stopped => ExitCode::SUCCESS,
+                Outcome::Skip => skipped,
+            }
+        }
+        Answer::Skip => skipped,
+        Answer::Park => {
+            print_stderr(format_args!("{unit} stays down: {many}"));
+            supervisor.schedule_retry(unit, retry);
+            supervisor.systemctl(&["stop", "--no-block", "--job-mode=ignore-dependencies"], &[unit]);
+            fail_when_stopped(signals.as_ref())
+        }
+        Answer::GiveUp => {
+            supervisor.give_up(&format!("{many}, most recently of {unit}"));
+            fail_when_stopped(signals.as_ref())
+        }
+    }
+}
+
+/// Runs `units up`: records that a unit became ready. If that completes its supervisor's startup, records
+/// that one level up, and so on.
+pub fn up(args: &Args) -> ExitCode {
+    let mut supervisor = Supervisor::from_state_dir(&args.state);
+    let mut unit = args.words.first().cloned().unwrap_or_default();
+    while let Some(mut book) = supervisor.lock_budget() {
+        book.account.is_up(&unit);
+        book.save();
+        let wanted = supervisor.property_of(&supervisor.unit, "Wants");
+        let mut children = wanted.split_whitespace().filter(|name| name.ends_with(".service"));
+        if !book.account.were_all_up(&mut children) {
+            break;
+        }
+        drop(book);
+        let Some(above) = supervisor.parent() else { break };
+        unit = std::mem::replace(&mut supervisor, above).unit;
+    }
+    ExitCode::SUCCESS
+}
+
+/// Runs `units failed`: if a unit fails before it was ever ready, fails each supervisor above it that is
+/// still in its first start.
+pub fn failed(args: &Args) -> ExitCode {
+    let result = env_var("SERVICE_RESULT");
+    let Some((unit, above)) = args.words.split_first() else { return ExitCode::SUCCESS };
+    if ["", "success", "exec-condition"].contains(&&*result) {
+        return ExitCode::SUCCESS;
+    }
+    let mut top = Supervisor::from_state_dir(&args.state);
+    // A unit missing from the budget was admitted while nothing could be saved, so it may have been ready.
+    let first = |account: &Account| !account.was_up(unit) && account.names().any(|name| name == unit);
+    match top.lock_budget() {
+        Some(book) if first(&book.account) && !book.account.over => {}
+        _ => return ExitCode::SUCCESS,
+    }
+    for next in above.iter().map(|state| Supervisor::from_state_dir(Path::new(state))) {
+        if next.lock_budget().is_none_or(|book| book.account.was_up(&top.unit)) {
+            break;
+        }
+        top.mark_closing();
+        top = next;
+    }
+    top.give_up(&format!("the first start of {unit} failed"));
+    ExitCode::SUCCESS
+}
+
+/// Runs `units ended`: stops the supervisor, or the whole tree, if the unit exited and will not be restarted.
+pub fn ended(args: &Args) -> ExitCode {
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    let Some((unit, words)) = args.words.split_first() else { return ExitCode::SUCCESS };
+    // A unit that systemd is stopping or restarting has a job, so it did not exit on its own.
+    if !["", "0"].contains(&&*supervisor.property_of(unit, "Job")) {
+        return ExitCode::SUCCESS;
+    }
+    let [result, code, status] = ["SERVICE_RESULT", "EXIT_CODE", "EXIT_STATUS"].map(env_var);
+    if !is_final(words, &format!("{result}:{code}:{status}")) {
+        return ExitCode::SUCCESS;
+    }
+    let others: Vec<String> =
+        words.iter().filter_map(|word| word.strip_prefix("with=").map(str::to_owned)).collect();
+    if supervisor.query_states(others.iter().map(String::as_str)).values().any(|look| look.lives) {
+        return ExitCode::SUCCESS;
+    }
+    print_stderr(format_args!("{} stops because {unit} exited", supervisor.unit));
+    if supervisor.parent().is_none() {
+        supervisor.systemctl(&["stop", "--no-block"], &[&supervisor.unit]);
+    } else if supervisor.mark_closing() {
+        supervisor.systemctl(&["kill", "--kill-whom=main", "--signal=SIGTERM"], &[&supervisor.unit]);
+    }
+    ExitCode::SUCCESS
+}
+
+/// Runs `units close`, the anchor's last command: stops the remaining children of a supervisor that is
+/// shutting itself down, and schedules any retry or reboot.
+pub fn close(args: &Args) -> ExitCode {
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    let Some(book) = supervisor.lock_budget() else { return ExitCode::SUCCESS };
+    let says = |word: &str| args.words.iter().any(|other| other == word);
+    let started: Vec<String> = book.account.names().map(str::to_owned).collect();
+    let closing = book.account.closing;
+    drop(book);
+    if !closing {
+        if says("pool") {
+            supervisor.record_instances_to_skip(&started);
+        }
+        return ExitCode::SUCCESS;
+    }
+    let why = fs::read_to_string(args.state.join(REASON_FILE)).ok();
+    if let Some(why) = &why {
+        print_stderr(format_args!("{} gives up: {why}", supervisor.unit));
+    }
+    let wanted = supervisor.property_of(&supervisor.unit, "Wants");
+    let below: BTreeSet<String> =
+        started.into_iter().chain(wanted.split_whitespace().map(str::to_owned)).collect();
+    supervisor.systemctl(&["stop"], &supervisor.in_stop_order(&below));
+    if why.is_some() {
+        let retry = args.words.iter().find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
+        let retry = retry.and_then(|time| time.parse().ok()).map(Duration::from_millis);
+        supervisor.schedule_retry(&supervisor.unit, retry);
+        if says("reboot") {
+            supervisor.systemctl::<String>(&["reboot", "--no-block"], &[]);
+        }
+    }
+    ExitCode::SUCCESS
+}
+
+/// A supervisor, identified by its state directory and its anchor unit.
+struct Supervisor {
+    state_dir: PathBuf,
+    unit: String,
+    user_scope: bool,
+}
+
+/// A supervisor's restart budget, with an exclusive lock on its file.
+struct LockedBudget {
+    file: File,
+    account: Account,
+}
+
+impl Supervisor {
+    /// Returns the supervisor that owns this state directory, which is named after its anchor.
+    fn from_state_dir(state: &Path) -> Supervisor {
+        let stem = state.file_name().unwrap_or_default().to_string_lossy().replace('+', "\\");
+        Supervisor {
+            state_dir: state.to_owned(),
+            unit: format!("{stem}.service"),
+            user_scope: !state.starts_with("/run/woodward-units"),
+        }
+    }
+
+    /// Returns the parent supervisor, or `None` for the root.
+    fn parent(&self) -> Option<Supervisor> {
+        let above = self.property_of(&self.unit, "Requisite");
+        above.split_whitespace().find(|name| name.ends_with(".service")).map(|name| self.of_anchor(name))
+    }
+
+    /// Returns the supervisor that another anchor of the same manager represents.
+    fn of_anchor(&self, unit: &str) -> Supervisor {
+        let stem = unit.strip_suffix(".service").unwrap_or(unit);
+        Supervisor::from_state_dir(&self.state_dir.with_file_name(stem.replace('\\', "+")))
+    }
+
+    /// Locks and reads the restart budget. Returns `None` if the supervisor is down or the file cannot be
+    /// read.
+    fn lock_budget(&self) -> Option<LockedBudget> {
+        let path = self.state_dir.join(BUDGET_FILE);
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
+        let read = file.and_then(|mut file| {
+            file.lock()?;
+            let mut text = String::new();
+            file.read_to_string(&mut text)?;
+            Ok((file, text))
+        });
+        match read {
+            Ok((file, text)) if text.is_empty() => Some(LockedBudget { file, account: Account::default() }),
+            Ok((file, text)) => {
+                let account = text.parse().unwrap_or_else(|why| {
+                    print_stderr(format_args!("{}: {why}; resetting the restart count", path.display()));
+                    Account::default()
+                });
+                Some(LockedBudget { file, account })
+            }
+            Err(error) => {
+                if error.kind() != ErrorKind::NotFound {
+                    print_stderr(format_args!("cannot open {}: {error}", path.display()));
+                }
+                None
+            }
+        }
+    }
+
+    /// Marks the supervisor as closing, so that nothing below it starts any more. Returns `true` if this call
+    /// marked it.
+    fn mark_closing(&self) -> bool {
+        let Some(mut book) = self.lock_budget() else { return false };
+        let new = !std::mem::replace(&mut book.account.closing, true);
+        book.account.over = true;
+        book.save();
+        new
+    }
+
+    /// Records the reason and kills the anchor. The anchor's `close` command then stops the remaining
+    /// children.
+    fn give_up(&self, why: &str) {
+        print_stderr(format_args!("{} gives up: {why}", self.unit));
+        if !self.mark_closing() {
+            return;
+        }
+        if let Err(error) = fs::write(self.state_dir.join(REASON_FILE), why) {
+            print_stderr(format_args!("cannot record the reason: {error}"));
+        }
+        // As in OTP, giving up is a normal exit for a transient supervisor, so it is not restarted.
+        let calm = self.property_of(&self.unit, "Restart") == "on-failure";
+        let signal = format!("--signal={}", if calm { "SIGTERM" } else { GAVE_UP });
+        self.systemctl(&["kill", "--kill-whom=main", &signal], &[&self.unit]);
+    }
+
+    /// Starts `unit` after the delay with a transient timer. Stopping the unit's supervisor cancels the
+    /// timer.
+    fn schedule_retry(&self, unit: &str, after: Option<Duration>) {
+        let Some(after) = after else { return };
+        let above =
+            if unit == self.unit { self.parent().map(|above| above.unit) } else { Some(self.unit.clone()) };
+        let mut command = Command::new(SYSTEMD_RUN);
+        command.args(self.scope_flag()).args(["--quiet", "--collect", "--timer-property=AccuracySec=100ms"]);
+        command.args(above.map(|above| format!("--timer-property=PartOf={above}")));
+        command.arg(format!("--on-active={}ms", after.as_millis()));
+        command.args([SYSTEMCTL]).args(self.scope_flag()).args(["--no-block", "start", unit]);
+        self.run(&mut command);
+    }
+
+    /// Records the pool instances that systemd will restart along with the supervisor. Those starts must be
+    /// skipped, because instances are only started manually.
+    fn record_instances_to_skip(&self, started: &[String]) {
+        let comes = |unit: &&String| {
+            let state = self.property_of(unit, "ActiveState");
+            !["inactive", "failed"].contains(&&*state)
+                || !["", "0"].contains(&&*self.property_of(unit, "Job"))
+        };
+        let text: String = started.iter().filter(comes).map(|unit| format!("{unit}\n")).collect();
+        if !text.is_empty()
+            && let Err(error) = fs::write(self.skip_list_path(), text)
+        {
+            print_stderr(format_args!("cannot write {}: {error}", self.skip_list_path().display()));
+        }
+    }
+
+    /// Returns whether this start of `unit` must be skipped, and removes the unit from the skip list.
+    fn take_from_skip_list(&self, unit: &str) -> bool {
+        let Ok(text) = fs::read_to_string(self.skip_list_path()) else { return false };
+        let left: String =
+            text.lines().filter(|line| *line != unit).map(|line| format!("{line}\n")).collect();
+        // If the list cannot be updated, the entry is simply found again at the next start.
+        let _ = if left.is_empty() {
+            fs::remove_file(self.skip_list_path())
+        } else {
+            fs::write(self.skip_list_path(), &left)
+        };
+        left != text
+    }
+
+    fn skip_list_path(&self) -> PathBuf {
+        let name = self.state_dir.file_name().unwrap_or_default().to_string_lossy();
+        self.state_dir.with_file_name(format!("{name}.back"))
+    }
+
+    /// Queries systemd for the state of these units.
+    fn query_states<'n>(&self, units: impl Iterator<Item = &'n str>) -> BTreeMap<String, Look> {
+        let units: Vec<&str> = units.collect();
+        if units.is_empty() {
+            return BTreeMap::new();
+        }
+        let text = self.show(&units, STATE_PROPERTIES);
+        text.split("\n\n").filter_map(parse_unit_state).collect()
+    }
+
+    /// Sorts units into stop order. systemctl enqueues a separate job for each, so a unit listed too early
+    /// would stop before the job that it should wait for exists.
+    fn in_stop_order<'n>(&self, units: &'n BTreeSet<String>) -> Vec<&'n String> {
+        let looks = self.query_states(units.iter().map(String::as_str));
+        let behind = |unit: &&String| {
+            let after = looks.get(*unit).map(|look| &*look.after).unwrap_or_default();
+            after.iter().filter(|other| units.contains(*other)).count()
+        };
+        let mut units: Vec<&String> = units.iter().collect();
+        units.order_by_key(|unit| Reverse(behind(unit)));
+        units
+    }
+
+    /// Returns the value of one property of a unit.
+    fn property_of(&self, unit: &str, property: &str) -> String {
+        let text = self.show(&[unit], &[property]);
+        text.trim().split_once('=').map(|(_, value)| value.to_owned()).unwrap_or_default()
+    }
+
+    fn show(&self, units: &[&str], properties: &[&str]) -> String {
+        let mut command = Command::new(SYSTEMCTL);
+        command.args(self.scope_flag()).arg("show");
+        command.args(properties.iter().map(|property| format!("--property={property}")));
+        self.run(command.arg("--").args(units))
+    }
+
+    fn systemctl<U: AsRef<str>>(&self, words: &[&str], units: &[U]) {
+        let all = words.first() == Some(&"reboot");
+        if !units.is_empty() || all {
+            let units = units.iter().map(AsRef::as_ref);
+            self.run(Command::new(SYSTEMCTL).args(self.scope_flag()).args(words).arg("--").args(units));
+        }
+    }
+
+    /// Runs a command and returns its standard output. A failure is only logged, because no caller could
+    /// recover from it.
+    fn run(&self, command: &mut Command) -> String {
+        let runtime = std::env::var_os("XDG_RUNTIME_DIR");
+        let environment = runtime.filter(|_| self.user_scope).map(|dir| ("XDG_RUNTIME_DIR", dir));
+        match command.env_clear().envs(environment).output() {
+            Ok(out) => {
+                if !out.status.success() {
+                    print_stderr_raw(String::from_utf8_lossy(&out.stderr));
+                }
+                String::from_utf8_lossy(&out.stdout).into_owned()
+            }
+            Err(error) => {
+                print_stderr(format_args!("cannot run {}: {error}", command.get_program().to_string_lossy()));
+                String::new()
+            }
+        }
+    }
+
+    fn scope_flag(&self) -> Option<&'static str> {
+        self.user_scope.then_some("--user")
+    }
+}
+
+impl LockedBudget {
+    /// Writes the budget and returns whether that succeeded. If the file system is full, the old content is
+    /// kept.
+    fn save(&mut self) -> bool {
+        let text = self.account.to_string();
+        let length = text.len() as u64;
+        let room = match posix_fallocate(&self.file, 0, length.cast_signed()) {
+            Err(Errno::ENOSPC) => Err(Errno::ENOSPC.into()),
+            // Where preallocation is not supported, the write itself shows whether there is space.
+            _ => Ok(()),
+        };
+        let written = room
+            .and_then(|()| self.file.seek(SeekFrom::Start(0)))
+            .and_then(|_| self.file.write_all(text.as_bytes()))
+            .and_then(|()| self.file.set_len(length));
+        if let Err(error) = &written {
+            print_stderr(format_args!("cannot save the restart count: {error}"));
+        }
+        written.is_ok()
+    }
+}
+
+/// The unit properties needed to build a [`Look`].
+const STATE_PROPERTIES: &[&str] = &[
+    "Id",
+    "NRestarts",
+    "Restart",
+    "RemainAfterExit",
+    "PartOf",
+    "After",
+    "ActiveState",
+    "Result",
+    "ActiveEnterTimestampMonotonic",
+    "ActiveExitTimestampMonotonic",
+    "InactiveEnterTimestampMonotonic",
+    "ExecMainExitTimestampMonotonic",
+];
+
+/// Parses the `systemctl show` output for one unit into its name and state.
+fn parse_unit_state(text: &str) -> Option<(String, Look)> {
+    let properties: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect();
+    let value = |key: &str| properties.get(key).copied().unwrap_or_default();
+    let list = |key: &str| value(key).split_whitespace().map(str::to_owned).collect();
+    let micros = |key: &str| value(key).parse::<u64>().unwrap_or_default();
+    let time = |key: &str| Time(micros(key) / 1000);
+    let lives = !matches!(value("ActiveState"), "inactive" | "failed");
+    // A stopped unit leaves the active state before its process exits. If it exits on its own, the order is
+    // reversed.
+    let (exited, left) = (micros("ExecMainExitTimestampMonotonic"), micros("ActiveExitTimestampMonotonic"));
+    let by_itself = value("RemainAfterExit") != "yes" && exited > 0 && exited <= left;
+    let look = Look {
+        restart: match value("Restart") {
+            "no" => Restart::Temporary,
+            "on-failure" => Restart::Transient,
+            _ => Restart::Permanent,
+        },
+        restarts: value("NRestarts").parse().unwrap_or_default(),
+        with: list("PartOf"),
+        after: list("After"),
+        lives,
+        ended: !lives && by_itself && value("Result") == "success",
+        ready: time("ActiveEnterTimestampMonotonic"),
+        left: time("ActiveExitTimestampMonotonic"),
+        down: time("InactiveEnterTimestampMonotonic"),
+    };
+    Some((properties.get("Id")?.to_string(), look))
+}
+
+/// Returns whether the exit `end` is final, that is, not followed by a restart. The first matching pattern
+/// decides. Without any patterns, every exit is final.
+fn is_final(words: &[String], end: &str) -> bool {
+    let parts: Vec<&str> = end.split(':').collect();
+    let fits = |pattern: &str| {
+        pattern == "*" || pattern.split(':').zip(&parts).all(|(word, part)| word == "*" || word == *part)
+    };
+    let judged = words.iter().filter_map(|word| word.split_once('=')).filter(|(key, _)| *key != "with");
+    let mut judged = judged.peekable();
+    judged.peek().is_none()
+        || judged.find(|(_, pattern)| fits(pattern)).is_some_and(|(key, _)| key == "final")
+}
+
+fn env_var(name: &str) -> String {
+    std::env::var(name).unwrap_or_default()
+}
+
+/// Blocks all signals and returns a descriptor that reports them, so that a signal ends a wait and this
+/// process still chooses its exit status.
+fn block_signals() -> Option<SignalFd> {
+    let mut signals = SigSet::all();
+    // SIGCHLD arrives whenever a systemctl call exits, and must not end a wait.
+    signals.remove(Signal::SIGCHLD);
+    signals.thread_block().ok()?;
+    SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC).ok()
+}
+
+/// Sleeps until the time has passed or a signal arrives. Returns whether a signal is pending.
+fn sleep_until_signal(time: Duration, signals: Option<&SignalFd>) -> bool {
+    let end = clock::now() + time;
+    loop {
+        let left = end.since(clock::now());
+        let most = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
+        let mut told: Vec<PollFd> =
+            signals.iter().map(|signals| PollFd::new(signals.as_fd(), PollFlags::POLLIN)).collect();
+        if left.is_zero() || poll(&mut told, most).is_ok_and(|n| n > 0) {
+            return !left.is_zero();
+        }
+    }
+}
+
+/// Waits out the backoff before a restart. Being stopped during the wait is not a failure.
+fn wait_for_backoff(until: Time, tries: u32, signals: Option<&SignalFd>) {
+    let left = until.since(clock::now());
+    if left.is_zero() {
+        return;
+    }
+    extend_start_timeout(left, &format!("restart {tries} in {}", crate::util::values::durations::show(left)));
+    sleep_until_signal(left, signals);
+    extend_start_timeout(TIMEOUT_MARGIN, "");
+}
+
+/// Waits until the unit is stopped, then returns the status that marks it as failed.
+fn fail_when_stopped(signals: Option<&SignalFd>) -> ExitCode {
+    extend_start_timeout(STOP_WAIT_TIMEOUT, "");
+    sleep_until_signal(STOP_WAIT_TIMEOUT, signals);
+    ExitCode::from(FAILED)
+}
+
+/// Extends systemd's start timeout by `time` and sets the unit's status text.
+fn extend_start_timeout(time: Duration, status: &str) {
+    if let Some(manager) = Manager::find() {
+        let text = format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={status}", (time + TIMEOUT_MARGIN).as_micros());
+        // If this fails, the unit's own start timeout applies.
+        let _ = manager.tell(&text).and_then(|()| manager.understood());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_spontaneous_exit_is_distinguished_from_a_stop() {
+        let check = |text: &str, ended: bool| {
+            let text = format!("Id=a.service\nActiveState=inactive\nResult=success\n{text}");
+            assert_eq!(parse_unit_state(&text).unwrap().1.ended, ended, "{text}");
+        };
+        check("ExecMainExitTimestampMonotonic=5\nActiveExitTimestampMonotonic=6", true);
+        check("ExecMainExitTimestampMonotonic=6\nActiveExitTimestampMonotonic=5", false);
+        check("ExecMainExitTimestampMonotonic=5\nActiveExitTimestampMonotonic=6\nRemainAfterExit=yes", false);
+    }
+
+    #[test]
+    fn the_first_matching_pattern_decides_whether_an_exit_is_final() {
+        let words =
+            ["with=b.service", "final=*:exited:3", "lives=*:killed:HUP", "final=success:*", "lives=*"];
+        let words = words.map(str::to_owned);
+        let check = |end: &str, expected: bool| assert_eq!(is_final(&words, end), expected, "{end}");
+        check("exit-code:exited:3", true);
+        check("success:killed:HUP", false);
+        check("success:exited:0", true);
+        check("exit-code:exited:1", false);
+        assert!(is_final(&words[..1], "exit-code:exited:1"));
+    }
+}

@@ -1,0 +1,224 @@
+//! Keeps a unit from starting while a sibling that it waits for is not up.
+//!
+//! While the sibling is being retried, the unit stays *activating*. If the sibling is down for good, the start is
+//! skipped, so that no job is left that would hang a boot or a `systemctl start`. The unit then leaves a note,
+//! and the sibling's next admission starts it again.
+//!
+//! | file | meaning |
+//! |---|---|
+//! | `SUPERVISOR/UNIT.waiting` | The unit's start was skipped. The file disappears when the supervisor stops. |
+//! | `SUPERVISOR/SIBLING.waiters/UNIT` | The unit waits for this sibling. |
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use nix::sys::signalfd::SignalFd;
+use woodward_engine::Time;
+
+use super::{Supervisor, TIMEOUT_MARGIN, extend_start_timeout, sleep_until_signal};
+use crate::os::clock;
+use crate::units::native::waits::{Rule, Wait};
+use crate::util::report::print_stderr;
+
+/// The shortest and the longest interval between two queries of systemd.
+const FIRST_INTERVAL: Duration = Duration::from_millis(20);
+const LONGEST_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest wait for a skipped start to finish. It normally takes milliseconds.
+const SKIP_TIMEOUT: Duration = Duration::from_secs(30);
+
+const PROPERTIES: &[&str] =
+    &["Id", "ActiveState", "Job", "Restart", "Wants", "ActiveEnterTimestampMonotonic"];
+
+/// The result of waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// All siblings meet their conditions.
+    Start,
+    /// A sibling is down, so the start must be skipped.
+    Skip,
+    /// systemd is stopping or restarting the unit.
+    Stopped,
+}
+
+/// A sibling's effect on the unit that waits for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sibling {
+    Ready,
+    Starting,
+    Down,
+}
+
+/// The properties of one unit.
+#[derive(Default)]
+struct UnitState(BTreeMap<String, String>);
+
+impl UnitState {
+    fn get(&self, property: &str) -> &str {
+        self.0.get(property).map_or("", String::as_str)
+    }
+
+    fn is(&self, state: &str) -> bool {
+        self.get("ActiveState") == state
+    }
+
+    fn is_changing(&self) -> bool {
+        let has_job = !["", "0"].contains(&self.get("Job"));
+        // The job of a reloading unit does not make it unready.
+        self.is("activating") || self.is("deactivating") || has_job && !self.is("reloading")
+    }
+
+    /// Returns when the unit last became active, in microseconds.
+    fn active_since(&self) -> u64 {
+        self.get("ActiveEnterTimestampMonotonic").parse().unwrap_or_default()
+    }
+}
+
+impl Supervisor {
+    /// Waits until all of these siblings let `unit` start.
+    pub(super) fn wait_for_siblings(
+        &self,
+        unit: &str,
+        waits: &[Wait],
+        signals: Option<&SignalFd>,
+    ) -> Outcome {
+        let mut interval = FIRST_INTERVAL;
+        loop {
+            let Some((sibling, state)) = self.first_unready(waits) else {
+                if interval > FIRST_INTERVAL {
+                    extend_start_timeout(TIMEOUT_MARGIN, "");
+                }
+                return Outcome::Start;
+            };
+            if state == Sibling::Down {
+                self.note_waiting(unit, sibling);
+                // The sibling may have been admitted before the note was there.
+                if self.first_unready(waits) == Some((sibling, Sibling::Down)) {
+                    print_stderr(format_args!("{unit} does not start until {sibling} is up"));
+                    return Outcome::Skip;
+                }
+                self.forget_waiting(unit);
+                continue;
+            }
+            extend_start_timeout(TIMEOUT_MARGIN, &format!("waiting for {sibling}"));
+            if sleep_until_signal(interval, signals) {
+                // Any other signal must not let the service start early.
+                if self.property_of(unit, "ActiveState") == "deactivating" {
+                    return Outcome::Stopped;
+                }
+                let _ = signals.map(SignalFd::read_signal);
+            }
+            interval = (2 * interval).min(LONGEST_INTERVAL);
+        }
+    }
+
+    /// Starts the units that were skipped because `unit` was down. They are ordered after it.
+    pub(super) fn start_waiters(&self, unit: &str) {
+        let Ok(notes) = fs::read_dir(self.waiters_dir(unit)) else { return };
+        for note in notes.flatten() {
+            // A note that remains only causes another look at its unit.
+            let _ = fs::remove_file(note.path());
+            let waiter = note.file_name().to_string_lossy().into_owned();
+            // systemd would merge a new start into the skipped one until that has finished.
+            let end = clock::now() + SKIP_TIMEOUT;
+            let is_being_skipped =
+                || ["activating", "deactivating"].contains(&&*self.property_of(&waiter, "ActiveState"));
+            while self.is_waiting(&waiter) && is_being_skipped() && clock::now() < end {
+                extend_start_timeout(TIMEOUT_MARGIN, "");
+                sleep_until_signal(FIRST_INTERVAL, None);
+            }
+            if self.is_waiting(&waiter) {
+                self.systemctl(&["start", "--no-block"], &[waiter]);
+            }
+        }
+    }
+
+    /// Records that the start of `unit` is no longer skipped.
+    pub(super) fn forget_waiting(&self, unit: &str) {
+        // Usually there is no such file.
+        let _ = fs::remove_file(self.waiting_file(unit));
+    }
+
+    fn note_waiting(&self, unit: &str, sibling: &str) {
+        let waiters = self.waiters_dir(sibling);
+        // This fails if the directory exists. Any other failure shows in the write below.
+        let _ = fs::create_dir(&waiters);
+        if let Err(error) = fs::write(self.waiting_file(unit), "").and(fs::write(waiters.join(unit), "")) {
+            print_stderr(format_args!("cannot record that {unit} waits, so start it manually: {error}"));
+        }
+    }
+
+    fn is_waiting(&self, unit: &str) -> bool {
+        self.waiting_file(unit).exists()
+    }
+
+    fn waiting_file(&self, unit: &str) -> PathBuf {
+        self.state_dir.join(format!("{unit}.waiting"))
+    }
+
+    fn waiters_dir(&self, unit: &str) -> PathBuf {
+        self.state_dir.join(format!("{unit}.waiters"))
+    }
+
+    /// Returns the first sibling that is not ready, with its state.
+    fn first_unready<'w>(&self, waits: &'w [Wait]) -> Option<(&'w str, Sibling)> {
+        let states = self.unit_states(&waits.iter().map(|wait| wait.unit.as_str()).collect::<Vec<_>>());
+        let unknown = UnitState::default();
+        let judged = waits
+            .iter()
+            .map(|wait| (wait.unit.as_str(), self.judge(wait, states.get(&wait.unit).unwrap_or(&unknown))));
+        judged.into_iter().find(|(_, sibling)| *sibling != Sibling::Ready)
+    }
+
+    fn judge(&self, wait: &Wait, state: &UnitState) -> Sibling {
+        let last_start = || self.lock_budget().and_then(|book| book.account.started_at(&wait.unit));
+        let ready = Time(state.active_since() / 1000);
+        let has_failed_to_start = || state.is("failed") && last_start().is_none_or(|start| ready < start);
+        match wait.rule {
+            // If systemd does not respond, the sibling may be in any state.
+            _ if state.0.is_empty() => Sibling::Starting,
+            Rule::After | Rule::Behind if state.is_changing() => Sibling::Starting,
+            _ if state.is("active") || state.is("reloading") => {
+                match self.is_starting_below(&wait.unit, state) {
+                    true => Sibling::Starting,
+                    false => Sibling::Ready,
+                }
+            }
+            Rule::First => Sibling::Ready,
+            _ if self.is_waiting(&wait.unit) || has_failed_to_start() => Sibling::Down,
+            Rule::Behind => Sibling::Ready,
+            // A temporary child leaves its supervisor when it exits, and no sibling waits for it any more.
+            Rule::After if state.get("Restart") == "no" && last_start().is_some() => Sibling::Ready,
+            Rule::After => Sibling::Down,
+        }
+    }
+
+    /// Returns whether an active unit is a supervisor that is giving up, or is still starting a child for the
+    /// first time.
+    fn is_starting_below(&self, unit: &str, state: &UnitState) -> bool {
+        let below = self.of_anchor(unit);
+        let Some(book) = below.lock_budget() else { return false };
+        let is_over = book.account.over;
+        drop(book);
+        let children: Vec<&str> =
+            state.get("Wants").split_whitespace().filter(|name| name.ends_with(".service")).collect();
+        is_over
+            || self.unit_states(&children).iter().any(|(name, child)| match child.is("active") {
+                true => self.is_starting_below(name, child),
+                false => child.is_changing() && child.active_since() < state.active_since(),
+            })
+    }
+
+    fn unit_states(&self, units: &[&str]) -> BTreeMap<String, UnitState> {
+        if units.is_empty() {
+            return BTreeMap::new();
+        }
+        let parse = |text: &str| {
+            let pairs = text.lines().filter_map(|line| line.split_once('='));
+            let state = UnitState(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
+            (state.get("Id").to_owned(), state)
+        };
+        self.show(units, PROPERTIES).split("\n\n").map(parse).collect()
+    }
+}

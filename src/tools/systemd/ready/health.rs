@@ -1,0 +1,271 @@
+//! Runs health checks for a service under systemd. woodward's own logic ([`crate::runtime::health::watch`])
+//! decides, and systemd's watchdog stops the service.
+//!
+//! ```text
+//! at the start       WATCHDOG_USEC=    the time to detect a hang, plus LEEWAY; if this process dies, systemd acts
+//! after each check   WATCHDOG=1        this process is still checking
+//! when unhealthy     WATCHDOG=trigger  systemd kills the service, and Restart= decides what follows
+//! ```
+//!
+//! * When the service does not respond, its dependencies (`$WOODWARD_RELIES_ON`) are queried. Checks are
+//!   paused while one of them is not up. The verdict is postponed while the status text of one shows that it
+//!   is failing its own checks.
+//! * The unit needs no `WatchdogSec=`, so the service gets no `WATCHDOG_USEC` that it could mistake for its
+//!   own.
+//! * The watchdog is not triggered while the unit is stopping, because a service that is shutting down need
+//!   not respond.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::time::Duration;
+
+use super::probe::{Prober, probe_once};
+use crate::os::{clock, pressure, sidecar};
+use crate::plan::probe_options::HttpOptions;
+use crate::plan::{Check, Health};
+use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
+use crate::runtime::health::{LATE_AFTER, describe_failure};
+use crate::runtime::readiness::{LastObservation, NotReady, still_fresh};
+use crate::units::readiness::RELIES_ON;
+use crate::util::report::print_stderr;
+use crate::util::secrets::hide;
+
+/// How much later than this process systemd's own watchdog timeout detects a hang.
+const LEEWAY: Duration = Duration::from_secs(10);
+/// The interval of watchdog pings while waiting for `systemctl`.
+const PING_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The prefix of the status text of a service that is failing its health checks.
+const FAILING_PREFIX: &str = "not well: ";
+
+type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), NotReady>> + 'a>>;
+
+/// Runs health checks until the main process exits.
+pub(super) async fn run_health_checks(asking: &Prober, health: &Health) {
+    if let Check::Watchdog(every) = health.check {
+        return arm_watchdog(asking, health.start_after, every).await;
+    }
+    let found = health.start_after + health.every * health.misses + health.timeout + LEEWAY;
+    asking.notify(&format!("WATCHDOG_USEC={}", found.as_micros()));
+    let mut watch = Watch::new(health, std::process::id(), clock::now()).retrying(asking.options.retry_every);
+    let last_look = LastObservation::default();
+    let mut open: Option<(u32, CheckFuture<'_>)> = None;
+    let (mut why, mut suspended) = (String::new(), false);
+    let relied = Dependencies::from_environment();
+    loop {
+        let due = Duration::from_millis(watch.next_due().0.saturating_sub(clock::now().0));
+        let answered = async {
+            match &mut open {
+                Some((n, answer)) => (*n, answer.await),
+                None => std::future::pending().await,
+            }
+        };
+        // Wait for the next input. It is passed to the state machine only after the state of the dependencies
+        // is known.
+        let next = tokio::select! {
+            biased;
+            () = asking.main_exited() => return,
+            (n, answer) = answered => {
+                open = None;
+                HealthInput::CheckResult(n, answer)
+            }
+            () = tokio::time::sleep(due) => HealthInput::Due(clock::now().since(watch.next_due()) > LATE_AFTER),
+        };
+        if let HealthInput::CheckResult(n, Err(NotReady { is_inconclusive: true, .. })) = next {
+            watch.check_not_run(n, clock::now());
+            asking.notify("WATCHDOG=1");
+            continue;
+        }
+        let bad = matches!(&next, HealthInput::CheckResult(_, Err(_)))
+            || watch.is_failing()
+            || suspended
+            || open.is_some();
+        let others = match bad {
+            true => tokio::select! {
+                biased;
+                () = asking.main_exited() => return,
+                others = relied.query(asking) => others,
+            },
+            false => DependencyState::default(),
+        };
+        let todo = match next {
+            HealthInput::CheckResult(n, answer) => {
+                watch.handle_result(n, answer.map_err(|why| why.why), &current_context(false, others))
+            }
+            HealthInput::Due(late) => watch.handle_due(&current_context(late, others)),
+        };
+        for todo in todo {
+            match todo {
+                WatchAction::StartCheck(n) => {
+                    open = Some((n, start_check(&health.check, &asking.options.health, &last_look)))
+                }
+                WatchAction::CancelCheck => open = None,
+                WatchAction::Passed => {
+                    if !why.is_empty() {
+                        why.clear();
+                        asking.notify("STATUS=");
+                    }
+                    asking.notify("WATCHDOG=1");
+                }
+                WatchAction::Missed(reason) => {
+                    why = hide(&asking.secrets, &describe_failure(health, &reason));
+                    asking.notify(&format!("WATCHDOG=1\nSTATUS={FAILING_PREFIX}{why}"));
+                }
+                WatchAction::Starved(figures) => {
+                    print_stderr(format_args!("{FAILING_PREFIX}{why}; starved, one grace period: {figures}"))
+                }
+                WatchAction::Unhealthy => {
+                    let is_being_stopped = tokio::select! {
+                        biased;
+                        // After an exit, systemd's answer could describe the next run of the unit.
+                        () = asking.main_exited() => return,
+                        stopping = is_being_stopped(asking) => stopping,
+                    };
+                    if !is_being_stopped {
+                        print_stderr(format_args!("<3>unhealthy: {why}, {} times in a row", health.misses));
+                        asking.notify("WATCHDOG=trigger");
+                    }
+                }
+                WatchAction::Suspended => {
+                    suspended = true;
+                    why.clear();
+                    asking.notify("STATUS=health checks are paused while a dependency is not up");
+                }
+                WatchAction::Resumed => {
+                    suspended = false;
+                    asking.notify("STATUS=");
+                }
+            }
+        }
+        if suspended {
+            // No checks run while suspended, so keep the watchdog from expiring.
+            asking.notify("WATCHDOG=1");
+        }
+    }
+}
+
+/// Arms systemd's watchdog after `start_after`, for a service that sends its own watchdog pings.
+async fn arm_watchdog(asking: &Prober, start_after: Duration, every: Duration) {
+    tokio::select! {
+        () = asking.main_exited() => {}
+        () = tokio::time::sleep(start_after) => {
+            asking.notify(&format!("WATCHDOG_USEC={}", every.as_micros()));
+            asking.wait_for_delivery();
+        }
+    }
+}
+
+/// The next input for the health check's state machine.
+enum HealthInput {
+    /// The result of the check with this number.
+    CheckResult(u32, Result<(), NotReady>),
+    /// The timer has expired. The flag is whether it fired too late.
+    Due(bool),
+}
+
+fn current_context(late: bool, others: DependencyState) -> StepContext<'static> {
+    let DependencyState { down, doubt } = others;
+    StepContext {
+        now: clock::now(),
+        dependency_down: down,
+        dependency_failing: doubt,
+        late,
+        pressure: &pressure::around,
+    }
+}
+
+/// The state of a service's dependencies.
+#[derive(Clone, Copy, Default)]
+struct DependencyState {
+    /// Whether any dependency is not up.
+    down: bool,
+    /// Whether any dependency is failing its health checks.
+    doubt: bool,
+}
+
+/// The units that a service depends on. They are queried only while the service does not respond.
+struct Dependencies(Vec<String>);
+
+impl Dependencies {
+    fn from_environment() -> Dependencies {
+        let units = std::env::var(RELIES_ON).unwrap_or_default();
+        Dependencies(units.split_ascii_whitespace().map(str::to_owned).collect())
+    }
+
+    /// Queries the units. If systemd cannot be queried, they are assumed to be healthy.
+    async fn query(&self, asking: &Prober) -> DependencyState {
+        if self.0.is_empty() {
+            return DependencyState::default();
+        }
+        let output =
+            systemctl_show(asking, &["ActiveState", "StatusText"], &self.0).await.unwrap_or_default();
+        let states = output.lines().filter_map(|line| line.strip_prefix("ActiveState="));
+        let mut texts = output.lines().filter_map(|line| line.strip_prefix("StatusText="));
+        DependencyState {
+            down: states.into_iter().any(|state| state != "active"),
+            doubt: texts.any(|text| text.starts_with(FAILING_PREFIX)),
+        }
+    }
+}
+
+/// Starts one health check. `last_look` keeps the previous observation of the file for a `--health-file`
+/// check.
+fn start_check<'a>(
+    check: &'a Check,
+    options: &'a HttpOptions,
+    last_look: &'a LastObservation,
+) -> CheckFuture<'a> {
+    Box::pin(async move {
+        match check {
+            Check::Probe(probe) => probe_once(probe, options).await,
+            Check::Fresh { path, max_age } => still_fresh(path, *max_age, last_look).await,
+            Check::Watchdog(_) => Ok(()),
+        }
+    })
+}
+
+/// Returns whether systemd is stopping this unit, or `false` if it does not answer. Only called when the
+/// service is unhealthy.
+async fn is_being_stopped(asking: &Prober) -> bool {
+    let Some(unit) = sidecar::own_unit() else { return false };
+    systemctl_show(asking, &["ActiveState"], &[unit])
+        .await
+        .is_some_and(|output| output.contains("ActiveState=deactivating"))
+}
+
+/// Returns the output of `systemctl show`, or `None` if the command fails.
+///
+/// There is no timeout beyond that of `systemctl`. With a shorter one, a busy machine could make a service
+/// look hung when it is shutting down or a dependency is down.
+async fn systemctl_show(asking: &Prober, properties: &[&str], units: &[String]) -> Option<String> {
+    let scope = if std::env::var_os("MANAGERPID").is_some() { "--user" } else { "--system" };
+    let properties = format!("--property={}", properties.join(","));
+    let mut command = ["systemctl", scope, "show", &properties, "--"].map(str::to_owned).to_vec();
+    command.extend(units.iter().cloned());
+    let answer = sidecar::output(&command);
+    tokio::pin!(answer);
+    loop {
+        match tokio::time::timeout(PING_INTERVAL, &mut answer).await {
+            Ok(answer) => return answer.ok(),
+            Err(_) => asking.notify("WATCHDOG=1"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn setting_the_clock_forward_does_not_fail_a_file_check() {
+        let beat = tempfile::NamedTempFile::new().unwrap();
+        let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3600));
+        let check = Check::Fresh { path: beat.path().to_owned(), max_age: minute };
+        let last_look = LastObservation::default();
+        assert_eq!(start_check(&check, &HttpOptions::default(), &last_look).await, Ok(()));
+        let written = beat.as_file().metadata().unwrap().modified().unwrap();
+        beat.as_file().set_modified(written - hour).unwrap();
+        last_look.set_forward(hour);
+        assert_eq!(start_check(&check, &HttpOptions::default(), &last_look).await, Ok(()));
+    }
+}

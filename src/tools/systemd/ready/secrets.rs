@@ -1,0 +1,34 @@
+//! Collects the secrets in a readiness or health check, because `systemctl status` shows its text to every user.
+//!
+//! They are the values of variables with a secret name, and whatever [`crate::util::secrets`] recognises in the check's arguments. The
+//! output of a failed check may repeat them in any form.
+
+use crate::plan::{Check, Health, Probe};
+use crate::tree::is_secret_name;
+
+/// Returns the secrets in the arguments of a readiness probe and a health check. `named` lists additional
+/// secret variables.
+pub(super) fn collect(probe: Option<&Probe>, health: Option<&Health>, named: &[String]) -> Vec<String> {
+    let checked = health.and_then(|health| match &health.check {
+        Check::Probe(probe) => Some(probe),
+        Check::Fresh { .. } | Check::Watchdog(_) => None,
+    });
+    let words: Vec<&str> = [probe, checked].into_iter().flatten().flat_map(probe_arguments).collect();
+    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+    let variables = variables.filter(|(name, _)| is_secret_name(name) || named.contains(name));
+    let mut secrets: Vec<String> = variables.map(|(_, value)| value).collect();
+    secrets.retain(|secret| !secret.is_empty() && words.iter().any(|word| word.contains(secret)));
+    secrets.extend(crate::util::secrets::in_arguments(&words));
+    secrets
+}
+
+fn probe_arguments(probe: &Probe) -> Vec<&str> {
+    match probe {
+        Probe::Exec(command) => command.iter().map(String::as_str).collect(),
+        Probe::Http { url: word, .. } | Probe::Tcp(word) | Probe::Log(word) | Probe::Corbaloc(word) => {
+            vec![word]
+        }
+        Probe::Notify | Probe::Fd(_) | Probe::Unix(_) | Probe::File { .. } => Vec::new(),
+    }
+}

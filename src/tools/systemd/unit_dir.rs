@@ -1,0 +1,337 @@
+//! A directory of unit files on disk: reads its contents and updates them to match a rendering.
+//!
+//! Files are written under a temporary name and then renamed. Unchanged files are not touched. During an
+//! update the manifest lists both the old and the new files, so that all of them can be found after a power
+//! failure.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use crate::tree;
+use crate::units::manifest::{self, File, Found, HandsOff, Manifest, Step, What};
+use crate::util::report::{Code, Failure, print_stderr};
+
+/// The hint for recovering from a lost manifest.
+pub const LOST_MANIFEST_HINT: &str =
+    "run `woodward units install TREE` for each tree to list its units again";
+
+/// A directory of units, which may also contain units that woodward did not generate. Only one process at a
+/// time may change it.
+pub struct UnitDir {
+    dir: PathBuf,
+    manifest: Manifest,
+    /// The lock on the directory, or `None` if it was opened read-only.
+    lock: Option<fs::File>,
+}
+
+impl UnitDir {
+    /// Opens the directory for reading only. It need not exist.
+    pub fn open_read_only(dir: &Path) -> Result<UnitDir, Failure> {
+        let manifest = read_manifest(dir)?;
+        Ok(UnitDir { dir: dir.to_path_buf(), manifest, lock: None })
+    }
+
+    /// Creates the directory if necessary and locks it for changes.
+    pub fn open(dir: &Path) -> Result<UnitDir, Failure> {
+        let lock = fs::create_dir_all(dir)
+            .and_then(|()| fs::File::open(dir))
+            .and_then(|lock| acquire_lock(lock, dir))
+            .map_err(|error| file_error("write to", dir, &error))?;
+        Ok(UnitDir { lock: Some(lock), ..UnitDir::open_read_only(dir)? })
+    }
+
+    /// Returns the path of the directory.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns the manifest, which lists the generated files of each tree.
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Returns the steps needed to replace the tree's current files with `files`.
+    pub fn steps(&self, tree: &str, files: &[File]) -> Result<Vec<Step>, Failure> {
+        let mut wrong = None;
+        let steps =
+            manifest::steps(tree, files, &self.manifest, |name| match inspect_file(&self.dir.join(name)) {
+                // Files in a version control checkout get their mode from the umask, which is often 0002.
+                Ok(Found::File { text, mode: 0o664 }) if self.lock.is_none() => {
+                    Found::File { text, mode: 0o644 }
+                }
+                Ok(found) => found,
+                Err(error) => {
+                    wrong.get_or_insert(file_error("read", &self.dir.join(name), &error));
+                    Found::Nothing
+                }
+            });
+        wrong.map_or(Ok(steps), Err)
+    }
+
+    /// Fails if the directory is not writable. Call this before stopping any unit.
+    pub fn check_writable(&self) -> Result<(), Failure> {
+        let may = nix::unistd::access(&self.dir, nix::unistd::AccessFlags::W_OK);
+        may.map_err(|error| file_error("write to", &self.dir, &error.into()))
+    }
+
+    /// Returns whether the unit file has an `[Install]` section, so that it can be enabled.
+    pub fn has_install_section(&self, name: &str) -> bool {
+        self.read_text(name).contains("\n[Install]\n")
+    }
+
+    /// Returns the name of any unit that was generated from `tree`. This detects a lost manifest.
+    pub fn find_unit_of_tree(&self, tree: &str) -> Option<String> {
+        let there = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let mut names = there.filter_map(|entry| entry.file_name().into_string().ok());
+        names.find(|name| !name.starts_with('.') && manifest::is_of(&self.read_text(name), tree))
+    }
+
+    /// Returns the text of a file, or an empty string if it cannot be read.
+    pub fn read_text(&self, name: &str) -> String {
+        fs::read(self.dir.join(name))
+            .map(|text| String::from_utf8_lossy(&text).into_owned())
+            .unwrap_or_default()
+    }
+
+    /// Carries out the steps, updating the manifest before and after.
+    ///
+    /// All new files are synced to disk before the first is renamed into place. `stop` is called between the
+    /// two phases to stop units, so that nothing is stopped if the disk is full.
+    pub fn apply_steps(
+        &mut self,
+        tree: &str,
+        after: Manifest,
+        files: &[File],
+        steps: &[Step],
+        stop: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if steps.iter().any(|step| step.what == What::New) {
+            self.save_manifest(after.clone().and(tree, &self.manifest))?;
+        }
+        let writes = |step: &&Step| matches!(step.what, What::New | What::Changed);
+        let written: Vec<(&File, PathBuf)> = steps
+            .iter()
+            .filter(writes)
+            .filter_map(|step| files.iter().find(|file| file.name == step.name))
+            .map(|file| (file, self.dir.join(&file.name)))
+            .collect();
+        let staged = written
+            .iter()
+            .try_for_each(|(file, path)| {
+                stage(path, &file.text, file.mode).map_err(|error| file_error("write", path, &error))
+            })
+            .and_then(|()| if written.is_empty() { Ok(()) } else { sync(&self.dir) })
+            .and_then(|()| {
+                if steps.iter().all(|step| step.what == What::Same) { Ok(()) } else { self.check_writable() }
+            })
+            .and_then(|()| stop());
+        if staged.is_err() {
+            written.iter().for_each(|(_, path)| drop(fs::remove_file(staging_path(path))));
+            return staged;
+        }
+        for (_, path) in &written {
+            fs::rename(staging_path(path), path).map_err(|error| file_error("write", path, &error))?;
+        }
+        for step in steps.iter().filter(|step| !writes(step)) {
+            let path = self.dir.join(&step.name);
+            // An interrupted run may have left a temporary file.
+            drop(fs::remove_file(staging_path(&path)));
+            if step.what == What::Same {
+                continue;
+            }
+            ignore_not_found(fs::remove_file(&path)).map_err(|error| file_error("remove", &path, &error))?;
+        }
+        self.save_manifest(after)
+    }
+
+    /// Writes the manifest if it has changed, or removes it if it lists no trees.
+    pub fn save_manifest(&mut self, manifest: Manifest) -> Result<(), Failure> {
+        let path = self.dir.join(manifest::FILE);
+        let text = manifest.text();
+        let mode = if manifest.is_secret() { 0o600 } else { 0o644 };
+        let shall = match manifest.trees.is_empty() {
+            true => Found::Nothing,
+            false => Found::File { text: Some(text.clone()), mode },
+        };
+        self.manifest = manifest;
+        if inspect_file(&path).is_ok_and(|found| found == shall) {
+            return Ok(());
+        }
+        let done = match shall {
+            Found::Nothing => fs::remove_file(&path),
+            // Sync before renaming. Otherwise a power failure could leave an empty manifest, which every
+            // command rejects.
+            _ => stage(&path, &text, mode)
+                .and_then(|()| fs::File::open(staging_path(&path))?.sync_all())
+                .and_then(|()| fs::rename(staging_path(&path), &path)),
+        };
+        done.map_err(|error| file_error("write", &path, &error))?;
+        sync(&self.dir)
+    }
+}
+
+/// Fails if any step would overwrite or remove a file that was edited manually or belongs to something else.
+/// The error lists all such files. `force` overrides this, except for the files of another tree.
+pub fn check_ownership(dir: &Path, steps: &[Step], force: bool) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    let mut yields = true;
+    for (step, hands_off) in steps.iter().filter_map(|step| Some((step, step.hands_off.as_ref()?))) {
+        if force && hands_off.yields() {
+            continue;
+        }
+        yields &= hands_off.yields();
+        let verb = if step.what == What::Removed { "remove" } else { "overwrite" };
+        lines.push(format!(
+            "cannot {verb} {}: {}",
+            dir.join(&step.name).display(),
+            describe_conflict(hands_off)
+        ));
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let hint = if yields {
+        "nothing was written; move your changes to drop-ins, or use --force to discard them"
+    } else {
+        "nothing was written; use --prefix to choose different unit names"
+    };
+    Err(Failure::new(Code::Failed, lines.join("\n")).hint(hint))
+}
+
+/// Explains why woodward must not change a file.
+pub fn describe_conflict(hands_off: &HandsOff) -> String {
+    match hands_off {
+        HandsOff::Stranger(what) => what.clone(),
+        HandsOff::ByHand => "it was edited manually".to_owned(),
+        HandsOff::OfTree(tree) => format!("it belongs to the tree {tree}"),
+    }
+}
+
+/// Locks the directory. This may take long, because the current holder may be waiting for services.
+fn acquire_lock(lock: fs::File, dir: &Path) -> io::Result<fs::File> {
+    if lock.try_lock().is_err() {
+        print_stderr(format_args!(
+            "waiting for another woodward process to finish changing {}",
+            dir.display()
+        ));
+        lock.lock()?;
+    }
+    Ok(lock)
+}
+
+fn read_manifest(dir: &Path) -> Result<Manifest, Failure> {
+    let path = dir.join(manifest::FILE);
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Manifest::default()),
+        Err(error) => Err(file_error("read", &path, &error)),
+        Ok(text) => Manifest::read(&text).map_err(|error| {
+            Failure::new(Code::Failed, format!("cannot read {}: {error}", path.display()))
+                .hint(format!("this file lists woodward's units; remove it, then {LOST_MANIFEST_HINT}"))
+        }),
+    }
+}
+
+fn inspect_file(path: &Path) -> io::Result<Found> {
+    let about = match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found::Nothing),
+        about => about?,
+    };
+    if about.is_symlink() {
+        return Ok(Found::NoFile(match fs::read_link(path)? {
+            to if to == Path::new("/dev/null") => "masked".to_owned(),
+            to => format!("a link to {}", to.display()),
+        }));
+    }
+    if !about.is_file() {
+        return Ok(Found::NoFile("not a regular file".to_owned()));
+    }
+    let text = String::from_utf8(fs::read(path)?).ok();
+    Ok(Found::File { text, mode: about.mode() & 0o7777 })
+}
+
+/// Returns the temporary name under which a file is written before it is renamed.
+fn staging_path(path: &Path) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.with_file_name(format!(".{name}.new"))
+}
+
+/// Writes a file under its temporary name.
+fn stage(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let path = staging_path(path);
+    ignore_not_found(fs::remove_file(&path))?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path)?;
+    file.set_permissions(fs::Permissions::from_mode(mode))?;
+    file.write_all(text.as_bytes())
+}
+
+/// Treats the removal of a file that does not exist as a success.
+fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
+    removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// Flushes the file system that contains `dir` to disk.
+fn sync(dir: &Path) -> Result<(), Failure> {
+    let synced = fs::File::open(dir).and_then(|dir| Ok(nix::unistd::syncfs(dir)?));
+    synced.map_err(|error| file_error("write to", dir, &error))
+}
+
+/// Builds the error for a failed file operation. A permission error gets its own exit code.
+pub fn file_error(what: &str, path: &Path, error: &io::Error) -> Failure {
+    let denied = error.kind() == ErrorKind::PermissionDenied;
+    let code = if denied { Code::NotPermitted } else { Code::Failed };
+    Failure::new(code, format!("cannot {what} {}: {}", path.display(), tree::describe_io_error(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_writable_units_match_only_when_checking_read_only() {
+        let dir = tempfile::tempdir().unwrap();
+        let (name, path, text) = ("t.service".to_owned(), "t".to_owned(), "[Unit]\n".to_owned());
+        let check = |there: u32, shall: u32, place: UnitDir, expected: What| {
+            let file = dir.path().join(&name);
+            fs::write(&file, &text).unwrap();
+            fs::set_permissions(&file, fs::Permissions::from_mode(there)).unwrap();
+            let file = File { name: name.clone(), path: path.clone(), text: text.clone(), mode: shall };
+            let Ok(steps) = place.steps("t", &[file]) else { panic!("it can be read") };
+            assert_eq!(steps[0].what, expected, "{there:o} for {shall:o}");
+        };
+        let look = || UnitDir::open_read_only(dir.path()).ok().unwrap();
+        check(0o664, 0o644, look(), What::Same);
+        check(0o664, 0o600, look(), What::Changed);
+        check(0o664, 0o644, UnitDir::open(dir.path()).ok().unwrap(), What::Changed);
+    }
+
+    #[test]
+    fn removed_units_are_stopped_only_after_all_files_are_staged() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| File {
+            name: name.to_owned(),
+            path: "t".to_owned(),
+            text: "[Unit]\n".to_owned(),
+            mode: 0o644,
+        };
+        let files = [file("a.service"), file("b.service")];
+        let mut place = UnitDir::open(dir.path()).ok().unwrap();
+        let steps = place.steps("t", &files).ok().unwrap();
+        // A directory at the temporary path makes the write fail.
+        let taken = staging_path(&dir.path().join("b.service"));
+        fs::create_dir(&taken).unwrap();
+        let after = Manifest::default;
+        let never = || -> Result<(), Failure> { panic!("stopped too early") };
+        assert!(place.apply_steps("t", after(), &files, &steps, never).is_err());
+        fs::remove_dir(&taken).unwrap();
+        let there = || dir.path().join("a.service").exists();
+        let mut stopped = false;
+        let stop = || {
+            stopped = !there();
+            Ok(())
+        };
+        assert!(place.apply_steps("t", after(), &files, &steps, stop).is_ok());
+        assert!(stopped && there());
+    }
+}

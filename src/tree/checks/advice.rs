@@ -1,0 +1,252 @@
+//! Produces the warnings of `check`: about trees that can run but probably do not do what their author
+//! intends.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::sys::stat::FileStat;
+use woodward_engine::spec::{self, Exhausted, Kind, Order, Restart, Shutdown, Strategy};
+
+use crate::plan::accounts;
+use crate::plan::background;
+use crate::plan::command_line;
+use crate::plan::patience;
+use crate::plan::programs::Executor;
+use crate::plan::{KillMode, WorkerPlan};
+use crate::tree::expansion::expand::{Level, PlannedChild};
+use crate::tree::expansion::variables::Mode;
+use crate::tree::service::environment;
+use crate::tree::service::worker::find_program;
+use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
+use crate::tree::syntax::value::{Table, Value};
+use crate::tree::{resources, sandbox};
+use crate::util::diagnostic::Report;
+use crate::util::diagnostic::source::Span;
+use crate::util::input::hang;
+use crate::util::values::durations;
+
+/// Warns about a supervisor and its children.
+pub fn supervisor(
+    report: &mut Report,
+    written: &Table,
+    settings: &DecodedTable,
+    spec: &spec::Supervisor,
+    made: &[PlannedChild],
+    level: &Level,
+) {
+    let path = &level.path;
+    let mut alike: BTreeMap<String, (&PlannedChild, usize)> = BTreeMap::new();
+    for made in made.iter().filter(|made| matches!(made.child.kind, Kind::Worker(_))) {
+        if let Some(what) = restart_limit_warning(spec, made, level.otp) {
+            alike.entry(what).and_modify(|(_, more)| *more += 1).or_insert((made, 0));
+        }
+    }
+    for (what, (made, more)) in alike {
+        let whom = if more == 0 { made.path.clone() } else { format!("{} (and {more} more)", made.path) };
+        report.warning(made.span, what).about(&whom);
+    }
+    let restarted = made.iter().filter(|made| {
+        let own_limit =
+            matches!(&made.child.kind, Kind::Worker(worker) if worker.limit.is_some() || worker.oneshot);
+        made.child.restart != Restart::Temporary && !own_limit
+    });
+    let restarted = restarted.count();
+    if spec.strategy == Strategy::OneForOne && spec.intensity > 0 && restarted > spec.intensity as usize {
+        let span = settings.span("intensity").unwrap_or(written.span);
+        let message = format!(
+            "{path} would give up if all its {restarted} services crashed once within {}: its restart limit (intensity) is {}",
+            durations::show(Duration::from_secs(spec.period.into())),
+            spec.intensity
+        );
+        report.warning(span, message);
+    }
+    if spec.strategy == Strategy::RestForOne
+        && spec.order == Order::Dependencies
+        && made.iter().all(|made| made.child.after.is_empty())
+    {
+        let span = settings.span("strategy").unwrap_or(written.span);
+        report.warning(
+            span,
+            format!("rest_for_one in {path} restarts no siblings, because no child depends on another through `after`"),
+        );
+    }
+    let own = match settings.get("shutdown") {
+        Some(TypedValue::Duration(own)) => Some(*own),
+        _ => None,
+    };
+    let sum: Duration = made.iter().filter_map(|made| shutdown_timeout(made.child.shutdown)).sum();
+    if let (Some(own), Some(span)) = (own, settings.span("shutdown"))
+        && sum > own
+        && spec.order == Order::Listed
+    {
+        let message = format!(
+            "the children of {path} may take {} to stop, but the stop timeout (`shutdown`) of {path} is only {}",
+            durations::show(sum),
+            durations::show(own)
+        );
+        report.warning(span, message);
+    }
+    warn_about_inline_secrets(report, written);
+}
+
+fn shutdown_timeout(shutdown: Shutdown) -> Option<Duration> {
+    if let Shutdown::Time(time) = shutdown { Some(time) } else { None }
+}
+
+/// Returns a warning if the child's restart limit can never be exceeded, or is exceeded almost immediately.
+fn restart_limit_warning(spec: &spec::Supervisor, made: &PlannedChild, otp: bool) -> Option<String> {
+    let patience = patience::of(spec, &made.child)?;
+    let parks = match &made.child.kind {
+        Kind::Worker(spec::Worker { limit: Some(limit), .. }) => limit.exhausted == Exhausted::Park,
+        _ => false,
+    };
+    let end = if parks { "be parked" } else { "give up" };
+    let after = durations::about(patience.gives_up_after);
+    if patience.never() {
+        let (crashes, period) = (patience.intensity + 1, durations::show(patience.period));
+        return Some(format!(
+            "would never {end}: with backoff, {crashes} crashes take {after}, but the restart limit only counts those within {period}"
+        ));
+    }
+    let hasty = !otp && patience.intensity > 0 && patience.gives_up_after < Duration::from_secs(1);
+    hasty.then(|| format!("would {end} {after} after its first crash"))
+}
+
+/// Warns about a service.
+pub fn worker(report: &mut Report, own: &Table, settings: &DecodedTable, plan: &WorkerPlan, mode: Mode) {
+    warn_about_inline_secrets(report, own);
+    let span = settings.span("command").unwrap_or(own.span);
+    let program = plan.command.first().map_or("", String::as_str);
+    let shell = command_line::is_shell(program);
+    if shell
+        && plan.stop.kill == KillMode::Mixed
+        && plan.command.get(1).is_some_and(|flag| flag.starts_with('-') && flag.ends_with('c'))
+    {
+        let script = plan.command.get(2).map_or("", String::as_str);
+        if !script.split([';', '&', '|', '\n']).any(|command| command.trim_start().starts_with("exec ")) {
+            let message =
+                format!("the shell of {} does not forward signals to the command it runs", plan.path);
+            report
+                .warning(span, message)
+                .hint("put `exec` in front of the last command, or set stop.kill = \"group\"");
+        }
+    }
+    let listed = own.get("command").and_then(Value::list).unwrap_or_default();
+    let dollar = |value: &&Value| value.text().is_some_and(has_shell_variable);
+    let written = listed.first().and_then(Value::text).unwrap_or_default();
+    let shell = shell || plan.container.is_some() && command_line::is_shell(written);
+    if let Some(element) = listed.iter().find(dollar).filter(|_| !shell) {
+        let text = element.text().unwrap_or_default();
+        report
+            .warning(element.span, format!("{text} is passed literally: the command does not run in a shell"))
+            .hint("use ${env.NAME} for a variable from woodward's environment");
+    }
+    let ends_all = plan.stop.kill != KillMode::Process;
+    if let Some(instead) = background::instead(&plan.command).filter(|_| ends_all && plan.unit.is_none()) {
+        let message = format!(
+            "{program} goes into the background, where it is killed as soon as the main process of {} exits",
+            plan.path
+        );
+        report.warning(span, message).hint(format!("run it in the foreground: {instead}"));
+    }
+    resources::advise(report, settings, plan);
+    sandbox::advise(report, settings, plan, mode == Mode::Template);
+    if mode != Mode::Template {
+        check_host(report, settings, plan);
+    }
+}
+
+/// Returns whether `text` contains a `$NAME` that a shell would expand.
+fn has_shell_variable(text: &str) -> bool {
+    text.match_indices('$')
+        .any(|(at, _)| text[at + 1..].starts_with(|c: char| c.is_ascii_alphabetic() || c == '_'))
+}
+
+fn warn_about_inline_secrets(report: &mut Report, table: &Table) {
+    let entries = table.get("environment").and_then(Value::table).map(|table| &table.entries);
+    for entry in entries.into_iter().flatten().filter(|entry| environment::is_secret_name(&entry.key)) {
+        report
+            .warning(entry.key_span, format!("{} is visible to anyone who can read the tree file", entry.key))
+            .hint("move it to an environment_file, whose values are never printed");
+    }
+}
+
+/// Reports the programs, users, groups and directories that the service needs and this host lacks.
+fn check_host(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
+    let commands =
+        [("command", Some(&plan.command)), ("command_on_restart", plan.command_on_restart.as_ref())];
+    for (key, command) in commands {
+        let Some(span) = settings.span(key) else { continue };
+        let Some(program) = command.and_then(|command| command.first()) else { continue };
+        if lacks_program(report, span, plan, program) {
+            report.host_problem(span, format!("program {program} was not found on this host"));
+        }
+    }
+    if let (Some(user), Some(span)) = (&plan.identity.user, settings.span("user"))
+        && user.parse::<u32>().is_err()
+        && !matches!(accounts::user(user), Ok(Some(_)))
+    {
+        report.host_problem(span, format!("user {user} does not exist on this host"));
+    }
+    if let (Some(group), Some(span)) = (&plan.identity.group, settings.span("group"))
+        && group.parse::<u32>().is_err()
+        && !matches!(accounts::group(group), Ok(Some(_)))
+    {
+        report.host_problem(span, format!("group {group} does not exist on this host"));
+    }
+    if let (Some(dir), Some(span)) = (&plan.working_directory, settings.span("working_directory")) {
+        let made = plan.directories.iter().any(|made| Path::new(made).starts_with(dir));
+        if !made && lacks(report, span, dir, hang::is_directory) {
+            report.host_problem(span, format!("directory {} does not exist on this host", dir.display()));
+        }
+    }
+    if let Some(span) = settings.span("directories") {
+        plan.directories.iter().for_each(|directory| check_directory_owner(report, span, plan, directory));
+    }
+}
+
+/// Warns about an existing directory that the service cannot write to: a start never changes its owner.
+fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, directory: &Path) {
+    let stat = match hang::stat(directory) {
+        Ok(stat) => stat,
+        Err(error) if hang::is_unanswered(&error) => return report_unresponsive(report, span, directory),
+        Err(_) => return,
+    };
+    // Without `user`, the service runs as the daemon's user, who need not be the one who checks the file.
+    let Some(name) = &plan.identity.user else { return };
+    let numbered = || name.parse().ok().map(|uid| Executor { uid, groups: vec![uid] });
+    let Some(mut user) = Executor::of(&plan.identity).or_else(numbered) else { return };
+    let named = plan.identity.group.iter().chain(&plan.identity.supplementary_groups);
+    user.groups.extend(named.filter_map(|name| name.parse().ok().or_else(|| accounts::group(name).ok()?)));
+    if stat.st_uid != user.uid && !user.may_write(&stat) {
+        let name = |uid: u32| accounts::user_numbered(uid).ok().flatten().map_or(uid.to_string(), |u| u.name);
+        let (directory, owner, user) = (directory.display(), name(stat.st_uid), name(user.uid));
+        report
+            .host_problem(
+                span,
+                format!("directory {directory} belongs to {owner}, and user {user} cannot write to it"),
+            )
+            .hint(format!("woodward does not change existing directories; run `chown {user} {directory}`"));
+    }
+}
+
+/// Warns and returns false if the file system does not respond. Otherwise returns whether `path` is missing or does not fit.
+pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -> bool) -> bool {
+    match hang::stat(path) {
+        Err(error) if hang::is_unanswered(&error) => {
+            report_unresponsive(report, span, path);
+            false
+        }
+        found => !found.is_ok_and(|stat| fits(&stat)),
+    }
+}
+
+/// Like [`lacks`], for a program of a service.
+pub fn lacks_program(report: &mut Report, span: Span, plan: &WorkerPlan, program: &str) -> bool {
+    find_program(plan, program).map_err(|path| report_unresponsive(report, span, &path)) == Ok(None)
+}
+
+fn report_unresponsive(report: &mut Report, span: Span, path: &Path) {
+    report.host_problem(span, format!("cannot check {}: the file system does not respond", path.display()));
+}

@@ -1,0 +1,7 @@
+//! Rules that relate several keys, warnings, and suggestions for mistakes.
+
+pub(super) mod advice;
+pub(super) mod hints;
+pub(super) mod paths;
+pub(super) mod rules;
+pub(super) mod shorthand;

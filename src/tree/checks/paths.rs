@@ -1,0 +1,149 @@
+//! Warns about paths that do not mean what they appear to.
+//!
+//! The same rules apply to all keys (see `docs/reference/tree-files.md`):
+//!
+//! * Files that are read together with the tree are relative to the tree file.
+//! * All other paths are relative to the service's `working_directory`.
+//! * `~` and `$NAME` are not expanded.
+
+use crate::plan::WorkerPlan;
+use crate::plan::accounts;
+use crate::tree::expansion::variables::Variables;
+use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
+use crate::tree::syntax::value::{Data, Table, Value};
+use crate::util::diagnostic::source::Span;
+
+/// The keys whose values are paths. A key inside a table is written with a dot.
+const PATHS: &[&str] = &[
+    "working_directory",
+    "directories",
+    "output.file",
+    "stderr.file",
+    "ready.unix",
+    "ready.file",
+    "ready.ca_file",
+    "health.ca_file",
+    "health.unix",
+    "health.file",
+    "listen.unix",
+];
+
+/// The keys whose values are commands, where the program may be a path.
+const COMMANDS: &[&str] = &[
+    "command",
+    "command_on_restart",
+    "before_start",
+    "after_ready",
+    "after_stop",
+    "stop.command",
+    "before_kill.command",
+    "reload.command",
+    "ready.exec",
+    "health.exec",
+];
+
+/// The keys whose paths refer to the inside of a container rather than to this host.
+const INSIDE_CONTAINER: &[&str] = &[
+    "working_directory",
+    "command",
+    "command_on_restart",
+    "stop.command",
+    "before_kill.command",
+    "reload.command",
+    "ready.exec",
+    "health.exec",
+];
+
+/// Warns about the paths and the environment values of a service.
+pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: &WorkerPlan) {
+    let floating = plan.working_directory.as_ref().is_none_or(|dir| dir.is_relative());
+    for key in PATHS.iter().chain(COMMANDS) {
+        let is_command = COMMANDS.contains(key);
+        let inside = plan.container.is_some() && INSIDE_CONTAINER.contains(key);
+        for (span, path) in paths_in_key(settings, key, is_command) {
+            warn_unexpanded(vars, plan, span, &path, is_command);
+            let relative = !path.is_empty() && !path.starts_with(['/', '~', '$', '@']);
+            let first = plan.working_directory.is_none() || *key == "working_directory";
+            if floating && !inside && relative && first && (!is_command || path.contains('/')) {
+                let begins = path.strip_prefix("./").unwrap_or(&path);
+                let hint = if begins == "." {
+                    "write ${dir}".to_owned()
+                } else {
+                    format!("write ${{dir}}/{begins}")
+                };
+                vars.report
+                    .warning(
+                        span,
+                        format!("{path} is relative to the directory in which `woodward run` is started"),
+                    )
+                    .hint(format!("{hint} for a path next to the tree file"));
+            }
+        }
+    }
+    let entries = own.get("environment").and_then(Value::table).map(|table| &table.entries);
+    for entry in entries.into_iter().flatten() {
+        if let Data::Text(text) = &entry.value.data {
+            warn_unexpanded(vars, plan, entry.value.span, text, false);
+        }
+    }
+}
+
+/// Returns the paths or programs in a key, each with the position of its value.
+fn paths_in_key(settings: &DecodedTable, key: &str, is_command: bool) -> Vec<(Span, String)> {
+    let (outer, inner) = key.split_once('.').map_or((key, None), |(outer, inner)| (outer, Some(inner)));
+    let tables: Vec<&DecodedTable> = match (inner, settings.get(outer)) {
+        (None, _) => vec![settings],
+        (Some(_), Some(TypedValue::Table(table))) => vec![table],
+        (Some(_), Some(TypedValue::Tables(tables))) => tables.iter().collect(),
+        (Some(_), _) => Vec::new(),
+    };
+    let mut all = Vec::new();
+    for table in tables {
+        let name = inner.unwrap_or(outer);
+        let Some(span) = table.span(name) else { continue };
+        match table.get(name) {
+            Some(TypedValue::Text(text)) => all.push((span, text.clone())),
+            Some(TypedValue::Strings(words)) if is_command => {
+                all.extend(words.first().map(|word| (span, word.clone())))
+            }
+            Some(TypedValue::Strings(paths)) => all.extend(paths.iter().map(|path| (span, path.clone()))),
+            Some(TypedValue::Commands(commands)) => {
+                all.extend(
+                    commands.iter().filter_map(|words| words.first()).map(|word| (span, word.clone())),
+                );
+            }
+            _ => {}
+        }
+    }
+    all
+}
+
+/// Warns about a `~` or `$NAME` that will not be expanded.
+fn warn_unexpanded(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &str, is_command: bool) {
+    if text == "~" || text.starts_with("~/") {
+        let home = home_directory(plan).unwrap_or_else(|| "${env.HOME}".to_owned());
+        vars.report
+            .warning(span, format!("{text} is used literally: `~` is not expanded to a home directory"))
+            .hint(format!("write {home}{}", &text[1..]));
+    }
+    let names = text.match_indices('$').filter_map(|(at, _)| {
+        let rest = &text[at + 1..];
+        let end = rest.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(rest.len());
+        Some(&rest[..end]).filter(|name| !name.is_empty())
+    });
+    // Passwords may contain `$`, so warn only about variables that are actually set.
+    let known = names.into_iter().find(|name| vars.environment.contains_key(*name)).map(str::to_owned);
+    if let Some(name) = known.filter(|_| !is_command) {
+        vars.report
+            .warning(span, format!("${name} is used literally: no shell expands it"))
+            .hint(format!("write ${{env.{name}}}"));
+    }
+}
+
+/// Returns the home directory of the service's `user`.
+fn home_directory(plan: &WorkerPlan) -> Option<String> {
+    let text = plan.identity.user.as_deref()?;
+    let number: Option<u32> = text.parse().ok();
+    let user = number.map_or_else(|| accounts::user(text), accounts::user_numbered).ok().flatten()?;
+    accounts::login(user.uid).ok().flatten().map(|login| login.home)
+}

@@ -1,0 +1,394 @@
+//! Checks the rules that relate several keys of a child, or several siblings.
+
+use crate::util::values::nearest;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
+
+use woodward_engine::spec::{self, AutoShutdown, Kind, Order};
+
+use super::hints;
+use crate::tree::expansion::expand::{PlannedChild, Reader};
+use crate::tree::expansion::variables::{Context, Mode, Variables};
+use crate::tree::keys::{self, Keys};
+use crate::tree::service::contained;
+use crate::tree::service::health;
+use crate::tree::syntax::decode::{self, Section};
+use crate::tree::syntax::decoded::DecodedTable;
+use crate::tree::syntax::value::{Data, Table, Value};
+use crate::tree::unit;
+use crate::util::diagnostic::source::Span;
+
+/// A name in `after` that is not a sibling.
+pub struct UnknownSibling {
+    /// The path of the child whose `after` has the name.
+    pub path: String,
+    /// The unknown name.
+    pub name: String,
+    /// The position of the name.
+    pub span: Span,
+    /// The IDs of the child's siblings.
+    pub siblings: Rc<BTreeSet<String>>,
+}
+
+/// Returns whether a child table defines a service. It does if it has `command`, `unit` or `container`.
+/// Otherwise it is a supervisor if it has any supervisor-only key, and a service with a missing command if it
+/// does not.
+pub fn is_worker(table: &Table) -> bool {
+    let only_supervisor =
+        |key: &str| keys::find(keys::AT_INNER, key).is_some() && keys::find(keys::AT_WORKER, key).is_none();
+    has_program_key(table) || !table.entries.iter().any(|entry| only_supervisor(&entry.key))
+}
+
+/// The keys that define what a service runs. A service needs at least one of them.
+pub const PROGRAM_KEYS: [&str; 3] = ["command", "unit", "container"];
+
+fn has_program_key(table: &Table) -> bool {
+    PROGRAM_KEYS.iter().any(|key| table.has(key))
+}
+
+/// Checks a supervisor and everything below it as written, before expansion. This includes the children that
+/// will be left out.
+pub fn check_as_written(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
+    let context = Context { mode: Mode::Literal, ..Context::default() };
+    decode::table(vars, table, Section { keys, name: path, parent_keys: None }, &context);
+    if let Some(defaults) = table.get("defaults") {
+        let name = format!("[defaults] of {path}");
+        match defaults.table() {
+            Some(defaults) => {
+                decode::table(
+                    vars,
+                    defaults,
+                    Section { keys: keys::AT_DEFAULTS, name: &name, parent_keys: Some(keys) },
+                    &context,
+                );
+            }
+            None => report_not_a_table(vars, defaults, "defaults"),
+        }
+    }
+    for key in ["vars", "template", "each", "only"] {
+        if let Some(value) = table.get(key).filter(|value| value.table().is_none()) {
+            report_not_a_table(vars, value, key);
+        }
+    }
+    if let Some(template) = table.get("template").and_then(Value::table) {
+        let path = format!("the template of {path}");
+        decode::table(
+            vars,
+            template,
+            Section { keys: keys::AT_TEMPLATE, name: &path, parent_keys: Some(keys) },
+            &context,
+        );
+    }
+    if let Some(value) =
+        table.get("child").filter(|value| value.list().is_none_or(|l| l.iter().any(|c| c.table().is_none())))
+    {
+        vars.report.error(value.span, "`child` expects a list of tables").hint("write [[child]]");
+    }
+    for child in table.tables("child").chain(&table.overlays) {
+        let path = format!("{path}/{}", child.text("id").unwrap_or("?"));
+        if !is_worker(child) {
+            check_as_written(vars, child, keys::AT_INNER, &path);
+            continue;
+        }
+        report_supervisor_keys(vars, child, &path);
+        decode::table(
+            vars,
+            &without_supervisor_keys(child),
+            Section { keys: keys::AT_WORKER, name: &path, parent_keys: None },
+            &context,
+        );
+        for key in ["each", "only"] {
+            if let Some(value) = child.get(key).filter(|value| value.table().is_none()) {
+                report_not_a_table(vars, value, key);
+            }
+        }
+    }
+}
+
+fn report_not_a_table(vars: &mut Variables, value: &Value, key: &str) {
+    let kind = value.type_name();
+    vars.report.error(value.span, format!("`{key}` expects a table, not {kind}"));
+}
+
+/// Reports supervisor keys in a child that has a command.
+fn report_supervisor_keys(vars: &mut Variables, child: &Table, path: &str) {
+    let Some(command) = PROGRAM_KEYS.iter().find_map(|key| child.entry(key)) else { return };
+    for entry in child.entries.iter().filter(|entry| is_supervisor_only(&entry.key)) {
+        let span = match &entry.value.data {
+            Data::List(list) if entry.key == "child" => {
+                list.first().map_or(entry.key_span, |first| first.span)
+            }
+            _ => entry.key_span,
+        };
+        let what = if entry.key == "child" { "children".to_owned() } else { format!("`{}`", entry.key) };
+        vars.report.error(span, format!("{path} has both `{}` and {what}", command.key)).hint(
+            "a child is either a service with a command or a supervisor with children; remove one of the two",
+        );
+    }
+}
+
+fn is_supervisor_only(key: &str) -> bool {
+    keys::find(keys::AT_INNER, key).is_some() && keys::find(keys::AT_WORKER, key).is_none()
+}
+
+/// Returns a service's table without the keys that [`report_supervisor_keys`] has reported.
+pub fn without_supervisor_keys(table: &Table) -> Table {
+    let mut table = table.clone();
+    if has_program_key(&table) {
+        table.entries.retain(|entry| !is_supervisor_only(&entry.key));
+    }
+    table
+}
+
+/// Checks the rules that relate the keys of a service. `own` is the service's table without inherited keys.
+pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, oneshot: bool, path: &str) {
+    let explained = |entry: &str| {
+        hints::suggest_key(entry, keys::names(keys::AT_WORKER)).is_some_and(|key| key == "command")
+            && keys::find(keys::AT_WORKER, entry).is_none()
+    };
+    if !has_program_key(own) && !own.entries.iter().any(|entry| explained(&entry.key)) {
+        let message = format!("{path} has neither `command` nor children");
+        vars.report
+            .error(own.span, message)
+            .hint("add a `command` for a service, or [[child.child]] for a supervisor");
+    }
+    let mut refuse = |key: &str, message: &str| {
+        if let Some(entry) = own.entry(key) {
+            vars.report.error(entry.key_span, format!("{path}: {message}"));
+        }
+    };
+    if oneshot {
+        refuse("ready", "`ready` does not apply to a one-shot: it is ready when it exits successfully");
+        if settings.keyword("restart") == Some("permanent") {
+            refuse("restart", "a one-shot cannot be permanent: it is meant to exit");
+        }
+    } else {
+        refuse("runtime_max", "`runtime_max` is for one-shots only");
+        refuse("apply_first", "`apply_first` is for one-shots only");
+    }
+    if settings.boolean("significant")
+        && !oneshot
+        && settings.keyword("restart").is_none_or(|word| word == "permanent")
+    {
+        refuse("significant", "a permanent child cannot be significant: it is always restarted");
+    }
+    if settings.keyword("restart") == Some("temporary") {
+        refuse(
+            "restart_force_exit_status",
+            "`restart_force_exit_status` does not apply to a temporary child: it is never restarted",
+        );
+    }
+    health::worker(vars, own, settings, oneshot, path);
+    unit::check(vars, own, settings, path);
+    contained::check(vars, own, settings, path);
+    crate::tree::service::console::check(vars, own, settings, path);
+    crate::tree::service::before_kill::check(vars, own, settings, path);
+}
+
+/// The keys that a task may have. All other keys concern processes.
+const TASK_KEYS: &[&str] = &[
+    "id",
+    "description",
+    "kind",
+    "restart",
+    "significant",
+    "after",
+    "each",
+    "only",
+    "enabled",
+    "autostart",
+    "shutdown",
+    "backoff",
+    "limit",
+    "essential",
+    "ready",
+    "health",
+];
+
+/// Checks the keys of a task, which runs inside a program that embeds the tree.
+pub fn check_task(vars: &mut Variables, own: &Table, path: &str) {
+    if !vars.has_tasks {
+        let span = own.entry("kind").map_or(own.span, |entry| entry.value.span);
+        vars.report
+            .error(span, format!("{path} is a task: only a program that embeds this tree can run it"))
+            .hint("load the file with woodward::embed::Builder::read, or use kind = \"service\" or \"oneshot\" for a separate process");
+    }
+    for entry in own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some()) {
+        if !TASK_KEYS.contains(&&*entry.key) {
+            vars.report.error(entry.key_span, format!("{path}: `{}` does not apply to a task", entry.key));
+        }
+    }
+}
+
+/// Flattens `only = { a = 1, x.field = 2 }` into the name, position and wanted value of each condition.
+pub fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t Value)> {
+    let mut all = Vec::new();
+    for entry in &table.entries {
+        let name = format!("{prefix}{}", entry.key);
+        match entry.value.table() {
+            Some(inner) => all.extend(conditions(inner, &format!("{name}."))),
+            None => all.push((name, entry.key_span, &entry.value)),
+        }
+    }
+    all
+}
+
+/// Checks the rules between siblings (`significant`, `after` and cycles), and fills in `after` in each
+/// child's specification. The first `before` entries of `reader.left_out` belong to other supervisors.
+pub fn check_siblings(
+    reader: &mut Reader,
+    spec: &spec::Supervisor,
+    parent: &str,
+    made: &mut [PlannedChild],
+    before: usize,
+) {
+    let ids: Rc<BTreeSet<String>> = Rc::new(made.iter().map(|made| made.child.id.to_string()).collect());
+    let left_out: BTreeSet<String> = reader.left_out[before..]
+        .iter()
+        .filter_map(|left| left.path.strip_prefix(parent)?.strip_prefix('/').map(str::to_owned))
+        .collect();
+    let jobs: BTreeSet<Box<str>> =
+        made.iter().filter(|made| made.child.is_job()).map(|made| made.child.id.clone()).collect();
+    for made in made.iter_mut() {
+        if made.child.significant && spec.auto_shutdown == AutoShutdown::Never {
+            let message = format!("{} is significant, but {parent} has auto_shutdown = \"never\"", made.path);
+            reader
+                .report()
+                .error(made.span, message)
+                .hint("set auto_shutdown = \"any_significant\" on the supervisor");
+        }
+        if made.child.significant
+            && matches!(made.child.kind, Kind::Supervisor(_))
+            && made.child.restart == spec::Restart::Permanent
+        {
+            let message = format!("{} is permanent and cannot be significant", made.path);
+            reader.report().error(made.span, message);
+        }
+        if let Some((_, span)) = made.after.first().filter(|_| spec.order == Order::Listed) {
+            reader
+                .report()
+                .error(*span, format!("`after` has no effect under order = \"listed\" in {parent}"))
+                .hint("set order = \"dependencies\" on the supervisor, or remove `after` to start in the listed order");
+            continue;
+        }
+        for (name, span) in made.after.clone() {
+            if *name == *made.child.id {
+                reader.report().error(span, format!("{} lists itself in `after`", made.path));
+            } else if jobs.contains(&*name) {
+                reader
+                    .report()
+                    .error(span, format!("{} cannot wait for \"{name}\", which is a scheduled job", made.path))
+                    .hint("remove the job from `after`; to run steps in sequence, use `before_start` or put them in one script");
+            } else if ids.contains(&name) {
+                if !made.child.after.iter().any(|id| **id == *name) {
+                    made.child.after.push(name.into());
+                }
+            } else if !left_out.contains(&name) {
+                reader.unknown_siblings.push(UnknownSibling {
+                    path: made.path.clone(),
+                    name,
+                    span,
+                    siblings: Rc::clone(&ids),
+                });
+            }
+        }
+    }
+    report_cycles(reader, made);
+}
+
+/// Reports each cycle of `after` among siblings, and removes one edge to break it.
+fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
+    let place: BTreeMap<&str, usize> =
+        made.iter().enumerate().map(|(at, made)| (&*made.child.id, at)).collect();
+    let next = |at: usize| {
+        made[at].child.after.iter().filter_map(|id| place.get(&**id).copied()).collect::<Vec<usize>>()
+    };
+    let (mut done, mut open) = (vec![false; made.len()], vec![false; made.len()]);
+    let mut broken = Vec::new();
+    for start in 0..made.len() {
+        let mut trail: Vec<(usize, Vec<usize>)> = Vec::new();
+        if !done[start] {
+            trail.push((start, next(start)));
+            open[start] = true;
+        }
+        while let Some((at, left)) = trail.last_mut() {
+            let at = *at;
+            match left.pop() {
+                None => {
+                    (done[at], open[at]) = (true, false);
+                    trail.pop();
+                }
+                Some(to) if open[to] => {
+                    let from = trail.iter().position(|(on, _)| *on == to).unwrap_or(0);
+                    let ids: Vec<&str> = trail[from..].iter().map(|(on, _)| &*made[*on].child.id).collect();
+                    broken.push((at, to, ids.join(" is after ")));
+                }
+                Some(to) if !done[to] => {
+                    trail.push((to, next(to)));
+                    open[to] = true;
+                }
+                Some(_) => {}
+            }
+        }
+    }
+    for (at, to, chain) in broken {
+        let to = made[to].child.id.clone();
+        let span =
+            made[at].after.iter().find(|(name, _)| **name == *to).map_or(made[at].span, |(_, span)| *span);
+        reader.report().error(span, format!("dependency cycle: {chain} is after {to}"));
+        made[at].child.after.retain(|id| *id != to);
+    }
+}
+
+/// The maximum number of unknown names for which a suggestion is computed.
+const MAX_SUGGESTIONS: usize = 100;
+
+/// Reports each name in `after` that is not a sibling. The hint gives its real path or a similar sibling.
+pub fn report_unknown_siblings(reader: &mut Reader) {
+    let unknown = std::mem::take(&mut reader.unknown_siblings);
+    if unknown.is_empty() {
+        return;
+    }
+    let leaf = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
+    let mut paths: HashMap<String, Vec<String>> = HashMap::new();
+    let workers = reader.workers.iter().map(|worker| &worker.path);
+    for path in workers.chain(reader.supervisors.iter().map(|supervisor| &supervisor.path)) {
+        paths.entry(leaf(path)).or_default().push(path.clone());
+    }
+    // Suggestions are cached and limited, because thousands of children may have the same unknown name, or
+    // each a different one.
+    let mut meant: HashMap<(String, String), Option<String>> = HashMap::new();
+    for UnknownSibling { path, name, span, siblings } in unknown {
+        let below = format!("/{name}");
+        let mut others = paths.get(&leaf(&name)).into_iter().flatten();
+        let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
+        let hint = match others.find(|other| **other == name || other.ends_with(&below)) {
+            Some(other) => other_branch_hint(&path, other),
+            None => {
+                let few = meant.len() < MAX_SUGGESTIONS;
+                let near = || few.then(|| nearest(&name, siblings.iter().map(String::as_str))).flatten();
+                let near = || near().map(str::to_owned);
+                let near = meant.entry((parent.to_owned(), name.clone())).or_insert_with(near);
+                near.as_ref().map(|name| format!("did you mean \"{name}\"?"))
+            }
+        };
+        reader.report().error(span, format!("\"{name}\" is not a child of {parent}")).maybe_hint(hint);
+    }
+}
+
+/// Returns a hint for a dependency on `other` in another branch. It names the two ancestors that are
+/// siblings, if there are any.
+fn other_branch_hint(path: &str, other: &str) -> Option<String> {
+    let (mine, theirs): (Vec<&str>, Vec<&str>) = (path.split('/').collect(), other.split('/').collect());
+    let same = mine.iter().zip(&theirs).take_while(|(a, b)| a == b).count();
+    let (a, b) = (mine.get(same), theirs.get(same));
+    match (a, b) {
+        (Some(_), Some(b)) => Some(format!(
+            "`after` can only name siblings; to wait for {other}, set after = [\"{b}\"] on {}",
+            mine[..=same].join("/")
+        )),
+        _ => Some(format!(
+            "`after` can only name siblings, and {other} is an ancestor or descendant of {path}"
+        )),
+    }
+}

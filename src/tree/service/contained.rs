@@ -1,0 +1,259 @@
+//! Reads and checks the `container` table, which names an image or a root directory in which a service's
+//! command runs.
+//!
+//! The ordinary keys of a service keep their meaning in a container and are passed to the container runtime.
+//! This module rejects the keys that the chosen runtime does not support.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::environment::{self, EnvSource, Environment};
+use crate::plan::WorkerPlan;
+use crate::plan::container::{Container, Engine, Root, is_engines};
+use crate::plan::programs::{self, DEFAULT_PATH};
+use crate::tree::checks::advice::{lacks, lacks_program};
+use crate::tree::expansion::expand::Reader;
+use crate::tree::expansion::variables::Variables;
+use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
+use crate::tree::syntax::value::{Table, Value};
+use crate::util::diagnostic::Report;
+use crate::util::diagnostic::source::Span;
+use crate::util::input::hang;
+
+/// The service keys that Docker does not support.
+const NOT_FOR_DOCKER: &[&str] = &["umask", "nice", "listen"];
+/// The `container` keys that crun and runc do not support.
+const NOT_FOR_OCI_RUNTIMES: &[&str] = &["ports", "options"];
+
+/// Removes `container` from the `defaults` of a service that does not run in a container. A default without `image` or `rootfs`
+/// only completes the table of a service that has one. `own` is the service's table without inherited keys.
+pub fn drop_unused_default(defaults: &mut Table, own: &Table) {
+    let Some(default) = defaults.get("container").and_then(Value::table) else { return };
+    let is_command = !own.has("unit") && !matches!(own.text("kind"), Some("task" | "external"));
+    let applies = own.has("container") || (is_command && (default.has("image") || default.has("rootfs")));
+    if !applies {
+        defaults.entries.retain(|entry| entry.key != "container");
+    }
+}
+
+/// Returns the service's container and the environment of its runtime, or `None` if there is no complete
+/// `container` table. `own` is woodward's environment.
+pub fn read(
+    settings: &DecodedTable,
+    own: &BTreeMap<String, String>,
+    environment: &Environment,
+) -> Option<(Container, Environment)> {
+    let table = settings.table("container")?;
+    let text = |key| table.text(key);
+    let root = text("image").map(Root::Image).or(text("rootfs").map(Root::Directory))?;
+    let list = |key| table.strings(key).unwrap_or_default();
+    let named = matches!(settings.get("pass_environment"), Some(TypedValue::Strings(_)));
+    let mut engines: Environment = own
+        .iter()
+        .filter(|(name, _)| !environment::is_private(name))
+        .map(|(name, value)| (name.clone(), (value.clone(), EnvSource::Inherited)))
+        .collect();
+    let mut variables = Vec::new();
+    for (name, (value, from)) in
+        environment.iter().filter(|(_, (_, from))| named || *from != EnvSource::Inherited)
+    {
+        // Values are passed through the environment where possible, to keep them out of process listings.
+        if is_engines(name) {
+            variables.push(format!("{name}={value}"));
+        } else {
+            variables.push(name.clone());
+            engines.insert(name.clone(), (value.clone(), *from));
+        }
+    }
+    let engine = choose_runtime(settings, table, own);
+    let mut options = list("options");
+    let signal = settings.table("stop").and_then(|stop| stop.get("signal"));
+    if let Some(TypedValue::Signal(signal)) = signal.filter(|_| !engine.is_runtime()) {
+        // Without this option, the runtime would use the image's stop signal.
+        options.insert(0, format!("--stop-signal={signal}"));
+    }
+    let container = Container {
+        engine,
+        name: text("name"),
+        root,
+        mounts: list("mounts"),
+        ports: list("ports"),
+        network: text("network"),
+        read_only: table.boolean("read_only"),
+        options,
+        environment: variables,
+        speaks: settings.table("ready").is_some_and(|ready| ready.boolean("notify")),
+    };
+    Some((container, engines))
+}
+
+/// Returns the configured runtime, or else the first installed one that supports the service's keys.
+fn choose_runtime(settings: &DecodedTable, table: &DecodedTable, own: &BTreeMap<String, String>) -> Engine {
+    let path = own.get("PATH").map_or(DEFAULT_PATH, String::as_str);
+    let here = |engine: &Engine| programs::search(engine.name(), path, Path::new(""), None).is_ok();
+    let fits = |engine: &Engine| match engine {
+        Engine::Podman => true,
+        Engine::Docker => {
+            table.get("rootfs").is_none() && NOT_FOR_DOCKER.iter().all(|key| settings.get(key).is_none())
+        }
+        Engine::Crun | Engine::Runc => {
+            table.get("image").is_none() && NOT_FOR_OCI_RUNTIMES.iter().all(|key| table.get(key).is_none())
+        }
+    };
+    let written = table.keyword("engine").and_then(Engine::of);
+    written.or_else(|| Engine::ALL.into_iter().filter(fits).find(here)).unwrap_or(Engine::Podman)
+}
+
+/// Checks the keys of a service that runs in a container. `own` is the service's table without inherited
+/// keys.
+pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
+    let (Some(table), Some(span)) = (settings.table("container"), settings.span("container")) else { return };
+    let mut refuse = |span: Span, message: &str, hint: &str| {
+        vars.report.error(span, format!("{path}: {message}")).hint(hint.to_owned());
+    };
+    if let Some(entry) = own.entry("unit") {
+        refuse(entry.key_span, "both `container` and `unit` are set", "remove one of the two");
+    }
+    let written = table.keyword("engine").and_then(Engine::of);
+    let at = |key: &str| table.span(key).unwrap_or(span);
+    match (table.get("image"), table.get("rootfs")) {
+        (None, None) => refuse(
+            span,
+            "`container` has neither `image` nor `rootfs`",
+            "set image = \"NAME\", or rootfs = \"DIRECTORY\" for a directory with a root file system",
+        ),
+        (Some(_), Some(_)) => {
+            refuse(at("rootfs"), "`container` has both `image` and `rootfs`", "remove one of the two")
+        }
+        (None, Some(_)) if !own.has("command") => {
+            refuse(
+                span,
+                "`rootfs` requires `command`, because a root file system has no default command",
+                "set the program to run in it: command = [\"/bin/program\"]",
+            );
+        }
+        _ => {}
+    }
+    let host_network = table.text("network").filter(|network| ["host", "none"].contains(&network.as_str()));
+    if let (Some(network), true) = (&host_network, table.get("ports").is_some()) {
+        let message = format!("`ports` has no effect with network = \"{network}\"");
+        refuse(at("ports"), &message, "remove `network`, or name a network of the container runtime");
+    }
+    match written {
+        Some(engine) if engine.is_runtime() => {
+            let name = engine.name();
+            let hint = "set engine = \"podman\" or \"docker\"";
+            if table.get("image").is_some() {
+                let hint = "set rootfs = \"DIRECTORY\" for a directory with a root file system, or engine = \"podman\" or \"docker\"";
+                refuse(at("image"), &format!("{name} does not support images"), hint);
+            }
+            for key in NOT_FOR_OCI_RUNTIMES.iter().filter(|key| table.get(key).is_some()) {
+                refuse(at(key), &format!("{name} does not support `{key}`"), hint);
+            }
+            if table.get("network").is_some() && host_network.is_none() {
+                refuse(
+                    at("network"),
+                    &format!("{name} cannot create networks"),
+                    "set network = \"host\" or \"none\"",
+                );
+            }
+            for key in ["user", "group"] {
+                let number = settings.text(key).is_none_or(|text| {
+                    text.contains("${") || text.split(':').all(|part| part.parse::<u32>().is_ok())
+                });
+                if let Some(span) = settings.span(key).filter(|_| !number) {
+                    refuse(span, &format!("{name} cannot look up a `{key}` by name"), "use the numeric id");
+                }
+            }
+        }
+        Some(Engine::Docker) => {
+            if table.get("rootfs").is_some() {
+                let hint = "create an image with `tar -C DIRECTORY -c . | docker import - NAME`, or set engine = \"podman\"";
+                refuse(at("rootfs"), "docker does not support `rootfs`; it runs only images", hint);
+            }
+            for key in NOT_FOR_DOCKER {
+                if let Some(span) = settings.span(key) {
+                    refuse(span, &format!("docker does not support `{key}`"), "set engine = \"podman\"");
+                }
+            }
+        }
+        _ => {}
+    }
+    if let Some(span) = settings.span("read_only_paths") {
+        let hint = "use mounts = [\"/srv/data:/data:ro\"], or read_only = true in `container`";
+        refuse(span, "`read_only_paths` does not apply to a container", hint);
+    }
+    let inner = |outer: &str, key: &str| settings.table(outer).and_then(|table| table.span(key));
+    if let Some(span) = inner("ready", "fd") {
+        refuse(
+            span,
+            "`ready.fd` does not apply to a container",
+            "use ready = { notify = true }, or another probe",
+        );
+    }
+    let kill = settings.table("stop").and_then(|table| table.keyword("kill"));
+    if let (Some(span), Some("group" | "process")) = (inner("stop", "kill"), kill) {
+        let hint = "leave it out: the signal goes to the container's first process, and the others are killed when it exits";
+        refuse(span, "`stop.kill` of a container must be \"mixed\"", hint);
+    }
+    for (mount, span) in table.strings("mounts").iter().flatten().map(|mount| (mount, at("mounts"))) {
+        let inside = mount.split(':').nth(1);
+        if !mount.contains("${") && !inside.is_some_and(|inside| inside.starts_with('/')) {
+            let message = format!("\"{mount}\" has no mount point");
+            refuse(span, &message, "use \"/srv/data:/data\"; append :ro for a read-only mount");
+        }
+    }
+}
+
+/// Rejects Docker containers in a failover group. A node that loses the group kills its processes, but a
+/// Docker container's processes belong to the Docker daemon.
+pub fn reject_docker_in_failover(reader: &mut Reader, tree: &Table) {
+    let Some(entry) = tree.entry("failover") else { return };
+    let by_docker = |worker: &&WorkerPlan| {
+        worker.container.as_ref().is_some_and(|container| container.engine == Engine::Docker)
+    };
+    let paths: Vec<String> =
+        reader.workers.iter().filter(by_docker).map(|worker| worker.path.clone()).collect();
+    for path in paths {
+        let message = format!(
+            "{path}: after a failover, a docker container could keep running on the old node while the new node starts another"
+        );
+        reader.report().error(entry.key_span, message).hint("set engine = \"podman\" in its `container`");
+    }
+}
+
+/// Warns about what the container needs and this host lacks, and about a memory limit that is too low for the
+/// runtime.
+pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
+    /// The lowest `memory_max` without a warning. Podman needs about 40 MB while it starts a container.
+    const RUNTIME_MEMORY: u64 = 64 << 20;
+    let (Some(container), Some(table)) = (&plan.container, settings.table("container")) else { return };
+    let Some(span) = settings.span("container") else { return };
+    let at = |key: &str| table.span(key).unwrap_or(span);
+    let engine = container.engine.name();
+    if lacks_program(report, at("engine"), plan, engine) {
+        let message = format!("program {engine} was not found on this host");
+        report.host_problem(at("engine"), message).hint("install it, or choose another `engine`");
+    }
+    if let Root::Directory(directory) = &container.root
+        && lacks(report, at("rootfs"), Path::new(directory), hang::is_directory)
+    {
+        report.host_problem(at("rootfs"), format!("directory {directory} does not exist on this host"));
+    }
+    let sources = container.mounts.iter().filter_map(|mount| mount.split(':').next());
+    for source in sources.filter(|source| source.starts_with('/') && plan.before_start.is_empty()) {
+        let made = plan.directories.iter().any(|made| made.starts_with(source));
+        if !made && lacks(report, at("mounts"), Path::new(source), |_| true) {
+            report.host_problem(at("mounts"), format!("{source} does not exist on this host"));
+        }
+    }
+    if let (Some(max), Some(span)) = (plan.resources.memory_max, settings.span("memory_max"))
+        && max < RUNTIME_MEMORY
+        && container.engine == Engine::Podman
+    {
+        report.warning(
+            span,
+            format!("{engine} itself may need more memory than `memory_max` to start the container"),
+        );
+    }
+}

@@ -1,0 +1,348 @@
+//! Builds the environment of each service, and reads environment files.
+//!
+//! Later sources override earlier ones:
+//!
+//! 1. The environment of woodward.
+//! 2. For each supervisor from the root down, its `environment_file` and then its `environment`.
+//! 3. The service's own `environment_file` and `environment`.
+//!
+//! Files are read together with the tree, not at each start, so `plan` shows exactly what will run.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::environment_file;
+use crate::plan::EnvironmentFile;
+use crate::tree::expansion::variables::{Context, Variables};
+use crate::tree::keys;
+use crate::tree::syntax::decode::{self, Section};
+use crate::tree::syntax::decoded::TypedValue;
+use crate::tree::syntax::layers;
+use crate::tree::syntax::value::{Table, Value};
+use crate::util::diagnostic::source::Span;
+use crate::util::values::encoding;
+
+/// The source of an environment variable.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum EnvSource {
+    /// The environment of woodward.
+    Inherited,
+    /// An `environment` table.
+    Table(Span),
+    /// An `environment_file`. Its values are never shown.
+    File(Span),
+}
+
+/// The value and source of each variable in an environment, by name.
+pub type Environment = BTreeMap<String, (String, EnvSource)>;
+
+/// The `environment_file` and `environment` keys of one supervisor or service.
+#[derive(Clone, Debug, Default)]
+pub struct EnvironmentKeys {
+    file: Option<Value>,
+    table: Option<Value>,
+}
+
+impl EnvironmentKeys {
+    /// Extracts the two keys from the table of a root, supervisor or service.
+    pub fn from_table(table: &Table) -> EnvironmentKeys {
+        EnvironmentKeys {
+            file: table.get("environment_file").cloned(),
+            table: table.get("environment").cloned(),
+        }
+    }
+}
+
+/// A cache of the environment files that were read, and of the last environment that was built. Consecutive
+/// services with equal environments share it.
+#[derive(Debug, Default)]
+pub struct Environments {
+    files: BTreeMap<PathBuf, Rc<Contents>>,
+    last: Arc<Vec<(String, String)>>,
+}
+
+/// The parsed contents of an environment file.
+#[derive(Debug, Default)]
+struct Contents {
+    pairs: Vec<(String, String)>,
+    exists: bool,
+    plain: bool,
+}
+
+/// Returns whether a variable applies only to the woodward process itself and must not be passed on. This
+/// covers its readiness, watchdog, output, memory pressure and invocation. See systemd.exec(5).
+pub fn is_private(name: &str) -> bool {
+    matches!(
+        name,
+        "NOTIFY_SOCKET"
+            | "FDSTORE"
+            | "INVOCATION_ID"
+            | "JOURNAL_STREAM"
+            | "SYSTEMD_EXEC_PID"
+            | "WOODWARD_FENCING_TOKEN"
+    ) || name.starts_with("LISTEN_")
+        || name.starts_with("MEMORY_PRESSURE_")
+        || name.starts_with("WATCHDOG_")
+}
+
+/// Returns whether a variable describes the user who started woodward. A service with a `user` gets that
+/// user's values instead, at each start.
+pub fn is_login_variable(name: &str) -> bool {
+    matches!(name, "HOME" | "USER" | "LOGNAME" | "SHELL")
+}
+
+/// Returns whether a variable names a resource of the session in which woodward was started. Other users must
+/// not use these.
+pub fn is_session_variable(name: &str) -> bool {
+    matches!(name, "MAIL" | "DBUS_SESSION_BUS_ADDRESS" | "XDG_RUNTIME_DIR")
+        || name.starts_with("XDG_SESSION_")
+}
+
+impl Environments {
+    /// Adds the variables that the keys of one supervisor or service define.
+    pub fn add(
+        &mut self,
+        to: &mut Environment,
+        vars: &mut Variables,
+        env_keys: &EnvironmentKeys,
+        context: &Context<'_>,
+    ) {
+        for (name, value, span) in self.variables_from_files(vars, env_keys, context) {
+            to.insert(name, (value, EnvSource::File(span)));
+        }
+        let Some(value) = &env_keys.table else { return };
+        let at = Section { keys: &[], name: "", parent_keys: None };
+        let pairs = keys::find(keys::AT_WORKER, "environment")
+            .and_then(|key| decode::value(vars, key, value, at, context));
+        if let (Some(TypedValue::Pairs(pairs)), Some(table)) = (pairs, value.table()) {
+            for (name, value) in pairs {
+                let span = table.get(&name).map_or(table.span, |value| value.span);
+                to.insert(name, (value, EnvSource::Table(span)));
+            }
+        }
+    }
+
+    /// Returns the variables from the files in `environment_file`, in order.
+    pub fn variables_from_files(
+        &mut self,
+        vars: &mut Variables,
+        env_keys: &EnvironmentKeys,
+        context: &Context<'_>,
+    ) -> Vec<(String, String, Span)> {
+        let Some(value) = &env_keys.file else { return Vec::new() };
+        let elements = value.list().unwrap_or(std::slice::from_ref(value));
+        let mut all = Vec::new();
+        for element in elements {
+            for file in vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default() {
+                let contents = self.load_file(vars, &file, element.span);
+                if !vars.count_expanded(element.span, size(&contents.pairs)) {
+                    return all;
+                }
+                let pairs = contents.pairs.iter();
+                all.extend(pairs.map(|(name, text)| (name.clone(), text.clone(), element.span)));
+            }
+        }
+        all
+    }
+
+    /// Returns the environment files of these levels, each with the variables that another source overrides
+    /// in `environment`.
+    pub fn describe_files<'s>(
+        &mut self,
+        vars: &mut Variables,
+        levels: impl Iterator<Item = &'s EnvironmentKeys>,
+        context: &Context<'_>,
+        environment: &Environment,
+    ) -> Vec<EnvironmentFile> {
+        let mut all = Vec::new();
+        for value in levels.filter_map(|says| says.file.as_ref()) {
+            for element in value.list().unwrap_or(std::slice::from_ref(value)) {
+                for file in vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default() {
+                    let contents = self.load_file(vars, &file, element.span);
+                    let (name, may_miss) = split_optional(&file);
+                    let dir = &vars.report.sources.file(element.span.file).dir;
+                    let dir =
+                        vars.relocation.as_ref().map_or_else(|| dir.clone(), |moved| moved.destination(dir));
+                    let elsewhere = |(name, _): &&(String, String)| {
+                        environment.get(name).is_some_and(|(_, from)| !matches!(from, EnvSource::File(_)))
+                    };
+                    let overridden = contents.pairs.iter().filter(elsewhere).map(|(name, _)| name.clone());
+                    all.push(EnvironmentFile {
+                        path: dir.join(encoding::to_path(name)),
+                        may_miss,
+                        there: contents.exists,
+                        plain: contents.plain,
+                        overridden: overridden.collect(),
+                    });
+                }
+            }
+        }
+        all
+    }
+
+    /// Returns the environment as a sorted list. It shares the previous service's list if they are equal.
+    pub fn shared(
+        &mut self,
+        vars: &mut Variables,
+        span: Span,
+        environment: &Environment,
+    ) -> Arc<Vec<(String, String)>> {
+        let same = self.last.len() == environment.len()
+            && self.last.iter().zip(environment).all(|((n, v), (name, (value, _)))| n == name && v == value);
+        if !same {
+            let pairs = environment.iter().map(|(name, (value, _))| (name.clone(), value.clone()));
+            self.last = Arc::new(pairs.collect());
+            vars.count_expanded(span, size(&self.last));
+        }
+        Arc::clone(&self.last)
+    }
+
+    fn load_file(&mut self, vars: &mut Variables, written: &str, span: Span) -> Rc<Contents> {
+        let (name, may_miss) = split_optional(written);
+        let path = vars.report.sources.file(span.file).dir.join(encoding::to_path(name));
+        let path = vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(&path));
+        if let Some(contents) = self.files.get(&path) {
+            return Rc::clone(contents);
+        }
+        let mut exists = true;
+        let bytes = match vars.read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if may_miss && error.kind() == std::io::ErrorKind::NotFound => {
+                exists = false;
+                Rc::default()
+            }
+            Err(error) => {
+                let is_missing = error.kind() == std::io::ErrorKind::NotFound;
+                let hint =
+                    is_missing.then(|| "put `-` in front of the path if the file is optional".to_owned());
+                let message = format!("cannot read {name}: {}", layers::describe_io_error(&error));
+                vars.report.error(span, message).maybe_hint(hint);
+                Rc::default()
+            }
+        };
+        let pairs = parse_file(vars, &bytes, name, span);
+        warn_if_world_readable(vars, &path, name, &pairs, span);
+        let contents = Rc::new(Contents { pairs, exists, plain: is_plain(&bytes) });
+        self.files.insert(path, Rc::clone(&contents));
+        contents
+    }
+}
+
+/// Returns roughly how many bytes a copy of these variables takes.
+fn size(pairs: &[(String, String)]) -> usize {
+    size_of_val(pairs) + pairs.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
+}
+
+/// Splits an `environment_file` entry into its path and whether the file is optional.
+fn split_optional(written: &str) -> (&str, bool) {
+    written.strip_prefix('-').map_or((written, false), |name| (name, true))
+}
+
+/// Returns whether a file avoids all syntax that shells, systemd, Docker and woodward interpret differently.
+fn is_plain(bytes: &[u8]) -> bool {
+    let Ok(text) = std::str::from_utf8(bytes) else { return false };
+    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with(['#', ';'])).all(|line| {
+        let Some((name, value)) = line.split_once('=') else { return false };
+        let value = value.trim();
+        let inner = match value.chars().next() {
+            Some(quote @ ('"' | '\'')) if value.len() > 1 => {
+                value[1..].strip_suffix(quote).filter(|inner| !inner.contains(quote))
+            }
+            _ => Some(value).filter(|value| !value.contains(['"', '\''])),
+        };
+        environment_file::is_plain_name(name)
+            && inner.is_some_and(|inner| !inner.contains(['\\', '$', '`', '\0']))
+    })
+}
+
+/// Returns whether a name suggests that its value is a secret.
+pub fn is_secret_name(name: &str) -> bool {
+    let name = name.to_lowercase();
+    ["secret", "password", "passwd", "credential", "token", "api_key", "private_key"]
+        .iter()
+        .any(|word| name.contains(word))
+        || crate::util::secrets::names_a_secret(&name)
+}
+
+fn warn_if_world_readable(
+    vars: &mut Variables,
+    path: &Path,
+    name: &str,
+    pairs: &[(String, String)],
+    span: Span,
+) {
+    let secret = is_secret_name(name) || pairs.iter().any(|(name, _)| is_secret_name(name));
+    if secret && vars.files.is_open_to_all(path) {
+        vars.report
+            .warning(span, format!("{name} contains secrets and is readable by every user on this host"));
+    }
+}
+
+/// Parses an environment file, and reports its errors and ambiguities. Messages never contain a value.
+fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec<(String, String)> {
+    let own = |name: String, value: Option<String>, vars: &Variables| {
+        let value = value.or_else(|| vars.environment.get(&name).cloned())?;
+        Some((name, value))
+    };
+    let wrong = match encoding::decode(bytes) {
+        Ok(text) if text.contains('\0') => match nul_separated(&text) {
+            Ok(pairs) => return pairs,
+            Err(wrong) => vec![wrong],
+        },
+        Ok(text) => {
+            let parsed = environment_file::parse(&text);
+            for (what, lines) in parsed.ambiguities {
+                let numbers: Vec<String> = lines.iter().map(usize::to_string).collect();
+                let lines = if lines.len() > 1 { "lines" } else { "line" };
+                vars.report.warning(span, format!("{name}, {lines} {}: {what}", numbers.join(", ")));
+            }
+            if parsed.errors.is_empty() {
+                return parsed.pairs.into_iter().filter_map(|(name, value)| own(name, value, vars)).collect();
+            }
+            parsed.errors
+        }
+        Err(wrong) => vec![wrong.to_owned()],
+    };
+    for wrong in wrong {
+        vars.report.error(span, format!("cannot read {name}: {wrong}"));
+    }
+    Vec::new()
+}
+
+/// Parses the NUL-separated output of `env -0`.
+fn nul_separated(text: &str) -> Result<Vec<(String, String)>, String> {
+    let entries = text.split('\0').filter(|entry| !entry.is_empty());
+    entries
+        .map(|entry| {
+            let (name, value) = entry.split_once('=').ok_or("an entry without `=`")?;
+            Ok((name.to_owned(), value.to_owned()))
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pair(name: &str, value: &str) -> (String, String) {
+        (name.to_owned(), value.to_owned())
+    }
+
+    #[test]
+    fn a_file_without_ambiguous_syntax_is_plain() {
+        for text in ["", "A=1\n# c'\n\nB=x y #z\nC='a \"b'\nD=\"e f\"\n"] {
+            assert!(is_plain(text.as_bytes()), "{text}");
+        }
+        for text in ["export A=1", "A=a\\b", "A=\"$B\"", "A='b' c", "A=it's", "A", "A=1\0B=2\0", "a.b=1"] {
+            assert!(!is_plain(text.as_bytes()), "{text}");
+        }
+    }
+
+    #[test]
+    fn nul_separated_output_of_env_is_parsed() {
+        let expected = vec![pair("A", "1"), pair("B", "x\ny")];
+        assert_eq!(nul_separated("A=1\0B=x\ny\0"), Ok(expected));
+    }
+}

@@ -1,0 +1,182 @@
+//! Reads and checks a child with `kind = "external"`, which runs elsewhere and has no process here.
+
+use std::time::Duration;
+
+use woodward_engine::spec;
+
+use super::health;
+use crate::plan::external::External;
+use crate::plan::{Check, Health, Output, Probe, WorkerPlan};
+use crate::tree::expansion::variables::{Mode, Variables};
+use crate::tree::keys;
+use crate::tree::syntax::decoded::DecodedTable;
+use crate::tree::syntax::value::Table;
+
+/// The keys that an external child may have. Those from `user` on apply to an `exec` probe.
+const KEYS: &[&str] = &[
+    "id",
+    "description",
+    "kind",
+    "after",
+    "each",
+    "only",
+    "enabled",
+    "autostart",
+    "ready",
+    "health",
+    "lost_timeout",
+    "user",
+    "group",
+    "supplementary_groups",
+    "working_directory",
+    "environment",
+    "environment_file",
+    "pass_environment",
+];
+
+/// The keys of `ready` and `health` that need a process.
+const PROCESS_KEYS: &[(&str, &str)] =
+    &[("ready", "notify"), ("ready", "fd"), ("ready", "log"), ("health", "watchdog"), ("health", "shutdown")];
+
+/// Checks the keys of an external child. `own` is its table without inherited keys.
+pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str, mode: Mode) {
+    let inner = |table: &str, key: &str| own.get(table).and_then(|value| value.table()?.entry(key));
+    let kind = own.entry("kind").map_or(own.span, |entry| entry.value.span);
+    if mode == Mode::Template {
+        vars.report.error(kind, format!("{path}: a template cannot be external"));
+    }
+    for entry in own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some()) {
+        if !KEYS.contains(&&*entry.key) {
+            vars.report
+                .error(entry.key_span, format!("{path}: `{}` does not apply to an external child", entry.key))
+                .hint("remove it: an external child has no process on this host");
+        }
+    }
+    for (table, key) in PROCESS_KEYS {
+        if let Some(entry) = inner(table, key) {
+            vars.report
+                .error(entry.key_span, format!("{path}: `{table}.{key}` does not apply to an external child"))
+                .hint("remove it: an external child has no process on this host");
+        }
+    }
+    if let Some(entry) = inner("ready", "within") {
+        vars.report
+            .error(entry.key_span, format!("{path}: `ready.within` does not apply to an external child"))
+            .hint("remove it: an external child is waited for without a time limit");
+    }
+    if !keys::PROBES.iter().any(|key| inner("ready", key).is_some()) {
+        vars.report
+            .error(kind, format!("{path} is external, but has no probe in `ready`"))
+            .hint("add ready = { service = \"TREE/CHILD\" } or ready = { tcp = \"HOST:PORT\" }");
+    }
+    let Some(service) = inner("ready", "service") else {
+        if let Some(entry) = own.entry("lost_timeout") {
+            vars.report
+                .error(
+                    entry.key_span,
+                    format!("{path}: `lost_timeout` has no effect without `ready.service`"),
+                )
+                .hint("remove it, and use `health` to set how soon a failing probe marks the child as down");
+        }
+        return health::worker(vars, own, settings, false, path);
+    };
+    if let Some(entry) = own.entry("health") {
+        vars.report
+            .error(entry.key_span, format!("{path}: `health` has no effect with `ready.service`"))
+            .hint("set the health check on the remote service instead; its own host restarts it");
+    }
+    if let Some(provider) = provider(settings) {
+        if !is_path(&provider) {
+            vars.report
+                .error(service.value.span, format!("{path}: {provider:?} is not the path of a service"))
+                .hint("write the path as woodward status shows it on the provider's host, such as \"acs/manager\"");
+        } else if provider == path {
+            vars.report
+                .error(service.value.span, format!("{path} waits for itself"))
+                .hint("give this tree a different id than the tree of the remote service");
+        }
+    }
+    let without_etcd = match (cfg!(feature = "full"), vars.is_embedded) {
+        (false, _) => "the small build",
+        (true, true) => "a program that embeds woodward",
+        (true, false) => return,
+    };
+    vars.report
+        .error(
+            service.key_span,
+            format!("{path}: `ready.service` needs etcd, which {without_etcd} does not support"),
+        )
+        .hint("run the tree with the full build of woodward, or use a probe such as tcp or http");
+}
+
+/// Reports the keys that only an external child may have.
+pub fn check_absent(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
+    let service = settings.table("ready").and_then(|ready| ready.span("service"));
+    let lost_timeout = own.entry("lost_timeout").map(|entry| entry.key_span);
+    for (key, span) in [("ready.service", service), ("lost_timeout", lost_timeout)] {
+        if let Some(span) = span {
+            vars.report
+                .error(span, format!("{path}: `{key}` is for external children only"))
+                .hint("move it to a child with kind = \"external\" and no command, and start this service after that child");
+        }
+    }
+}
+
+fn provider(settings: &DecodedTable) -> Option<String> {
+    settings.table("ready")?.text("service")
+}
+
+/// Returns whether `text` consists of IDs that are joined by slashes. It becomes part of a key in etcd.
+fn is_path(text: &str) -> bool {
+    let is_id =
+        |id: &str| !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric() || "_.:@-".contains(c));
+    text.len() <= 1024 && text.split('/').all(is_id)
+}
+
+/// Reduces the plan of a service to what an external child uses.
+pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
+    let external = External { provider: provider(settings), lost_timeout: settings.duration("lost_timeout") };
+    // Without a health check, nothing would notice that the external service has gone.
+    let repeated = whole.ready.clone().filter(|probe| probe.repeats() && settings.get("health").is_none());
+    let mut probe_options = whole.probe_options;
+    if let (Some(options), Some(_)) = (&mut probe_options, &repeated) {
+        options.health = options.ready.clone();
+    }
+    let health = whole.health.or_else(|| repeated.map(health::with_defaults));
+    let runs_commands = matches!(whole.ready, Some(Probe::Exec(_)))
+        || matches!(health, Some(Health { check: Check::Probe(Probe::Exec(_)), .. }));
+    let plan = WorkerPlan {
+        path: whole.path,
+        description: whole.description,
+        command: external.to_command(),
+        output: Output::Null,
+        ready: whole.ready,
+        health,
+        probe_options,
+        ..WorkerPlan::default()
+    };
+    if !runs_commands {
+        return plan;
+    }
+    WorkerPlan {
+        identity: whole.identity,
+        working_directory: whole.working_directory,
+        environment: whole.environment,
+        secret_names: whole.secret_names,
+        passes: whole.passes,
+        ..plan
+    }
+}
+
+/// Turns the specification of a service into that of an external child.
+pub fn specification(child: spec::Child) -> spec::Child {
+    let spec::Kind::Worker(worker) = child.kind else { return child };
+    let external = spec::Worker::external(worker.key, worker.ready.settle);
+    spec::Child {
+        restart: spec::Restart::Permanent,
+        shutdown: spec::Shutdown::Time(Duration::from_secs(1)),
+        backoff: None,
+        kind: spec::Kind::Worker(spec::Worker { manual: worker.manual, ..external }),
+        ..child
+    }
+}

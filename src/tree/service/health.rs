@@ -1,0 +1,182 @@
+//! Reads and checks the `health` and `reload` tables of a service.
+//!
+//! * The probe comes from `health`. If that has none, the probe of `ready` is used, provided that it can be
+//!   repeated.
+//! * An inherited `health` table without a usable probe means no health check. On the service itself, it is
+//!   an error, because the author clearly wanted a check.
+//! * `class` is a preset for `every`, taken from the Grid paper. If both are set at different levels, the
+//!   innermost one wins.
+//! * A watchdog is not probed, so `every`, `retry_every`, `timeout` and `misses` do not apply to it.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use woodward_engine::spec::Shutdown;
+
+use super::http_options;
+use crate::plan::probe_options::ProbeOptions;
+use crate::plan::{Check, Health, Probe, Reload};
+use crate::tree::expansion::variables::Variables;
+use crate::tree::keys;
+use crate::tree::supervisor;
+use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
+use crate::tree::syntax::value::{Data, Table, Value};
+
+/// The check interval of each `class`.
+const CLASSES: &[(&str, Duration)] = &[
+    ("critical", Duration::from_secs(20)),
+    ("not_so_critical", Duration::from_secs(40)),
+    ("not_critical", Duration::from_secs(60)),
+];
+
+/// The defaults of `every`, `timeout` and `misses`.
+const EVERY: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(3);
+const MISSES: u32 = 3;
+
+/// Returns a health check that repeats `probe` with the default settings.
+pub fn with_defaults(probe: Probe) -> Health {
+    Health {
+        check: Check::Probe(probe),
+        every: EVERY,
+        timeout: TIMEOUT,
+        misses: MISSES,
+        start_after: Duration::ZERO,
+    }
+}
+
+/// Returns the health check of a service. `ready` is its readiness probe, `probe` is the probe in `health`,
+/// and `at` resolves a path.
+pub fn read_health(
+    settings: &DecodedTable,
+    ready: Option<&Probe>,
+    probe: Option<Probe>,
+    at: impl Fn(&str) -> PathBuf,
+) -> Option<Health> {
+    let table = settings.table("health")?;
+    let watchdog = table.duration("watchdog").map(Check::Watchdog);
+    let file = table.text("file").zip(table.duration("max_age"));
+    let file = file.map(|(path, max_age)| Check::Fresh { path: at(&path), max_age });
+    let again = || ready.filter(|probe| probe.repeats()).cloned().map(Check::Probe);
+    let check = watchdog.or(file).or_else(|| probe.map(Check::Probe)).or_else(again)?;
+    let class = CLASSES.iter().find(|(name, _)| Some(*name) == table.keyword("class"));
+    let every = table.duration("every").or(class.map(|(_, every)| *every));
+    Some(Health {
+        check,
+        every: every.unwrap_or(EVERY),
+        timeout: table.duration("timeout").unwrap_or(TIMEOUT),
+        misses: table.integer("misses").unwrap_or(MISSES),
+        start_after: table.duration("start_after").unwrap_or_default(),
+    })
+}
+
+/// Returns the options of a service's readiness probe and health check. `at` resolves a path.
+pub fn read_options(
+    settings: &DecodedTable,
+    ready: Option<&Probe>,
+    health: Option<&Health>,
+    at: impl Fn(&str) -> PathBuf,
+) -> Option<Box<ProbeOptions>> {
+    let http = |key: &str| {
+        let table = settings.table(key).filter(|table| table.get("http").is_some())?;
+        Some(http_options::read(table, &at))
+    };
+    let mut options = ProbeOptions::default();
+    if matches!(ready, Some(Probe::Http { .. })) {
+        options.ready = http("ready").unwrap_or_default();
+    }
+    if let Some(health) = health.filter(|health| !matches!(health.check, Check::Watchdog(_))) {
+        if matches!(health.check, Check::Probe(Probe::Http { .. })) {
+            options.health = http("health").unwrap_or_else(|| options.ready.clone());
+        }
+        // An inherited `retry_every` must not slow down a service that is checked more often than that.
+        let retry_every = settings.table("health").and_then(|table| table.duration("retry_every"));
+        options.retry_every = retry_every.filter(|time| *time < health.every);
+    }
+    options.boxed()
+}
+
+/// Returns the stop timeout for an unhealthy service, if it overrides the service's `shutdown`.
+pub fn shutdown(settings: &DecodedTable) -> Option<Shutdown> {
+    let written = settings.table("health")?.get("shutdown")?;
+    Some(supervisor::shutdown(Some(written), Shutdown::Infinity))
+}
+
+/// Returns how the service reloads its configuration.
+pub fn reload(settings: &DecodedTable) -> Option<Reload> {
+    let table = settings.table("reload")?;
+    match table.get("signal") {
+        Some(TypedValue::Signal(number)) => Some(Reload::Signal(*number)),
+        _ => table.strings("command").map(Reload::Command),
+    }
+}
+
+/// Checks the rules that relate the keys of a `health` table. `whole` is set if the table includes its
+/// inherited keys.
+pub fn check_health_table(vars: &mut Variables, written: &Table, settings: &DecodedTable, whole: bool) {
+    let report = &mut vars.report;
+    if let (Some(_), Some(class)) = (written.entry("every"), written.entry("class")) {
+        report
+            .error(class.key_span, "`class` and `every` cannot both be set: `class` is a preset for `every`");
+    }
+    for key in ["every", "retry_every", "timeout", "max_age", "watchdog"] {
+        if let (Some(Duration::ZERO), Some(span)) = (settings.duration(key), settings.span(key)) {
+            report.error(span, format!("`{key}` cannot be \"0ms\""));
+        }
+    }
+    if let Some(file) = written.entry("file").filter(|_| whole && !written.has("max_age")) {
+        report
+            .error(file.key_span, "`health.file` needs `max_age`")
+            .hint("add, for example, max_age = \"1m\"");
+    }
+}
+
+/// Checks that a `reload` table has exactly one of `signal` and `command`.
+pub fn check_reload_table(vars: &mut Variables, value: &Value, written: &Table) {
+    match (written.entry("signal"), written.entry("command")) {
+        (Some(_), Some(command)) => {
+            vars.report.error(command.key_span, "`reload` takes either `signal` or `command`, not both");
+        }
+        (None, None) => {
+            vars.report.error(value.span, "`reload` needs `signal` or `command`");
+        }
+        _ => {}
+    }
+}
+
+/// Checks `health` against the other keys of a service. `own` is the service's table without inherited keys.
+pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, oneshot: bool, path: &str) {
+    let Some(entry) = own.entry("health").filter(|entry| !matches!(entry.value.data, Data::Boolean(false)))
+    else {
+        return;
+    };
+    if oneshot {
+        vars.report.error(entry.key_span, format!("{path}: `health` does not apply to a one-shot"));
+        return;
+    }
+    let Some(table) = settings.table("health") else { return };
+    let asked = |key: &&str| table.get(key).is_some();
+    let ready = settings.table("ready");
+    let again = ready.is_some_and(|ready| keys::REPEATABLE_PROBES.iter().any(|key| ready.get(key).is_some()));
+    if !again && !keys::PROBES.iter().any(asked) {
+        vars.report
+            .error(
+                entry.key_span,
+                format!("{path}: `health` has no probe, and `ready` has no probe that can be repeated"),
+            )
+            .hint(format!(
+                "add a probe to `health`: {}, file with max_age, or watchdog",
+                keys::REPEATABLE_PROBES.join(", ")
+            ));
+    }
+    if let (Some(_), Some(written)) = (table.get("watchdog"), entry.value.table()) {
+        for key in ["every", "retry_every", "class", "timeout", "misses"] {
+            if let Some(entry) = written.entry(key) {
+                vars.report.error(
+                    entry.key_span,
+                    format!("{path}: `{key}` has no effect with `watchdog`: no probe is run"),
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! Builds the plan of a service. Each table or group of keys has its own file.
+
+pub(super) mod addresses;
+pub(super) mod before_kill;
+pub(super) mod console;
+pub(super) mod contained;
+pub(super) mod credentials;
+pub(super) mod environment;
+pub(crate) mod environment_file;
+pub(super) mod external;
+pub(super) mod health;
+pub(super) mod http_options;
+pub mod resources;
+pub mod sandbox;
+pub(super) mod schedule;
+pub mod sockets;
+pub mod unit;
+pub(super) mod worker;

@@ -1,0 +1,186 @@
+//! Reads the `listen` key, and checks the sockets of a tree against each other.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+pub use crate::plan::sockets::*;
+use crate::plan::{Probe, WorkerPlan};
+use crate::tree::expansion::expand::Reader;
+use crate::tree::expansion::variables::Mode;
+use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
+use crate::tree::syntax::value::Table;
+use crate::util::diagnostic::Report;
+use crate::util::diagnostic::source::Span;
+
+/// A socket address that a service listens on, recorded to detect conflicts.
+pub struct Taken {
+    key: String,
+    address: Option<(bool, SocketAddr)>,
+    path: String,
+    span: Span,
+}
+
+/// Returns whether any of the service's sockets is lazy, which makes the whole service lazy.
+pub fn is_lazy(settings: &DecodedTable) -> bool {
+    settings.tables("listen").iter().any(|table| table.boolean("lazy"))
+}
+
+/// Returns the sockets of the service `id`. `at` resolves a path.
+pub fn listen(settings: &DecodedTable, id: &str, at: impl Fn(&str) -> PathBuf) -> Vec<Listen> {
+    let one = |table: &DecodedTable| {
+        let address = None
+            .or(table.text("stream").map(Address::Stream))
+            .or(table.text("datagram").map(Address::Datagram))
+            .or(table.text("unix").map(|file| Address::Unix(at(&file))))?;
+        Some(Listen {
+            name: table.text("name").unwrap_or_else(|| id.to_owned()),
+            address,
+            mode: if let Some(TypedValue::Mask(mode)) = table.get("mode") { *mode } else { 0o666 },
+            user: table.text("user"),
+            group: table.text("group"),
+            backlog: table.integer("backlog").unwrap_or(4096),
+        })
+    };
+    settings.tables("listen").iter().filter_map(one).collect()
+}
+
+/// Checks the keys of one element of `listen`.
+pub fn shape(report: &mut Report, written: &Table) {
+    let kinds = ["stream", "datagram", "unix"];
+    let mut found = written.entries.iter().filter(|entry| kinds.contains(&entry.key.as_str()));
+    match (found.next(), found.next()) {
+        (None, _) => {
+            let message = "`listen` needs one of `stream`, `datagram`, `unix`";
+            report.error(written.span, message);
+        }
+        (Some(first), Some(second)) => {
+            let message = format!("a socket can have only one address, and `{}` is already set", first.key);
+            report
+                .error(second.key_span, message)
+                .hint("write each socket as its own { } table in the `listen` list");
+        }
+        _ => {}
+    }
+    for key in ["mode", "user", "group"] {
+        if let Some(entry) = written.entry(key).filter(|_| !written.has("unix")) {
+            report.error(entry.key_span, format!("`{key}` has no effect without `unix`"));
+        }
+    }
+    if let Some(entry) = written.entry("backlog").filter(|_| written.has("datagram")) {
+        report.error(entry.key_span, "`backlog` has no effect with `datagram`");
+    }
+}
+
+/// Checks `listen` against the other keys of a service, and records its addresses. `own` is the service's
+/// table without inherited keys.
+pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &WorkerPlan, mode: Mode) {
+    let Some(span) = settings.span("listen") else { return };
+    let path = &plan.path;
+    let tables = settings.tables("listen");
+    let report = reader.report();
+    if plan.listen.len() > MAX_SOCKETS {
+        report.error(span, format!("{path} has {} sockets; the maximum is {MAX_SOCKETS}", plan.listen.len()));
+    }
+    for (n, listen) in plan.listen.iter().enumerate() {
+        let span = tables.get(n).and_then(|table| table.span("name")).unwrap_or(span);
+        if listen.name.is_empty() || listen.name.contains([':', '\0', '\n']) {
+            let message = format!("{path}: \"{}\" cannot be the name of a socket", listen.name);
+            report
+                .error(span, message)
+                .hint("use a name without colons, because they separate the names in LISTEN_FDNAMES");
+        }
+        if plan.listen[..n].iter().any(|other| other.name == listen.name) {
+            let message = format!("{path}: two sockets are called \"{}\"", listen.name);
+            report.error(span, message).hint("give each socket its own `name`");
+        }
+    }
+    let last = FIRST + plan.listen.len() as i32 - 1;
+    if let Some(Probe::Fd(fd)) = plan.ready
+        && (FIRST..=last).contains(&fd)
+    {
+        let at = settings.table("ready").and_then(|ready| ready.span("fd")).unwrap_or(span);
+        let message =
+            format!("{path}: descriptor {fd} is in use: the sockets have descriptors {FIRST} to {last}");
+        report.error(at, message).hint(format!("write fd = {}", last + 1));
+    }
+    if plan.lazy {
+        for key in ["ready", "after_ready"] {
+            if let Some(entry) = own.entry(key) {
+                let message = format!(
+                    "{path}: `{key}` does not apply to a lazy service: it is ready as soon as its socket is open"
+                );
+                report.error(entry.key_span, message);
+            }
+        }
+        if plan.oneshot {
+            report.error(
+                span,
+                format!(
+                    "{path}: a one-shot cannot be lazy: it runs in start order, not on the first connection"
+                ),
+            );
+        }
+    }
+    if mode == Mode::Template {
+        return;
+    }
+    for (listen, table) in plan.listen.iter().zip(tables) {
+        let (text, stream, key) = match &listen.address {
+            Address::Stream(text) => (text, true, "stream"),
+            Address::Datagram(text) => (text, false, "datagram"),
+            Address::Unix(file) => {
+                let span = table.span("unix").unwrap_or(span);
+                if file.as_os_str().len() > 107 {
+                    let message = format!("{path}: the path of a unix socket can be at most 107 bytes long");
+                    reader.report().error(span, message);
+                }
+                let taken = Taken { key: listen.key(), address: None, path: path.clone(), span };
+                reader.sockets.push(taken);
+                continue;
+            }
+        };
+        let span = table.span(key).unwrap_or(span);
+        match Address::parse(text) {
+            Ok(address) => {
+                let address = Some((stream, address));
+                reader.sockets.push(Taken { key: listen.key(), address, path: path.clone(), span });
+            }
+            Err(why) => {
+                let allowed = "127.0.0.1:80, [::1]:80, localhost:80, *:80";
+                reader.report().error(span, format!("`{key}`: {why}")).allowed(allowed);
+            }
+        }
+    }
+}
+
+/// Reports sockets that use the same port or the same file.
+pub fn twice(reader: &mut Reader) {
+    let taken = std::mem::take(&mut reader.sockets);
+    // Only sockets with the same port or file can conflict.
+    let mut alike: HashMap<(Option<u16>, &str), Vec<&Taken>> = HashMap::new();
+    for second in &taken {
+        let port = second.address.map(|(_, address)| address.port());
+        let file = if port.is_none() { second.key.as_str() } else { "" };
+        let before = alike.entry((port, file)).or_default();
+        let first = before.iter().find(|first| conflicts(first, second)).copied();
+        before.push(second);
+        if let Some(first) = first {
+            let line = reader.report().sources.place(first.span).line;
+            let (path, key) = (&second.path, &second.key);
+            let message = format!("{path} listens on {key}, and so does {} on line {line}", first.path);
+            reader.report().error(second.span, message);
+        }
+    }
+}
+
+fn conflicts(a: &Taken, b: &Taken) -> bool {
+    match (a.address, b.address) {
+        (Some((a_stream, a)), Some((b_stream, b))) => {
+            let all = a.ip().is_unspecified() || b.ip().is_unspecified();
+            a_stream == b_stream && a.port() == b.port() && (all || a.ip() == b.ip())
+        }
+        (None, None) => a.key == b.key,
+        _ => false,
+    }
+}

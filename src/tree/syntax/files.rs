@@ -1,0 +1,244 @@
+//! The source of the files that a tree is read from: the disk, or a snapshot from an earlier read.
+//!
+//! Every read records the file contents, the names of the layers and the targets of links. An applied tree
+//! can therefore be planned again, even if the files on disk have changed since.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use serde::{Deserialize, Serialize};
+
+use crate::sort::StableSort;
+use crate::util::diagnostic::source::is_toml;
+use crate::util::input::{self, hang};
+use crate::util::sync::Locked;
+use crate::util::values::encoding::{from_path, to_path};
+
+/// A source of tree files that records what is read from it. Clones share the record.
+#[derive(Clone, Debug, Default)]
+pub struct Files {
+    snapshot: Arc<Mutex<Seen>>,
+    /// Whether to read only from the snapshot, never from the disk.
+    snapshot_only: bool,
+    /// In-memory layers, by tree file. Each has a path and its text, and is applied last.
+    memory_layers: Arc<BTreeMap<PathBuf, (PathBuf, String)>>,
+    overlay: Option<Arc<dyn Overlay>>,
+}
+
+/// Stands in front of the disk, so that a tree can be read as it would be in another place. Paths are absolute.
+pub(crate) trait Overlay: std::fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
+    /// Returns the contents of a file.
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
+    /// Returns the entries of a directory.
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
+    /// Returns the path of an included file without symbolic links.
+    fn resolve(&self, path: &Path) -> PathBuf;
+}
+
+/// A snapshot of the files that were read, by absolute path. The paths are encoded as strings, because a path
+/// need not be UTF-8 but the stored form must be.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Seen {
+    files: BTreeMap<String, Content>,
+    layers: BTreeMap<String, Vec<String>>,
+    links: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Content {
+    Text(String),
+    Bytes(Vec<u8>),
+}
+
+impl Files {
+    /// Returns a source that reads only from a snapshot. Any file that is not in it does not exist.
+    pub fn as_seen(seen: Seen) -> Files {
+        Files { snapshot: Arc::new(Mutex::new(seen)), snapshot_only: true, ..Files::default() }
+    }
+
+    /// Returns a source that has only one file, with this text.
+    pub fn of(path: &Path, text: &str) -> Files {
+        let mut seen = Seen::default();
+        seen.files.insert(from_path(&absolute(path)), Content::Text(text.to_owned()));
+        Files::as_seen(seen)
+    }
+
+    /// Adds in-memory layers. `over` maps the path of a tree file to the path and text of its layer.
+    pub fn with(self, over: BTreeMap<PathBuf, (PathBuf, String)>) -> Files {
+        Files { memory_layers: Arc::new(over), ..self }
+    }
+
+    /// Puts an overlay in front of the disk.
+    #[cfg(feature = "full")]
+    pub(crate) fn overlaid(self, overlay: Arc<dyn Overlay>) -> Files {
+        Files { overlay: Some(overlay), ..self }
+    }
+
+    /// Returns the text of the in-memory layer at `path`, if there is one.
+    fn memory_layer(&self, path: &Path) -> Option<&str> {
+        self.memory_layers.values().find(|(layer, _)| layer == path).map(|(_, text)| text.as_str())
+    }
+
+    /// Returns a snapshot of everything that has been read so far.
+    pub fn seen(&self) -> Seen {
+        self.lock().clone()
+    }
+
+    /// Returns the contents of a file.
+    pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let key = absolute(path);
+        if let Some(text) = self.memory_layer(&key) {
+            self.lock().files.insert(from_path(&key), Content::Text(text.to_owned()));
+            return Ok(text.to_owned().into_bytes());
+        }
+        if self.snapshot_only {
+            return match self.lock().files.get(&from_path(&key)) {
+                Some(Content::Text(text)) => Ok(text.clone().into_bytes()),
+                Some(Content::Bytes(bytes)) => Ok(bytes.clone()),
+                None => Err(io::ErrorKind::NotFound.into()),
+            };
+        }
+        let bytes = self.overlay.as_ref().map_or_else(|| input::read(path), |overlay| overlay.read(&key))?;
+        let content = match String::from_utf8(bytes.clone()) {
+            Ok(text) => Content::Text(text),
+            Err(_) => Content::Bytes(bytes.clone()),
+        };
+        self.lock().files.insert(from_path(&key), content);
+        Ok(bytes)
+    }
+
+    /// Returns the layers of `NAME.toml`, which are `NAME.d/*.toml` in name order.
+    pub fn layers(&self, path: &Path) -> Vec<PathBuf> {
+        let key = absolute(path);
+        let own = self.memory_layers.get(&key).map(|(layer, _)| layer.clone());
+        let whole = |mut layers: Vec<PathBuf>| {
+            layers.extend(own.filter(|own| !layers.contains(own)));
+            let texts = layers.iter().map(|layer| from_path(layer)).collect();
+            self.lock().layers.insert(from_path(&key), texts);
+            layers
+        };
+        if self.snapshot_only {
+            let seen = self.lock().layers.get(&from_path(&key)).cloned().unwrap_or_default();
+            // A relative path was recorded in the daemon's working directory, which another reader may not have.
+            let beside = |layer: PathBuf| match layer.file_name() {
+                Some(name) if layer.is_relative() && is_toml(&layer) => path.with_extension("d").join(name),
+                _ => layer,
+            };
+            return whole(seen.iter().map(|layer| beside(to_path(layer))).collect());
+        }
+        let dir = path.with_extension("d");
+        let entries =
+            self.overlay.as_ref().map_or_else(|| input::list(&dir), |overlay| overlay.list(&absolute(&dir)));
+        let mut layers = match entries {
+            Ok(entries) => entries,
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                Vec::new()
+            }
+            // Return the unreadable directory itself as a layer. Reading it then reports the error, so no
+            // tree is planned without its layers.
+            Err(_) => return whole(vec![dir]),
+        };
+        layers.retain(|path| is_toml(path));
+        layers.order();
+        whole(layers)
+    }
+
+    /// Returns `path` with its symbolic links resolved, or unchanged if the file does not exist.
+    pub fn itself(&self, path: &Path) -> PathBuf {
+        let key = absolute(path);
+        if self.snapshot_only {
+            return self.lock().links.get(&from_path(&key)).map_or(key, |itself| to_path(itself));
+        }
+        let itself =
+            self.overlay.as_ref().map_or_else(|| input::resolved(path), |overlay| overlay.resolve(&key));
+        self.lock().links.insert(from_path(&key), from_path(&itself));
+        itself
+    }
+
+    /// Returns whether the file is readable by every user on this host.
+    pub fn is_open_to_all(&self, path: &Path) -> bool {
+        !self.snapshot_only && hang::stat(path).is_ok_and(|file| file.st_mode & 0o004 != 0)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Seen> {
+        self.snapshot.locked()
+    }
+}
+
+impl Seen {
+    /// Merges a later snapshot into this one.
+    pub fn go_on(&mut self, later: Seen) {
+        self.files.extend(later.files);
+        self.layers.extend(later.layers);
+        self.links.extend(later.links);
+    }
+
+    /// Returns every path about which the snapshot has an entry.
+    pub(crate) fn paths(&self) -> BTreeSet<String> {
+        self.files.keys().chain(self.layers.keys()).chain(self.links.keys()).cloned().collect()
+    }
+
+    /// Drops the entries about the paths that `is_needed` rejects.
+    pub(crate) fn retain(&mut self, is_needed: &dyn Fn(&str) -> bool) {
+        self.files.retain(|path, _| is_needed(path));
+        self.layers.retain(|path, _| is_needed(path));
+        self.links.retain(|path, _| is_needed(path));
+    }
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_is_unaffected_by_later_changes_on_disk() {
+        let above = tempfile::tempdir().expect("a temporary directory");
+        let dir = above.path().join(to_path("gr\u{10fefc}n"));
+        let file = dir.join("t.toml");
+        std::fs::create_dir_all(dir.join("t.d")).expect("a directory");
+        std::fs::write(dir.join("t.d/x.toml"), [0xff]).expect("a file");
+        std::os::unix::fs::symlink("somebody@host.4711", dir.join("t.d/.#x.toml")).expect("a link");
+        std::fs::write(&file, "first").expect("a file");
+        let disk = Files::default();
+        let layers = disk.layers(&file);
+        assert_eq!(layers, [dir.join("t.d/x.toml")], "nothing that an editor hides");
+        assert_eq!(
+            (disk.read(&file).ok(), disk.read(&layers[0]).ok()),
+            (Some(b"first".into()), Some(vec![0xff]))
+        );
+        let json = serde_json::to_string(&disk.seen()).expect("JSON");
+        std::fs::write(&file, "second").expect("a file");
+        std::fs::remove_dir_all(dir.join("t.d")).expect("a directory");
+        let again = Files::as_seen(serde_json::from_str(&json).expect("the same"));
+        assert_eq!(again.read(&file).ok(), Some(b"first".into()));
+        assert_eq!((again.layers(&file), again.read(&layers[0]).ok()), (layers, Some(vec![0xff])));
+        assert!(again.read(&dir.join("new.toml")).is_err());
+    }
+
+    #[test]
+    fn a_snapshot_finds_its_layers_from_any_working_directory() {
+        let json = r#"{"files": {}, "links": {}, "layers": {"/etc/t.toml": ["etc/t.d/x.toml"]}}"#;
+        let files = Files::as_seen(serde_json::from_str(json).expect("a snapshot"));
+        assert_eq!(files.layers(Path::new("/etc/t.toml")), [PathBuf::from("/etc/t.d/x.toml")]);
+    }
+
+    #[test]
+    fn an_unreadable_layer_directory_is_an_error() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = dir.path().join("t.toml");
+        std::fs::write(&file, "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"true\"\n").expect("a file");
+        let options = crate::tree::Options::default();
+        assert!(crate::tree::load(&file, &options).is_ok(), "it has none");
+        // A link loop stands in for a directory without permissions, because root can read any directory.
+        std::os::unix::fs::symlink("t.d", dir.path().join("t.d")).expect("a link");
+        let wrong = crate::tree::load(&file, &options).expect_err("what is in them is not known");
+        assert!(wrong[0].message.contains("t.d: "), "{wrong:?}");
+    }
+}

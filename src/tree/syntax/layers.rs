@@ -1,0 +1,171 @@
+//! Reads a tree file with its layers (`NAME.d/*.toml`), and merges tables.
+//!
+//! Layers, `include` and inheritance all use the same rules:
+//!
+//! * Tables are merged key by key.
+//! * Children are matched by ID.
+//! * A probe replaces any probe in the base table.
+//! * Every other value replaces the base value.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use super::value::{self, Data, Table, Value};
+use crate::tree::expansion::variables::Variables;
+use crate::tree::keys;
+use crate::util::diagnostic::Severity;
+use crate::util::diagnostic::source::{self, Source, Span};
+use crate::util::values::encoding;
+
+/// Reads and parses one file. If it cannot be read, the error is reported at `named`, the position that
+/// refers to the file.
+pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<Span>) -> Option<Table> {
+    let wrong = |vars: &mut Variables, why: String| {
+        let message = format!("cannot read {}: {why}", path.display());
+        match named {
+            Some(span) => vars.report.error(span, message),
+            None => vars.report.without_span(Severity::Error, message),
+        };
+    };
+    let moved = vars.relocation.as_ref().map(|moved| moved.origin(path));
+    let path = moved.as_deref().unwrap_or(path);
+    let bytes = match vars.read(path) {
+        Ok(bytes) => bytes,
+        Err(error) => {
+            wrong(vars, describe_io_error(&error));
+            return None;
+        }
+    };
+    let mut text = match encoding::decode(&bytes) {
+        Ok(text) => text,
+        Err(why) => {
+            wrong(vars, why.to_owned());
+            return None;
+        }
+    };
+    if !text.contains('\n') {
+        // Old Mac files end their lines with a carriage return.
+        text = text.replace('\r', "\n");
+    }
+    let dir = source::directory(path);
+    let file = vars.report.sources.add(Source { name: path.display().to_string(), dir, text, scope });
+    Some(value::parse(&mut vars.report, file))
+}
+
+/// Reads a tree file with its layers.
+pub fn read_tree(vars: &mut Variables, path: &Path, scope: usize, named: Option<Span>) -> Option<Table> {
+    let mut tree = read_file(vars, path, scope, named)?;
+    for layer in vars.files.layers(path) {
+        if vars.report.is_stopped() {
+            break;
+        }
+        if let Some(layer) = read_file(vars, &layer, scope, None) {
+            merge(&mut tree, layer);
+        }
+    }
+    Some(tree)
+}
+
+/// Merges `over` into `base`. The values of `over` take precedence.
+pub fn merge(base: &mut Table, over: Table) {
+    let mut children = over.overlays;
+    for entry in over.entries {
+        if entry.key == "child" {
+            let all = if let Data::List(all) = entry.value.data { all } else { Vec::new() };
+            children.extend(all.into_iter().filter_map(|child| match child.data {
+                Data::Table(child) => Some(child),
+                _ => None,
+            }));
+            continue;
+        }
+        let Some(below) = base.entries.iter_mut().find(|below| below.key == entry.key) else {
+            base.entries.push(entry);
+            continue;
+        };
+        match (&mut below.value, entry.value) {
+            (Value { data: Data::Table(below), .. }, Value { data: Data::Table(over), .. }) => {
+                match entry.key.as_str() {
+                    "ready" | "health" => replace_probe(below, &over),
+                    "reload" => replace_alternative(below, &over, ["signal", "command"]),
+                    "container" => replace_alternative(below, &over, ["image", "rootfs"]),
+                    _ => {}
+                }
+                merge(below, over);
+            }
+            (value, over) => {
+                *value = over;
+                below.key_span = entry.key_span;
+            }
+        }
+    }
+    if !children.is_empty() {
+        merge_children(base, children);
+    }
+}
+
+/// Merges each child in `over` into the base child with the same ID, or adds it as an overlay. If several
+/// match, the first one in the file is preferred to one from an earlier layer.
+fn merge_children(base: &mut Table, over: Vec<Table>) {
+    let entry = base.entries.iter_mut().find(|entry| entry.key == "child");
+    let list = entry.and_then(|entry| match &mut entry.value.data {
+        Data::List(children) => Some(children),
+        _ => None,
+    });
+    let in_file = list.into_iter().flatten().filter_map(|child| match &mut child.data {
+        Data::Table(table) => Some(table),
+        _ => None,
+    });
+    let mut below: Vec<&mut Table> = in_file.chain(&mut base.overlays).collect();
+    let mut places: HashMap<String, usize> = HashMap::new();
+    for (at, table) in below.iter().enumerate() {
+        if let Some(id) = table.text("id") {
+            places.entry(id.to_owned()).or_insert(at);
+        }
+    }
+    let mut new: Vec<Table> = Vec::new();
+    for table in over {
+        let id = table.text("id").map(str::to_owned);
+        match id.as_ref().and_then(|id| places.get(id)) {
+            Some(&at) if at < below.len() => merge(below[at], table),
+            Some(&at) => merge(&mut new[at - below.len()], table),
+            None => {
+                places.extend(id.map(|id| (id, below.len() + new.len())));
+                new.push(table);
+            }
+        }
+    }
+    base.overlays.extend(new);
+}
+
+/// Removes the base table's probe and its related keys if `over` has a probe. `class` and `every` replace
+/// each other in the same way.
+fn replace_probe(below: &mut Table, over: &Table) {
+    let is_probe = |key: &str| keys::PROBES.contains(&key);
+    replace_alternative(below, over, ["every", "class"]);
+    if over.entries.iter().any(|entry| is_probe(&entry.key)) {
+        let detail = |key: &str| keys::PROBE_DETAILS.iter().any(|(detail, _)| *detail == key);
+        below.entries.retain(|entry| !is_probe(&entry.key) && !detail(&entry.key));
+    }
+}
+
+/// Given two mutually exclusive keys, removes each from `below` if `over` has the other.
+fn replace_alternative(below: &mut Table, over: &Table, [one, other]: [&str; 2]) {
+    for (stays, goes) in [(one, other), (other, one)] {
+        if over.has(stays) {
+            below.entries.retain(|entry| entry.key != goes);
+        }
+    }
+}
+
+/// Returns the message of an I/O error without its error number.
+pub fn describe_io_error(error: &std::io::Error) -> String {
+    match error.kind() {
+        std::io::ErrorKind::NotFound => "no such file".to_owned(),
+        std::io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
+        std::io::ErrorKind::IsADirectory => "it is a directory".to_owned(),
+        _ => {
+            let text = error.to_string();
+            text.split_once(" (os error").map_or_else(|| text.clone(), |(text, _)| text.to_lowercase())
+        }
+    }
+}

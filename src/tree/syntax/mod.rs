@@ -1,0 +1,10 @@
+//! Reads and writes the TOML of tree files, and decodes it into typed values.
+
+pub(super) mod decode;
+pub(super) mod decoded;
+pub mod files;
+pub(super) mod layers;
+pub(super) mod value;
+#[cfg(feature = "full")]
+pub(crate) mod write;
+pub(super) mod written_keys;

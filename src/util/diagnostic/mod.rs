@@ -1,0 +1,254 @@
+//! Errors and warnings about input files. A [`Diagnostic`] has a position, a message, an underlined excerpt
+//! and a hint. A [`Report`] collects the diagnostics of one reading.
+
+pub(crate) mod source;
+
+use std::collections::HashSet;
+use std::fmt;
+
+pub use source::Place;
+use source::{Sources, Span};
+
+use crate::sort::StableSort;
+use crate::util::input::limits::{self, Exceeded};
+use crate::util::values::encoding;
+
+/// The longest line that is quoted in a diagnostic. Every error on a line holds its own copy of that line.
+const MAX_EXCERPT: usize = 64 << 10;
+
+/// Returns the message of a TOML syntax error, with the parser's recursion limit named like woodward's own limits.
+pub(crate) fn toml_message(error: &toml::de::Error) -> String {
+    match error.message() {
+        message if message.contains("recurs") => Exceeded(limits::TOML_NESTING).to_string(),
+        message => message.to_owned(),
+    }
+}
+
+/// How serious a diagnostic is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    /// The tree cannot be run.
+    Error,
+    /// The tree can run, but probably does not do what its author intends.
+    Warning,
+    /// The tree is valid but cannot run on this host, because a program, user or directory is missing. This
+    /// is a warning in `check` and an error in `run`.
+    Host,
+}
+
+/// An error or a warning. Its [`fmt::Display`] form is the text that users see, without a final newline.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Diagnostic {
+    /// How serious the problem is.
+    pub severity: Severity,
+    /// A one-line description of the problem.
+    pub message: String,
+    /// The position of the problem, or `None` if it does not concern a position in a file.
+    pub place: Option<Place>,
+    /// The source line, and the number of its characters to underline.
+    pub excerpt: Option<(String, u32)>,
+    /// How to fix the problem. It is printed next to the underline.
+    pub hint: Option<String>,
+    /// The values that are allowed at this position.
+    pub allowed: Option<String>,
+}
+
+impl Diagnostic {
+    fn new(severity: Severity, message: String) -> Diagnostic {
+        Diagnostic { severity, message, place: None, excerpt: None, hint: None, allowed: None }
+    }
+
+    /// Sets the hint.
+    pub fn hint(&mut self, hint: impl Into<String>) -> &mut Diagnostic {
+        self.hint = Some(hint.into());
+        self
+    }
+
+    /// Sets the hint if `hint` is `Some`, and otherwise keeps the current one.
+    pub fn maybe_hint(&mut self, hint: Option<String>) -> &mut Diagnostic {
+        self.hint = hint.or(self.hint.take());
+        self
+    }
+
+    /// Sets the list of allowed values.
+    pub fn allowed(&mut self, allowed: impl Into<String>) -> &mut Diagnostic {
+        self.allowed = Some(allowed.into());
+        self
+    }
+
+    /// Prefixes the message with a child's path. Duplicates are detected before the path is added, so a
+    /// problem is reported for only one item of an `each`.
+    pub fn about(&mut self, path: &str) -> &mut Diagnostic {
+        self.message = format!("{path} {}", self.message);
+        self
+    }
+
+    /// Appends "in PATH" to the message, to name the child that it concerns.
+    /// Does nothing if `path` is empty.
+    pub fn within(&mut self, path: &str) -> &mut Diagnostic {
+        if !path.is_empty() {
+            self.message = format!("{} in {path}", self.message);
+        }
+        self
+    }
+
+    /// Returns the hint with its secrets masked.
+    pub(crate) fn shown_hint(&self) -> Option<String> {
+        let hint = crate::util::secrets::hide(&[], self.hint.as_deref()?);
+        let (Some(place), Some((line, width))) = (&self.place, &self.excerpt) else {
+            return Some(hint);
+        };
+        // A hint can quote the underlined value without the name that marks it as a secret.
+        let before = (place.column as usize).saturating_sub(1);
+        let underlined = |line: &str| line.chars().skip(before).take(*width as usize).collect::<String>();
+        let value = underlined(line);
+        if value == underlined(&crate::util::secrets::hide_in_place(line)) {
+            return Some(hint);
+        }
+        Some(hint.replace(&format!("\"{value}\""), &format!("\"{}\"", crate::util::secrets::HIDDEN)))
+    }
+}
+
+impl fmt::Display for Diagnostic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let word = if self.severity == Severity::Error { "error" } else { "warning" };
+        let message = crate::util::secrets::hide(&[], &self.message);
+        let hint = self.shown_hint();
+        let Some(place) = &self.place else {
+            write!(f, "{word}: {message}")?;
+            return hint.as_ref().map_or(Ok(()), |hint| write!(f, "\nhint: {hint}"));
+        };
+        write!(f, "{}:{}:{}: {word}: {message}", place.file, place.line, place.column)?;
+        let gutter = place.line.to_string().len().max(2);
+        if let Some((line, width)) = &self.excerpt {
+            let line = crate::util::secrets::hide_in_place(line);
+            let (line, before) = visible_part(&line, place.column as usize - 1);
+            let carets =
+                "^".repeat((*width as usize).min(line.chars().count().saturating_sub(before)).max(1));
+            write!(f, "\n{:>gutter$} | {line}\n{:gutter$} | {:before$}{carets}", place.line, "", "")?;
+            if let Some(hint) = &hint {
+                write!(f, " {hint}")?;
+            }
+        } else if let Some(hint) = &hint {
+            write!(f, "\n{:gutter$} = hint: {hint}", "")?;
+        }
+        if let Some(allowed) = &self.allowed {
+            write!(f, "\n{:gutter$} = allowed: {allowed}", "")?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the part of `line` to display, and the new offset of `column` in it. A long line is shown from
+/// shortly before the column. Tabs become spaces so that the carets line up.
+fn visible_part(line: &str, column: usize) -> (String, usize) {
+    const MAX_WIDTH: usize = 160;
+    let clean = |c: char| match c {
+        c if c.is_control() => ' ',
+        c if encoding::raw_byte(c).is_some() => char::REPLACEMENT_CHARACTER,
+        c => c,
+    };
+    if line.chars().count() <= MAX_WIDTH {
+        return (line.chars().map(clean).collect(), column);
+    }
+    let from = column.saturating_sub(40);
+    let mark = if from > 0 { "... " } else { "" };
+    (
+        mark.chars().chain(line.chars().skip(from).take(MAX_WIDTH).map(clean)).collect(),
+        column - from + mark.len(),
+    )
+}
+
+/// The diagnostics collected so far. The same message at the same position is kept only once.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// The files that the positions refer to.
+    pub sources: Sources,
+    /// Whether the tree is being checked rather than run. See [`Report::error_if_strict`].
+    pub strict: bool,
+    diagnostics: Vec<(Option<Span>, Diagnostic)>,
+    seen: HashSet<(Option<Span>, String)>,
+    /// The latest dropped diagnostic, kept only so that the caller has something to add a hint to.
+    discarded: Option<Diagnostic>,
+    errors: usize,
+    stopped: bool,
+}
+
+impl Report {
+    /// Reports an error at `span`.
+    pub fn error(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
+        self.add(Severity::Error, Some(span), message.into())
+    }
+
+    /// Reports a configuration that cannot work. It is an error when a tree is checked, but only a warning
+    /// when services may be running from that tree.
+    pub fn error_if_strict(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
+        let severity = if self.strict { Severity::Error } else { Severity::Warning };
+        self.add(severity, Some(span), message.into())
+    }
+
+    /// Reports a warning at `span`.
+    pub fn warning(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
+        self.add(Severity::Warning, Some(span), message.into())
+    }
+
+    /// Reports a problem that exists only on this host. See [`Severity::Host`].
+    pub fn host_problem(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
+        self.add(Severity::Host, Some(span), message.into())
+    }
+
+    /// Reports a diagnostic that has no position in a file.
+    pub fn without_span(&mut self, severity: Severity, message: impl Into<String>) -> &mut Diagnostic {
+        self.add(severity, None, message.into())
+    }
+
+    /// Reports an input that is over a limit, and stops the reading. Later diagnostics would be mere consequences, so
+    /// they are dropped.
+    pub(crate) fn exceeded(&mut self, span: Option<Span>, exceeded: Exceeded) {
+        self.add(Severity::Error, span, exceeded.to_string());
+        self.stopped = true;
+    }
+
+    /// Returns whether a limit is exceeded, so that the reader should do no further work.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped
+    }
+
+    /// Returns the number of errors so far.
+    pub fn errors(&self) -> usize {
+        self.errors
+    }
+
+    /// Returns the source files and all diagnostics, sorted by file and position.
+    pub fn finish(mut self) -> (Sources, Vec<Diagnostic>) {
+        self.diagnostics.order_by_key(|(span, _)| *span);
+        (self.sources, self.diagnostics.into_iter().map(|(_, d)| d).collect())
+    }
+
+    fn add(&mut self, severity: Severity, span: Option<Span>, message: String) -> &mut Diagnostic {
+        let mut diagnostic = Diagnostic::new(severity, message);
+        if self.stopped || !self.seen.insert((span, diagnostic.message.clone())) {
+            return self.discarded.insert(diagnostic);
+        }
+        if severity == Severity::Error
+            && let Err(exceeded) = limits::ERRORS.add(&mut self.errors, 1)
+        {
+            self.stopped = true;
+            self.diagnostics.push((None, Diagnostic::new(severity, exceeded.to_string())));
+            return self.discarded.insert(diagnostic);
+        }
+        if let Some(span) = span {
+            diagnostic.place = Some(self.sources.place(span));
+            diagnostic.excerpt = (severity == Severity::Error)
+                .then(|| self.sources.line(span))
+                .filter(|(line, _)| line.len() <= MAX_EXCERPT)
+                .filter(|(line, _)| {
+                    let before = self.sources.text(Span { start: 0, end: span.start, ..span });
+                    !crate::util::secrets::may_show_headers(before, line)
+                });
+        }
+        self.diagnostics.push((span, diagnostic));
+        let last = self.diagnostics.len() - 1;
+        &mut self.diagnostics[last].1
+    }
+}

@@ -1,0 +1,12 @@
+//! Small utilities that every layer may use. They know nothing about trees or processes.
+
+pub(crate) mod atomic_file;
+pub(crate) mod diagnostic;
+pub(crate) mod input;
+#[doc(hidden)]
+pub mod report;
+pub(crate) mod secrets;
+pub(crate) mod sync;
+pub(crate) mod values;
+#[doc(hidden)]
+pub mod version;
