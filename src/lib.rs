@@ -82,8 +82,6 @@ pub mod record;
 pub mod runtime;
 #[doc(hidden)]
 pub mod settings;
-mod sort;
-mod spawn;
 mod tools;
 #[doc(hidden)]
 pub mod tree;

@@ -13,8 +13,6 @@ const MODULES: &[&str] = &[
     "engine",
     "keeper",
     "util::sync",
-    "sort",
-    "spawn",
     "util::atomic_file",
     "util::secrets",
     "util::input",

@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn};
 use tokio::time::{Instant, sleep_until};
 
 use super::notification::{Notification, clip, one_line};
@@ -23,7 +23,6 @@ use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::record::{Record, format, kinds};
 use crate::runtime::Handle;
-use crate::spawn::spawn;
 
 /// How long the first alert is delayed. Most incidents are over after this time.
 const INCIDENT_TIME: Duration = Duration::from_secs(3);

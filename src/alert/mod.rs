@@ -29,12 +29,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
 use crate::os::{Os, clock};
 use crate::settings::WebhookFormat;
-use crate::spawn::{spawn, spawn_blocking};
 use crate::util::sync::Locked;
 use delivery::{QUEUE_CAPACITY, deliver};
 use notification::Notification;

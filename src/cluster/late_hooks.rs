@@ -12,7 +12,6 @@ use crate::os::{ExitStatus, TreeGroup, clock};
 use crate::record::fact::FactLine;
 use crate::runtime::command;
 use crate::runtime::groups::pending_hooks::PendingHooks;
-use crate::sort::StableSort;
 
 /// Runs all pending hooks of a group, in reverse order of its tree file.
 pub(super) async fn run(means: &RunnerContext, group: &Name) {
@@ -25,7 +24,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
         let planned = hooks.path.split('#').next();
         plan.workers.iter().position(|worker| Some(worker.path.as_str()) == planned)
     };
-    pending.order_by_key(position);
+    pending.sort_by_cached_key(position);
     let name = format!("+after_stop-{group}");
     let directory = means.os.tree_group(&name);
     let has_gate = plan.failover.as_ref().is_some_and(|failover| failover.gate);

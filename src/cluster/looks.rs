@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn;
 use tokio::time::sleep;
 use woodward_engine::Time;
 use woodward_engine::cluster::{Name, Sight, View};
@@ -19,8 +20,6 @@ use crate::plan::failover::Agent;
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
-use crate::sort::StableSort;
-use crate::spawn::spawn;
 
 /// A new node or agent is checked within this time.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
@@ -131,7 +130,7 @@ impl AgentChecks {
         let (plans, view) = (self.dispatcher.plan_headers(), self.view.load());
         let listed = failovers(&plans).filter(|failover| !failover.agents.is_empty());
         let mut nodes: Vec<Name> = listed.flat_map(|failover| failover.group.nodes.iter().cloned()).collect();
-        nodes.order();
+        nodes.sort();
         nodes.dedup();
         let beats = |node: &Name| {
             view.seen.iter().any(|(of, sight)| of == node && matches!(sight, Sight::Fresh { .. }))

@@ -62,7 +62,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn};
 use woodward_engine::cluster::config::Held;
 use woodward_engine::cluster::{Config, Name, Saved, Term, Timing};
 
@@ -75,8 +75,6 @@ use crate::plan::failover::{Failover, Site};
 use crate::record::Record;
 use crate::runtime::groups::token;
 use crate::runtime::groups::{Groups, News, Token};
-use crate::sort::StableSort;
-use crate::spawn::spawn;
 pub use handle::Handle;
 use mail::Mail;
 use network::Network;
@@ -283,6 +281,6 @@ fn config<P: Borrow<Plan>>(node: &Name, plans: &[P], after: Term, settings: &Nam
     if !settings.is_empty() {
         versions.push((Name::default(), settings.clone()));
     }
-    versions.order();
+    versions.sort();
     Config { me: node.clone(), timing, groups, after, versions, lasting: false }
 }

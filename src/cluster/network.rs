@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use tokio::task::spawn;
 use woodward_engine::Time;
 use woodward_engine::cluster::{Name, Term};
 
@@ -14,7 +15,6 @@ use crate::os::net::address::{self, AddressSnapshot};
 use crate::os::net::{Net, NetError, Presence};
 use crate::os::{TreeGroup, clock};
 use crate::plan::failover::{Address, Failover};
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 
 /// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If the

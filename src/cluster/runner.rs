@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{RwLock, oneshot};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn};
 use tokio::time::{Instant, sleep, timeout};
 use woodward_engine::ReqId;
 use woodward_engine::cluster::{Down, Epoch, Event, Name, Request, Term};
@@ -36,7 +36,6 @@ use crate::os::{Os, TreeGroup};
 use crate::plan::failover::Failover;
 use crate::runtime::Handle;
 use crate::runtime::groups::{Happening, News, Token};
-use crate::spawn::spawn;
 
 /// Processes that have not exited this long after being killed are reported as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(2);

@@ -47,7 +47,6 @@ use crate::runtime::Handle;
 use crate::runtime::apply::HOOK_TIMEOUT;
 use crate::runtime::command;
 use crate::runtime::groups::{Happening, News};
-use crate::spawn::boxed;
 
 /// The delay before a failed read of the cluster state is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -420,7 +419,7 @@ impl Task {
             }
         }
         let (os, heard, record) = (self.os.clone(), self.event_sender.clone(), self.record.clone());
-        self.jobs.spawn(boxed(async move {
+        self.jobs.spawn(async move {
             let cut = fence::power_off(&os, &node, &agents).await;
             let result = cut.as_ref().map(drop).map_err(String::clone);
             // Sending fails only if the task has exited.
@@ -432,16 +431,16 @@ impl Task {
                 record.fact(FactLine::note(clock::wall(), 0, "", 0, "node_stays_off", text));
                 record.keep();
             }
-        }));
+        });
     }
 
     /// Runs `outcome` in the background and feeds its result to the loop as an input event.
     fn spawn_event(&mut self, outcome: impl Future<Output = Event> + Send + 'static) {
         let heard = self.event_sender.clone();
-        self.jobs.spawn(boxed(async move {
+        self.jobs.spawn(async move {
             // Sending fails only if the task has exited.
             let _ = heard.send(outcome.await);
-        }));
+        });
     }
 
     /// Reads the cluster state in the background, retrying until it succeeds. A watch starts from the result.
@@ -455,7 +454,7 @@ impl Task {
         }
         let (store, read, record) = (self.store.clone(), self.snapshot_sender.clone(), self.record.clone());
         let mut refused = None;
-        self.jobs.spawn(boxed(async move {
+        self.jobs.spawn(async move {
             loop {
                 match store.read().await {
                     // Sending fails only if the task has exited.
@@ -481,7 +480,7 @@ impl Task {
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-        }));
+        });
     }
 
     fn handle_snapshot(&mut self, Snapshot { revision, entries }: Snapshot) {

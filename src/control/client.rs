@@ -15,14 +15,13 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::message::{Daemon, Found, Problem};
 use super::places::Host;
 use super::resolve;
 use super::transport::{self, Incoming, TransportError};
-use crate::spawn::{BoxFuture, boxed, spawn};
 use crate::util::report::Code;
 
 /// A daemon that does not respond within this time is considered hung.
@@ -454,7 +453,7 @@ async fn query_concurrently<
     let mut asked = JoinSet::new();
     for (at, socket) in sockets.iter().cloned().enumerate() {
         let answer = ask(socket);
-        asked.spawn(boxed(async move { (at, answer.await) }));
+        asked.spawn(async move { (at, answer.await) });
     }
     let mut answers = BTreeMap::new();
     let mut until = None;
@@ -502,16 +501,13 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RequestError> {
     serde_json::from_slice(body).map_err(|error| RequestError::InvalidResponse(error.to_string()))
 }
 
-/// Sends a request and returns the body of the response. The future is boxed, so that its code is not repeated
-/// for every type of response.
-fn fetch<'a>(method: Method, socket: &'a Path, uri: &'a str) -> BoxFuture<'a, Result<Vec<u8>, RequestError>> {
-    boxed(async move {
-        let answer = async { read_body(send(method, socket, uri).await?).await };
-        match timeout(TIMEOUT, answer).await {
-            Ok(answer) => answer,
-            Err(_) => Err(RequestError::TimedOut(TIMEOUT, replaceable_daemon_pid(socket).await)),
-        }
-    })
+/// Sends a request and returns the body of the response.
+async fn fetch(method: Method, socket: &Path, uri: &str) -> Result<Vec<u8>, RequestError> {
+    let answer = async { read_body(send(method, socket, uri).await?).await };
+    match timeout(TIMEOUT, answer).await {
+        Ok(answer) => answer,
+        Err(_) => Err(RequestError::TimedOut(TIMEOUT, replaceable_daemon_pid(socket).await)),
+    }
 }
 
 async fn stream(

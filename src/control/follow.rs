@@ -13,6 +13,7 @@ use http::StatusCode;
 use serde::Serialize;
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 use tokio::sync::mpsc;
+use tokio::task::spawn;
 
 use super::api::DaemonApi;
 use super::message::{Dropped, Problem};
@@ -22,7 +23,6 @@ use super::server::{Response, ServerState, State, json, resolve_one, resolve_one
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
-use crate::spawn::spawn;
 
 /// The size in bytes at which a batch is sent.
 const BATCH_SIZE: usize = 64 * 1024;

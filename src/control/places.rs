@@ -27,7 +27,6 @@ use nix::unistd::{AccessFlags, access, geteuid};
 
 use super::container;
 use crate::settings::Settings;
-use crate::sort::StableSort;
 
 /// Separates a tree's ID from the number that distinguishes it from the same ID in another container. It
 /// cannot occur in an ID.
@@ -311,7 +310,7 @@ fn fallback_dirs(uid: u32) -> impl Iterator<Item = PathBuf> {
 pub fn sockets(dir: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
         entries(dir).into_iter().filter(|path| path.extension().is_some_and(|end| end == "sock")).collect();
-    found.order();
+    found.sort();
     found
 }
 

@@ -4,13 +4,13 @@
 use axum::extract::{self, ConnectInfo};
 use axum::response::Response;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::task::spawn;
 
 use super::api::DaemonApi;
 use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{Peer, ServerState};
-use crate::spawn::spawn;
 use crate::util::report::Code;
 
 pub(super) async fn shut_down<H: DaemonApi>(

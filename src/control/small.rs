@@ -11,6 +11,7 @@ use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
+use tokio::task::spawn;
 use tokio::time::timeout;
 
 use super::bind::SocketFileGuard;
@@ -21,7 +22,6 @@ use super::server::{
 };
 use super::{commands, follow, show};
 use crate::runtime::Handle;
-use crate::spawn::spawn;
 use crate::util::input::limits::SMALL_REQUEST;
 use crate::util::report::Code;
 

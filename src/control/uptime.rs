@@ -5,6 +5,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
+use tokio::task::spawn_blocking;
 
 use super::api::DaemonApi;
 use super::message::Problem;
@@ -14,7 +15,6 @@ use crate::os::clock;
 use crate::record::availability::timeline::{self, Timelines};
 use crate::record::availability::{self, Asked, cache};
 use crate::record::steady::steady;
-use crate::spawn::spawn_blocking;
 use crate::util::report::Code;
 
 /// `GET /v1/availability?path=&since=`. `since` is in milliseconds since the Unix epoch.

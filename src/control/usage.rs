@@ -6,6 +6,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
 
 use super::api::DaemonApi;
 use super::message::Problem;
@@ -15,7 +16,6 @@ use crate::os::usage::Usage;
 use crate::record::format::is_within;
 use crate::record::tally::Restarted;
 use crate::runtime::view::Row;
-use crate::spawn::spawn_blocking;
 use crate::util::report::Code;
 
 /// The resource usage and counters of one service or supervisor.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot, watch};
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::task::{AbortHandle, JoinHandle, spawn};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use woodward_engine::cluster::register::Why;
 
@@ -22,7 +22,6 @@ use crate::plan::{Plan, external};
 use crate::runtime::Handle;
 use crate::runtime::directory::{Offer, Topic, Update, Wanted, claim_key, offer_key};
 use crate::settings::Settings;
-use crate::spawn::spawn;
 use crate::util::report::{Code, Failure};
 
 /// The offers of a host disappear this long after it has lost power or its link to etcd.

@@ -19,7 +19,6 @@ use crate::record::Record;
 use crate::runtime::Handle;
 use crate::runtime::groups::Groups;
 use crate::settings::{self, Settings};
-use crate::sort::StableSort;
 use crate::util::report::{Code, Failure};
 use crate::util::values::fnv1a;
 
@@ -125,7 +124,7 @@ fn node_name(settings: &Settings, host: &str, plans: &[Plan]) -> String {
 /// Returns a hash of the settings that should be the same on all nodes of a cluster.
 fn shared_settings_hash(settings: &Settings) -> String {
     let mut members = settings.etcd.0.clone();
-    members.order();
+    members.sort();
     let alike = [members.join(" "), settings.etcd_user.clone(), settings.mail_to.clone()].join("\n");
     format!("{:x}", fnv1a(alike.bytes()))
 }

@@ -35,6 +35,7 @@ use nix::sys::signal::{SigSet, Signal};
 use sd_notify::NotifyState;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::task::spawn;
 use woodward_engine::Exit;
 use woodward_engine::effect::TreeEnd;
 
@@ -49,7 +50,6 @@ use crate::runtime::own_unit::OwnUnit;
 use crate::runtime::task::Tasks;
 use crate::runtime::{self, Ends, KernelConfig};
 use crate::settings::{Chaos, Flag};
-use crate::spawn::spawn;
 use crate::util::report::{Code, Failure, print_stderr};
 use member::{Joined, Member};
 use signals::handle_signals;

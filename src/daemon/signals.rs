@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use sd_notify::NotifyState;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::{spawn, spawn_blocking};
 use woodward_engine::spec;
 
 use crate::os::{Os, clock};
@@ -29,7 +30,6 @@ use crate::record::fact::FactLine;
 use crate::runtime::view::State;
 use crate::runtime::{Handle, Who};
 use crate::settings::{self, Flag, Loaded, Setting};
-use crate::spawn::{spawn, spawn_blocking};
 use crate::util::report::print_stderr;
 
 /// SIGRTMIN+3 as container runtimes number it, regardless of this libc's SIGRTMIN. It is the stop signal of

@@ -6,7 +6,6 @@ use crate::plan::external::External;
 use crate::plan::failover::{self, Site};
 use crate::plan::{Plan, sockets, together};
 use crate::settings::{Refused, Settings};
-use crate::sort::StableSort;
 use crate::tree::{self, Options};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::diagnostic::{Diagnostic, Severity};
@@ -196,7 +195,7 @@ pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure
         files => files.unwrap_or_default(),
     };
     files.retain(|file| is_toml(file));
-    files.order();
+    files.sort();
     match files.is_empty() {
         false => Ok(files),
         true => {

@@ -17,7 +17,6 @@ use crate::plan::{
 };
 use crate::runtime::branch::Branch;
 use crate::runtime::task::{Body, CHECK_PREFIX, CheckFn, Context, Outcome, Tasks};
-use crate::sort::StableSort;
 use crate::util::values::encoding;
 use spec::{AutoShutdown, Backoff, Exhausted, InitialStart, Order, Restart, Shutdown, Strategy};
 
@@ -327,7 +326,7 @@ impl Child<Process> {
     /// ```
     pub fn new<I: Into<String>>(id: impl Into<String>, command: impl IntoIterator<Item = I>) -> Service {
         let mut environment: Vec<_> = crate::os::own_environment().collect();
-        environment.order();
+        environment.sort();
         let plan = WorkerPlan {
             command: command.into_iter().map(Into::into).collect(),
             environment: Arc::new(environment),
@@ -418,7 +417,7 @@ impl Child<Process> {
         let environment = Arc::make_mut(&mut self.kind.0.plan.environment);
         environment.retain(|(known, _)| *known != name);
         environment.push((name, value));
-        environment.order();
+        environment.sort();
         self
     }
 

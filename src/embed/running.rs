@@ -23,7 +23,7 @@ use nix::sys::signal::{SigSet, Signal};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixListener;
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn, spawn_blocking};
 use woodward_engine::effect::TreeEnd;
 
 use super::control::{Control, start_failure};
@@ -39,7 +39,6 @@ use crate::record::{Places, Record, Who};
 use crate::runtime::faults::Faults;
 use crate::runtime::groups::Groups;
 use crate::runtime::{self, Ends, Handle, KernelConfig};
-use crate::spawn::{spawn, spawn_blocking};
 
 /// How long a service that was found running but is not in the tree may take to stop before it is killed.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,10 +14,9 @@ use hyper::{Request, Response, header};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn};
 
 use super::tls::Tls;
-use crate::spawn::spawn;
 
 /// The maximum size of a response body in bytes. No valid response is larger.
 const MAX_BODY: usize = 64 << 20;

@@ -14,10 +14,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use crate::os::clock;
-use crate::spawn::spawn_blocking;
 use crate::util::sync::Locked;
 
 /// How long [`Reloadable::latest`] waits for the files to be read.

@@ -50,13 +50,12 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::broadcast;
+use tokio::task::{spawn, spawn_blocking};
 
 use crate::os::pipe::LogPipe;
 use crate::os::{Os, clock};
 use crate::plan::{Output, Probe, WorkerPlan};
 use crate::settings::Settings;
-use crate::sort::StableSort;
-use crate::spawn::{spawn, spawn_blocking};
 use crate::util::sync::Locked;
 pub(crate) use destinations::journal::severity;
 use destinations::sinks::Sinks;
@@ -419,7 +418,7 @@ impl Record {
         let (mut lines, mut since) = (Vec::new(), 0);
         let keep_last = |lines: &mut Vec<(output::ring::ReadTime, Line)>| {
             // Sort by monotonic time first, because the wall clock may have been set back.
-            lines.order_by_key(|(read, line)| (*read, line.at));
+            lines.sort_by_key(|(read, line)| (*read, line.at));
             lines.drain(..lines.len().saturating_sub(n));
         };
         for source in streams.within(paths) {

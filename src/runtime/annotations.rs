@@ -14,7 +14,6 @@ use super::worker::StartError;
 use crate::os::clock;
 use crate::record::condition::GAVE_UP;
 use crate::record::format::{exit, leaf, parent, signal, span};
-use crate::sort::StableSort;
 
 /// The details of each path's row that are derived from facts.
 #[derive(Default)]
@@ -230,7 +229,7 @@ impl Annotations {
         if all {
             changed = self.by_path.keys().cloned().collect();
         }
-        changed.order();
+        changed.sort();
         changed.dedup();
         let to_saved = |path: Box<str>| {
             let annotation = self.by_path.get(&path)?;

@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn;
 use woodward_engine::Time;
 
 use crate::os::{Members, Os, Role, Scope, SpawnError, clock};
@@ -31,7 +32,6 @@ use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::span;
 use crate::record::view::{Row, State};
-use crate::spawn::spawn;
 use crate::util::atomic_file;
 use crate::util::sync::Locked;
 

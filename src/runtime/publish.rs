@@ -15,7 +15,6 @@ use woodward_engine::{Engine, PathId, Time, view};
 
 use super::compact_view::{CompactRow, CompactView};
 use crate::os::clock;
-use crate::sort::StableSort;
 
 /// The number of rows in one chunk.
 const ROWS_PER_CHUNK: usize = 64;
@@ -168,7 +167,7 @@ impl Publisher {
             return;
         }
         let mut changed = std::mem::take(&mut self.changed);
-        changed.order();
+        changed.sort();
         changed.dedup();
         let mut moved = false;
         for id in changed.drain(..) {

@@ -13,9 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::task::{AbortHandle, JoinHandle, spawn};
 
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 
 /// The result of a task. `Ok` is a normal exit, and an error is a crash. The error and its

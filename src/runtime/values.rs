@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Forecast, PathForecast, What};
-use crate::sort::StableSort;
 use crate::tree::WrittenKey;
 use crate::util::secrets::{HIDDEN, hide_key};
 
@@ -50,7 +49,7 @@ fn by_path(written: &[WrittenKey]) -> BTreeMap<&str, Keys<'_>> {
 fn differing(old: &Keys<'_>, new: &Keys<'_>) -> Vec<ChangedValue> {
     let text = |keys: &Keys<'_>, key: &str| keys.get(key).map(|written| written.value.clone());
     let mut keys: Vec<&str> = old.keys().chain(new.keys()).copied().collect();
-    keys.order();
+    keys.sort();
     keys.dedup();
     let differing = keys.into_iter().filter_map(|key| {
         let (from, to) = (text(old, key), text(new, key));

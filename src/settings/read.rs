@@ -8,8 +8,6 @@ use super::hosts::Groups;
 use super::layers::Layer;
 use super::{Refused, Setting, keys};
 #[cfg(feature = "config")]
-use crate::sort::StableSort;
-#[cfg(feature = "config")]
 use crate::util::diagnostic::source::is_toml;
 #[cfg(feature = "config")]
 use crate::util::values::encoding;
@@ -122,7 +120,7 @@ impl Sources {
                 Vec::new()
             });
             files.retain(|file| is_toml(file));
-            files.order();
+            files.sort();
             layers.extend(files.iter().filter_map(|file| read_file(file, true, wrong, groups)));
         }
         layers
@@ -243,7 +241,7 @@ fn read_file(
         return None;
     }
     let mut entries: Vec<_> = table.get_ref().iter().collect();
-    entries.order_by_key(|(key, _)| key.span().start);
+    entries.sort_by_key(|(key, _)| key.span().start);
     let mut layer = Layer::default();
     for (key, value) in entries {
         let ((line, column), key) = (place(key.span().start), key.get_ref().as_ref());

@@ -4,7 +4,6 @@ use super::style::{Colour, Style, WIDTH, wrap};
 use crate::os::clock;
 use crate::record::format::{self, printable};
 use crate::record::incidents::{Incident, Incidents, Kind, Outcome};
-use crate::sort::StableSort;
 use crate::util::values::durations::tenths;
 
 /// The width of the column of times and labels.
@@ -76,7 +75,7 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
         (action.at, format!("{} {} by {}{comment}", action.action, action.path, action.by))
     });
     let mut steps: Vec<(u64, String)> = escalations.chain(actions).collect();
-    steps.order_by_key(|(at, _)| *at);
+    steps.sort_by_key(|(at, _)| *at);
     for (at, text) in steps {
         row("", &format!("{}  {text}", time(at)), None);
     }

@@ -13,7 +13,6 @@ use crate::plan::outline;
 use crate::plan::patience::{self, Patience};
 use crate::plan::{Plan, Probe, WorkerPlan};
 use crate::record::format;
-use crate::sort::StableSort;
 use crate::tree::Known;
 use crate::util::secrets::{hide, hide_arguments, hide_value};
 use crate::util::values::durations::show;
@@ -117,7 +116,7 @@ impl PlanFormatter<'_> {
         let children = outline::children(supervisor);
         let (waves, groups) = (outline::waves(supervisor), outline::groups(supervisor));
         let mut order: Vec<usize> = (0..children.len()).collect();
-        order.order_by_key(|at| waves[*at]);
+        order.sort_by_key(|at| waves[*at]);
         for at in order {
             let child = &children[at];
             let child_path = format!("{path}/{}", child.id);

@@ -19,7 +19,6 @@ use super::{
     Choice, Deviates, Error, Mode, Options, Rendering, Section, Unit, escape, native, refuse, supervised,
 };
 use crate::plan::{Plan, Probe, WorkerPlan, cut};
-use crate::sort::StableSort;
 
 /// The `[Service]` keys that the parent supervisor sets on a supervised subtree's unit. All others are
 /// replaced.
@@ -121,7 +120,7 @@ fn format_reason(all: &[&Deviates]) -> String {
     let Some(first) = all.first() else { return String::new() };
     let mut others: Vec<&str> = all.iter().map(|d| d.deviation.name()).collect();
     others.retain(|name| *name != first.deviation.name());
-    others.order();
+    others.sort();
     others.dedup();
     let also = if others.is_empty() {
         String::new()
@@ -212,7 +211,7 @@ fn finish(
         reason: reason.clone(),
     }));
     let place = |path: &str| plan.supervisors.iter().position(|supervisor| supervisor.path == path);
-    choices.order_by_key(|choice| place(&choice.path));
+    choices.sort_by_cached_key(|choice| place(&choice.path));
     Rendering { choices, ..rendering }
 }
 
@@ -221,7 +220,7 @@ fn deviation_names(path: &str, rendering: &Rendering) -> String {
     let of_it = |at: &str| at == path || at.rsplit_once('/').is_some_and(|(above, _)| above == path);
     let mut names: Vec<&str> =
         rendering.deviations.iter().filter(|d| of_it(&d.path)).map(|d| d.deviation.name()).collect();
-    names.order();
+    names.sort();
     names.dedup();
     names.join(", ")
 }

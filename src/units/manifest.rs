@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Mode, Options, Rendering, Scope, Section, Unit, escape};
 use crate::plan::Plan;
-use crate::sort::StableSort;
 use crate::util::values::fnv1a;
 
 /// The file name of the manifest in a unit directory.
@@ -155,7 +154,7 @@ struct SearchSet(Vec<String>);
 impl SearchSet {
     fn new(texts: impl Iterator<Item = String>) -> SearchSet {
         let mut texts: Vec<String> = texts.filter(|text| !text.is_empty()).collect();
-        texts.order();
+        texts.sort();
         texts.dedup_by(|longer, text| longer.starts_with(&**text));
         SearchSet(texts)
     }

@@ -7,7 +7,6 @@
 use super::{Deviates, Deviation, Section, Unit, escape};
 use crate::plan::WorkerPlan;
 use crate::plan::probe_options::HttpOptions;
-use crate::sort::StableSort;
 use crate::util::secrets::is_secret_header;
 
 /// The start of the names of the variables, for the readiness probe and for the health check.
@@ -49,7 +48,7 @@ pub(super) fn add_headers(unit: &mut Unit, plan: &WorkerPlan, deviates: &mut Vec
     let headers = probing.ready.headers.iter().chain(&probing.health.headers);
     let mut secret: Vec<&str> =
         headers.map(|(name, _)| name.as_str()).filter(|name| is_secret_header(name)).collect();
-    secret.order();
+    secret.sort();
     secret.dedup();
     if !secret.is_empty() {
         let text = format!(

@@ -18,8 +18,6 @@ use std::ops::Range;
 
 use serde_json::Value;
 
-use crate::sort::StableSort;
-
 /// The text that is shown in place of a secret.
 pub(crate) const HIDDEN: &str = "(not shown)";
 
@@ -194,7 +192,7 @@ fn occurrences(known: &[String], text: &str) -> Vec<Range<usize>> {
 
 /// Replaces each run of overlapping `ranges` with its `mask`.
 fn replace(text: &str, mut ranges: Vec<Range<usize>>, mask: impl Fn(&str) -> String) -> String {
-    ranges.order_by_key(|range| range.start);
+    ranges.sort_by_key(|range| range.start);
     ranges.dedup_by(|next, run| {
         let overlaps = next.start < run.end;
         if overlaps {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::os::clock;
@@ -17,7 +18,6 @@ use crate::record::fact::FactLine;
 use crate::record::format::{is_within, rfc3339};
 use crate::record::kinds::FactKind;
 use crate::record::view::{Kind, Row, State, blank};
-use crate::spawn::spawn_blocking;
 use crate::util::sync::Locked;
 
 /// The history is read again after this time, and whenever a tree comes or goes.

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Mutex as Turn, Semaphore};
+use tokio::task::{spawn, spawn_blocking};
 
-use crate::spawn::{spawn, spawn_blocking};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
 

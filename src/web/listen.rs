@@ -14,8 +14,8 @@ use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
+use tokio::task::spawn;
 
-use crate::spawn::spawn;
 use crate::util::report::{Code, Failure};
 
 /// The time limit for a TLS handshake.

@@ -25,7 +25,7 @@ use hyper::body::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::{Notify, broadcast, mpsc};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn};
 use tokio::time::sleep;
 
 use super::absent::{AbsentTrees, History};
@@ -38,7 +38,6 @@ use crate::control::usage::ChildUsage;
 use crate::os::clock;
 use crate::record::condition::{Report, Status};
 use crate::record::view::{Health, Row};
-use crate::spawn::spawn;
 use crate::util::report::Code;
 use crate::util::sync::Locked;
 

@@ -14,7 +14,7 @@ use hyper::Method;
 use hyper::body::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn, spawn_blocking};
 
 use super::live::{event_stream, sse_frame};
 use super::relay::runs_path;
@@ -27,8 +27,6 @@ use crate::record::log_search::search::{FoundLine, Search, StreamKey};
 use crate::record::stores::Store;
 use crate::record::{Line, history};
 use crate::settings::Setting;
-use crate::sort::StableSort;
-use crate::spawn::{spawn, spawn_blocking};
 use crate::util::report::Code;
 
 const DEFAULT_LINES: usize = 1000;
@@ -269,7 +267,7 @@ fn last_matches(
 ) -> Found {
     let newest: HashMap<StreamKey, &Line> = memory.iter().map(|line| (stream_key(line), line)).collect();
     let newest = newest.into_iter().map(|(key, line)| (key, line.clone())).collect();
-    memory.order_by_key(|line| line.at);
+    memory.sort_by_key(|line| line.at);
     let read = |directory: &String| history::read(Path::new(directory)).unwrap_or_default();
     let mut search = Search::new(filter, stores, memory, || histories.iter().map(read).collect());
     if !filter.is_set() {

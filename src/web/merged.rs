@@ -10,7 +10,7 @@ use hyper::{Method, Response};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn};
 
 use crate::control::client::{self, Endpoint, encode};
 use crate::control::message::Problem;
@@ -20,8 +20,6 @@ use crate::record::availability::Availability;
 use crate::record::fact::FactLine;
 use crate::record::incidents::Incidents;
 use crate::record::steady::steady;
-use crate::sort::StableSort;
-use crate::spawn::spawn;
 
 /// The default number of output lines.
 const DEFAULT_LINES: usize = 10;
@@ -67,7 +65,7 @@ impl MergedQuery<'_> {
     /// Sorts the items of all daemons by time, and keeps the requested number of the latest.
     fn merge(&self, told: impl Iterator<Item = TimedItems>) -> Vec<Value> {
         let mut all: TimedItems = told.flatten().collect();
-        all.order_by_key(|(at, _)| *at);
+        all.sort_by_key(|(at, _)| *at);
         let asked = self.params.iter().find(|(name, _)| name == "n").and_then(|(_, n)| n.parse().ok());
         let most = asked.unwrap_or(if self.address == "logs" { DEFAULT_LINES } else { usize::MAX });
         let from = all.len().saturating_sub(most);

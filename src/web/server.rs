@@ -21,6 +21,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use serde_json::json;
+use tokio::task::spawn;
 
 use super::access::{Access, Login, Refusal, Visitor, is_behind_tls, refused};
 use super::accounts::Role;
@@ -30,7 +31,6 @@ use super::logs::LogQuery;
 use super::{metrics, page, relay};
 use crate::control::client::MISSING;
 use crate::control::message::Problem;
-use crate::spawn::spawn;
 use crate::util::report::Code;
 
 /// The content security policy: nothing from other hosts, no inline scripts or styles, and no framing.

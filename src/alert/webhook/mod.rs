@@ -14,6 +14,7 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 use tokio::net::{TcpStream, lookup_host};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use url::Position;
 
@@ -25,7 +26,6 @@ use crate::net::http::{Connection, Place};
 use crate::net::tls::{Files, Tls};
 use crate::os::clock;
 use crate::settings::WebhookFormat;
-use crate::spawn::spawn_blocking;
 use crate::util::secrets::{HIDDEN, hide_webhook};
 use proxy::Proxy;
 

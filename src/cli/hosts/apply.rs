@@ -8,7 +8,6 @@ use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::protocol::{Request, Survey};
 use crate::control::message::Problem;
 use crate::daemon::trees::{literal_tree_id, variable};
-use crate::sort::StableSort;
 use crate::util::diagnostic::source::is_toml;
 use crate::util::report::{Code, Failure};
 
@@ -140,6 +139,6 @@ fn files_for(source: &Path, host: &str, survey: &Survey) -> Result<Vec<PathBuf>,
     let mut files = crate::util::input::list(&dir)
         .map_err(|error| Failure::new(Code::Config, format!("cannot read {}: {error}", dir.display())))?;
     files.retain(|file| is_toml(file));
-    files.order();
+    files.sort();
     Ok(files)
 }

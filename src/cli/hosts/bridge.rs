@@ -18,6 +18,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexS
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 
 use crate::control::client::REQUESTER_VARIABLE;
 use crate::control::hosts::Process;
@@ -26,7 +27,6 @@ use crate::control::hosts::install::Installation;
 use crate::control::hosts::mux::Mux;
 use crate::control::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request};
 use crate::control::message::Problem;
-use crate::spawn::spawn_blocking;
 use crate::util::report::{self, Code, Failure};
 
 /// Serve the requests of -H on standard input and output
@@ -61,7 +61,7 @@ async fn serve() -> io::Result<()> {
             mux.heartbeat();
         }
     };
-    let accept = |channel| drop(crate::spawn::spawn(answer(BufReader::new(channel))));
+    let accept = |channel| drop(tokio::spawn(answer(BufReader::new(channel))));
     tokio::select! {
         _ = mux.receive(BufReader::new(input), Duration::MAX, accept) => Ok(()),
         never = heartbeats => never,

@@ -14,7 +14,6 @@ use crate::control::hosts::protocol::Request;
 use crate::control::message::Problem;
 use crate::os::signal_pipe::SignalPipe;
 use crate::record::format::printable;
-use crate::spawn::boxed;
 use crate::ui::style::{Colour, Style};
 use crate::util::report::Code;
 
@@ -136,7 +135,7 @@ impl<'a> Change<'a> {
                     if let (Ok((link, _)), false) = (&self.hosts[number].answer, failed[number]) {
                         let work =
                             perform(self.hosts[number].name.clone(), link.clone(), steps, self.site.json);
-                        running.spawn(boxed(async move { (number, work.await) }));
+                        running.spawn(async move { (number, work.await) });
                         self.progress[number].is_running = true;
                     }
                 }

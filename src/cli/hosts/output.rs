@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use tokio::task::spawn;
 
 use super::invocation::Invocation;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code, with_host};
@@ -16,8 +17,6 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::printable;
 use crate::record::incidents::{DEFAULT_COUNT, Incidents};
-use crate::sort::StableSort;
-use crate::spawn::spawn;
 use crate::ui::incidents;
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
@@ -222,7 +221,7 @@ async fn follow(site: &Site, sources: Vec<(String, Running)>, printer: &mut Prin
             latest[*number]
         };
         let mut timed: Vec<_> = batch.drain(..).map(|item| (key(&item), item)).collect();
-        timed.order_by_key(|(at, _)| *at);
+        timed.sort_by_key(|(at, _)| *at);
         for (_, (number, item)) in timed {
             match item {
                 Ok(line) => printer.print(&names[number], &line),

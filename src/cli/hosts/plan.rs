@@ -8,7 +8,6 @@ use super::site::{Site, Surveyed, includes_node};
 use crate::control::hosts::order::{Levels, Unit};
 use crate::control::hosts::protocol::{Group, Query, Request, Survey, tree_of};
 use crate::control::message::Problem;
-use crate::sort::StableSort;
 use crate::util::report::{Code, Failure};
 
 /// The plan names at most this many paths of a step.
@@ -151,7 +150,7 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
         .flat_map(|&(number, survey)| survey.groups.iter().map(move |group| (number, survey, group)))
         .collect();
     // Any of a group's nodes can pass the request on, and its owner is preferred.
-    groups.order_by_key(|(_, survey, group)| (!survey.owns(group), group.outage.is_some()));
+    groups.sort_by_cached_key(|(_, survey, group)| (!survey.owns(group), group.outage.is_some()));
     let mut handled = HashSet::new();
     for (number, survey, group) in groups {
         let is_selected = match asked.is_empty() {

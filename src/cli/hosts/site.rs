@@ -9,6 +9,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use tokio::io::{BufReader, DuplexStream};
 use tokio::sync::Semaphore;
+use tokio::task::spawn;
 
 use super::invocation::Invocation;
 use crate::control::hosts::link::{Link, Transport};
@@ -19,7 +20,6 @@ use crate::daemon::trees::cannot_read_settings;
 use crate::record::format::printable;
 use crate::settings::hosts::{Groups, check_host_name};
 use crate::settings::{self, Sources};
-use crate::spawn::spawn;
 use crate::tree::Options;
 use crate::ui::style::Style;
 use crate::util::report::{Code, Failure, print_stderr};

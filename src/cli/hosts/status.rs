@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::task::spawn;
 
 use super::output;
 use super::site::{Site, Surveyed, exit_code, hint_for};
@@ -11,8 +12,6 @@ use crate::control::hosts::link::longer_delay;
 use crate::control::hosts::protocol::Query;
 use crate::record::condition::{Condition, Verdict};
 use crate::record::format::{is_within, printable};
-use crate::sort::StableSort;
-use crate::spawn::spawn;
 use crate::ui::page::colour;
 use crate::ui::style::{Colour, Style, redraw};
 use crate::util::report::{self, Code, Failure};
@@ -70,7 +69,7 @@ fn by_urgency(hosts: &[Surveyed]) -> Vec<(&Surveyed, Verdict)> {
         }
     };
     let mut rows: Vec<_> = hosts.iter().filter_map(|host| Some((host, verdict(host)?))).collect();
-    rows.order_by_key(|(_, verdict)| std::cmp::Reverse(verdict.condition.urgency()));
+    rows.sort_by_key(|(_, verdict)| std::cmp::Reverse(verdict.condition.urgency()));
     rows
 }
 

@@ -19,7 +19,6 @@ use crate::record::log_search::filter::{self, Filter};
 use crate::record::steady::steady;
 use crate::record::{format, history, history_tail};
 use crate::settings::Setting;
-use crate::sort::StableSort;
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::durations::compact;
@@ -99,7 +98,7 @@ impl Output<'_> {
             Ok(merged(history.unwrap_or_default(), recent, paths))
         })?;
         let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
-        facts.order_by_key(|fact| (fact.at, fact.seq));
+        facts.sort_by_key(|fact| (fact.at, fact.seq));
         self.print(&facts);
         if !self.args.follow || self.filter.has_ended() {
             return Ok(());
@@ -171,7 +170,7 @@ impl Output<'_> {
         };
         let mut facts: Vec<FactLine> = known.into_iter().flat_map(of).collect();
         facts.retain(|fact| paths::contains(paths, &fact.path));
-        facts.order_by_key(|fact| (fact.at, fact.seq));
+        facts.sort_by_key(|fact| (fact.at, fact.seq));
         // Each tree has a copy of the events about woodward itself.
         facts.dedup();
         self.print(&facts);

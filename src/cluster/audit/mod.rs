@@ -22,7 +22,6 @@ use serde::Serialize;
 
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
-use crate::sort::StableSort;
 
 /// The event log of one node.
 #[derive(Clone, Debug)]
@@ -111,7 +110,7 @@ enum Sequencing {
 impl Auditor<'_> {
     fn audit(&self) -> Audit {
         let mut lives: Vec<EpochRun> = (0..self.records.len()).flat_map(|n| self.runs_in_log(n)).collect();
-        lives.order_by(|a, b| (a.epoch, &a.node).cmp(&(b.epoch, &b.node)));
+        lives.sort_by(|a, b| (a.epoch, &a.node).cmp(&(b.epoch, &b.node)));
         let (mut proofs, mut overlaps, mut unproved) = (Vec::new(), Vec::new(), self.stray_starts());
         let mut last: BTreeMap<usize, &EpochRun> = BTreeMap::new();
         for life in &lives {
@@ -318,7 +317,7 @@ impl Clocks {
                     .iter()
                     .filter_map(|(key, at)| of_b.get(key).map(|other| *other as i64 - *at as i64))
                     .collect();
-                ahead.order();
+                ahead.sort();
                 if let Some(median) = ahead.get(ahead.len() / 2) {
                     offsets.insert((a, b), (*median, ahead.len()));
                 }

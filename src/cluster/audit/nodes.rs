@@ -14,12 +14,11 @@ use std::collections::{HashMap, HashSet};
 use super::NodeLog;
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
-use crate::sort::StableSort;
 
 /// Merges `sources` into one log per node. A source may repeat events of other sources or of itself.
 pub fn merge_by_node(sources: Vec<Vec<FactLine>>) -> Vec<NodeLog> {
     let mut pieces: Vec<Segment> = sources.into_iter().flat_map(split_into_segments).collect();
-    pieces.order_by_key(|piece| std::cmp::Reverse(piece.facts.last().map(|last| last.fact.at)));
+    pieces.sort_by_key(|piece| std::cmp::Reverse(piece.facts.last().map(|last| last.fact.at)));
     let mut nodes: Vec<Segment> = Vec::new();
     for piece in pieces {
         let same = nodes.iter().position(|node| node.shares_unique_event(&piece));

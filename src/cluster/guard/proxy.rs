@@ -20,10 +20,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+use tokio::task::spawn;
 use tokio::time::timeout;
 
 use super::preamble::{MAX_LINE, Preamble, format_response, is_name};
-use crate::spawn::spawn;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sync::Locked;
 

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::task::spawn;
 use tokio::time::{Instant, sleep};
 use woodward_engine::cluster::{Fact, Name};
 
 pub use crate::alert::Settings;
 use crate::alert::{Alerter, REPEAT_AFTER};
 use crate::os::{Os, clock};
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 
 /// An etcd outage that is shorter than this, such as a leader election, causes no alert.

@@ -16,6 +16,7 @@ use tokio::sync::broadcast::{
     error::{RecvError, TryRecvError},
 };
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn;
 use tokio::time::{Instant, sleep_until};
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
@@ -33,7 +34,6 @@ use crate::record::kinds::FactKind;
 use crate::runtime::apply::{Forecast, Refused, Reload, Wanted};
 use crate::runtime::set::Set;
 use crate::runtime::{Who, apply_first};
-use crate::spawn::spawn;
 use crate::util::report::Code;
 use crate::util::values::quantities::duration;
 use outcome::{ApplyExpectations, Progress};

@@ -11,7 +11,6 @@ use woodward_engine::cluster::{Absence, Fenced, Fencing, Foreseen, Group, Key, N
 use crate::cluster::looks::Look;
 use crate::cluster::messages;
 use crate::cluster::store::Seat;
-use crate::sort::StableSort;
 
 /// The cluster status as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -353,7 +352,7 @@ fn node_names(view: &View) -> Vec<Name> {
     });
     let listed = view.groups.iter().flat_map(|group| group.nodes.iter().cloned());
     let mut all: Vec<Name> = joined.chain(listed).chain([view.me.clone()]).collect();
-    all.order();
+    all.sort();
     all.dedup();
     all
 }

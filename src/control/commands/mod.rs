@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::broadcast::{self, error::TryRecvError};
 use tokio::sync::mpsc::Sender;
+use tokio::task::spawn;
 use woodward_engine::effect::ErrorKind;
 use woodward_engine::{Reply, Verb};
 
@@ -29,7 +30,6 @@ use crate::record::format::parent;
 use crate::record::kinds::FactKind;
 use crate::runtime::view::State;
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
-use crate::spawn::spawn;
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities::{duration, signal};
 

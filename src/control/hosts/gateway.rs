@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use nix::unistd::{Pid, geteuid};
 use tokio::net::UnixListener;
 use tokio::runtime::Runtime;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn};
 
 use super::link::{Link, Transport, longer_delay};
 use super::protocol::{Query, Request, Survey};
@@ -24,7 +24,6 @@ use super::rename;
 use crate::control::json_lines_response;
 use crate::control::message::Problem;
 use crate::control::places::Host;
-use crate::spawn::spawn;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 

@@ -20,7 +20,6 @@ use crate::control::target;
 use crate::plan::{Plan, diff};
 use crate::runtime::applied::Applied;
 use crate::settings::Setting;
-use crate::sort::StableSort;
 use crate::tree::files::Overlay;
 use crate::tree::{self, Options, describe_io_error};
 use crate::util::diagnostic::Severity;
@@ -264,7 +263,7 @@ fn describe_services(old: Option<&Plan>, new: &Plan) -> Vec<String> {
         }
     }
     let mut removed: Vec<String> = old.keys().map(|path| format!("remove {path}")).collect();
-    removed.order();
+    removed.sort();
     [lines, removed].concat()
 }
 

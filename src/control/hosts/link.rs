@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, DuplexStream};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, pipe};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn};
 use tokio::time::timeout;
 
 use super::Process;
@@ -19,7 +19,6 @@ use super::protocol::{self, GREETING, HEARTBEAT_INTERVAL, Query, Request, Survey
 use crate::control::message::Problem;
 use crate::record::format::{printable, span};
 use crate::settings::Settings;
-use crate::spawn::spawn;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 

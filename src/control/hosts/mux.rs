@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Semaphore, mpsc};
+use tokio::task::spawn;
 
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 
 const OPEN: u8 = 1;

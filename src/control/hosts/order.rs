@@ -3,7 +3,6 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::protocol::{Survey, tree_of};
-use crate::sort::StableSort;
 
 /// The level of each tree of each host. A tree's level is higher than those of the trees that it depends on. Trees that
 /// depend on each other have the same level.
@@ -89,7 +88,7 @@ fn levels(edges: &[BTreeSet<usize>], probing: &BTreeSet<usize>) -> Vec<usize> {
     let reach: Vec<BTreeSet<usize>> = (0..edges.len()).map(reachable).collect();
     // A node reaches more nodes than any dependency outside its own cycle, so this order puts dependencies first.
     let mut order: Vec<usize> = (0..edges.len()).collect();
-    order.order_by_key(|node| reach[*node].len());
+    order.sort_by_key(|node| reach[*node].len());
     let mut levels = vec![0; edges.len()];
     for node in order {
         let below = reach[node].iter().filter(|other| !reach[**other].contains(&node));

@@ -15,6 +15,7 @@ use hyper::body::{Bytes, Frame};
 use nix::unistd::Gid;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
+use tokio::task::spawn;
 
 use super::{
     Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error, problem_response,
@@ -27,7 +28,6 @@ use crate::control::{
     apply, chaos, cluster, commands, follow, impact, incidents, request_size, show, shutdown, stream,
     test_alert, upgrade, uptime, usage,
 };
-use crate::spawn::spawn;
 use crate::util::report::Code;
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.

@@ -1,13 +1,14 @@
 //! `POST /v1/attach?path=` and `POST /v1/exec?path=`, which switch a connection to the stream.
 
+#[cfg(feature = "full")]
+use tokio::task::spawn;
+
 use super::PROTOCOL;
 use super::server::{Action, Session};
 use crate::control::api::DaemonApi;
 use crate::control::message::Problem;
 use crate::control::params::Params;
 use crate::control::server::{Peer, ServerState, resolve_one};
-#[cfg(feature = "full")]
-use crate::spawn::spawn;
 use crate::util::report::Code;
 
 /// Checks a request. `upgrade` is the value of its `Upgrade` header.

@@ -6,9 +6,9 @@ use http_body_util::{BodyExt, Empty};
 pub use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
+use tokio::task::spawn;
 
 use super::TransportError;
-use crate::spawn::spawn;
 
 /// Sends a request without a body, and returns the response as soon as its headers have arrived.
 pub async fn send(

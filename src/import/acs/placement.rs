@@ -12,7 +12,6 @@ use std::time::Duration;
 use super::existing;
 use super::model::{Component, Container, Deployment, Host, Lang, ProjectContainer};
 use super::{Options, model::Project};
-use crate::sort::StableSort;
 use crate::util::diagnostic::{Report, Severity};
 
 /// The number of container ports per host: for instance 0, and for every other instance.
@@ -141,7 +140,7 @@ fn ordered_containers(deployment: &Deployment) -> Vec<&Container> {
     let order: BTreeMap<&str, usize> =
         listed.enumerate().map(|(at, container)| (container.name.as_str(), at)).collect();
     let mut all: Vec<&Container> = deployment.containers.iter().collect();
-    all.order_by_key(|container| {
+    all.sort_by_cached_key(|container| {
         (order.get(container.name.as_str()).copied().unwrap_or(usize::MAX), &container.name)
     });
     all

@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::model::{Component, Container, Deployment, Host, Lang, Manager};
 use super::xml::{self, Element};
 use super::{File, Input};
-use crate::sort::StableSort;
 use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
 
@@ -30,7 +29,7 @@ pub(super) const STANDARD_CHANNELS: [&str; 4] = ["Notify", "LoggingNotify", "Arc
 /// Reads all records into `deployment`.
 pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut Deployment) {
     let mut records: Vec<&File> = input.records.iter().collect();
-    records.order_by(|a, b| a.path.cmp(&b.path));
+    records.sort_by(|a, b| a.path.cmp(&b.path));
     let mut managers = 0;
     for file in records {
         let parts: Vec<&str> = file.path.split('/').collect();

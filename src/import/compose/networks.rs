@@ -7,7 +7,6 @@ use super::container::Run;
 use super::service::{SWARM_ONLY, Service};
 use super::yaml::Node as Yaml;
 use super::{NETWORKS, Project, add_assignments, add_flag};
-use crate::sort::StableSort;
 use crate::tree::write::Node;
 
 impl<'a> Project<'a> {
@@ -25,7 +24,7 @@ impl<'a> Project<'a> {
         }
         // This is the order in which Compose connects them.
         let priority = |given: Option<&Yaml>| given?.parse_of("priority", |text| text.parse::<i64>().ok());
-        networks.order_by_key(|&(name, given)| (Reverse(priority(given).unwrap_or(0)), name));
+        networks.sort_by_key(|&(name, given)| (Reverse(priority(given).unwrap_or(0)), name));
         let is_only = networks.len() == 1;
         for (name, given) in networks {
             let real = self.network(name, node);

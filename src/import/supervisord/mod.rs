@@ -21,7 +21,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ini::Section;
 use super::size::Totals;
 use super::{Asked, Imported, UniqueIds};
-use crate::sort::StableSort;
 use crate::tree::write::{Node, id, string};
 use source::Source;
 use values::Names;
@@ -95,7 +94,7 @@ impl<'a> Importer<'a> {
                 "the file has no [program:...] section with a process",
             );
         }
-        children.order_by(|a, b| a.0.cmp(&b.0));
+        children.sort_by(|a, b| a.0.cmp(&b.0));
         let mut ids = UniqueIds::default();
         let mut stages: BTreeMap<i64, Vec<Node>> = BTreeMap::new();
         for ((priority, _), child) in children {
@@ -173,7 +172,7 @@ impl<'a> Importer<'a> {
             self.note_section(section, "this group has no processes, so it is not in the tree");
             return None;
         }
-        members.order_by(|a, b| a.0.cmp(&b.0));
+        members.sort_by(|a, b| a.0.cmp(&b.0));
         let priority = self.number(section, "priority", &names, DEFAULT_PRIORITY);
         Some(((priority, name.to_owned()), group(name, members)))
     }

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::spawn;
 use tokio::time::Instant;
 use woodward_engine::Time;
 use woodward_engine::cluster::Term;
@@ -34,7 +35,6 @@ use crate::os::cgroups::tree_group::TreeGroup;
 use crate::os::keeper::client::Client;
 use crate::os::keeper::socket::Descriptor;
 use crate::os::process::process_tree;
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 
 /// If a timer fires this much too late, this process was stalled. It then waits once more before it blames

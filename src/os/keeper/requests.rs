@@ -5,6 +5,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::{Arc, MutexGuard};
 
+use tokio::task::spawn;
 use woodward_keeper::wire::{self, Order, Targets};
 
 use super::client::{Client, LocalEvent, ProcessSet};
@@ -18,7 +19,6 @@ use crate::os::process::program::{self, StartDetails};
 use crate::os::{Launch, Role, Scope, Sink, SpawnError, clock, stage};
 use crate::plan::KillMode;
 use crate::plan::resources::Resources;
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 
 /// The number of starts that should wait for the keeper at once. It is more than can hang in exec there. Any

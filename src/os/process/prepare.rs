@@ -12,7 +12,6 @@ use super::program;
 use crate::os::keeper::client::{Client, LocalEvent};
 use crate::os::keeper::slots::Table;
 use crate::os::{Launch, Program, Role, SpawnError};
-use crate::spawn::boxed;
 use crate::util::input::hang::{self, Task};
 use crate::util::values::encoding;
 
@@ -100,9 +99,9 @@ impl Client {
         let (inbox, its_path) = (self.inbox.clone(), path.clone());
         // The lock keeps the result from being delivered before the start is in the table.
         let mut table = self.lock();
-        let task = self.runtime.spawn(boxed(async move {
+        let task = self.runtime.spawn(async move {
             let _ = inbox.send(LocalEvent::Prepared(its_path, generation, role, unfinished.await));
-        }));
+        });
         table
             .waiting
             .entry(path)

@@ -2,8 +2,6 @@
 
 use jiff::civil::Date;
 
-use crate::sort::StableSort;
-
 /// The years that an expression can name. They are the same as in systemd.
 const FIRST_YEAR: u32 = 1970;
 const LAST_YEAR: u32 = 2199;
@@ -249,7 +247,7 @@ fn sunday_last(weekdays: Values) -> Values {
 }
 
 fn sorted(mut values: Values) -> Values {
-    values.order();
+    values.sort();
     values.dedup();
     values
 }

@@ -11,7 +11,6 @@ use super::packed::{PackedEvent, PackedEvents};
 use super::steady::steady;
 use crate::record::format::is_within;
 use crate::settings::Settings;
-use crate::sort::StableSort;
 
 /// The events of each path, oldest first.
 #[derive(Debug)]
@@ -131,7 +130,7 @@ impl EventStore {
 /// Decodes events, oldest first and without duplicates.
 fn decode_sorted<'l>(entries: impl Iterator<Item = PackedEvent<'l>>) -> Vec<FactLine> {
     let mut entries: Vec<PackedEvent<'_>> = entries.collect();
-    entries.order_by_key(|entry| entry.seq);
+    entries.sort_by_key(|entry| entry.seq);
     entries.dedup_by_key(|entry| entry.seq);
     entries.into_iter().filter_map(PackedEvent::decode).collect()
 }

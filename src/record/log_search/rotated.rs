@@ -9,7 +9,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::program::Program;
 use crate::record::spans::Span;
-use crate::sort::StableSort;
 
 /// The extensions that logrotate gives to compressed files, and the programs that decompress them.
 const COMPRESSED: [(&str, &str); 4] = [(".gz", "gzip"), (".zst", "zstd"), (".xz", "xz"), (".bz2", "bzip2")];
@@ -68,7 +67,7 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
         }
     }
     let by_number = parts.iter().all(|part| part.number.is_some());
-    parts.order_by_key(|part| {
+    parts.sort_by_cached_key(|part| {
         (part.number == Some(0), part.metadata.modified().ok().filter(|_| !by_number), Reverse(part.number))
     });
     (parts, failures)
@@ -92,7 +91,7 @@ fn list_file_names(current: &Path) -> Vec<(PathBuf, Option<u32>, Option<&'static
     };
     let entries = current.parent().and_then(|directory| fs::read_dir(directory).ok());
     let mut names: Vec<_> = entries.into_iter().flatten().flatten().filter_map(rotated).collect();
-    names.order();
+    names.sort();
     names.push((current.to_owned(), Some(0), None));
     names
 }

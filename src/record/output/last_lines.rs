@@ -7,7 +7,6 @@ use super::stream::{Source, Stream};
 use crate::os::clock;
 use crate::record::Line;
 use crate::record::fact::FactLine;
-use crate::sort::StableSort;
 use crate::util::sync::Locked;
 
 /// The number of lines that are stored with a crash.
@@ -23,7 +22,7 @@ impl FactLine {
         // Output that the tree discards must not end up in the history.
         let sources = stream.sources().filter(|source| !source.sinks.is_empty());
         let mut lines: Vec<Line> = sources.flat_map(|source| final_lines(source, self.generation)).collect();
-        lines.order_by_key(|line| line.at);
+        lines.sort_by_key(|line| line.at);
         lines.drain(..lines.len().saturating_sub(COUNT));
         for line in &mut lines {
             line.text = mask(&line.text);

@@ -18,12 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tokio::task::{spawn, spawn_blocking};
 use woodward_engine::{Reply, Verb};
 
 use super::inbox::{ApplyStep, Input};
 use super::set::{self, Set};
 use super::{Handle, Who, apply_first, command, values};
-use crate::spawn::{spawn, spawn_blocking};
 use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::input::{READ_TIMEOUT, hang};

@@ -6,13 +6,14 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::task::spawn;
+
 use super::lines::Lines;
 use super::scanner::Scanner;
 use super::typed::{Typed, TypedLine};
 use super::{Console, ConsoleEvent, Operator};
 use crate::os::terminal::{Nonblocking, Pty};
 use crate::record::Stream;
-use crate::spawn::spawn;
 use crate::util::input::hang::Task;
 use crate::util::sync::Locked;
 

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use tokio::task::spawn;
 use woodward_engine::{Fact, Gen, Incident, What};
 
 use super::Dispatcher;
@@ -11,7 +12,6 @@ use super::reporting::secrets;
 use crate::os::{clock, core_dump};
 use crate::record::fact::FactLine;
 use crate::record::format::span;
-use crate::spawn::spawn;
 use crate::util::secrets::hide;
 
 /// How long a process may take to exit after SIGKILL before the engine reports it as stuck.

@@ -9,6 +9,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tokio::task::spawn;
 use woodward_engine::{Effect, Gen, PathId};
 
 use super::{Dispatcher, LiveGeneration};
@@ -17,7 +18,6 @@ use crate::os::notify::NotifyServer;
 use crate::record::fact::FactLine;
 use crate::runtime::generations::GenerationBound;
 use crate::runtime::state_log::{LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog};
-use crate::spawn::spawn;
 
 /// The files that the next daemon continues from, and the changes that are not in them yet.
 pub(super) struct Persistence {

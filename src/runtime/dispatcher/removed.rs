@@ -6,7 +6,6 @@
 use super::Dispatcher;
 use crate::record::format::is_within;
 use crate::runtime::table::Unplanned;
-use crate::sort::StableSort;
 
 /// The most children that are released in one turn, so that a large removal does not delay restarts.
 const PER_TURN: usize = 32;
@@ -28,7 +27,7 @@ impl Dispatcher {
         if !new.is_empty() {
             self.removed.stopping.append(&mut new);
             self.removed.stopping.append(&mut self.removed.lingering);
-            self.removed.stopping.order();
+            self.removed.stopping.sort();
             self.removed.stopping.dedup();
         }
         // A supervisor that an apply has not reached yet may still start a child of the previous plan.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use ractor::ActorProcessingErr;
 use tokio::sync::oneshot;
+use tokio::task::spawn;
 use woodward_engine::adopt::{self, Fate, SavedState};
 use woodward_engine::{Engine, Gen, Incident, Key, Time, Verb, spec};
 
@@ -28,7 +29,6 @@ use crate::runtime::inbox::Input;
 use crate::runtime::state_log::RestoredState;
 use crate::runtime::task::panic_message;
 use crate::runtime::worker::WorkerState;
-use crate::spawn::spawn;
 use crate::tree;
 
 /// The daemon exits after this many panics within [`PANIC_PERIOD`].

@@ -23,7 +23,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, spawn};
 use woodward_engine::view::State;
 use woodward_engine::{Engine, Gen, PathId, Time};
 
@@ -36,8 +36,6 @@ use crate::os::clock;
 use crate::plan::{Check, Health};
 use crate::record::fact;
 use crate::record::format::rfc3339;
-use crate::sort::StableSort;
-use crate::spawn::spawn;
 use crate::util::secrets::hide;
 use schedule::Schedule;
 use watch::{StepContext, Watch, WatchAction};
@@ -382,7 +380,7 @@ fn first_dependency_in(engine: &Engine, path: PathId, which: &HashSet<PathId>) -
     if relied.is_empty() {
         return None;
     }
-    relied.order();
+    relied.sort();
     which
         .iter()
         .copied()

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
 
 use crate::os::clock;
 use crate::plan::schedule::ledger::Ledger;
 use crate::plan::schedule::stable_hash;
 use crate::record::Record;
 use crate::record::fact::FactLine;
-use crate::spawn::spawn_blocking;
 use crate::util::sync::Locked;
 
 /// What is remembered about a job.

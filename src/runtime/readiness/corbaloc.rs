@@ -9,7 +9,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
 use super::{NotReady, net};
-use crate::spawn::boxed;
 
 /// GIOP message types.
 const LOCATE_REQUEST: u8 = 3;
@@ -31,7 +30,7 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
     let (key, mut asked) = (Arc::new(key), JoinSet::new());
     for address in addresses {
         let key = key.clone();
-        asked.spawn(boxed(async move { locate(&address, &key).await }));
+        asked.spawn(async move { locate(&address, &key).await });
     }
     while let Some(answer) = asked.join_next().await {
         match answer.unwrap_or_else(|error| Err(error.into())) {

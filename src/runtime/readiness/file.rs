@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use nix::unistd::{SysconfVar, sysconf};
 use tokio::sync::OwnedMutexGuard;
+use tokio::task::spawn_blocking;
 use woodward_engine::Time;
 
 use super::NotReady;
 use crate::os::clock;
 use crate::record::format::about;
-use crate::spawn::spawn_blocking;
 use crate::util::sync::Locked;
 
 /// How many bytes at the start of a file are searched for the text.

@@ -7,10 +7,10 @@ use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::task::spawn;
 
 use super::{NotReady, net};
 use crate::plan::probe_options::HttpOptions;
-use crate::spawn::spawn;
 use crate::util::secrets::is_secret_header;
 
 /// The longest response head that is read.

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use tokio::net::TcpStream;
+use tokio::task::spawn_blocking;
 use tokio_rustls::client::TlsStream;
 
 use crate::net::renewed::Reloadable;
 use crate::net::tls::real::describe_handshake_error;
 use crate::net::tls::{Files, Tls};
 use crate::plan::probe_options::HttpOptions;
-use crate::spawn::spawn_blocking;
 use crate::util::sync::Locked;
 
 /// A client, or `None` until its CAs have been read. The lock is held while they are read for the first time.

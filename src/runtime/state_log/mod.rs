@@ -36,11 +36,10 @@ use std::time::Duration;
 
 use crc32fast::hash as crc32;
 use nix::fcntl::{FallocateFlags, fallocate};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, spawn};
 use woodward_engine::Time;
 
 use crate::os::{clock, run_state};
-use crate::spawn::spawn;
 use crate::util::atomic_file;
 pub(super) use records::{LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath};
 

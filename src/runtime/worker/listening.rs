@@ -15,7 +15,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, spawn};
 use woodward_engine::spec::Status;
 use woodward_engine::{Exit, Time};
 
@@ -24,7 +24,6 @@ use super::commands::ExtraVariables;
 use super::state::{Goal, Outcome, Step, WorkerState};
 use crate::os::{SpawnError, clock, held_sockets};
 use crate::plan::sockets::FIRST;
-use crate::spawn::spawn;
 use crate::util::input::hang::{self, Task};
 
 /// A normal exit within this time of the start is reported to the supervisor if a client is still waiting.

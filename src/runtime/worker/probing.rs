@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, spawn};
 use woodward_engine::Exit;
 
 use super::commands::ExtraVariables;
@@ -22,7 +22,6 @@ use crate::runtime::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, is_resource_shortage, poll_until_ready,
 };
 use crate::runtime::task::CHECK_PREFIX;
-use crate::spawn::spawn;
 use crate::util::values::durations;
 
 /// Starts a task that waits for the readiness condition and reports to the worker. Returns `None` for

@@ -25,7 +25,6 @@ use crate::record::format::{is_within, parent};
 use crate::record::why::Why;
 use crate::runtime::faults::{Done, Kind};
 use crate::runtime::view::{self, Row, State};
-use crate::sort::StableSort;
 use crate::util::report::{Code, Failure};
 use invariants::InvariantChecker;
 use printer::ChaosPrinter;
@@ -131,7 +130,7 @@ fn eligible_targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
         Some(schedule::Target { path, budget_owner, intensity: limit.intensity, period: limit.period })
     };
     let mut targets: Vec<_> = rows.iter().filter(wanted).filter_map(target).collect();
-    targets.order_by(|one, other| one.path.cmp(&other.path));
+    targets.sort_by(|one, other| one.path.cmp(&other.path));
     targets
 }
 

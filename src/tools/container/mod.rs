@@ -38,13 +38,13 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 
 use crate::os::container::{announce, find_by_id, name_wrapper};
 use crate::os::sidecar::{self, Manager, Process, Running, Side};
 use crate::plan::Plan;
 use crate::plan::container::{Engine, LIMIT, MAX_PIDS, Root, SPEAKS, name_of, own_words};
 use crate::plan::resources::{Controller, Home};
-use crate::spawn::{boxed, spawn_blocking};
 use crate::tools::systemd::attend::{UnitExit, exit_by_signal};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::quantities;
@@ -890,10 +890,10 @@ fn receive_signals(deadline: Option<(Signal, Duration)>) -> nix::Result<mpsc::Un
         loop {
             let signal = signals.wait();
             if let Some((_, time)) = deadline.filter(|(asks, _)| signal == Ok(*asks)) {
-                runtime.spawn(boxed(async move {
+                runtime.spawn(async move {
                     tokio::time::sleep(time).await;
                     exit_by_signal(Signal::SIGKILL as i32)
-                }));
+                });
             }
             match signal {
                 Ok(signal) if sender.send(signal).is_ok() => {}

@@ -15,7 +15,6 @@ use crate::os::clock;
 use crate::record::condition::{Condition, Report, Status};
 use crate::record::format::{from_rfc3339, is_within, parent};
 use crate::runtime::view::{Row, State};
-use crate::sort::StableSort;
 use crate::ui::page;
 use crate::ui::style::Style;
 use crate::util::report::{Code, Failure};
@@ -260,7 +259,7 @@ impl UpCheck {
         let mut missing: Vec<&String> =
             self.up.missing.iter().filter(|path| !above.contains(path.as_str())).collect();
         // The hint names the first path, so causes go before the services that wait for them.
-        missing.order_by_key(|path| {
+        missing.sort_by_cached_key(|path| {
             rows.get(path.as_str()).is_some_and(|status| status.row.state == State::Waiting)
         });
         let first = missing.first()?;

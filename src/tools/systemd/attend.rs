@@ -25,10 +25,9 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{SigSet, Signal, raise};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::os::sidecar::{self, Manager, Process};
-use crate::spawn::spawn_blocking;
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities;
 

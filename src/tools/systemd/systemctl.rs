@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::sort::StableSort;
 use crate::units::{Release, Scope};
 use crate::util::report::{Code, Failure};
 use std::collections::BTreeSet;
@@ -130,7 +129,7 @@ pub(crate) fn slices_of<'t>(units: impl IntoIterator<Item = &'t str>) -> Vec<Str
         }
     }
     let mut slices: Vec<String> = slices.into_iter().collect();
-    slices.order_by_key(|slice| std::cmp::Reverse(slice.len()));
+    slices.sort_by_key(|slice| std::cmp::Reverse(slice.len()));
     slices
 }
 

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use super::environment::{EnvSource, Environment};
 use crate::plan::credentials::VARIABLE;
-use crate::sort::StableSort;
 use crate::tree::expansion::variables::{Variables, quoted};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::util::values::encoding;
@@ -20,7 +19,7 @@ fn pairs(settings: &DecodedTable) -> &[(String, String)] {
 pub fn read(settings: &DecodedTable) -> Vec<(String, PathBuf)> {
     let mut all: Vec<_> =
         pairs(settings).iter().map(|(name, source)| (name.clone(), encoding::to_path(source))).collect();
-    all.order();
+    all.sort();
     all
 }
 

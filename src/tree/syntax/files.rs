@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
-use crate::sort::StableSort;
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input::{self, hang};
 use crate::util::sync::Locked;
@@ -142,7 +141,7 @@ impl Files {
             Err(_) => return whole(vec![dir]),
         };
         layers.retain(|path| is_toml(path));
-        layers.order();
+        layers.sort();
         whole(layers)
     }
 

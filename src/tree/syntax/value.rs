@@ -7,7 +7,6 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::sort::StableSort;
 use crate::util::diagnostic::source::{FileId, Span};
 use crate::util::diagnostic::{self, Report};
 use crate::util::values::encoding;
@@ -250,7 +249,7 @@ impl Converter<'_> {
                 TableEntry { key_span, key, value: self.value(value) }
             })
             .collect();
-        entries.order_by_key(|entry| entry.key_span.start);
+        entries.sort_by_key(|entry| entry.key_span.start);
         Table { span: span(self.file, range), entries, overlays: Vec::new() }
     }
 

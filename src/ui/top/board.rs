@@ -10,7 +10,6 @@ use crate::record::Line;
 use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{is_within, leaf, parent};
 use crate::runtime::view::{Kind, Row};
-use crate::sort::StableSort;
 
 /// The number of rows or lines that Page Up and Page Down move by.
 const PAGE: usize = 20;
@@ -195,7 +194,7 @@ impl Board {
         problems.retain(|child| {
             child.verdict.condition == Condition::Failed || !explained.contains(&*child.row.path)
         });
-        problems.order_by_key(|child| Reverse(child.verdict.condition.urgency()));
+        problems.sort_by_key(|child| Reverse(child.verdict.condition.urgency()));
         problems
     }
 
@@ -207,7 +206,7 @@ impl Board {
         let mut shown: Vec<&ChildRow> = all.into_iter().filter(wanted).collect();
         let by = |shown: &mut Vec<&ChildRow>, value: fn(&ChildRow) -> f64| {
             shown.retain(|child| child.row.kind != Kind::Supervisor);
-            shown.order_by(|a, b| value(b).total_cmp(&value(a)));
+            shown.sort_by(|a, b| value(b).total_cmp(&value(a)));
         };
         match self.sort {
             Sort::Tree if self.problems_only => {}

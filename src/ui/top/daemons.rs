@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use hyper::Method;
 use tokio::runtime::{Builder, Runtime};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn};
 use tokio::time::{Instant, timeout_at};
 
 use super::board::ChildRow;
@@ -17,7 +17,6 @@ use crate::control::offline;
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
 use crate::record::condition::{Report, Status};
-use crate::spawn::spawn;
 use crate::util::report::Code;
 
 /// A daemon's status and usage, and the time of the response in microseconds.

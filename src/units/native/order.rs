@@ -19,7 +19,6 @@ use woodward_engine::spec::{Order, Strategy};
 
 use super::common;
 use super::layout::{Layout, NodeIndex, NodeKind};
-use crate::sort::StableSort;
 use crate::units::{Options, Section, Unit};
 
 /// The number of children in one row of a long list.
@@ -211,6 +210,6 @@ fn successors(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
         }
     }
     found.retain(|&at| !layout.is_template(at));
-    found.order();
+    found.sort();
     found
 }

@@ -11,7 +11,6 @@ use super::keys;
 use super::quoting::{self, Command, Escapes, Problem, Word};
 use super::specifiers::Name;
 use super::text::{self, Assignment};
-use crate::sort::StableSort;
 use crate::util::diagnostic::{Diagnostic, Severity};
 
 /// The contents of the unit directories, held in memory.
@@ -127,7 +126,7 @@ impl SearchPath {
             matches!(there, Some(Entry::Link(target)) if file_name(target) == full)
         });
         unit.aliases.extend(links.map(|(_, name)| name.clone()));
-        unit.aliases.order();
+        unit.aliases.sort();
         unit.aliases.dedup();
         for (path, bytes) in self.drop_ins(&unit) {
             unit.read(&path, bytes);

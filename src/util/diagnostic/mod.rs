@@ -9,7 +9,6 @@ use std::fmt;
 pub use source::Place;
 use source::{Sources, Span};
 
-use crate::sort::StableSort;
 use crate::util::input::limits::{self, Exceeded};
 use crate::util::values::encoding;
 
@@ -221,7 +220,7 @@ impl Report {
 
     /// Returns the source files and all diagnostics, sorted by file and position.
     pub fn finish(mut self) -> (Sources, Vec<Diagnostic>) {
-        self.diagnostics.order_by_key(|(span, _)| *span);
+        self.diagnostics.sort_by_key(|(span, _)| *span);
         (self.sources, self.diagnostics.into_iter().map(|(_, d)| d).collect())
     }
 

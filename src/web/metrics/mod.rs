@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde::de::DeserializeOwned;
+use tokio::task::spawn;
 use tokio::time::timeout;
 
 use super::is_unsupported;
@@ -26,7 +27,6 @@ use crate::record::condition::{Report, Status};
 use crate::record::format::from_rfc3339;
 use crate::record::tally::Restarted;
 use crate::record::view::{Health, Kind, Row, State};
-use crate::spawn::spawn;
 pub(crate) use write::Format;
 use write::{MetricType, MetricsWriter};
 

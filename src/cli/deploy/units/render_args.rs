@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use crate::cli::develop::check::read_tree;
 use crate::daemon::trees::variable;
-use crate::sort::StableSort;
 use crate::tools::systemd::systemctl;
 use crate::tools::systemd::{Rendered, this_program};
 use crate::tree::{self};
@@ -175,7 +174,7 @@ fn prefix(text: &str) -> Result<String, String> {
 pub fn strict_failure(rendered: &Rendered, strict: bool) -> Option<Failure> {
     let unaccepted = rendered.rendering.unaccepted(&rendered.options);
     let mut names: Vec<&str> = unaccepted.map(|deviates| deviates.deviation.name()).collect();
-    names.order();
+    names.sort();
     names.dedup();
     if !strict || names.is_empty() {
         return None;

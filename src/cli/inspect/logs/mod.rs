@@ -23,7 +23,6 @@ use crate::record::log_search::filter::Filter;
 use crate::record::log_search::search::{FoundLine, Search, StreamKey};
 use crate::record::stores::{Store, StoredFile};
 use crate::record::{JOURNAL, Line};
-use crate::sort::StableSort;
 use crate::util::report::{self, Code, Failure, print_stderr};
 use paths::{Query, ResolvedScope, Scope};
 use printer::Printer;
@@ -102,7 +101,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
     let key = |line: &Line| (line.path.clone(), line.stream.clone());
     let seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
     // The lines of each daemon are in order already.
-    memory.order_by_key(|line| line.at);
+    memory.sort_by_key(|line| line.at);
     if filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
         let mut stores: Vec<Store> = Vec::new();
         for (endpoint, selected) in queries {
@@ -188,7 +187,7 @@ fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[
         .filter_map(|lines| Some(((lines.first()?.path.clone(), lines[0].generation), lines)))
         .collect();
     let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
-    lines.order_by_key(|line| line.at);
+    lines.sort_by_key(|line| line.at);
     let search =
         Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all_events).collect());
     print(args, filter, search, &mut Printer::new(args.json, paths));

@@ -13,14 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn};
 use tokio::time::Instant;
 
 use super::{Shared, User};
 use crate::net::renewed::Reloadable;
 use crate::net::tls::{Files, Tls, TlsError};
 use crate::settings;
-use crate::spawn::{boxed, spawn};
 use crate::util::sync::Locked;
 
 /// The interval at which the files are checked for changes.
@@ -148,13 +147,13 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
     let mut asked = JoinSet::new();
     for member in shared.members.iter().filter(|member| member.is_secure()).cloned() {
         let (new, old, patience) = (candidate.value.clone(), tls.current(), shared.request_timeout());
-        asked.spawn(boxed(async move {
+        asked.spawn(async move {
             let Err(why) = member.accepts_certificates(&new, patience).await else { return Ok(()) };
             // A member that also fails with the old certificates is down, which does not count as a
             // rejection.
             let refuses = member.accepts_certificates(&old, patience).await.is_ok();
             Err((refuses, format!("{}: {why}", member.name)))
-        }));
+        });
     }
     let (mut taken, mut refused, mut reason) = (0, 0, String::new());
     while let Some(answer) = asked.join_next().await {

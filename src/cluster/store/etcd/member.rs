@@ -15,6 +15,7 @@ use hyper::body::{Bytes, Incoming};
 use serde::de::DeserializeOwned;
 use tokio::net::lookup_host;
 use tokio::sync::Notify;
+use tokio::task::spawn;
 use tokio::time::{Instant, timeout_at};
 
 use super::Common;
@@ -26,7 +27,6 @@ use super::gateway::{
 use crate::cluster::store::{Seat, StoreError};
 use crate::net::http::{self, Connection, Place};
 use crate::net::tls::Tls;
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 
 /// The delay before a refused login or a name lookup is repeated.

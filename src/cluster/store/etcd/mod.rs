@@ -41,7 +41,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn};
 use tokio::time::Instant;
 use woodward_engine::cluster::{Answer, Key, Name, Transaction};
 
@@ -55,8 +55,6 @@ use super::codec::Prefix;
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
 use crate::net::http::Place;
 use crate::net::tls::{self, TlsError};
-use crate::sort::StableSort;
-use crate::spawn::{boxed, spawn};
 use crate::util::sync::Locked;
 
 /// After a confirmed restore, revisions continue this far above the highest one that the confirming node has
@@ -300,7 +298,7 @@ impl Shared {
     fn members_by_preference(&self) -> Vec<(usize, Arc<Member>)> {
         let last = self.preferred_member.load(Ordering::Relaxed);
         let mut all: Vec<_> = self.members.iter().cloned().enumerate().collect();
-        all.order_by_key(|(at, member)| (!member.is_healthy(), *at != last, *at));
+        all.sort_by_cached_key(|(at, member)| (!member.is_healthy(), *at != last, *at));
         all
     }
 
@@ -345,7 +343,7 @@ impl Shared {
         let until = Instant::now() + self.request_timeout();
         let mut asked = JoinSet::new();
         for member in self.members.iter().cloned() {
-            asked.spawn(boxed(async move { (member.identify(until).await, member) }));
+            asked.spawn(async move { (member.identify(until).await, member) });
         }
         let mut answers: Vec<(u64, Arc<Member>)> = Vec::new();
         let mut faults = Vec::new();
@@ -364,7 +362,7 @@ impl Shared {
             }
         }
         let mut clusters: Vec<u64> = answers.iter().map(|(cluster, _)| *cluster).collect();
-        clusters.order();
+        clusters.sort();
         clusters.dedup();
         let (of, members) = (self.members.len(), "members");
         Err(match faults.into_iter().next() {
@@ -398,7 +396,7 @@ impl Shared {
             let mut asked = JoinSet::new();
             for member in &this.members {
                 let member = member.clone();
-                asked.spawn(boxed(async move { member.status(until).await }));
+                asked.spawn(async move { member.status(until).await });
             }
             let mut newest = Status::default();
             let mut secret = true;
@@ -516,7 +514,7 @@ impl Shared {
                 Err(nonsense) => tracing::warn!("{nonsense}"),
             }
         }
-        entries.order_by(|one: &(Key, _, _), other| one.0.cmp(&other.0));
+        entries.sort_by(|one: &(Key, _, _), other| one.0.cmp(&other.0));
         Ok(Snapshot { revision: base.to_cluster(answer.header.revision), entries })
     }
 

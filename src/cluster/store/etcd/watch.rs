@@ -23,7 +23,6 @@ use super::Shared;
 use super::gateway::{self, Batch, ChangeKind, RevisionOffset, WatchLine};
 use super::member::{Fault, Member};
 use crate::cluster::store::Watched;
-use crate::sort::StableSort;
 
 /// The first delay before another member is tried. It doubles up to [`MAX_RETRY_DELAY`] as long as no change
 /// arrives.
@@ -67,7 +66,7 @@ pub(super) async fn run(
     loop {
         // The member that has just failed is tried last.
         let mut members = shared.members_by_preference();
-        members.order_by_key(|(at, _)| failed == Some(*at));
+        members.sort_by_key(|(at, _)| failed == Some(*at));
         let Some((at, member)) = members.into_iter().next() else { return };
         let before = told;
         let end = if shared.ensure_identified().await.is_ok() {

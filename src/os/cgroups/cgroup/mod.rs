@@ -33,12 +33,12 @@ use std::time::Duration;
 
 use nix::sys::stat::fstat;
 use tokio::io::{Interest, unix::AsyncFd};
+use tokio::task::spawn;
 
 use super::cgroup_cache::CachedCgroup;
 use crate::os::process::process_tree;
 use crate::os::stage::is_warden;
 use crate::plan::resources::without_leaf;
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 
 /// The leaf cgroup for a cgroup's own processes once it has enabled controllers for its children.

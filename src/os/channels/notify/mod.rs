@@ -23,11 +23,10 @@ use std::time::Duration;
 
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, spawn};
 
 use crate::os::Os;
 use crate::plan::WorkerPlan;
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 use message::Message;
 use names::NotifyAddresses;

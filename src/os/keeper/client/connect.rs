@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{Notify, mpsc};
+use tokio::task::spawn;
 use woodward_keeper::drain::Turn;
 use woodward_keeper::wire::{self, Order, Records, Report};
 
@@ -19,7 +20,6 @@ use crate::os::held_sockets::HeldSockets;
 use crate::os::keeper::slots::{Slot, SlotState, Table};
 use crate::os::keeper::socket::{Descriptor, malformed, receive, set_nonblocking};
 use crate::os::{Found, Role, hosted, lease};
-use crate::spawn::spawn;
 
 impl Client {
     /// Reads the snapshot, kills processes that the keeper does not know, and starts the reader task.

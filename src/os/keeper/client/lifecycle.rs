@@ -4,6 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
+use tokio::task::spawn;
 use woodward_keeper::image::Step;
 use woodward_keeper::wire::{self, Order, State};
 
@@ -14,7 +15,6 @@ use crate::os::process::program;
 use crate::os::stage::Outcome;
 use crate::os::{ExitStatus, ProcessEvent, Role, SpawnError};
 use crate::plan::KillMode;
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 
 /// The state of a start whose process was killed before its first instruction.

@@ -10,6 +10,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 
 use memchr::memmem::Finder;
 
+use tokio::task::spawn_blocking;
+
 use super::WINDOWS;
 use super::timeline::{TimelineBuilder, Timelines};
 use crate::os::clock;
@@ -18,7 +20,6 @@ use crate::record::history_tail::{self, BLOCK_SIZE, Files, Mark};
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
 use crate::record::{Record, TIMEOUT, history};
-use crate::spawn::spawn_blocking;
 use crate::util::sync::Locked;
 
 /// The timelines up to a position in the history.

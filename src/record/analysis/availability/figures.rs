@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::timeline::{Cause, Condition, Span};
 use super::{Figures, GOALS, Share};
-use crate::sort::StableSort;
 
 /// Sums the spans between `since` and `until`.
 pub(super) fn summarize(path: &str, spans: &[Span], since: u64, until: u64) -> Figures {
@@ -67,7 +66,7 @@ fn rank_causes(shares: CauseTotals<'_>) -> Vec<Share> {
         ms,
     };
     let mut ranked: Vec<Share> = shares.into_iter().map(share).collect();
-    ranked.order_by_key(|share| std::cmp::Reverse((share.times, share.ms)));
+    ranked.sort_by_key(|share| std::cmp::Reverse((share.times, share.ms)));
     ranked
 }
 
@@ -84,7 +83,7 @@ pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = &'a [Span]>) ->
         }
         steps.extend(before.map(|last| (last.until, before, None)));
     }
-    steps.order_by_key(|(at, ..)| *at);
+    steps.sort_by_key(|(at, ..)| *at);
     let mut present: [Vec<&Span>; 5] = Default::default();
     let mut merged: Vec<Span> = Vec::new();
     for (at, before, after) in steps {

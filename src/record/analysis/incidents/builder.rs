@@ -13,7 +13,6 @@ use crate::record::fact::FactLine;
 use crate::record::format::{from_rfc3339, is_within, parent};
 use crate::record::kinds::{self, FactKind, Weight};
 use crate::record::view::{self, Row, State, View};
-use crate::sort::StableSort;
 
 /// How long a service must stay up until its next failure is a new incident, in milliseconds. A command that was given at
 /// most this long before a failure is listed with the failure.
@@ -506,7 +505,7 @@ impl Builder {
                 && (tops.is_empty() || is_selected(&incident.path) || draft.affected.iter().any(is_selected))
         };
         let complete = |Draft { mut incident, affected, down, changed }| {
-            incident.actions.order_by_key(|action| action.at);
+            incident.actions.sort_by_key(|action| action.at);
             let ended = (down == 0).then_some(changed);
             Incident {
                 ended,
@@ -518,7 +517,7 @@ impl Builder {
             }
         };
         let mut incidents: Vec<Incident> = self.drafts.into_iter().filter(is_wanted).map(complete).collect();
-        incidents.order_by_key(|incident| incident.began);
+        incidents.sort_by_key(|incident| incident.began);
         incidents
     }
 }

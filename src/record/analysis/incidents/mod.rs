@@ -13,14 +13,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
 
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::steady::steady;
 use crate::record::view::{Row, State, View};
 use crate::record::{Line, Record, TIMEOUT};
-use crate::sort::StableSort;
-use crate::spawn::spawn_blocking;
 use crate::util::sync::Locked;
 use builder::Builder;
 use window::Window;
@@ -139,7 +138,7 @@ impl Incidents {
     /// Combines the incidents of two daemons.
     pub(crate) fn merge(mut self, other: Incidents) -> Incidents {
         self.incidents.extend(other.incidents);
-        self.incidents.order_by_key(|incident| incident.began);
+        self.incidents.sort_by_key(|incident| incident.began);
         Incidents {
             since: self.since.min(other.since),
             until: self.until.max(other.until),

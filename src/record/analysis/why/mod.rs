@@ -27,7 +27,6 @@ use crate::record::fact::FactLine;
 use crate::record::format::{is_within, leaf, parent};
 use crate::record::kinds::FactKind;
 use crate::record::view::Row;
-use crate::sort::StableSort;
 
 /// The number of output lines that are shown for the child that exited.
 const LAST_LINES: usize = crate::record::output::last_lines::COUNT;
@@ -269,7 +268,7 @@ impl<'a> Chain<'a> {
         };
         let mut names: Vec<&str> = later.filter(goes).map(|fact| leaf(&fact.path)).collect();
         // List the queried child first.
-        names.order_by_key(|name| (*name != leaf(self.path), *name));
+        names.sort_by_key(|name| (*name != leaf(self.path), *name));
         names.dedup();
         match names.as_slice() {
             [] => match restart.number("others").unwrap_or(0) {

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use tokio::task::spawn;
+
 use super::WorkerState;
 use crate::os::SpawnError;
 use crate::os::credentials::{self, Secrets};
 use crate::plan::credentials::VARIABLE;
-use crate::spawn::spawn;
 use crate::util::input::hang::{self, Task};
 use crate::util::values::encoding;
 

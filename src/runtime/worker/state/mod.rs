@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use ractor::{ActorId, ActorRef, ActorRuntime};
 use tokio::net::unix::pipe;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, spawn};
 use woodward_engine::{Exit, Fate, Gen, Incident, Time};
 
 use super::listening::{Lazy, SlowSockets};
@@ -45,7 +45,6 @@ use crate::runtime::inbox::{Inbox, Input, Turn};
 use crate::runtime::readiness::{ATTEMPT_TIMEOUT, FileStamp};
 use crate::runtime::running_plan::WorkerRef;
 use crate::runtime::task::{TaskHandle, Tasks};
-use crate::spawn::spawn;
 use crate::util::sync::Locked;
 pub(in crate::runtime) use timeouts::ProbeStart;
 

@@ -4,13 +4,14 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use tokio::task::spawn;
+
 use super::{Goal, MainProcess, Outcome, Step, WorkerState};
 use crate::os::terminal::Pty;
 use crate::os::{Role, Scope};
 use crate::record::format;
 use crate::runtime::console::OpenTerminal;
 use crate::runtime::worker::WorkerEvent;
-use crate::spawn::spawn;
 use crate::util::values::encoding;
 
 impl WorkerState {

@@ -37,7 +37,6 @@ use woodward_engine::spec::Restart;
 
 use crate::os::clock;
 use crate::os::sidecar::Manager;
-use crate::sort::StableSort;
 use crate::units::native::gate::{Admission, GAVE_UP};
 use crate::units::native::waits::Rule;
 use crate::util::report::{print_stderr, print_stderr_raw};
@@ -425,7 +424,7 @@ impl Supervisor {
             after.iter().filter(|other| units.contains(*other)).count()
         };
         let mut units: Vec<&String> = units.iter().collect();
-        units.order_by_key(|unit| Reverse(behind(unit)));
+        units.sort_by_cached_key(|unit| Reverse(behind(unit)));
         units
     }
 

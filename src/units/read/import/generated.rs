@@ -13,7 +13,6 @@ use super::super::graph::UnitGraph;
 use super::group;
 use super::worker::ServiceImporter;
 use super::{Found, Imported};
-use crate::sort::StableSort;
 use crate::tree::write::{Node, string, table};
 use crate::units::native::UP;
 use crate::util::values::durations::show;
@@ -73,7 +72,7 @@ impl Tree<'_> {
             .collect();
         // Use the order of the anchor's `Wants=`. Other children, such as socket-activated ones, go last.
         let wanted: Vec<usize> = graph.edges_from(at, &["Wants"]).filter_map(|edge| edge.to).collect();
-        children.order_by_key(|(path, at)| {
+        children.sort_by_cached_key(|(path, at)| {
             (wanted.iter().position(|w| w == at).unwrap_or(usize::MAX), path.clone())
         });
         let members: Vec<usize> = children.iter().map(|(_, at)| *at).collect();

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::text::Assignment;
 use super::super::{Loaded, keys};
 use super::Left;
-use crate::sort::StableSort;
 use crate::units::native::spelled::EDITED;
 use crate::util::diagnostic::{Diagnostic, Severity};
 
@@ -104,7 +103,7 @@ impl<'u> Ledger<'u> {
             lines.extend((!a.value.is_empty()).then_some(a));
         }
         let mut lines: Vec<&Assignment> = effective.into_values().flatten().collect();
-        lines.order_by_key(|a| (a.file.name.clone(), a.key_at));
+        lines.sort_by_cached_key(|a| (a.file.name.clone(), a.key_at));
         for line in lines {
             self.leave(line, why(line));
         }

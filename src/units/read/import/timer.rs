@@ -6,7 +6,6 @@ use super::super::values::{self, INFINITY};
 use super::ledger::{Ledger, no_equivalent};
 use super::{Left, relations};
 use crate::plan::schedule::Calendar;
-use crate::sort::StableSort;
 use crate::tree::write::{list, string, table};
 use crate::util::values::durations::show;
 
@@ -179,7 +178,7 @@ impl Timers {
                 )),
             }
         }
-        pairs.order();
+        pairs.sort();
         pairs.dedup_by_key(|(key, _)| *key);
         pairs.extend(overlap.map(|overlap| ("overlap", string(overlap))));
         timers.schedule = times.map(|times| table([times].into_iter().chain(pairs)));

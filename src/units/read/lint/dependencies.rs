@@ -7,7 +7,6 @@ use super::super::graph::{DEPENDENCIES, Edge, Service, UnitGraph};
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::{Findings, Level, Pitfall};
-use crate::sort::StableSort;
 
 const BINDS_TO_LOSES: Pitfall = Pitfall {
     name: "binds-to-loses",
@@ -248,7 +247,7 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
         .edges_from(at, &["PartOf", "Requires", "BindsTo", "Requisite"])
         .filter_map(|edge| Some((edge.to?, edge)))
         .collect();
-    providers.order_by_key(|(to, _)| *to);
+    providers.sort_by_key(|(to, _)| *to);
     providers.dedup_by_key(|(to, _)| *to);
     let restarts = |to: usize| {
         let service = graph.units[to].service.as_ref().filter(|s| s.restarts() && !s.direct)?;

@@ -19,7 +19,6 @@ use std::fmt;
 
 use super::graph::{Unit, UnitGraph};
 use super::text::Assignment;
-use crate::sort::StableSort;
 use crate::util::diagnostic::{Diagnostic, Severity};
 
 /// The severity of a pitfall.
@@ -96,7 +95,7 @@ pub fn sort(graph: &UnitGraph, found: &mut Vec<Finding>) {
         let place = finding.said.place.as_ref();
         place.map(|place| (place.file.clone(), place.line, place.column))
     };
-    found.order_by_key(|f| (graph.find(&f.unit), place(f), f.pitfall.level, f.pitfall.name));
+    found.sort_by_cached_key(|f| (graph.find(&f.unit), place(f), f.pitfall.level, f.pitfall.name));
     found.dedup();
 }
 
