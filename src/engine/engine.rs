@@ -1,31 +1,23 @@
 //! The [`Engine`] type and its main function, [`Engine::handle`].
 //!
-//! | topic | module |
+//! The engine's other methods are in private modules, by subject:
+//!
+//! | Module | Subject |
 //! |---|---|
-//! | input events, effects, events for the history, status rows | `event`, `effect`, `fact`, `view` |
-//! | child records and their states | `child` |
-//! | supervisor records and their mailboxes | `node` |
-//! | the life cycle of a supervisor | `incarnation` |
-//! | listed order: one operation at a time, as in OTP | `listed` |
-//! | dependency order: stop marks and two rules | `dependencies` |
-//! | outcomes: started, ready, declined, failed, exited | `outcome` |
-//! | restart decisions, restart limits and parking | `decide`, `restart` |
-//! | final exits and essential children | `final_exit` |
-//! | one-shots that run on a schedule | `job` |
-//! | graceful stops, kills and subtree deadlines | `stop` |
-//! | timeouts of children that wait to be launched | `queued` |
-//! | OTP's supervisor API | `request` |
-//! | operator commands, and state stored per path | `hold`, `paths` |
-//! | adding and removing trees | `forest` |
-//! | applying a new plan | `apply`, `difference`, `rolling_restart`, `trial` |
-//! | saving state and adopting running services | `adopt`, `restore` |
+//! | `interface` | Specifications, input events, effects, events for the history and status rows |
+//! | `records` | The records of paths, supervisors and children, their timers, and adding and removing trees |
+//! | `ordering` | Starts and stops, in listed order as in OTP or in dependency order |
+//! | `exits` | The outcomes that children report, restart decisions, restart limits and parking |
+//! | `requests` | OTP's supervisor API, operator commands and jobs |
+//! | `changes` | Applying a new plan |
+//! | `recovery` | Saving state and adopting running services |
 
 use crate::event::{Event, Gen, PathId, ReqId};
 use crate::fact::Incident;
 use crate::ordering::queued::Queued;
-use crate::records::child::{ChildIx, Children};
+use crate::records::child::{ChildIndex, Children};
 use crate::records::forest::{Tree, forest_node};
-use crate::records::node::{NodeIx, Nodes, SharedReply};
+use crate::records::node::{NodeIndex, Nodes, SharedReply};
 use crate::records::paths::PathTable;
 use crate::records::timers::{Alarm, TimerId, Timers};
 use crate::trial::Trial;
@@ -42,11 +34,11 @@ pub struct Engine {
     pub(crate) nodes: Nodes,
     pub(crate) trees: Vec<Tree>,
     /// The child of each current generation.
-    pub(crate) generations: HashMap<Gen, ChildIx, BuildHasherDefault<GenHasher>>,
+    pub(crate) generations: HashMap<Gen, ChildIndex, BuildHasherDefault<GenHasher>>,
     pub(crate) timers: Timers,
     pub(crate) queued: Queued,
     /// Supervisors that have been woken and have not run yet.
-    pub(crate) runnable: VecDeque<NodeIx>,
+    pub(crate) runnable: VecDeque<NodeIndex>,
     /// The incident to which the current decisions belong.
     pub(crate) current_incident: Incident,
     pub(crate) effects: Vec<Effect>,
@@ -99,22 +91,24 @@ impl Engine {
         match (event, child) {
             (Event::Request { id, path, verb }, _) => self.handle_request(id, &path, verb),
             (Event::Tick, _) => self.fire_due_timers(),
-            (event, Some(c)) => self.handle_outcome(event, c),
+            (event, Some(child_index)) => self.handle_outcome(event, child_index),
             (_, None) => self.stale_event_count += 1,
         }
         self.end_turn(effects);
     }
 
-    fn handle_outcome(&mut self, event: Event, c: ChildIx) {
+    fn handle_outcome(&mut self, event: Event, child_index: ChildIndex) {
         match event {
-            Event::Started { .. } => self.handle_started(c),
-            Event::Ready { .. } => self.handle_ready(c),
-            Event::Declined { .. } => self.handle_declined(c),
-            Event::Failed { why, .. } => self.handle_failed(c, why),
-            Event::Ended { .. } if self.child[c].is_supervisor() => self.handle_supervisor_killed(c),
-            Event::Ended { exit, .. } => self.handle_exit(c, exit, None),
-            Event::Sick { .. } => self.report_unhealthy(c),
-            Event::Extended { by, .. } => self.extend_timeout(c, by),
+            Event::Started { .. } => self.handle_started(child_index),
+            Event::Ready { .. } => self.handle_ready(child_index),
+            Event::Declined { .. } => self.handle_declined(child_index),
+            Event::Failed { why, .. } => self.handle_failed(child_index, why),
+            Event::Ended { .. } if self.child[child_index].is_supervisor() => {
+                self.handle_supervisor_killed(child_index)
+            }
+            Event::Ended { exit, .. } => self.handle_exit(child_index, exit, None),
+            Event::Sick { .. } => self.report_unhealthy(child_index),
+            Event::Extended { by, .. } => self.extend_timeout(child_index, by),
             Event::Request { .. } | Event::Tick => {}
         }
     }
@@ -128,10 +122,10 @@ impl Engine {
             }
             self.timers.pop();
             if timer_is_valid(&self.child, &self.paths, at, timer, alarm) {
-                if let Some(c) = alarm.child() {
-                    self.child[c].timer = TimerId::default();
-                    self.mark_dirty(c);
-                    if self.continue_pause(c, timer) {
+                if let Some(child_index) = alarm.child() {
+                    self.child[child_index].timer = TimerId::default();
+                    self.mark_dirty(child_index);
+                    if self.continue_pause(child_index, timer) {
                         continue;
                     }
                 }
@@ -178,7 +172,7 @@ impl Engine {
 
     /// Returns the path of a generation, as long as that generation is current.
     pub fn path_of(&self, generation: Gen) -> Option<PathId> {
-        self.generations.get(&generation).map(|&c| self.child[c].path)
+        self.generations.get(&generation).map(|&child_index| self.child[child_index].path)
     }
 
     /// Makes sure that all future generation numbers are greater than `up_to`.
@@ -207,8 +201,8 @@ impl Engine {
     /// Call this before the next `handle`, which frees the IDs of removed paths.
     pub fn take_changed(&mut self, into: &mut Vec<PathId>) {
         while let Some((id, child)) = self.paths.pop_dirty() {
-            if let Some(c) = child {
-                self.child[c].dirty = false;
+            if let Some(child_index) = child {
+                self.child[child_index].dirty = false;
             }
             into.push(id);
         }
@@ -229,10 +223,12 @@ impl Engine {
 /// ends at this time.
 fn timer_is_valid(child: &Children, places: &PathTable, at: Time, timer: TimerId, alarm: Alarm) -> bool {
     match (alarm, alarm.child()) {
-        (_, Some(c)) => child[c].timer == timer,
-        (Alarm::Release(path), None) => {
-            places[path].sticky.as_ref().and_then(|s| s.hold).is_some_and(|hold| hold.until == Some(at))
-        }
+        (_, Some(child_index)) => child[child_index].timer == timer,
+        (Alarm::Release(path), None) => places[path]
+            .sticky
+            .as_ref()
+            .and_then(|sticky| sticky.hold)
+            .is_some_and(|hold| hold.until == Some(at)),
         (_, None) => false,
     }
 }
@@ -249,8 +245,8 @@ impl Hasher for GenHasher {
         }
     }
 
-    fn write_u64(&mut self, n: u64) {
-        self.0 = n ^ (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) & (0x7f << 57));
+    fn write_u64(&mut self, node_index: u64) {
+        self.0 = node_index ^ (node_index.wrapping_mul(0x9e37_79b9_7f4a_7c15) & (0x7f << 57));
     }
 
     fn finish(&self) -> u64 {

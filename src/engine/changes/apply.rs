@@ -35,9 +35,9 @@ use crate::effect::ErrorKind;
 use crate::event::{Apply, Gen, Key, PathId, ReqId};
 use crate::fact::{ByApply, Incident, What};
 use crate::ordering::listed::Op;
-use crate::records::child::{ChildIx, ChildStatus, DesiredState, NO_CHILD};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState, NO_CHILD};
 use crate::records::forest;
-use crate::records::node::{Msg, NodeIx, Phase, WaitKind};
+use crate::records::node::{Msg, NodeIndex, Phase, WaitKind};
 use crate::records::paths::FOREST;
 use crate::records::plan::{ChildSpec, SupervisorSpec};
 use crate::records::timers::Alarm;
@@ -64,13 +64,13 @@ pub(crate) struct ApplyPart {
 pub(crate) struct PendingSwap {
     part: ApplyPart,
     /// Children to start after the swap, if they still exist.
-    to_start: Vec<ChildIx>,
+    to_start: Vec<ChildIndex>,
     /// In dependency order, the children that must be down before the swap and may start only after it.
-    must_be_down: Vec<ChildIx>,
+    must_be_down: Vec<ChildIndex>,
     /// In dependency order, the children that are marked to stop only because of this swap.
-    pub marked: Vec<ChildIx>,
+    pub marked: Vec<ChildIndex>,
     /// Children that keep running during the swap and are then restarted one at a time.
-    rolling: Vec<ChildIx>,
+    rolling: Vec<ChildIndex>,
 }
 
 impl Engine {
@@ -110,7 +110,7 @@ impl Engine {
     }
 
     /// Checks an apply request and returns the root of the tree that it concerns.
-    pub(crate) fn validate_apply(&self, path: &str, apply: &Apply) -> Result<ChildIx, ErrorKind> {
+    pub(crate) fn validate_apply(&self, path: &str, apply: &Apply) -> Result<ChildIndex, ErrorKind> {
         let root = self.paths.below(FOREST, path).and_then(|place| self.paths[place].child);
         let root = root.ok_or(ErrorKind::NotFound)?;
         let item = forest::root_spec(apply.tree.clone());
@@ -123,18 +123,24 @@ impl Engine {
         for i in 0..self.trees.len() {
             if let Some((id, _)) = self.trees[i].applying.take_if(|(_, token)| Arc::strong_count(token) == 1)
             {
-                let ends = self.child[self.trees[i].root].sub.is_some_and(|n| self.nodes[n].is_ending());
+                let ends = self.child[self.trees[i].root]
+                    .sub
+                    .is_some_and(|node_index| self.nodes[node_index].is_ending());
                 self.reply(id, if ends { Reply::Error(ErrorKind::Overtaken) } else { Reply::Ok });
             }
         }
     }
 
-    /// Sends the supervisor `c` its part of the apply. The child record of `c` must already have the new
+    /// Sends the supervisor `child_index` its part of the apply. The child record of `child_index` must already have the new
     /// specification.
-    fn post_apply_part(&mut self, c: ChildIx, token: &ApplyToken) {
-        let (Some(n), Some(sup)) = (self.child[c].sub, self.child[c].item.supervisor()) else { return };
+    fn post_apply_part(&mut self, child_index: ChildIndex, token: &ApplyToken) {
+        let (Some(node_index), Some(sup)) =
+            (self.child[child_index].sub, self.child[child_index].item.supervisor())
+        else {
+            return;
+        };
         let part = ApplyPart { sup: sup.clone(), token: token.clone(), incident: self.current_incident };
-        let node = &mut self.nodes[n];
+        let node = &mut self.nodes[node_index];
         if node.is_ending() {
             return;
         }
@@ -142,211 +148,234 @@ impl Engine {
             node.sup = part.sup.clone();
         }
         node.mail.retain(|msg| !matches!(msg, Msg::Apply(_)));
-        self.post(n, Msg::Apply(Box::new(part)));
+        self.post(node_index, Msg::Apply(Box::new(part)));
     }
 
     /// Restarts adopted children whose key differs from the plan, in the same way as an apply.
-    pub(crate) fn restart_outdated_adoptees(&mut self, n: NodeIx) {
-        if self.children(n).any(|c| self.child[c].key != self.child[c].wanted_key) {
+    pub(crate) fn restart_outdated_adoptees(&mut self, node_index: NodeIndex) {
+        if self
+            .children(node_index)
+            .any(|child_index| self.child[child_index].key != self.child[child_index].wanted_key)
+        {
             let part = ApplyPart {
-                sup: self.nodes[n].sup.clone(),
+                sup: self.nodes[node_index].sup.clone(),
                 token: ApplyToken::default(),
                 incident: self.current_incident,
             };
-            self.post(n, Msg::Apply(Box::new(part)));
+            self.post(node_index, Msg::Apply(Box::new(part)));
         }
     }
 
     /// Handles an [`ApplyPart`] from the supervisor's mailbox by stopping the children that are removed or
     /// changed.
-    pub(crate) fn apply_part(&mut self, n: NodeIx, part: ApplyPart) {
+    pub(crate) fn apply_part(&mut self, node_index: NodeIndex, part: ApplyPart) {
         self.current_incident = part.incident;
-        let waits = self.nodes[n].swap.take();
-        for c in waits.iter().flat_map(|swap| &swap.marked).copied() {
-            if self.is_child_of(c, n)
-                && self.child[c].mark
-                && matches!(self.child[c].st, ChildStatus::Up { .. } | ChildStatus::Starting)
+        let waits = self.nodes[node_index].swap.take();
+        for child_index in waits.iter().flat_map(|swap| &swap.marked).copied() {
+            if self.is_child_of(child_index, node_index)
+                && self.child[child_index].mark
+                && matches!(self.child[child_index].state, ChildStatus::Up { .. } | ChildStatus::Starting)
             {
-                self.clear_stop_mark(c);
-                self.nodes[n].changed.push(c);
+                self.clear_stop_mark(child_index);
+                self.nodes[node_index].changed.push(child_index);
             }
         }
-        self.nodes[n].roll = None;
-        let Difference { removed, mut changed, along } = self.difference(n, &part.sup, &part.token);
-        let rolling = self.children_to_roll(n, &part.sup, &changed);
-        changed.retain(|c| !rolling.contains(c));
-        if self.nodes[n].sup.is_pool() && part.sup.is_pool() && removed.is_empty() {
-            return self.apply_to_pool(n, part, changed);
+        self.nodes[node_index].roll = None;
+        let Difference { removed, mut changed, along } = self.difference(node_index, &part.sup, &part.token);
+        let rolling = self.children_to_roll(node_index, &part.sup, &changed);
+        changed.retain(|child_index| !rolling.contains(child_index));
+        if self.nodes[node_index].sup.is_pool() && part.sup.is_pool() && removed.is_empty() {
+            return self.apply_to_pool(node_index, part, changed);
         }
         // Children that an earlier part stopped, or is stopping, start with this part unless it removes them.
         let mut to_start = Vec::new();
         if let Some(swap) = waits {
-            let on_its_way = |c: &ChildIx| {
-                matches!(self.child[*c].st, ChildStatus::Stopping { .. } | ChildStatus::Ended { .. })
+            let on_its_way = |child_index: &ChildIndex| {
+                matches!(
+                    self.child[*child_index].state,
+                    ChildStatus::Stopping { .. } | ChildStatus::Ended { .. }
+                )
             };
-            let down = |c: &ChildIx| !self.child[*c].st.is_live();
+            let down = |child_index: &ChildIndex| !self.child[*child_index].state.is_live();
             to_start.extend(swap.to_start.iter().copied().filter(down));
             to_start.extend(swap.must_be_down.iter().copied().filter(on_its_way));
         }
-        to_start.retain(|&c| self.is_child_of(c, n) && !removed.contains(&c));
-        to_start.iter().for_each(|&c| self.child[c].want = DesiredState::Up);
-        for &c in &removed {
-            self.child[c].want = DesiredState::Down;
-            self.child[c].incident = self.current_incident;
-            if self.child[c].st.is_live() {
-                self.record_fact(c, What::ByApply { what: ByApply::Stopped });
+        to_start.retain(|&child_index| {
+            self.is_child_of(child_index, node_index) && !removed.contains(&child_index)
+        });
+        to_start.iter().for_each(|&child_index| self.child[child_index].desired = DesiredState::Up);
+        for &child_index in &removed {
+            self.child[child_index].desired = DesiredState::Down;
+            self.child[child_index].incident = self.current_incident;
+            if self.child[child_index].state.is_live() {
+                self.record_fact(child_index, What::ByApply { what: ByApply::Stopped });
             }
         }
-        for &c in &changed {
-            self.child[c].want = DesiredState::Up;
-            self.child[c].incident = self.current_incident;
-            self.clear_parked(c);
-            self.record_fact(c, What::ByApply { what: ByApply::Restarted });
+        for &child_index in &changed {
+            self.child[child_index].desired = DesiredState::Up;
+            self.child[child_index].incident = self.current_incident;
+            self.clear_parked(child_index);
+            self.record_fact(child_index, What::ByApply { what: ByApply::Restarted });
         }
-        for &(x, because) in &along {
-            self.child[x].want = DesiredState::Up;
-            if self.child[x].st.is_live() {
-                self.record_sibling_restart(x, because);
+        for &(other, because) in &along {
+            self.child[other].desired = DesiredState::Up;
+            if self.child[other].state.is_live() {
+                self.record_sibling_restart(other, because);
             }
         }
         // The restart type in the new plan decides whether a child that stops now starts again.
         let planned: HashMap<&str, Restart> =
             part.sup.items.iter().map(|item| (&*item.id, item.restart)).collect();
-        for &c in changed.iter().chain(along.iter().map(|(x, _)| x)) {
-            let child = &mut self.child[c];
-            child.traits.restart = planned.get(&*child.item.id).copied().unwrap_or(child.traits.restart);
-            child.past.restarts += u32::from(child.st.is_live());
+        for &child_index in changed.iter().chain(along.iter().map(|(other, _)| other)) {
+            let child = &mut self.child[child_index];
+            child.summary.restart = planned.get(&*child.item.id).copied().unwrap_or(child.summary.restart);
+            child.history.restarts += u32::from(child.state.is_live());
         }
-        to_start.extend(changed.iter().copied().chain(along.iter().map(|&(x, _)| x)));
-        let must_be_down: Vec<ChildIx> = removed.into_iter().chain(to_start.iter().copied()).collect();
-        let mut live: Vec<ChildIx> =
-            must_be_down.iter().copied().filter(|&c| self.child[c].st.is_live()).collect();
-        live.sort_by_key(|&c| self.child[c].seq);
+        to_start.extend(changed.iter().copied().chain(along.iter().map(|&(other, _)| other)));
+        let must_be_down: Vec<ChildIndex> = removed.into_iter().chain(to_start.iter().copied()).collect();
+        let mut live: Vec<ChildIndex> = must_be_down
+            .iter()
+            .copied()
+            .filter(|&child_index| self.child[child_index].state.is_live())
+            .collect();
+        live.sort_by_key(|&child_index| self.child[child_index].seq);
         live.dedup();
-        if self.nodes[n].by_dependencies() {
+        if self.nodes[node_index].by_dependencies() {
             let mut marked = Vec::new();
-            live.retain(|&c| !self.is_being_cancelled(c));
-            for c in live.into_iter().rev() {
-                if !self.child[c].mark {
-                    marked.push(c);
+            live.retain(|&child_index| !self.is_being_cancelled(child_index));
+            for child_index in live.into_iter().rev() {
+                if !self.child[child_index].mark {
+                    marked.push(child_index);
                 }
-                self.mark_to_stop(c);
+                self.mark_to_stop(child_index);
             }
-            self.nodes[n].swap =
+            self.nodes[node_index].swap =
                 Some(Box::new(PendingSwap { part, to_start, must_be_down, marked, rolling }));
-            self.wake(n);
+            self.wake(node_index);
         } else {
-            let old = self.nodes[n].op.take().unwrap_or_default();
+            let old = self.nodes[node_index].op.take().unwrap_or_default();
             let token = Some(part.token.clone());
             let swap =
                 Some(Box::new(PendingSwap { part, to_start, must_be_down, marked: Vec::new(), rolling }));
             let stop = live.into_iter().collect();
-            self.nodes[n].op = Some(Op { stop, swap, token, incident: self.current_incident, ..old });
-            self.wake(n);
+            self.nodes[node_index].op =
+                Some(Op { stop, swap, token, incident: self.current_incident, ..old });
+            self.wake(node_index);
         }
-        self.mark_children_dirty(n);
+        self.mark_children_dirty(node_index);
     }
 
     /// Leaves a parked child down, with an empty restart window, so that it can be started.
-    fn clear_parked(&mut self, c: ChildIx) {
-        if self.child[c].st == ChildStatus::Parked {
-            self.paths.stick(self.child[c].path, |s| s.parked = None);
-            self.child[c].extensions().window.clear();
-            self.reset_backoff(c);
-            self.cancel_timer(c);
-            self.set_state(c, ChildStatus::Down);
+    fn clear_parked(&mut self, child_index: ChildIndex) {
+        if self.child[child_index].state == ChildStatus::Parked {
+            self.paths.stick(self.child[child_index].path, |sticky| sticky.parked = None);
+            self.child[child_index].extensions().window.clear();
+            self.reset_backoff(child_index);
+            self.cancel_timer(child_index);
+            self.set_state(child_index, ChildStatus::Down);
         }
     }
 
     /// In dependency order, returns whether a pending swap can proceed because all removed and changed
     /// children are down.
-    pub(crate) fn can_swap_plans(&self, n: NodeIx) -> bool {
-        let node = &self.nodes[n];
+    pub(crate) fn can_swap_plans(&self, node_index: NodeIndex) -> bool {
+        let node = &self.nodes[node_index];
         node.swap.as_ref().is_some_and(|swap| {
-            let down = |&c: &ChildIx| !self.is_child_of(c, n) || !self.child[c].st.is_live();
+            let down = |&child_index: &ChildIndex| {
+                !self.is_child_of(child_index, node_index) || !self.child[child_index].state.is_live()
+            };
             let stays_so = swap.part.sup.order == node.sup.order && !swap.part.sup.is_pool();
             swap.must_be_down.iter().all(down) && (stays_so || node.marked == 0)
         })
     }
 
-    /// In listed order, returns whether `c` is to start after the pending swap.
-    pub(crate) fn starts_after_swap(&self, c: ChildIx) -> bool {
-        let op = self.node_of(c).op.as_ref();
-        op.and_then(|op| op.swap.as_ref()).is_some_and(|swap| swap.to_start.contains(&c))
+    /// In listed order, returns whether `child_index` is to start after the pending swap.
+    pub(crate) fn starts_after_swap(&self, child_index: ChildIndex) -> bool {
+        let op = self.node_of(child_index).op.as_ref();
+        op.and_then(|op| op.swap.as_ref()).is_some_and(|swap| swap.to_start.contains(&child_index))
     }
 
-    /// In dependency order, returns whether `c` must not start before the pending swap.
-    pub(crate) fn waits_for_swap(&self, n: NodeIx, c: ChildIx) -> bool {
-        self.nodes[n].swap.as_ref().is_some_and(|swap| swap.must_be_down.contains(&c))
+    /// In dependency order, returns whether `child_index` must not start before the pending swap.
+    pub(crate) fn waits_for_swap(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+        self.nodes[node_index].swap.as_ref().is_some_and(|swap| swap.must_be_down.contains(&child_index))
     }
 
     /// Replaces the supervisor's plan with the new one, and starts the new and changed children.
-    pub(crate) fn swap_plans(&mut self, n: NodeIx, swap: PendingSwap) {
+    pub(crate) fn swap_plans(&mut self, node_index: NodeIndex, swap: PendingSwap) {
         let PendingSwap { part, to_start: mut again, rolling: mut rolled, .. } = swap;
         self.current_incident = part.incident;
-        let removed = self.difference(n, &part.sup, &part.token).removed;
-        for c in removed.into_iter().filter(|&c| !self.child[c].st.is_live()).collect::<Vec<ChildIx>>() {
-            self.reply_to_waiters(c, |of| of == WaitKind::Stopped, Reply::Ok);
-            self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::Overtaken));
-            if let Some(op) = &mut self.nodes[n].op {
-                op.forget(c);
+        let removed = self.difference(node_index, &part.sup, &part.token).removed;
+        for child_index in removed
+            .into_iter()
+            .filter(|&child_index| !self.child[child_index].state.is_live())
+            .collect::<Vec<ChildIndex>>()
+        {
+            self.reply_to_waiters(child_index, |of| of == WaitKind::Stopped, Reply::Ok);
+            self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::Overtaken));
+            if let Some(op) = &mut self.nodes[node_index].op {
+                op.forget(child_index);
             }
-            again.retain(|&x| x != c);
-            self.drop_child(c);
+            again.retain(|&other| other != child_index);
+            self.drop_child(child_index);
         }
-        again.retain(|&c| self.is_child_of(c, n));
-        let was_listed = !self.nodes[n].by_dependencies();
-        let old = std::mem::replace(&mut self.nodes[n].sup, part.sup.clone());
+        again.retain(|&child_index| self.is_child_of(child_index, node_index));
+        let was_listed = !self.nodes[node_index].by_dependencies();
+        let old = std::mem::replace(&mut self.nodes[node_index].sup, part.sup.clone());
         let mut fresh = Vec::new();
         if !part.sup.is_pool() {
             let known: HashMap<&str, &ChildSpec> =
                 old.items.iter().filter(|_| !old.is_pool()).map(|item| (&*item.id, &**item)).collect();
             for (at, item) in part.sup.items.iter().enumerate() {
-                if let Some(place) = self.paths.below(self.nodes[n].path, &item.id) {
+                if let Some(place) = self.paths.below(self.nodes[node_index].path, &item.id) {
                     self.paths[place].nth = at as u32;
                 }
-                match self.child_by_id(n, &item.id) {
-                    Some(c) if self.child[c].st.is_live() && self.child[c].is_supervisor() => {
-                        self.update_spec(c, item.clone());
-                        self.post_apply_part(c, &part.token);
+                match self.child_by_id(node_index, &item.id) {
+                    Some(child_index)
+                        if self.child[child_index].state.is_live()
+                            && self.child[child_index].is_supervisor() =>
+                    {
+                        self.update_spec(child_index, item.clone());
+                        self.post_apply_part(child_index, &part.token);
                     }
-                    Some(c) => {
-                        if self.gains_autostart(c, item) {
-                            self.paths.stick(self.child[c].path, |s| s.stopped = false);
-                            self.record_fact(c, What::ByApply { what: ByApply::Started });
-                            again.push(c);
+                    Some(child_index) => {
+                        if self.gains_autostart(child_index, item) {
+                            self.paths.stick(self.child[child_index].path, |sticky| sticky.stopped = false);
+                            self.record_fact(child_index, What::ByApply { what: ByApply::Started });
+                            again.push(child_index);
                         }
-                        self.update_spec(c, item.clone());
+                        self.update_spec(child_index, item.clone());
                     }
-                    None if known.get(&*item.id).is_some_and(|old| self.stays_dropped(n, old, item)) => {}
+                    None if known
+                        .get(&*item.id)
+                        .is_some_and(|old| self.stays_dropped(node_index, old, item)) => {}
                     None => fresh.push((at, item.clone())),
                 }
             }
         }
         for (at, item) in fresh {
-            let place = self.intern_planned_path(self.nodes[n].path, at, &item);
-            let c = self.add_planned(n, item, place);
-            self.child[c].incident = self.current_incident;
-            if self.child[c].st == ChildStatus::Waiting {
-                self.record_fact(c, What::ByApply { what: ByApply::Started });
-                again.push(c);
+            let place = self.intern_planned_path(self.nodes[node_index].path, at, &item);
+            let child_index = self.add_planned(node_index, item, place);
+            self.child[child_index].incident = self.current_incident;
+            if self.child[child_index].state == ChildStatus::Waiting {
+                self.record_fact(child_index, What::ByApply { what: ByApply::Started });
+                again.push(child_index);
             }
         }
-        self.sort_children_by_plan(n);
-        for &c in &again {
-            self.put_on_trial(self.child[c].path);
-            self.queue_for_start(c);
+        self.sort_children_by_plan(node_index);
+        for &child_index in &again {
+            self.put_on_trial(self.child[child_index].path);
+            self.queue_for_start(child_index);
         }
-        rolled.retain(|&c| self.is_child_of(c, n));
-        self.start_under_new_plan(n, &again, was_listed, part.token.clone());
-        self.begin_rolling_restart(n, rolled, &again, part.token);
+        rolled.retain(|&child_index| self.is_child_of(child_index, node_index));
+        self.start_under_new_plan(node_index, &again, was_listed, part.token.clone());
+        self.begin_rolling_restart(node_index, rolled, &again, part.token);
     }
 
-    /// Returns whether `c` is a manual child that was never started, and the new plan starts it
+    /// Returns whether `child_index` is a manual child that was never started, and the new plan starts it
     /// automatically.
-    pub(crate) fn gains_autostart(&self, c: ChildIx, planned: &ChildSpec) -> bool {
-        let child = &self.child[c];
-        let never_ran = child.past.generation == Gen(0) && child.st == ChildStatus::Down;
+    pub(crate) fn gains_autostart(&self, child_index: ChildIndex, planned: &ChildSpec) -> bool {
+        let child = &self.child[child_index];
+        let never_ran = child.history.generation == Gen(0) && child.state == ChildStatus::Down;
         child.item.is_manual()
             && !planned.is_manual()
             && never_ran
@@ -355,139 +384,160 @@ impl Engine {
     }
 
     /// Queues a child for starting, unless it is live, parked or held.
-    fn queue_for_start(&mut self, c: ChildIx) {
-        if self.child[c].st.is_live() || self.child[c].st == ChildStatus::Parked || self.is_held(c) {
+    fn queue_for_start(&mut self, child_index: ChildIndex) {
+        if self.child[child_index].state.is_live()
+            || self.child[child_index].state == ChildStatus::Parked
+            || self.is_held(child_index)
+        {
             return;
         }
-        if self.child[c].wanted_key != self.child[c].key {
-            self.child[c].past.tries = 0;
+        if self.child[child_index].wanted_key != self.child[child_index].key {
+            self.child[child_index].history.tries = 0;
         }
-        self.child[c].want = DesiredState::Up;
-        self.cancel_timer(c);
-        self.set_state(c, ChildStatus::Waiting);
+        self.child[child_index].desired = DesiredState::Up;
+        self.cancel_timer(child_index);
+        self.set_state(child_index, ChildStatus::Waiting);
     }
 
-    fn mark_children_dirty(&mut self, n: NodeIx) {
-        self.list_children(n).into_iter().for_each(|c| self.mark_dirty(c));
+    fn mark_children_dirty(&mut self, node_index: NodeIndex) {
+        self.list_children(node_index).into_iter().for_each(|child_index| self.mark_dirty(child_index));
     }
 
     /// Rebuilds the dependency graph or the start operation after the plans were swapped.
-    fn start_under_new_plan(&mut self, n: NodeIx, again: &[ChildIx], was_listed: bool, token: ApplyToken) {
-        let all = self.list_children(n);
-        for &c in &all {
-            self.unlink_edges(c);
+    fn start_under_new_plan(
+        &mut self,
+        node_index: NodeIndex,
+        again: &[ChildIndex],
+        was_listed: bool,
+        token: ApplyToken,
+    ) {
+        let all = self.list_children(node_index);
+        for &child_index in &all {
+            self.unlink_edges(child_index);
         }
-        if self.nodes[n].by_dependencies() {
-            self.nodes[n].op = None;
-            self.link_all_edges(n);
-            for c in all {
-                self.nodes[n].notice(c);
+        if self.nodes[node_index].by_dependencies() {
+            self.nodes[node_index].op = None;
+            self.link_all_edges(node_index);
+            for child_index in all {
+                self.nodes[node_index].notice(child_index);
             }
         } else {
-            let node = &mut self.nodes[n];
+            let node = &mut self.nodes[node_index];
             node.changed.clear();
             node.barred.clear();
             let old = node.op.take().unwrap_or_default();
-            let mut start: HashSet<ChildIx> = old.start.iter().chain(again.iter().copied()).collect();
-            start.extend(self.unblocked_waiting_children(n, was_listed));
-            let start = all.into_iter().rev().filter(|c| start.contains(c)).collect();
-            self.nodes[n].op =
+            let mut start: HashSet<ChildIndex> = old.start.iter().chain(again.iter().copied()).collect();
+            start.extend(self.unblocked_waiting_children(node_index, was_listed));
+            let start = all.into_iter().rev().filter(|child_index| start.contains(child_index)).collect();
+            self.nodes[node_index].op =
                 Some(Op { start, swap: None, token: Some(token), incident: self.current_incident, ..old });
         }
-        self.mark_children_dirty(n);
-        self.wake(n);
+        self.mark_children_dirty(node_index);
+        self.wake(node_index);
     }
 
     /// In listed order, returns the waiting children that no sibling's pending restart will start. The
     /// sibling that they waited for may have been removed, or the strategy may have changed.
-    pub(crate) fn unblocked_waiting_children(&self, n: NodeIx, was_listed: bool) -> Vec<ChildIx> {
+    pub(crate) fn unblocked_waiting_children(
+        &self,
+        node_index: NodeIndex,
+        was_listed: bool,
+    ) -> Vec<ChildIndex> {
         let mut with_another = HashSet::new();
-        let holds_up =
-            |c: ChildIx| self.child[c].st.is_pending() || self.has_failed_trial(self.child[c].path);
-        for p in self.children(n).filter(|&c| was_listed && holds_up(c)) {
-            with_another.extend(self.listed_restart_group(n, p));
+        let holds_up = |child_index: ChildIndex| {
+            self.child[child_index].state.is_pending() || self.has_failed_trial(self.child[child_index].path)
+        };
+        for p in self.children(node_index).filter(|&child_index| was_listed && holds_up(child_index)) {
+            with_another.extend(self.listed_restart_group(node_index, p));
         }
-        let waits = |c: &ChildIx| match self.child[*c].st {
-            ChildStatus::Waiting => !with_another.contains(c),
+        let waits = |child_index: &ChildIndex| match self.child[*child_index].state {
+            ChildStatus::Waiting => !with_another.contains(child_index),
             // In dependency order several children start at once. The listed start continues after the last
             // of them.
             ChildStatus::Starting | ChildStatus::Up { ready: false } => !was_listed,
             _ => false,
         };
-        self.children(n).filter(waits).collect()
+        self.children(node_index).filter(waits).collect()
     }
 
     /// Sorts the children into the order of the plan, with those added through the API at the end.
-    pub(crate) fn sort_children_by_plan(&mut self, n: NodeIx) {
+    pub(crate) fn sort_children_by_plan(&mut self, node_index: NodeIndex) {
         let position: HashMap<&str, usize> =
-            self.nodes[n].sup.items.iter().enumerate().map(|(i, item)| (&*item.id, i)).collect();
-        let mut all = self.list_children(n);
-        all.sort_by_key(|&c| position.get(&*self.child[c].item.id).copied().unwrap_or(usize::MAX));
-        self.relink(n, &all);
+            self.nodes[node_index].sup.items.iter().enumerate().map(|(i, item)| (&*item.id, i)).collect();
+        let mut all = self.list_children(node_index);
+        all.sort_by_key(|&child_index| {
+            position.get(&*self.child[child_index].item.id).copied().unwrap_or(usize::MAX)
+        });
+        self.relink(node_index, &all);
     }
 
     /// Links the children of a supervisor in this order.
-    fn relink(&mut self, n: NodeIx, all: &[ChildIx]) {
+    fn relink(&mut self, node_index: NodeIndex, all: &[ChildIndex]) {
         let mut last = NO_CHILD;
-        self.nodes[n].first = NO_CHILD;
-        for (&c, seq) in all.iter().zip(1..) {
-            self.child[c].prev = last;
-            self.child[c].seq = seq;
-            self.child[c].next = NO_CHILD;
+        self.nodes[node_index].first = NO_CHILD;
+        for (&child_index, seq) in all.iter().zip(1..) {
+            self.child[child_index].prev = last;
+            self.child[child_index].seq = seq;
+            self.child[child_index].next = NO_CHILD;
             match last {
-                NO_CHILD => self.nodes[n].first = c,
-                last => self.child[last].next = c,
+                NO_CHILD => self.nodes[node_index].first = child_index,
+                last => self.child[last].next = child_index,
             }
-            last = c;
+            last = child_index;
         }
-        let node = &mut self.nodes[n];
+        let node = &mut self.nodes[node_index];
         node.last = last;
         node.last_seq = all.len() as u32;
     }
 
     /// Applies a new plan to a pool. Its instances stay, and those whose key has changed restart one at a
     /// time.
-    fn apply_to_pool(&mut self, n: NodeIx, part: ApplyPart, changed: Vec<ChildIx>) {
-        let old = self.nodes[n].sup.items[0].clone();
-        self.nodes[n].sup = part.sup.clone();
+    fn apply_to_pool(&mut self, node_index: NodeIndex, part: ApplyPart, changed: Vec<ChildIndex>) {
+        let old = self.nodes[node_index].sup.items[0].clone();
+        self.nodes[node_index].sup = part.sup.clone();
         let template = part.sup.items[0].clone();
-        for c in self.list_children(n) {
-            let wanted = self.wanted_instance_key(c, &old, &template, &part.token);
-            self.update_spec(c, template.clone());
-            self.set_wanted_key(c, wanted);
+        for child_index in self.list_children(node_index) {
+            let wanted = self.wanted_instance_key(child_index, &old, &template, &part.token);
+            self.update_spec(child_index, template.clone());
+            self.set_wanted_key(child_index, wanted);
         }
         // Instances that do not serve are replaced first, all at once.
-        let (serving, others): (Vec<ChildIx>, Vec<ChildIx>) =
-            changed.into_iter().partition(|&c| self.child[c].st == ChildStatus::Up { ready: true });
-        for &c in &others {
-            self.child[c].incident = self.current_incident;
-            self.child[c].want = DesiredState::Up;
-            self.child[c].past.restarts += 1;
-            self.record_fact(c, What::ByApply { what: ByApply::Restarted });
-            self.clear_parked(c);
-            self.queue_for_start(c);
+        let (serving, others): (Vec<ChildIndex>, Vec<ChildIndex>) = changed
+            .into_iter()
+            .partition(|&child_index| self.child[child_index].state == ChildStatus::Up { ready: true });
+        for &child_index in &others {
+            self.child[child_index].incident = self.current_incident;
+            self.child[child_index].desired = DesiredState::Up;
+            self.child[child_index].history.restarts += 1;
+            self.record_fact(child_index, What::ByApply { what: ByApply::Restarted });
+            self.clear_parked(child_index);
+            self.queue_for_start(child_index);
         }
         if !others.is_empty() {
-            let stop = others.iter().copied().filter(|&c| self.child[c].st.is_live()).collect();
+            let stop = others
+                .iter()
+                .copied()
+                .filter(|&child_index| self.child[child_index].state.is_live())
+                .collect();
             let start = others.iter().rev().copied().collect();
             let token = Some(part.token.clone());
             self.begin_operation(
-                n,
+                node_index,
                 Op { stop, start, token, incident: self.current_incident, ..Op::default() },
             );
         }
-        self.begin_rolling_restart(n, serving, &others, part.token);
+        self.begin_rolling_restart(node_index, serving, &others, part.token);
     }
 
-    /// Returns the key that the pool instance `c` should run when the template changes from `old` to `new`.
+    /// Returns the key that the pool instance `child_index` should run when the template changes from `old` to `new`.
     pub(crate) fn wanted_instance_key(
         &self,
-        c: ChildIx,
+        child_index: ChildIndex,
         old: &ChildSpec,
         new: &ChildSpec,
         keys: &ApplyToken,
     ) -> Key {
-        let (runs, wanted) = (self.child[c].key, self.child[c].wanted_key);
+        let (runs, wanted) = (self.child[child_index].key, self.child[child_index].wanted_key);
         match keys.iter().find(|(from, _)| *from == wanted || *from == runs) {
             Some(&(_, to)) => to,
             None if wanted == old.key => new.key,
@@ -496,38 +546,41 @@ impl Engine {
         }
     }
 
-    pub(crate) fn is_child_of(&self, c: ChildIx, n: NodeIx) -> bool {
-        self.child[c].node == n && self.paths[self.child[c].path].child == Some(c)
+    pub(crate) fn is_child_of(&self, child_index: ChildIndex, node_index: NodeIndex) -> bool {
+        self.child[child_index].node == node_index
+            && self.paths[self.child[child_index].path].child == Some(child_index)
     }
 
     /// Gives a child a new specification. Its `key` still identifies what the running generation was started
     /// with.
-    fn update_spec(&mut self, c: ChildIx, item: Arc<ChildSpec>) {
+    fn update_spec(&mut self, child_index: ChildIndex, item: Arc<ChildSpec>) {
         let wanted = item.key;
-        self.replace_spec(c, item);
-        self.set_wanted_key(c, wanted);
+        self.replace_spec(child_index, item);
+        self.set_wanted_key(child_index, wanted);
         // If the new plan removes the readiness probe, a child that waits for it would otherwise wait
         // forever.
-        if self.child[c].st == (ChildStatus::Up { ready: false })
-            && let Some(Worker { oneshot: false, ready, .. }) = self.child[c].worker()
+        if self.child[child_index].state == (ChildStatus::Up { ready: false })
+            && let Some(Worker { oneshot: false, ready, .. }) = self.child[child_index].worker()
             && !ready.probe
         {
             let settled = self.now + ready.settle;
-            self.set_timer(c, settled, Alarm::Settled(c));
+            self.set_timer(child_index, settled, Alarm::Settled(child_index));
         }
     }
 
-    fn set_wanted_key(&mut self, c: ChildIx, key: Key) {
-        let child = &mut self.child[c];
+    fn set_wanted_key(&mut self, child_index: ChildIndex, key: Key) {
+        let child = &mut self.child[child_index];
         child.wanted_key = key;
         // A crash can start the new configuration before the apply gets to it, and that start is a trial too.
-        match child.past.trial {
+        match child.history.trial {
             Trial::AlreadyRun => {}
-            _ if child.key != key => child.past.trial = Trial::Next,
-            Trial::Next if child.st == (ChildStatus::Up { ready: true }) => child.past.trial = Trial::None,
+            _ if child.key != key => child.history.trial = Trial::Next,
+            Trial::Next if child.state == (ChildStatus::Up { ready: true }) => {
+                child.history.trial = Trial::None
+            }
             _ => {}
         }
-        self.paths.touch(self.child[c].path);
+        self.paths.touch(self.child[child_index].path);
     }
 
     /// Creates path records for newly planned children, and marks those of removed children to be freed with

@@ -4,9 +4,9 @@ use super::apply::ApplyToken;
 use crate::Engine;
 use crate::effect::ErrorKind;
 use crate::event::{Apply, Gen, Key, PathId};
-use crate::records::child::{ChildIx, ChildStatus, DesiredState, Stop};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
 use crate::records::forest;
-use crate::records::node::{NodeIx, Phase};
+use crate::records::node::{NodeIndex, Phase};
 use crate::records::plan::{ChildSpec, SupervisorSpec};
 use crate::spec::{self, Restart, Strategy, restart_groups};
 use crate::view::State;
@@ -17,11 +17,11 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(crate) struct Difference {
     /// Children that are no longer in the plan.
-    pub removed: Vec<ChildIx>,
+    pub removed: Vec<ChildIndex>,
     /// Children that must restart because their configuration has changed.
-    pub changed: Vec<ChildIx>,
+    pub changed: Vec<ChildIndex>,
     /// Pairs of a child that restarts with a changed sibling, and that sibling.
-    pub along: Vec<(ChildIx, ChildIx)>,
+    pub along: Vec<(ChildIndex, ChildIndex)>,
 }
 
 /// What an apply would do to one path.
@@ -55,21 +55,27 @@ pub enum Outlook {
 
 impl Engine {
     /// Compares the children of a running supervisor with its new plan.
-    pub(crate) fn difference(&self, n: NodeIx, new: &SupervisorSpec, keys: &ApplyToken) -> Difference {
-        let old = &self.nodes[n].sup;
+    pub(crate) fn difference(
+        &self,
+        node_index: NodeIndex,
+        new: &SupervisorSpec,
+        keys: &ApplyToken,
+    ) -> Difference {
+        let old = &self.nodes[node_index].sup;
         let mut difference = Difference::default();
         let alike = |a: &ChildSpec, b: &ChildSpec| a.supervisor().is_some() == b.supervisor().is_some();
         if old.is_pool() || new.is_pool() {
             let (a, b) = (&old.items.first(), &new.items.first());
             let same =
                 old.is_pool() && new.is_pool() && a.zip(*b).is_some_and(|(a, b)| a.id == b.id && alike(a, b));
-            for c in self.children(n) {
+            for child_index in self.children(node_index) {
                 if !same {
-                    difference.removed.push(c);
-                } else if self.wanted_instance_key(c, &old.items[0], &new.items[0], keys) != self.child[c].key
-                    && self.restarts_on_key_change(c, new.items[0].restart)
+                    difference.removed.push(child_index);
+                } else if self.wanted_instance_key(child_index, &old.items[0], &new.items[0], keys)
+                    != self.child[child_index].key
+                    && self.restarts_on_key_change(child_index, new.items[0].restart)
                 {
-                    difference.changed.push(c);
+                    difference.changed.push(child_index);
                 }
             }
             return difference;
@@ -77,44 +83,48 @@ impl Engine {
         let before: HashSet<&str> = old.items.iter().map(|item| &*item.id).collect();
         let after: HashMap<&str, (usize, &ChildSpec)> =
             new.items.iter().enumerate().map(|(i, item)| (&*item.id, (i, &**item))).collect();
-        let mut stay: Vec<(usize, ChildIx)> = Vec::new();
-        for c in self.children(n) {
-            let item = &self.child[c].item;
+        let mut stay: Vec<(usize, ChildIndex)> = Vec::new();
+        for child_index in self.children(node_index) {
+            let item = &self.child[child_index].item;
             match after.get(&*item.id) {
                 Some(&(i, planned)) if alike(item, planned) => {
-                    stay.push((i, c));
-                    if self.needs_new_start(c, planned) && self.restarts_on_key_change(c, planned.restart) {
-                        difference.changed.push(c);
+                    stay.push((i, child_index));
+                    if self.needs_new_start(child_index, planned)
+                        && self.restarts_on_key_change(child_index, planned.restart)
+                    {
+                        difference.changed.push(child_index);
                     }
                 }
-                None if !before.contains(&*item.id) => stay.push((usize::MAX, c)),
-                _ => difference.removed.push(c),
+                None if !before.contains(&*item.id) => stay.push((usize::MAX, child_index)),
+                _ => difference.removed.push(child_index),
             }
         }
         stay.sort_by_key(|&(i, _)| i);
-        let places: HashMap<ChildIx, usize> = stay.iter().enumerate().map(|(at, &(_, c))| (c, at)).collect();
-        difference.changed.sort_by_key(|c| places.get(c));
+        let places: HashMap<ChildIndex, usize> =
+            stay.iter().enumerate().map(|(at, &(_, child_index))| (child_index, at)).collect();
+        difference.changed.sort_by_key(|child_index| places.get(child_index));
         difference.along = self.restarted_siblings(new, &after, &stay, &difference.changed);
         difference
     }
 
-    /// Returns whether `c` differs from `planned` in a way that cannot be changed in place.
-    pub(crate) fn needs_new_start(&self, c: ChildIx, planned: &ChildSpec) -> bool {
-        let (Some(old), Some(new)) = (self.child[c].worker(), planned.worker()) else {
-            return self.is_unparked_by(c, planned);
+    /// Returns whether `child_index` differs from `planned` in a way that cannot be changed in place.
+    pub(crate) fn needs_new_start(&self, child_index: ChildIndex, planned: &ChildSpec) -> bool {
+        let (Some(old), Some(new)) = (self.child[child_index].worker(), planned.worker()) else {
+            return self.is_unparked_by(child_index, planned);
         };
-        let unready = matches!(self.child[c].st, ChildStatus::Starting | ChildStatus::Up { ready: false });
+        let unready =
+            matches!(self.child[child_index].state, ChildStatus::Starting | ChildStatus::Up { ready: false });
         if old.job || new.job {
             // A changed job is neither interrupted nor run. Its next run uses the new plan.
             return old.job != new.job;
         }
-        self.child[c].key != planned.key
+        self.child[child_index].key != planned.key
             || old.oneshot != new.oneshot
             || unready && old.ready.probe != new.ready.probe
     }
 
-    /// Returns whether `c` is a parked supervisor and the new plan changes what runs below it.
-    pub(crate) fn is_unparked_by(&self, c: ChildIx, planned: &ChildSpec) -> bool {
+    /// Returns whether `child_index` is a parked supervisor and the new plan changes what runs below it.
+    pub(crate) fn is_unparked_by(&self, child_index: ChildIndex, planned: &ChildSpec) -> bool {
         fn differs(old: &ChildSpec, new: &ChildSpec) -> bool {
             match (old.supervisor(), new.supervisor()) {
                 (None, None) => old.key != new.key,
@@ -125,13 +135,14 @@ impl Engine {
                 _ => true,
             }
         }
-        self.child[c].st == ChildStatus::Parked && differs(&self.child[c].item, planned)
+        self.child[child_index].state == ChildStatus::Parked
+            && differs(&self.child[child_index].item, planned)
     }
 
     /// Returns whether a planned child that its supervisor has dropped stays away. A changed one-shot runs again, and so does a
     /// changed child that had failed.
-    pub(crate) fn stays_dropped(&self, n: NodeIx, old: &ChildSpec, new: &ChildSpec) -> bool {
-        let row = || self.paths.below(self.nodes[n].path, &new.id).and_then(|place| self.row(place));
+    pub(crate) fn stays_dropped(&self, node_index: NodeIndex, old: &ChildSpec, new: &ChildSpec) -> bool {
+        let row = || self.paths.below(self.nodes[node_index].path, &new.id).and_then(|place| self.row(place));
         let has_failed = || row().is_some_and(|row| row.state == State::Parked);
         match (old.worker(), new.worker()) {
             (None, None) => true,
@@ -141,21 +152,21 @@ impl Engine {
     }
 
     /// Returns whether a changed key restarts the child now, rather than taking effect at its next start.
-    pub(crate) fn restarts_on_key_change(&self, c: ChildIx, restart: Restart) -> bool {
-        let child = &self.child[c];
-        let runs = match child.st {
+    pub(crate) fn restarts_on_key_change(&self, child_index: ChildIndex, restart: Restart) -> bool {
+        let child = &self.child[child_index];
+        let runs = match child.state {
             ChildStatus::Up { .. }
             | ChildStatus::Starting
             | ChildStatus::Ended { .. }
             | ChildStatus::Pending { .. }
             | ChildStatus::Done => true,
             ChildStatus::Stopping { why: Stop::Declined, .. } => false,
-            ChildStatus::Stopping { .. } => child.want == DesiredState::Up,
+            ChildStatus::Stopping { .. } => child.desired == DesiredState::Up,
             ChildStatus::Down | ChildStatus::Waiting | ChildStatus::Parked => false,
         };
         // The new plan may be the fix for what parked it.
-        let has_failed = child.st == ChildStatus::Parked;
-        (has_failed || runs && restart != Restart::Temporary) && !self.is_held(c)
+        let has_failed = child.state == ChildStatus::Parked;
+        (has_failed || runs && restart != Restart::Temporary) && !self.is_held(child_index)
     }
 
     /// Returns the siblings that are in the restart groups of the changed children under the new plan, each
@@ -164,36 +175,37 @@ impl Engine {
         &self,
         new: &SupervisorSpec,
         planned: &HashMap<&str, (usize, &ChildSpec)>,
-        stay: &[(usize, ChildIx)],
-        changed: &[ChildIx],
-    ) -> Vec<(ChildIx, ChildIx)> {
-        let mut seen: HashSet<ChildIx> = changed.iter().copied().collect();
+        stay: &[(usize, ChildIndex)],
+        changed: &[ChildIndex],
+    ) -> Vec<(ChildIndex, ChildIndex)> {
+        let mut seen: HashSet<ChildIndex> = changed.iter().copied().collect();
         let mut along = Vec::new();
         if changed.is_empty() || new.strategy == Strategy::OneForOne {
             return along;
         }
-        let takes_part = |x: ChildIx| !self.is_held(x) && self.child[x].st != ChildStatus::Parked;
-        let id_of = |c: ChildIx| &*self.child[c].item.id;
-        let after = |x: ChildIx| {
-            let own = &self.child[x].item.after;
-            planned.get(id_of(x)).map_or(own, |(_, item)| &item.after)
+        let takes_part =
+            |other: ChildIndex| !self.is_held(other) && self.child[other].state != ChildStatus::Parked;
+        let id_of = |child_index: ChildIndex| &*self.child[child_index].item.id;
+        let after = |other: ChildIndex| {
+            let own = &self.child[other].item.after;
+            planned.get(id_of(other)).map_or(own, |(_, item)| &item.after)
         };
         let places: HashMap<&str, usize> =
-            stay.iter().enumerate().map(|(at, &(_, x))| (id_of(x), at)).collect();
-        let edges = |&(_, x): &(usize, ChildIx)| {
-            after(x).iter().filter_map(|id| places.get(&**id).copied()).collect::<Vec<usize>>()
+            stay.iter().enumerate().map(|(at, &(_, other))| (id_of(other), at)).collect();
+        let edges = |&(_, other): &(usize, ChildIndex)| {
+            after(other).iter().filter_map(|id| places.get(&**id).copied()).collect::<Vec<usize>>()
         };
         let edges: Vec<Vec<usize>> = stay.iter().map(edges).collect();
         let group = restart_groups(new.strategy, new.order, &edges);
         let mut known = vec![false; stay.len()];
-        for &c in changed {
+        for &child_index in changed {
             // If a child is already in a restart group, its own group adds no further members.
-            let Some(&at) = places.get(id_of(c)).filter(|&&at| !known[at]) else { continue };
+            let Some(&at) = places.get(id_of(child_index)).filter(|&&at| !known[at]) else { continue };
             for at in group(at) {
                 known[at] = true;
-                let x = stay[at].1;
-                if takes_part(x) && seen.insert(x) {
-                    along.push((x, c));
+                let other = stay[at].1;
+                if takes_part(other) && seen.insert(other) {
+                    along.push((other, child_index));
                 }
             }
         }
@@ -240,14 +252,14 @@ impl Engine {
 
     fn preview_child(
         &self,
-        c: ChildIx,
+        child_index: ChildIndex,
         item: &ChildSpec,
         what: &Outlook,
         keys: &ApplyToken,
         prospects: &mut Vec<Prospect>,
     ) {
-        let child = &self.child[c];
-        let generation = if child.st.is_live() { child.generation } else { Gen(0) };
+        let child = &self.child[child_index];
+        let generation = if child.state.is_live() { child.generation } else { Gen(0) };
         let key = child.worker().map(|_| child.key);
         prospects.push(Prospect {
             path: self.paths.spell(child.path),
@@ -257,16 +269,22 @@ impl Engine {
             in_turn: false,
         });
         let Some(new) = item.supervisor() else { return };
-        match child.sub.filter(|&n| self.nodes[n].phase != Phase::Opening) {
-            Some(n) if *what == Outlook::Stays && !self.nodes[n].is_ending() => {
-                self.preview_supervisor(n, new, keys, prospects)
+        match child.sub.filter(|&node_index| self.nodes[node_index].phase != Phase::Opening) {
+            Some(node_index) if *what == Outlook::Stays && !self.nodes[node_index].is_ending() => {
+                self.preview_supervisor(node_index, new, keys, prospects)
             }
-            Some(n) if *what == Outlook::Stops => {
-                for c in self.children(n) {
-                    self.preview_child(c, &self.child[c].item.clone(), what, keys, prospects);
+            Some(node_index) if *what == Outlook::Stops => {
+                for child_index in self.children(node_index) {
+                    self.preview_child(
+                        child_index,
+                        &self.child[child_index].item.clone(),
+                        what,
+                        keys,
+                        prospects,
+                    );
                 }
             }
-            Some(n) => self.preview_restarted_children(n, child.path, new, what, prospects),
+            Some(node_index) => self.preview_restarted_children(node_index, child.path, new, what, prospects),
             None if matches!(what, Outlook::Restarts(_) | Outlook::Starts) => {
                 self.preview_new_children(child.path, new, prospects)
             }
@@ -276,80 +294,89 @@ impl Engine {
 
     fn preview_supervisor(
         &self,
-        n: NodeIx,
+        node_index: NodeIndex,
         new: &SupervisorSpec,
         keys: &ApplyToken,
         prospects: &mut Vec<Prospect>,
     ) {
-        let Difference { removed, changed, along } = self.difference(n, new, keys);
-        let rolled = self.children_to_roll(n, new, &changed);
-        let removed: HashSet<ChildIx> = removed.into_iter().collect();
-        let changed: HashSet<ChildIx> = changed.into_iter().collect();
-        let along: HashMap<ChildIx, ChildIx> = along.into_iter().collect();
-        let above = self.nodes[n].path;
+        let Difference { removed, changed, along } = self.difference(node_index, new, keys);
+        let rolled = self.children_to_roll(node_index, new, &changed);
+        let removed: HashSet<ChildIndex> = removed.into_iter().collect();
+        let changed: HashSet<ChildIndex> = changed.into_iter().collect();
+        let along: HashMap<ChildIndex, ChildIndex> = along.into_iter().collect();
+        let above = self.nodes[node_index].path;
         let planned: HashMap<&str, &ChildSpec> = new.items.iter().map(|item| (&*item.id, &**item)).collect();
-        let released: HashSet<ChildIx> = new
+        let released: HashSet<ChildIndex> = new
             .items
             .iter()
-            .filter_map(|item| self.child_by_id(n, &item.id).filter(|&c| self.gains_autostart(c, item)))
+            .filter_map(|item| {
+                self.child_by_id(node_index, &item.id)
+                    .filter(|&child_index| self.gains_autostart(child_index, item))
+            })
             .collect();
-        let outlook_of = |c: ChildIx| {
-            let own = &*self.child[c].item;
+        let outlook_of = |child_index: ChildIndex| {
+            let own = &*self.child[child_index].item;
             let item = planned.get(&*own.id).copied().unwrap_or(own);
             // A temporary child that is stopped with its group comes back only if it has changed.
             let is_dropped =
                 item.restart == Restart::Temporary && (item.worker().is_none() || item.key == own.key);
-            let runs = !matches!(self.child[c].st, ChildStatus::Down);
-            let with = along.get(&c).map(|&with| self.paths.spell(self.child[with].path));
+            let runs = !matches!(self.child[child_index].state, ChildStatus::Down);
+            let with = along.get(&child_index).map(|&with| self.paths.spell(self.child[with].path));
             match with {
-                _ if removed.contains(&c) => Outlook::Stops,
-                _ if changed.contains(&c) => Outlook::Restarts(None),
+                _ if removed.contains(&child_index) => Outlook::Stops,
+                _ if changed.contains(&child_index) => Outlook::Restarts(None),
                 Some(_) if is_dropped => Outlook::Stops,
                 Some(with) if runs => Outlook::Restarts(Some(with)),
                 Some(_) => Outlook::Starts,
-                None if released.contains(&c) => Outlook::Starts,
+                None if released.contains(&child_index) => Outlook::Starts,
                 None => Outlook::Stays,
             }
         };
-        let was = &self.nodes[n].sup;
+        let was = &self.nodes[node_index].sup;
         let mut listed = HashSet::new();
         for item in new.items.iter().filter(|_| !new.is_pool()) {
-            match self.child_by_id(n, &item.id) {
-                Some(c) if removed.contains(&c) => {
-                    listed.insert(c);
-                    self.preview_kind_change(c, item, prospects);
+            match self.child_by_id(node_index, &item.id) {
+                Some(child_index) if removed.contains(&child_index) => {
+                    listed.insert(child_index);
+                    self.preview_kind_change(child_index, item, prospects);
                 }
-                Some(c) => {
-                    listed.insert(c);
+                Some(child_index) => {
+                    listed.insert(child_index);
                     let at = prospects.len();
-                    self.preview_child(c, item, &outlook_of(c), keys, prospects);
-                    prospects[at].in_turn = rolled.contains(&c);
+                    self.preview_child(child_index, item, &outlook_of(child_index), keys, prospects);
+                    prospects[at].in_turn = rolled.contains(&child_index);
                 }
                 None => {
                     let stays_away =
-                        |old: &Arc<ChildSpec>| old.id == item.id && self.stays_dropped(n, old, item);
+                        |old: &Arc<ChildSpec>| old.id == item.id && self.stays_dropped(node_index, old, item);
                     if was.is_pool() || !was.items.iter().any(stays_away) {
                         self.preview_new_child(&self.paths.spell(above), item, prospects);
                     }
                 }
             }
         }
-        for c in self.children(n).filter(|c| !listed.contains(c)) {
-            self.preview_child(c, &self.child[c].item.clone(), &outlook_of(c), keys, prospects);
+        for child_index in self.children(node_index).filter(|child_index| !listed.contains(child_index)) {
+            self.preview_child(
+                child_index,
+                &self.child[child_index].item.clone(),
+                &outlook_of(child_index),
+                keys,
+                prospects,
+            );
         }
     }
 
     /// Previews a worker that becomes a supervisor, or the reverse.
-    fn preview_kind_change(&self, c: ChildIx, new: &ChildSpec, prospects: &mut Vec<Prospect>) {
+    fn preview_kind_change(&self, child_index: ChildIndex, new: &ChildSpec, prospects: &mut Vec<Prospect>) {
         let first = prospects.len();
         self.preview_child(
-            c,
-            &self.child[c].item.clone(),
+            child_index,
+            &self.child[child_index].item.clone(),
             &Outlook::Stops,
             &ApplyToken::default(),
             prospects,
         );
-        if self.is_held(c) {
+        if self.is_held(child_index) {
             return;
         }
         if prospects[first].generation != Gen(0) {
@@ -358,14 +385,14 @@ impl Engine {
             prospects[first].what = Outlook::Starts;
         }
         if let Some(sup) = new.supervisor() {
-            self.preview_new_children(self.child[c].path, sup, prospects);
+            self.preview_new_children(self.child[child_index].path, sup, prospects);
         }
     }
 
     /// Previews the children of a supervisor that restarts. The planned children come back, and no others.
     pub(crate) fn preview_restarted_children(
         &self,
-        n: NodeIx,
+        node_index: NodeIndex,
         above: PathId,
         new: &SupervisorSpec,
         why: &Outlook,
@@ -374,20 +401,21 @@ impl Engine {
         let items: HashMap<&str, &Arc<ChildSpec>> =
             new.items.iter().filter(|_| !new.is_pool()).map(|item| (&*item.id, item)).collect();
         let mut there = HashSet::new();
-        for c in self.children(n) {
-            let id = &*self.child[c].item.id;
+        for child_index in self.children(node_index) {
+            let id = &*self.child[child_index].item.id;
             let planned = items.get(id).copied();
-            let stays_down = self.is_held(c) || self.child[c].st == ChildStatus::Parked;
+            let stays_down =
+                self.is_held(child_index) || self.child[child_index].state == ChildStatus::Parked;
             there.insert(id);
             let what = match planned {
                 None => Outlook::Stops,
-                Some(_) if stays_down && !self.child[c].st.is_live() => Outlook::Stays,
+                Some(_) if stays_down && !self.child[child_index].state.is_live() => Outlook::Stays,
                 Some(_) if stays_down => Outlook::Stops,
-                Some(_) if self.child[c].st.is_live() => why.clone(),
+                Some(_) if self.child[child_index].state.is_live() => why.clone(),
                 Some(_) => Outlook::Starts,
             };
-            let item = planned.unwrap_or(&self.child[c].item).clone();
-            self.preview_child(c, &item, &what, &ApplyToken::default(), prospects);
+            let item = planned.unwrap_or(&self.child[child_index].item).clone();
+            self.preview_child(child_index, &item, &what, &ApplyToken::default(), prospects);
         }
         for item in new.items.iter().filter(|item| !new.is_pool() && !there.contains(&*item.id)) {
             self.preview_new_child(&self.paths.spell(above), item, prospects);

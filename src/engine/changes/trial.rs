@@ -10,7 +10,7 @@
 
 use crate::Engine;
 use crate::event::PathId;
-use crate::records::child::{Child, ChildIx, ChildStatus};
+use crate::records::child::{Child, ChildIndex, ChildStatus};
 use crate::time::Time;
 use std::time::Duration;
 
@@ -40,12 +40,12 @@ pub enum Trial {
 impl Child {
     /// Returns its trial, taking into account how long the current process has been ready.
     pub(crate) fn trial_at(&self, now: Time) -> Trial {
-        let trial = self.past.trial;
+        let trial = self.history.trial;
         if !matches!(trial, Trial::Starting | Trial::Probation) {
             return trial;
         }
-        let ready_for = now.since(self.past.since);
-        match self.st {
+        let ready_for = now.since(self.history.since);
+        match self.state {
             ChildStatus::Done => Trial::None,
             ChildStatus::Up { ready: true } if ready_for >= PROBATION => Trial::None,
             ChildStatus::Up { ready: true } if ready_for >= MIN_UPTIME => Trial::Probation,
@@ -59,26 +59,30 @@ impl Engine {
     #[doc(hidden)]
     pub fn trial(&self, id: PathId) -> Trial {
         match self.paths[id].child {
-            Some(c) => self.child[c].past.trial,
-            None => self.paths[id].past().trial,
+            Some(child_index) => self.child[child_index].history.trial,
+            None => self.paths[id].history().trial,
         }
     }
 
     /// Returns whether a path is parked because it failed its trial.
     #[doc(hidden)]
     pub fn has_failed_trial(&self, id: PathId) -> bool {
-        self.paths[id].child.is_some_and(|c| self.child[c].st == ChildStatus::Parked && self.is_on_trial(c))
+        self.paths[id].child.is_some_and(|child_index| {
+            self.child[child_index].state == ChildStatus::Parked && self.is_on_trial(child_index)
+        })
     }
 
     /// Returns whether an apply has started a path, or is about to, and the path has not come up yet or has failed its trial.
     #[doc(hidden)]
     pub fn is_unfinished(&self, id: PathId) -> bool {
-        let Some(c) = self.paths[id].child.filter(|&c| !self.is_held(c)) else { return false };
-        let trial = self.child[c].trial_at(self.now);
-        match self.child[c].st {
+        let Some(child_index) = self.paths[id].child.filter(|&child_index| !self.is_held(child_index)) else {
+            return false;
+        };
+        let trial = self.child[child_index].trial_at(self.now);
+        match self.child[child_index].state {
             ChildStatus::Waiting => matches!(trial, Trial::Next | Trial::Starting),
             ChildStatus::Starting | ChildStatus::Up { .. } => trial == Trial::Starting,
-            ChildStatus::Parked => self.is_on_trial(c),
+            ChildStatus::Parked => self.is_on_trial(child_index),
             _ => false,
         }
     }
@@ -101,11 +105,11 @@ impl Engine {
 
     pub(crate) fn set_trial(&mut self, id: PathId, trial: Trial) {
         match self.paths[id].child {
-            Some(c) => self.child[c].past.trial = trial,
+            Some(child_index) => self.child[child_index].history.trial = trial,
             None => {
-                let mut past = self.paths[id].past();
-                past.trial = trial;
-                self.paths[id].remember(past);
+                let mut history = self.paths[id].history();
+                history.trial = trial;
+                self.paths[id].remember(history);
             }
         }
         self.paths.touch(id);
@@ -122,31 +126,33 @@ impl Engine {
     }
 
     /// Advances the trial of a child that is about to start. Returns whether the start is to be skipped.
-    pub(crate) fn begin_trial(&mut self, c: ChildIx) -> bool {
-        let child = &mut self.child[c];
-        let skip = child.past.trial == Trial::AlreadyRun && child.worker().is_some_and(|w| w.oneshot);
-        child.past.trial = match child.past.trial {
+    pub(crate) fn begin_trial(&mut self, child_index: ChildIndex) -> bool {
+        let child = &mut self.child[child_index];
+        let skip =
+            child.history.trial == Trial::AlreadyRun && child.worker().is_some_and(|worker| worker.oneshot);
+        child.history.trial = match child.history.trial {
             _ if skip || child.is_supervisor() => Trial::None,
             // The failure of a service on another host says nothing about the release that was applied here.
-            Trial::Next if child.worker().is_some_and(|w| w.is_external()) => Trial::None,
+            Trial::Next if child.worker().is_some_and(|worker| worker.is_external()) => Trial::None,
             Trial::Next | Trial::AlreadyRun => Trial::Starting,
             trial => trial,
         };
         skip
     }
 
-    pub(crate) fn is_on_trial(&self, c: ChildIx) -> bool {
-        matches!(self.child[c].trial_at(self.now), Trial::Starting | Trial::Probation)
+    pub(crate) fn is_on_trial(&self, child_index: ChildIndex) -> bool {
+        matches!(self.child[child_index].trial_at(self.now), Trial::Starting | Trial::Probation)
     }
 
     /// Returns whether a child has not come up since an apply started it.
-    pub(crate) fn is_unproven(&self, c: ChildIx) -> bool {
-        self.child[c].past.trial == Trial::Starting
+    pub(crate) fn is_unproven(&self, child_index: ChildIndex) -> bool {
+        self.child[child_index].history.trial == Trial::Starting
     }
 
     /// Parks a child that failed its trial. It is retried only if its own `limit` has a `retry_after`.
-    pub(crate) fn fail_trial(&mut self, c: ChildIx) {
-        let retry_after = self.child[c].worker().and_then(|w| w.limit.as_ref()?.retry_after);
-        self.park(c, retry_after.map(|after| self.now + after));
+    pub(crate) fn fail_trial(&mut self, child_index: ChildIndex) {
+        let retry_after =
+            self.child[child_index].worker().and_then(|worker| worker.limit.as_ref()?.retry_after);
+        self.park(child_index, retry_after.map(|after| self.now + after));
     }
 }

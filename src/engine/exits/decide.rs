@@ -15,8 +15,8 @@ use super::restart::{self, Verdict};
 use crate::effect::ErrorKind;
 use crate::event::{Exit, FailedStart, PathId};
 use crate::fact::What;
-use crate::records::child::{ChildIx, ChildStatus, DesiredState, SpecSummary, Stop};
-use crate::records::node::{FOREST_NODE, Msg, NodeIx, WaitKind};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState, SpecSummary, Stop};
+use crate::records::node::{FOREST_NODE, Msg, NodeIndex, WaitKind};
 use crate::records::timers::Alarm;
 use crate::spec::{AutoShutdown, Exhausted, Limit, Restart, Strategy};
 use crate::time::Time;
@@ -25,130 +25,140 @@ use std::time::Duration;
 
 impl Engine {
     /// Handles the message that a child exited without being asked to.
-    pub(crate) fn handle_unrequested_exit(&mut self, n: NodeIx, c: ChildIx) {
-        let ChildStatus::Ended { reason, early } = self.child[c].st else { return };
-        if self.child[c].traits.job {
-            return self.finish_job_run(c, reason, Reply::Ok);
+    pub(crate) fn handle_unrequested_exit(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        let ChildStatus::Ended { reason, early } = self.child[child_index].state else { return };
+        if self.child[child_index].summary.job {
+            return self.finish_job_run(child_index, reason, Reply::Ok);
         }
-        let exit = self.child[c].past.exit.unwrap_or(Exit::Unknown);
-        if n == FOREST_NODE && !early {
-            self.set_state(c, ChildStatus::Down);
-            self.report_tree_ended(c);
+        let exit = self.child[child_index].history.exit.unwrap_or(Exit::Unknown);
+        if node_index == FOREST_NODE && !early {
+            self.set_state(child_index, ChildStatus::Down);
+            self.report_tree_ended(child_index);
             return;
         }
-        let SpecSummary { restart, plain, .. } = self.child[c].traits;
-        let ends = if plain { None } else { self.child[c].worker().map(|w| &w.ends) };
+        let SpecSummary { restart, plain, .. } = self.child[child_index].summary;
+        let ends = if plain { None } else { self.child[child_index].worker().map(|worker| &worker.ends) };
         let verdict = restart::verdict(restart, reason, exit, ends);
-        if self.is_held(c) {
-            self.handle_exit_while_held(c, early || verdict == Verdict::Restart);
+        if self.is_held(child_index) {
+            self.handle_exit_while_held(child_index, early || verdict == Verdict::Restart);
             return;
         }
         if early {
-            let why =
-                if self.child[c].is_supervisor() { FailedStart::Child } else { FailedStart::Ended(exit) };
-            self.fail_start(c, why);
+            let why = if self.child[child_index].is_supervisor() {
+                FailedStart::Child
+            } else {
+                FailedStart::Ended(exit)
+            };
+            self.fail_start(child_index, why);
             return;
         }
         if restart == Restart::Permanent || !reason.is_normal() {
-            self.record_fact(c, What::ReportChildTerminated { reason });
+            self.record_fact(child_index, What::ReportChildTerminated { reason });
         }
         match verdict {
-            Verdict::Restart if self.is_unproven(c) => self.fail_trial(c),
-            Verdict::LeaveDown if self.is_unproven(c) && !reason.is_normal() => self.fail_trial(c),
-            Verdict::Restart => self.count_and_restart(n, c),
-            Verdict::Park => self.park(c, None),
-            Verdict::LeaveDown => self.leave_down(n, c),
+            Verdict::Restart if self.is_unproven(child_index) => self.fail_trial(child_index),
+            Verdict::LeaveDown if self.is_unproven(child_index) && !reason.is_normal() => {
+                self.fail_trial(child_index)
+            }
+            Verdict::Restart => self.count_and_restart(node_index, child_index),
+            Verdict::Park => self.park(child_index, None),
+            Verdict::LeaveDown => self.leave_down(node_index, child_index),
         }
     }
 
     /// Handles the exit of a held child, which is neither counted nor restarted. A later release starts it if
     /// `would_restart` is set.
-    fn handle_exit_while_held(&mut self, c: ChildIx, would_restart: bool) {
-        self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::Held));
-        if self.is_dropped_when_down(c) && !would_restart {
-            self.drop_child(c);
+    fn handle_exit_while_held(&mut self, child_index: ChildIndex, would_restart: bool) {
+        self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::Held));
+        if self.is_dropped_when_down(child_index) && !would_restart {
+            self.drop_child(child_index);
         } else {
-            self.child[c].want = if would_restart { DesiredState::Up } else { DesiredState::Down };
-            self.set_state(c, ChildStatus::Down);
+            self.child[child_index].desired =
+                if would_restart { DesiredState::Up } else { DesiredState::Down };
+            self.set_state(child_index, ChildStatus::Down);
         }
     }
 
-    fn leave_down(&mut self, n: NodeIx, c: ChildIx) {
-        self.child[c].want = DesiredState::Down;
-        self.set_state(c, ChildStatus::Down);
-        let shuts_down = self.triggers_auto_shutdown(n, c);
+    fn leave_down(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        self.child[child_index].desired = DesiredState::Down;
+        self.set_state(child_index, ChildStatus::Down);
+        let shuts_down = self.triggers_auto_shutdown(node_index, child_index);
         if shuts_down {
-            self.record_fact(c, What::AutoShutdown);
+            self.record_fact(child_index, What::AutoShutdown);
         }
-        let (path, gave_up) = (self.child[c].path, self.child[c].gave_up().is_some());
-        let tree_ends = self.handle_final_exit(c);
+        let (path, gave_up) = (self.child[child_index].path, self.child[child_index].gave_up().is_some());
+        let tree_ends = self.handle_final_exit(child_index);
         if gave_up {
             self.set_drop_reason(path, Reason::Crash);
         }
         if !tree_ends && shuts_down {
-            self.stop_supervisor(n, Reason::Shutdown);
+            self.stop_supervisor(node_index, Reason::Shutdown);
         }
     }
 
-    fn triggers_auto_shutdown(&self, n: NodeIx, c: ChildIx) -> bool {
-        self.child[c].traits.significant
-            && match self.nodes[n].sup.auto_shutdown {
+    fn triggers_auto_shutdown(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+        self.child[child_index].summary.significant
+            && match self.nodes[node_index].sup.auto_shutdown {
                 AutoShutdown::Never => false,
                 AutoShutdown::AnySignificant => true,
-                AutoShutdown::AllSignificant => self.nodes[n].live_significant == 0,
+                AutoShutdown::AllSignificant => self.nodes[node_index].live_significant == 0,
             }
     }
 
     /// Handles a failed health check like an abnormal exit, except that the child still has to be stopped.
-    pub(crate) fn handle_unhealthy(&mut self, n: NodeIx, c: ChildIx) {
-        if self.is_held(c) || n == FOREST_NODE {
+    pub(crate) fn handle_unhealthy(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        if self.is_held(child_index) || node_index == FOREST_NODE {
             return;
         }
-        self.child[c].extensions().sick = self.child[c].generation;
-        self.mark_dirty(c);
-        self.record_fact(c, What::ReportChildTerminated { reason: Reason::Sick });
-        if self.child[c].is_temporary() {
-            self.child[c].want = DesiredState::Down;
-            self.bring_down(c);
+        self.child[child_index].extensions().sick = self.child[child_index].generation;
+        self.mark_dirty(child_index);
+        self.record_fact(child_index, What::ReportChildTerminated { reason: Reason::Sick });
+        if self.child[child_index].is_temporary() {
+            self.child[child_index].desired = DesiredState::Down;
+            self.bring_down(child_index);
         } else {
-            self.count_and_restart(n, c);
+            self.count_and_restart(node_index, child_index);
         }
     }
 
     /// Handles the retry message that follows a failed restart.
-    pub(crate) fn retry_failed_start(&mut self, n: NodeIx, c: ChildIx) {
-        if self.is_held(c) {
-            self.set_state(c, ChildStatus::Down);
+    pub(crate) fn retry_failed_start(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        if self.is_held(child_index) {
+            self.set_state(child_index, ChildStatus::Down);
         } else {
-            self.count_and_restart(n, c);
+            self.count_and_restart(node_index, child_index);
         }
     }
 
     /// Starts a child whose backoff or parking time has elapsed. The restart is not counted again.
-    pub(crate) fn handle_delay_elapsed(&mut self, n: NodeIx, c: ChildIx) {
-        match self.child[c].st {
-            ChildStatus::Pending { until: Some(_) } if self.is_held(c) => {
-                self.set_state(c, ChildStatus::Down)
+    pub(crate) fn handle_delay_elapsed(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        match self.child[child_index].state {
+            ChildStatus::Pending { until: Some(_) } if self.is_held(child_index) => {
+                self.set_state(child_index, ChildStatus::Down)
             }
-            ChildStatus::Pending { until: Some(_) } => self.restart_group(n, c, false),
-            ChildStatus::Parked if !self.is_held(c) => self.unpark(c),
+            ChildStatus::Pending { until: Some(_) } => self.restart_group(node_index, child_index, false),
+            ChildStatus::Parked if !self.is_held(child_index) => self.unpark(child_index),
             _ => {}
         }
     }
 
-    /// Counts a restart of `c`, and either restarts its group or handles the exceeded limit.
-    fn count_and_restart(&mut self, n: NodeIx, c: ChildIx) {
-        let plain = self.child[c].traits.plain;
-        let own = if plain { None } else { self.child[c].worker().and_then(|w| w.limit.clone()) };
-        let is_external = own.is_some() && self.is_external(c);
-        let after_long_run = self.follows_long_run(c);
-        let node = &mut self.nodes[n];
+    /// Counts a restart of `child_index`, and either restarts its group or handles the exceeded limit.
+    fn count_and_restart(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        let plain = self.child[child_index].summary.plain;
+        let own = if plain {
+            None
+        } else {
+            self.child[child_index].worker().and_then(|worker| worker.limit.clone())
+        };
+        let is_external = own.is_some() && self.is_external(child_index);
+        let after_long_run = self.follows_long_run(child_index);
+        let node = &mut self.nodes[node_index];
         let (count, intensity, period) = match &own {
             // The period of 0 distinguishes this restart from others that are not counted.
             Some(limit) if after_long_run => (0, limit.intensity, 0),
             _ if is_external => (0, node.sup.intensity, node.sup.period),
             Some(limit) => {
-                let window = &mut self.child[c].extensions().window;
+                let window = &mut self.child[child_index].extensions().window;
                 (window.add(self.now, limit.period), limit.intensity, limit.period)
             }
             None => {
@@ -157,99 +167,101 @@ impl Engine {
             }
         };
         if count > intensity {
-            self.handle_limit_exceeded(n, c, own);
+            self.handle_limit_exceeded(node_index, child_index, own);
             return;
         }
         // With a minimum uptime of zero, only the backoff keeps a crash loop from using a whole CPU.
-        let delay = if after_long_run && self.min_uptime(c) != Some(Duration::ZERO) {
-            self.child[c].past.tries = 0;
+        let delay = if after_long_run && self.min_uptime(child_index) != Some(Duration::ZERO) {
+            self.child[child_index].history.tries = 0;
             Duration::ZERO
         } else {
-            self.next_backoff_delay(c)
+            self.next_backoff_delay(child_index)
         };
         let (alone, many);
-        let group: &[ChildIx] = if self.is_restarted_alone(n) {
-            alone = [c];
+        let group: &[ChildIndex] = if self.is_restarted_alone(node_index) {
+            alone = [child_index];
             &alone
         } else {
-            many = self.restart_group_of(n, c);
+            many = self.restart_group_of(node_index, child_index);
             &many
         };
         let others = group.len() as u32 - 1;
-        let strategy = self.nodes[n].sup.strategy;
-        self.child[c].incident = self.current_incident;
+        let strategy = self.nodes[node_index].sup.strategy;
+        self.child[child_index].incident = self.current_incident;
         self.record_fact(
-            c,
+            child_index,
             What::Restart { strategy, others, count, intensity, period, own_limit: own.is_some() },
         );
-        self.restart_with_delay(n, c, group, delay);
+        self.restart_with_delay(node_index, child_index, group, delay);
     }
 
-    /// Returns whether `c` stands for a service that runs elsewhere. See [`crate::spec::Worker::external`].
-    pub(crate) fn is_external(&self, c: ChildIx) -> bool {
-        self.child[c].worker().is_some_and(|worker| worker.is_external())
+    /// Returns whether `child_index` stands for a service that runs elsewhere. See [`crate::spec::Worker::external`].
+    pub(crate) fn is_external(&self, child_index: ChildIndex) -> bool {
+        self.child[child_index].worker().is_some_and(|worker| worker.is_external())
     }
 
-    fn handle_limit_exceeded(&mut self, n: NodeIx, c: ChildIx, own: Option<Limit>) {
-        if self.is_on_trial(c) {
+    fn handle_limit_exceeded(&mut self, node_index: NodeIndex, child_index: ChildIndex, own: Option<Limit>) {
+        if self.is_on_trial(child_index) {
             // It is reported like a limit of the child's own, because only the child is parked.
-            self.record_fact(c, What::LimitExceeded { then: Exhausted::Park, own_limit: true });
+            self.record_fact(child_index, What::LimitExceeded { then: Exhausted::Park, own_limit: true });
             if own.is_none() {
                 // Otherwise the next crash of any sibling would end the supervisor because of this release.
-                self.nodes[n].window.clear();
+                self.nodes[node_index].window.clear();
             }
-            self.fail_trial(c);
+            self.fail_trial(child_index);
             return;
         }
-        let then = own.as_ref().map_or(self.nodes[n].sup.exhausted, |limit| limit.exhausted);
-        self.record_fact(c, What::LimitExceeded { then, own_limit: own.is_some() });
+        let then = own.as_ref().map_or(self.nodes[node_index].sup.exhausted, |limit| limit.exhausted);
+        self.record_fact(child_index, What::LimitExceeded { then, own_limit: own.is_some() });
         match own {
             Some(Limit { exhausted: Exhausted::Park, retry_after, .. }) => {
                 let until = retry_after.map(|after| self.now + after);
-                self.park(c, until);
+                self.park(child_index, until);
             }
-            _ => self.give_up(n, c),
+            _ => self.give_up(node_index, child_index),
         }
     }
 
     /// Gives up as OTP does: the restart that exceeded the limit is skipped, the remaining children stop, and
     /// the supervisor exits.
-    fn give_up(&mut self, n: NodeIx, c: ChildIx) {
-        if !self.child[c].st.is_live() || matches!(self.child[c].st, ChildStatus::Ended { .. }) {
-            self.set_state(c, ChildStatus::Down);
+    fn give_up(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        if !self.child[child_index].state.is_live()
+            || matches!(self.child[child_index].state, ChildStatus::Ended { .. })
+        {
+            self.set_state(child_index, ChildStatus::Down);
         }
-        self.nodes[n].gave_up = Some(self.nodes[n].sup.exhausted);
-        self.nodes[n].culprit = Some(c);
-        self.stop_supervisor(n, Reason::Shutdown);
+        self.nodes[node_index].gave_up = Some(self.nodes[node_index].sup.exhausted);
+        self.nodes[node_index].culprit = Some(child_index);
+        self.stop_supervisor(node_index, Reason::Shutdown);
     }
 
-    fn next_backoff_delay(&mut self, c: ChildIx) -> Duration {
-        if self.child[c].traits.plain {
+    fn next_backoff_delay(&mut self, child_index: ChildIndex) -> Duration {
+        if self.child[child_index].summary.plain {
             return Duration::ZERO;
         }
-        let n = self.child[c].past.tries;
-        let Some(backoff) = &self.child[c].item.backoff else { return Duration::ZERO };
-        let tree = self.tree_root(self.child[c].node);
-        let salt = restart::jitter_salt(self.seed_of(tree), &self.paths.spell(self.child[c].path));
-        let delay = restart::backoff_delay(backoff, n, salt);
-        self.child[c].past.tries = n.saturating_add(1);
+        let tries = self.child[child_index].history.tries;
+        let Some(backoff) = &self.child[child_index].item.backoff else { return Duration::ZERO };
+        let tree = self.tree_root(self.child[child_index].node);
+        let salt = restart::jitter_salt(self.seed_of(tree), &self.paths.spell(self.child[child_index].path));
+        let delay = restart::backoff_delay(backoff, tries, salt);
+        self.child[child_index].history.tries = tries.saturating_add(1);
         delay
     }
 
     /// Resets the backoff of a child and of everything below it.
-    pub(crate) fn reset_backoff(&mut self, c: ChildIx) {
-        self.child[c].past.tries = 0;
-        self.mark_dirty(c);
-        if self.child[c].is_supervisor() {
-            self.reset_backoff_below(self.child[c].path);
+    pub(crate) fn reset_backoff(&mut self, child_index: ChildIndex) {
+        self.child[child_index].history.tries = 0;
+        self.mark_dirty(child_index);
+        if self.child[child_index].is_supervisor() {
+            self.reset_backoff_below(self.child[child_index].path);
         }
     }
 
     pub(crate) fn reset_backoff_below(&mut self, path: PathId) {
         for below in self.paths.all_below(path) {
             self.paths[below].forget_tries();
-            if let Some(c) = self.paths[below].child {
-                self.child[c].past.tries = 0;
+            if let Some(child_index) = self.paths[below].child {
+                self.child[child_index].history.tries = 0;
             }
             self.paths.touch(below);
             self.reset_backoff_below(below);
@@ -258,200 +270,217 @@ impl Engine {
 
     /// Stops the restart group at once, and starts it when it is down and `delay` has passed. The delay
     /// counts from the exit of the process.
-    fn restart_with_delay(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], delay: Duration) {
-        let until = self.child[c].at + delay;
-        let lives = matches!(self.child[c].st, ChildStatus::Up { .. });
+    fn restart_with_delay(
+        &mut self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+        group: &[ChildIndex],
+        delay: Duration,
+    ) {
+        let until = self.child[child_index].at + delay;
+        let lives = matches!(self.child[child_index].state, ChildStatus::Up { .. });
         if delay.is_zero() || (!lives && until <= self.now) {
-            self.begin_group_restart(n, c, group, true);
+            self.begin_group_restart(node_index, child_index, group, true);
             return;
         }
-        let nth = self.child[c].past.tries.saturating_sub(1);
-        self.child[c].want = DesiredState::Up;
+        let nth = self.child[child_index].history.tries.saturating_sub(1);
+        self.child[child_index].desired = DesiredState::Up;
         if lives {
-            self.child[c].extensions().delay = delay;
-            self.record_fact(c, What::Backoff { until: self.now + delay, n: nth });
+            self.child[child_index].extensions().delay = delay;
+            self.record_fact(child_index, What::Backoff { until: self.now + delay, n: nth });
         } else {
-            self.set_state(c, ChildStatus::Pending { until: Some(until) });
-            self.set_timer(c, until, Alarm::BackoffElapsed(c));
-            self.record_fact(c, What::Backoff { until, n: nth });
+            self.set_state(child_index, ChildStatus::Pending { until: Some(until) });
+            self.set_timer(child_index, until, Alarm::BackoffElapsed(child_index));
+            self.record_fact(child_index, What::Backoff { until, n: nth });
             if group.len() == 1 {
                 return;
             }
         }
-        self.begin_group_restart(n, c, group, false);
+        self.begin_group_restart(node_index, child_index, group, false);
     }
 
-    /// Restarts the group of `c`, or `only` that child, without counting the restart.
-    pub(crate) fn restart_group(&mut self, n: NodeIx, c: ChildIx, only: bool) {
-        let group = if only { vec![c] } else { self.restart_group_of(n, c) };
-        self.begin_group_restart(n, c, &group, true);
+    /// Restarts the group of `child_index`, or `only` that child, without counting the restart.
+    pub(crate) fn restart_group(&mut self, node_index: NodeIndex, child_index: ChildIndex, only: bool) {
+        let group = if only { vec![child_index] } else { self.restart_group_of(node_index, child_index) };
+        self.begin_group_restart(node_index, child_index, &group, true);
     }
 
     /// Stops the running members of `group`. If `now` is false, the group starts only after the backoff of
-    /// `c`.
-    fn begin_group_restart(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], now: bool) {
-        self.child[c].incident = self.current_incident;
-        if let ChildStatus::Ended { .. } = self.child[c].st {
-            self.set_state(c, ChildStatus::Waiting);
+    /// `child_index`.
+    fn begin_group_restart(
+        &mut self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+        group: &[ChildIndex],
+        now: bool,
+    ) {
+        self.child[child_index].incident = self.current_incident;
+        if let ChildStatus::Ended { .. } = self.child[child_index].state {
+            self.set_state(child_index, ChildStatus::Waiting);
         }
-        for &x in group {
-            let child = &mut self.child[x];
+        for &other in group {
+            let child = &mut self.child[other];
             // A delayed restart is added to the child's statistics when the delay ends.
-            child.past.restarts += u32::from(if x == c { now } else { child.st.is_live() });
-            self.mark_dirty(x);
+            child.history.restarts +=
+                u32::from(if other == child_index { now } else { child.state.is_live() });
+            self.mark_dirty(other);
         }
-        if self.nodes[n].by_dependencies() {
-            self.restart_group_by_dependencies(n, c, group, now);
-        } else if group.len() == 1 && now && !self.child[c].st.is_live() {
-            self.restart_alone(n, c);
+        if self.nodes[node_index].by_dependencies() {
+            self.restart_group_by_dependencies(node_index, child_index, group, now);
+        } else if group.len() == 1 && now && !self.child[child_index].state.is_live() {
+            self.restart_alone(node_index, child_index);
         } else {
-            self.restart_group_listed(n, c, group, now);
+            self.restart_group_listed(node_index, child_index, group, now);
         }
     }
 
-    fn is_restarted_alone(&self, n: NodeIx) -> bool {
-        matches!(self.nodes[n].sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne)
+    fn is_restarted_alone(&self, node_index: NodeIndex) -> bool {
+        matches!(self.nodes[node_index].sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne)
     }
 
-    fn restart_group_of(&self, n: NodeIx, c: ChildIx) -> Vec<ChildIx> {
-        if self.is_restarted_alone(n) || self.child[c].traits.job {
-            vec![c]
-        } else if self.nodes[n].by_dependencies() {
-            self.group_by_dependencies(n, c)
+    fn restart_group_of(&self, node_index: NodeIndex, child_index: ChildIndex) -> Vec<ChildIndex> {
+        if self.is_restarted_alone(node_index) || self.child[child_index].summary.job {
+            vec![child_index]
+        } else if self.nodes[node_index].by_dependencies() {
+            self.group_by_dependencies(node_index, child_index)
         } else {
-            self.listed_restart_group(n, c)
+            self.listed_restart_group(node_index, child_index)
         }
     }
 
     /// Parks a child until an operator starts it or `until` is reached. The parking is stored with the path,
     /// so it survives restarts of the supervisors above.
-    pub(crate) fn park(&mut self, c: ChildIx, until: Option<Time>) {
-        let n = self.child[c].node;
-        self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::StartFailed));
-        if self.nodes[n].is_ending() {
-            self.set_state(c, ChildStatus::Down);
+    pub(crate) fn park(&mut self, child_index: ChildIndex, until: Option<Time>) {
+        let node_index = self.child[child_index].node;
+        self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::StartFailed));
+        if self.nodes[node_index].is_ending() {
+            self.set_state(child_index, ChildStatus::Down);
             return;
         }
-        if matches!(self.child[c].st, ChildStatus::Up { .. }) {
+        if matches!(self.child[child_index].state, ChildStatus::Up { .. }) {
             // An unhealthy child is still running and has to be stopped first.
-            self.paths.stick(self.child[c].path, |s| s.parked = Some(until));
-            self.child[c].want = DesiredState::Down;
-            self.bring_down(c);
+            self.paths.stick(self.child[child_index].path, |sticky| sticky.parked = Some(until));
+            self.child[child_index].desired = DesiredState::Down;
+            self.bring_down(child_index);
             return;
         }
-        let path = self.child[c].path;
-        self.cancel_timer(c);
-        self.paths.stick(path, |s| s.parked = Some(until));
-        self.clear_stop_mark(c);
-        self.set_state(c, ChildStatus::Parked);
-        self.record_fact(c, What::Parked { until });
+        let path = self.child[child_index].path;
+        self.cancel_timer(child_index);
+        self.paths.stick(path, |sticky| sticky.parked = Some(until));
+        self.clear_stop_mark(child_index);
+        self.set_state(child_index, ChildStatus::Parked);
+        self.record_fact(child_index, What::Parked { until });
         if let Some(until) = until {
-            self.set_timer(c, until, Alarm::Unpark(c));
+            self.set_timer(child_index, until, Alarm::Unpark(child_index));
         }
-        if self.is_on_trial(c) {
+        if self.is_on_trial(child_index) {
             // A failed apply does not end the tree, even if the child is essential or significant.
-            self.wake(n);
+            self.wake(node_index);
             return;
         }
         // Parking an essential worker ends the tree even if a retry is planned, so that whatever runs the
         // tree notices the failure.
-        let is_over = until.is_none() || self.child[c].worker().is_some();
-        if is_over && self.handle_final_exit(c) {
+        let is_over = until.is_none() || self.child[child_index].worker().is_some();
+        if is_over && self.handle_final_exit(child_index) {
             return;
         }
-        if self.triggers_auto_shutdown(n, c) {
-            self.record_fact(c, What::AutoShutdown);
-            self.stop_supervisor(n, Reason::Shutdown);
+        if self.triggers_auto_shutdown(node_index, child_index) {
+            self.record_fact(child_index, What::AutoShutdown);
+            self.stop_supervisor(node_index, Reason::Shutdown);
         }
-        self.wake(n);
+        self.wake(node_index);
     }
 
     /// Starts a parked child without counting a restart, and clears its restart window and backoff.
-    pub(crate) fn unpark(&mut self, c: ChildIx) {
-        let path = self.child[c].path;
-        self.paths.stick(path, |s| s.parked = None);
-        self.cancel_timer(c);
-        if let Some(extensions) = &mut self.child[c].extensions {
+    pub(crate) fn unpark(&mut self, child_index: ChildIndex) {
+        let path = self.child[child_index].path;
+        self.paths.stick(path, |sticky| sticky.parked = None);
+        self.cancel_timer(child_index);
+        if let Some(extensions) = &mut self.child[child_index].extensions {
             extensions.window.clear();
         }
-        self.reset_backoff(c);
-        self.set_state(c, ChildStatus::Waiting);
-        self.bring_up(c);
-        let n = self.child[c].node;
-        if !self.nodes[n].by_dependencies() {
+        self.reset_backoff(child_index);
+        self.set_state(child_index, ChildStatus::Waiting);
+        self.bring_up(child_index);
+        let node_index = self.child[child_index].node;
+        if !self.nodes[node_index].by_dependencies() {
             // The siblings later in the list may have been waiting for this child.
-            let waiting = self.unblocked_waiting_children(n, true);
-            self.start_listed(n, waiting);
+            let waiting = self.unblocked_waiting_children(node_index, true);
+            self.start_listed(node_index, waiting);
         }
     }
 
     /// Starts a child that is down, as an operation of its own.
-    pub(crate) fn bring_up(&mut self, c: ChildIx) {
-        let n = self.child[c].node;
-        self.cancel_timer(c);
-        self.child[c].want = DesiredState::Up;
-        self.set_state(c, ChildStatus::Waiting);
-        if !self.nodes[n].by_dependencies() {
-            self.bring_up_listed(n, c);
+    pub(crate) fn bring_up(&mut self, child_index: ChildIndex) {
+        let node_index = self.child[child_index].node;
+        self.cancel_timer(child_index);
+        self.child[child_index].desired = DesiredState::Up;
+        self.set_state(child_index, ChildStatus::Waiting);
+        if !self.nodes[node_index].by_dependencies() {
+            self.bring_up_listed(node_index, child_index);
         }
     }
 
-    /// Stops a child. Its `want` field decides whether it starts again.
-    pub(crate) fn bring_down(&mut self, c: ChildIx) {
-        let n = self.child[c].node;
-        if self.nodes[n].is_ending() {
+    /// Stops a child. Its `desired` field decides whether it starts again.
+    pub(crate) fn bring_down(&mut self, child_index: ChildIndex) {
+        let node_index = self.child[child_index].node;
+        if self.nodes[node_index].is_ending() {
             return;
         }
-        if self.nodes[n].by_dependencies() {
-            self.bring_down_by_dependencies(c);
+        if self.nodes[node_index].by_dependencies() {
+            self.bring_down_by_dependencies(child_index);
         } else {
-            self.bring_down_listed(n, c);
+            self.bring_down_listed(node_index, child_index);
         }
     }
 
     /// Handles the release of a hold. Starts, in order, the children that exited during the hold and would
     /// have been restarted, and the parked children whose retry time has passed.
-    pub(crate) fn resume_after_release(&mut self, n: NodeIx) {
-        let down: Vec<ChildIx> = self
-            .children(n)
-            .filter(|&c| {
-                self.child[c].st == ChildStatus::Down
-                    && self.child[c].want == DesiredState::Up
-                    && !self.is_held(c)
+    pub(crate) fn resume_after_release(&mut self, node_index: NodeIndex) {
+        let down: Vec<ChildIndex> = self
+            .children(node_index)
+            .filter(|&child_index| {
+                self.child[child_index].state == ChildStatus::Down
+                    && self.child[child_index].desired == DesiredState::Up
+                    && !self.is_held(child_index)
             })
             .collect();
-        for &c in &down {
-            self.set_state(c, ChildStatus::Waiting);
+        for &child_index in &down {
+            self.set_state(child_index, ChildStatus::Waiting);
         }
-        let overdue =
-            |c: &ChildIx| self.paths[self.child[*c].path].parked().flatten().is_some_and(|at| at <= self.now);
-        let parked: Vec<ChildIx> = self
-            .children(n)
-            .filter(|c| self.child[*c].st == ChildStatus::Parked && !self.is_held(*c))
+        let overdue = |child_index: &ChildIndex| {
+            self.paths[self.child[*child_index].path].parked().flatten().is_some_and(|at| at <= self.now)
+        };
+        let parked: Vec<ChildIndex> = self
+            .children(node_index)
+            .filter(|child_index| {
+                self.child[*child_index].state == ChildStatus::Parked && !self.is_held(*child_index)
+            })
             .filter(overdue)
             .collect();
-        for c in parked {
-            self.unpark(c);
+        for child_index in parked {
+            self.unpark(child_index);
         }
-        if !self.nodes[n].by_dependencies() && !down.is_empty() {
-            self.start_listed(n, down);
+        if !self.nodes[node_index].by_dependencies() && !down.is_empty() {
+            self.start_listed(node_index, down);
         }
     }
 
     pub(crate) fn handle_alarm(&mut self, alarm: Alarm) {
         match alarm {
-            Alarm::ReadyTimeout(c) => self.handle_ready_timeout(c),
-            Alarm::Settled(c) => {
-                if self.child[c].st == (ChildStatus::Up { ready: false }) {
-                    self.mark_ready(c);
+            Alarm::ReadyTimeout(child_index) => self.handle_ready_timeout(child_index),
+            Alarm::Settled(child_index) => {
+                if self.child[child_index].state == (ChildStatus::Up { ready: false }) {
+                    self.mark_ready(child_index);
                 }
             }
-            Alarm::StopTimeout(c) => self.handle_stop_timeout(c),
-            Alarm::RepeatKill(c) => self.repeat_kill(c),
-            Alarm::SubtreeTimeout(c) => self.kill_subtree(c),
-            Alarm::BackoffElapsed(c) | Alarm::Unpark(c) => {
-                let (n, generation) = (self.child[c].node, self.child[c].generation);
-                self.post(n, Msg::DelayElapsed(c, generation));
+            Alarm::StopTimeout(child_index) => self.handle_stop_timeout(child_index),
+            Alarm::RepeatKill(child_index) => self.repeat_kill(child_index),
+            Alarm::SubtreeTimeout(child_index) => self.kill_subtree(child_index),
+            Alarm::BackoffElapsed(child_index) | Alarm::Unpark(child_index) => {
+                let (node_index, generation) =
+                    (self.child[child_index].node, self.child[child_index].generation);
+                self.post(node_index, Msg::DelayElapsed(child_index, generation));
             }
             Alarm::Release(path) => self.release(path),
         }
@@ -459,26 +488,26 @@ impl Engine {
 
     /// Restarts a child at an operator's request, with the same restart group as a crash but without counting
     /// the restart.
-    pub(crate) fn restart_by_operator(&mut self, n: NodeIx, c: ChildIx, only: bool) {
-        let strategy = self.nodes[n].sup.strategy;
-        let group = if only { vec![c] } else { self.restart_group_of(n, c) };
+    pub(crate) fn restart_by_operator(&mut self, node_index: NodeIndex, child_index: ChildIndex, only: bool) {
+        let strategy = self.nodes[node_index].sup.strategy;
+        let group = if only { vec![child_index] } else { self.restart_group_of(node_index, child_index) };
         let (others, intensity, period) =
-            (group.len() as u32 - 1, self.nodes[n].sup.intensity, self.nodes[n].sup.period);
-        self.child[c].incident = self.current_incident;
+            (group.len() as u32 - 1, self.nodes[node_index].sup.intensity, self.nodes[node_index].sup.period);
+        self.child[child_index].incident = self.current_incident;
         self.record_fact(
-            c,
+            child_index,
             What::Restart { strategy, others, count: 0, intensity, period, own_limit: false },
         );
-        self.begin_group_restart(n, c, &group, true);
+        self.begin_group_restart(node_index, child_index, &group, true);
     }
 
-    pub(crate) fn has_start_request(&self, c: ChildIx) -> bool {
+    pub(crate) fn has_start_request(&self, child_index: ChildIndex) -> bool {
         [WaitKind::StartChild, WaitKind::RestartChild, WaitKind::OperatorStart]
             .iter()
-            .any(|&of| self.has_waiter(c, of))
+            .any(|&of| self.has_waiter(child_index, of))
     }
 
-    pub(crate) fn is_being_cancelled(&self, c: ChildIx) -> bool {
-        matches!(self.child[c].st, ChildStatus::Stopping { why: Stop::Declined, .. })
+    pub(crate) fn is_being_cancelled(&self, child_index: ChildIndex) -> bool {
+        matches!(self.child[child_index].state, ChildStatus::Stopping { why: Stop::Declined, .. })
     }
 }

@@ -15,21 +15,21 @@
 
 use crate::effect::TreeEnd;
 use crate::event::{Exit, PathId};
-use crate::records::child::{ChildIx, ChildStatus};
-use crate::records::node::NodeIx;
+use crate::records::child::{ChildIndex, ChildStatus};
+use crate::records::node::NodeIndex;
 use crate::records::plan::{ChildSpec, SupervisorSpec};
 use crate::{Engine, Reason};
 
 impl Engine {
-    /// Handles the final exit of `c`, and drops its record if the supervisor does not keep it. Returns
+    /// Handles the final exit of `child_index`, and drops its record if the supervisor does not keep it. Returns
     /// whether the tree ends as a result.
-    pub(crate) fn handle_final_exit(&mut self, c: ChildIx) -> bool {
-        let n = self.child[c].node;
-        let (status, tree) = (self.essential_status(c), self.tree_root(n));
-        let ends = !self.nodes[n].is_ending() && !self.is_root(c);
-        if self.is_dropped_when_down(c) && self.child[c].st != ChildStatus::Parked {
-            self.remove_from_operation(c);
-            self.drop_child(c);
+    pub(crate) fn handle_final_exit(&mut self, child_index: ChildIndex) -> bool {
+        let node_index = self.child[child_index].node;
+        let (status, tree) = (self.essential_status(child_index), self.tree_root(node_index));
+        let ends = !self.nodes[node_index].is_ending() && !self.is_root(child_index);
+        if self.is_dropped_when_down(child_index) && self.child[child_index].state != ChildStatus::Parked {
+            self.remove_from_operation(child_index);
+            self.drop_child(child_index);
         }
         match status.filter(|_| ends) {
             Some(status) => {
@@ -40,12 +40,12 @@ impl Engine {
         }
     }
 
-    /// Returns the exit status that the final exit of `c` gives its tree, or `None` if neither `c` nor
+    /// Returns the exit status that the final exit of `child_index` gives its tree, or `None` if neither `child_index` nor
     /// anything below it is essential.
-    fn essential_status(&self, c: ChildIx) -> Option<Exit> {
-        let child = &self.child[c];
+    fn essential_status(&self, child_index: ChildIndex) -> Option<Exit> {
+        let child = &self.child[child_index];
         match (child.worker(), child.item.supervisor()) {
-            (Some(worker), _) => worker.essential.then(|| self.final_status(c)),
+            (Some(worker), _) => worker.essential.then(|| self.final_status(child_index)),
             (None, Some(sup)) => match child.gave_up() {
                 Some(blamed @ Some(_)) => blamed,
                 Some(None) => {
@@ -59,13 +59,13 @@ impl Engine {
 
     /// Returns a worker's exit status. A worker that was stopped because of a failure counts as failed even
     /// if it exited with code 0.
-    fn final_status(&self, c: ChildIx) -> Exit {
-        let child = &self.child[c];
+    fn final_status(&self, child_index: ChildIndex) -> Exit {
+        let child = &self.child[child_index];
         if child.is_unexecuted() {
             return Exit::Reason(Reason::FailedStart);
         }
-        let exit = child.past.exit.unwrap_or(Exit::Reason(Reason::Normal));
-        match child.past.reason {
+        let exit = child.history.exit.unwrap_or(Exit::Reason(Reason::Normal));
+        match child.history.reason {
             _ if child.is_sick() => as_failure(exit, Reason::Sick),
             Some(Reason::NotReady) => as_failure(exit, Reason::NotReady),
             // The worker was stopped with its restart group because a sibling failed.
@@ -79,7 +79,7 @@ impl Engine {
     fn essential_status_below(&self, above: PathId, sup: &SupervisorSpec) -> Option<Exit> {
         let status = |path: PathId, item: &ChildSpec| match (item.worker(), item.supervisor()) {
             _ if self.paths[path].is_stopped() => None,
-            (Some(worker), _) if worker.essential => self.paths[path].past().exit,
+            (Some(worker), _) if worker.essential => self.paths[path].history().exit,
             (_, Some(sup)) => self.essential_status_below(path, sup),
             _ => None,
         };
@@ -90,19 +90,21 @@ impl Engine {
     }
 
     /// Returns the exit status of the essential child that made a supervisor give up.
-    pub(crate) fn culprit_status(&self, n: NodeIx) -> Option<Exit> {
-        let c = self.nodes[n].culprit.filter(|&c| self.child[c].node == n)?;
-        match self.child[c].worker() {
-            Some(worker) => worker.essential.then(|| self.final_status(c)),
-            None => self.child[c].gave_up().flatten(),
+    pub(crate) fn culprit_status(&self, node_index: NodeIndex) -> Option<Exit> {
+        let child_index = self.nodes[node_index]
+            .culprit
+            .filter(|&child_index| self.child[child_index].node == node_index)?;
+        match self.child[child_index].worker() {
+            Some(worker) => worker.essential.then(|| self.final_status(child_index)),
+            None => self.child[child_index].gave_up().flatten(),
         }
     }
 
     /// Returns the exit status of the essential child that last made the tree `root` give up, or `None` if
     /// the cause was not an essential child.
     pub fn blamed_exit(&self, root: PathId) -> Option<Exit> {
-        let c = self.paths[root].child?;
-        self.child[c].gave_up().flatten().map(|exit| as_failure(exit, Reason::Crash))
+        let child_index = self.paths[root].child?;
+        self.child[child_index].gave_up().flatten().map(|exit| as_failure(exit, Reason::Crash))
     }
 }
 

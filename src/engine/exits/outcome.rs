@@ -8,7 +8,7 @@ use super::restart::{self, Verdict};
 use crate::effect::{Effect, ErrorKind};
 use crate::event::{Exit, FailedStart, Gen};
 use crate::fact::What;
-use crate::records::child::{ChildIx, ChildStatus, DesiredState, Stop};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
 use crate::records::node::{Msg, Node, Phase, WaitKind};
 use crate::records::plan::ChildKind;
 use crate::records::timers::Alarm;
@@ -23,34 +23,34 @@ static DEFAULT_ENDS: Ends =
 
 impl Engine {
     /// Begins a start attempt with a new generation.
-    pub(crate) fn begin_start(&mut self, c: ChildIx) {
-        self.cancel_timer(c);
-        if self.child[c].traits.job {
-            return self.begin_job_start(c);
+    pub(crate) fn begin_start(&mut self, child_index: ChildIndex) {
+        self.cancel_timer(child_index);
+        if self.child[child_index].summary.job {
+            return self.begin_job_start(child_index);
         }
-        if self.begin_trial(c) {
-            self.child[c].key = self.child[c].wanted_key;
-            self.record_fact(c, What::Done);
-            return self.finish_without_process(c, Reply::Ok, false);
+        if self.begin_trial(child_index) {
+            self.child[child_index].key = self.child[child_index].wanted_key;
+            self.record_fact(child_index, What::Done);
+            return self.finish_without_process(child_index, Reply::Ok, false);
         }
-        self.start_generation(c);
+        self.start_generation(child_index);
     }
 
-    pub(crate) fn start_generation(&mut self, c: ChildIx) {
+    pub(crate) fn start_generation(&mut self, child_index: ChildIndex) {
         let generation = self.new_generation();
-        self.generations.insert(generation, c);
-        let child = &mut self.child[c];
+        self.generations.insert(generation, child_index);
+        let child = &mut self.child[child_index];
         child.generation = generation;
         child.incident = self.current_incident;
-        child.want = DesiredState::Up;
+        child.desired = DesiredState::Up;
         child.key = child.wanted_key;
         let path = child.path;
-        child.past.generation = generation;
-        let first = !std::mem::replace(&mut child.past.started, true);
-        self.set_state(c, ChildStatus::Starting);
-        self.record_fact(c, What::Starting);
-        let child = &mut self.child[c];
-        if child.traits.plain {
+        child.history.generation = generation;
+        let first = !std::mem::replace(&mut child.history.started, true);
+        self.set_state(child_index, ChildStatus::Starting);
+        self.record_fact(child_index, What::Starting);
+        let child = &mut self.child[child_index];
+        if child.summary.plain {
             self.effects.push(Effect::Start { generation, path, key: child.key, first });
             return;
         }
@@ -60,298 +60,313 @@ impl Engine {
         match &child.item.kind {
             ChildKind::Worker(_) => {
                 self.effects.push(Effect::Start { generation, path, key: child.key, first });
-                self.set_start_timeout(c);
+                self.set_start_timeout(child_index);
             }
             ChildKind::Supervisor(sup) => {
-                let node = Node::new(Some(c), path, sup.clone(), Phase::Opening);
+                let node = Node::new(Some(child_index), path, sup.clone(), Phase::Opening);
                 child.sub = Some(self.nodes.add(node));
                 self.effects.push(Effect::Open { generation, path });
-                if self.is_root(c) {
-                    self.clear_tree_end(c);
+                if self.is_root(child_index) {
+                    self.clear_tree_end(child_index);
                 }
             }
         }
     }
 
     /// Sets the timer within which a worker must become ready or, if it is a one-shot, finish.
-    pub(crate) fn set_start_timeout(&mut self, c: ChildIx) {
-        let Some(worker) = self.child[c].worker() else { return };
+    pub(crate) fn set_start_timeout(&mut self, child_index: ChildIndex) {
+        let Some(worker) = self.child[child_index].worker() else { return };
         let limit =
             if worker.oneshot { min(worker.runtime_max, worker.ready.within) } else { worker.ready.within };
         if let Some(limit) = limit {
-            self.set_timer(c, self.now + limit, Alarm::ReadyTimeout(c));
+            self.set_timer(child_index, self.now + limit, Alarm::ReadyTimeout(child_index));
         }
     }
 
-    pub(crate) fn handle_started(&mut self, c: ChildIx) {
-        let st = self.child[c].st;
-        if let Some(n) = self.child[c].sub {
-            if self.nodes[n].phase == Phase::Opening {
-                self.record_fact(c, What::Started);
-                self.current_incident = self.child[c].incident;
-                if matches!(st, ChildStatus::Stopping { .. }) {
-                    self.finish_supervisor(n, Reason::Shutdown);
+    pub(crate) fn handle_started(&mut self, child_index: ChildIndex) {
+        let state = self.child[child_index].state;
+        if let Some(node_index) = self.child[child_index].sub {
+            if self.nodes[node_index].phase == Phase::Opening {
+                self.record_fact(child_index, What::Started);
+                self.current_incident = self.child[child_index].incident;
+                if matches!(state, ChildStatus::Stopping { .. }) {
+                    self.finish_supervisor(node_index, Reason::Shutdown);
                 } else {
-                    self.begin_initial_start(n);
+                    self.begin_initial_start(node_index);
                 }
             }
             return;
         }
-        if st == ChildStatus::Starting {
-            self.worker_started(c, true);
+        if state == ChildStatus::Starting {
+            self.worker_started(child_index, true);
         }
     }
 
     /// Continues the start of a worker whose program was executed. `first` is true if that has not been
     /// recorded yet.
-    pub(crate) fn worker_started(&mut self, c: ChildIx, first: bool) {
+    pub(crate) fn worker_started(&mut self, child_index: ChildIndex, first: bool) {
         if first {
-            self.record_fact(c, What::Started);
+            self.record_fact(child_index, What::Started);
         }
-        if self.child[c].traits.plain {
-            self.mark_ready(c);
+        if self.child[child_index].summary.plain {
+            self.mark_ready(child_index);
             return;
         }
-        if self.child[c].traits.job {
-            return self.set_state(c, ChildStatus::Up { ready: true });
+        if self.child[child_index].summary.job {
+            return self.set_state(child_index, ChildStatus::Up { ready: true });
         }
-        let Some(worker) = self.child[c].worker() else { return };
+        let Some(worker) = self.child[child_index].worker() else { return };
         let settle = worker.ready.settle;
         let waits = worker.ready.probe || worker.oneshot;
         if !waits && settle.is_zero() {
-            self.cancel_timer(c);
-            self.mark_ready(c);
+            self.cancel_timer(child_index);
+            self.mark_ready(child_index);
         } else {
-            self.set_state(c, ChildStatus::Up { ready: false });
+            self.set_state(child_index, ChildStatus::Up { ready: false });
             if !waits {
-                self.set_timer(c, self.now + settle, Alarm::Settled(c));
+                self.set_timer(child_index, self.now + settle, Alarm::Settled(child_index));
             }
         }
     }
 
-    pub(crate) fn handle_ready(&mut self, c: ChildIx) {
-        if self.child[c].st == ChildStatus::Starting {
-            self.handle_started(c);
+    pub(crate) fn handle_ready(&mut self, child_index: ChildIndex) {
+        if self.child[child_index].state == ChildStatus::Starting {
+            self.handle_started(child_index);
         }
-        let Some(Worker { oneshot: false, ready, .. }) = self.child[c].worker() else { return };
-        if self.child[c].st != (ChildStatus::Up { ready: false }) || !ready.probe {
+        let Some(Worker { oneshot: false, ready, .. }) = self.child[child_index].worker() else { return };
+        if self.child[child_index].state != (ChildStatus::Up { ready: false }) || !ready.probe {
             return;
         }
         let settle = ready.settle;
         if settle.is_zero() {
-            self.cancel_timer(c);
-            self.mark_ready(c);
+            self.cancel_timer(child_index);
+            self.mark_ready(child_index);
         } else {
-            self.set_timer(c, self.now + settle, Alarm::Settled(c));
+            self.set_timer(child_index, self.now + settle, Alarm::Settled(child_index));
         }
     }
 
     /// Marks a child as ready. It stays ready until this generation stops or exits.
-    pub(crate) fn mark_ready(&mut self, c: ChildIx) {
-        self.child[c].at = self.now;
-        self.set_state(c, ChildStatus::Up { ready: true });
-        self.record_fact(c, What::Ready);
-        self.reply_to_waiters(c, |of| of != WaitKind::Stopped, Reply::Ok);
+    pub(crate) fn mark_ready(&mut self, child_index: ChildIndex) {
+        self.child[child_index].at = self.now;
+        self.set_state(child_index, ChildStatus::Up { ready: true });
+        self.record_fact(child_index, What::Ready);
+        self.reply_to_waiters(child_index, |of| of != WaitKind::Stopped, Reply::Ok);
     }
 
     /// Handles a child that declined to start (OTP's `ignore`).
-    pub(crate) fn handle_declined(&mut self, c: ChildIx) {
-        self.generations.remove(&self.child[c].generation);
-        self.drop_unopened_supervisor(c);
-        self.record_fact(c, What::Declined);
-        match self.child[c].st {
-            st if st.is_live() && self.child[c].traits.job => {
-                self.finish_job_run(c, Reason::Normal, Reply::Ignored)
+    pub(crate) fn handle_declined(&mut self, child_index: ChildIndex) {
+        self.generations.remove(&self.child[child_index].generation);
+        self.drop_unopened_supervisor(child_index);
+        self.record_fact(child_index, What::Declined);
+        match self.child[child_index].state {
+            state if state.is_live() && self.child[child_index].summary.job => {
+                self.finish_job_run(child_index, Reason::Normal, Reply::Ignored)
             }
             ChildStatus::Starting | ChildStatus::Up { ready: false } => {
-                self.finish_without_process(c, Reply::Ignored, false)
+                self.finish_without_process(child_index, Reply::Ignored, false)
             }
-            ChildStatus::Stopping { .. } => self.finish_requested_stop(c, Reason::Shutdown),
+            ChildStatus::Stopping { .. } => self.finish_requested_stop(child_index, Reason::Shutdown),
             _ => {}
         }
     }
 
     /// Finishes a start that leaves no process and is not an error: a one-shot succeeded, the child declined,
     /// or an operator cancelled the start (`by_hand`). The specification is kept.
-    fn finish_without_process(&mut self, c: ChildIx, reply: Reply, by_hand: bool) {
-        self.cancel_timer(c);
+    fn finish_without_process(&mut self, child_index: ChildIndex, reply: Reply, by_hand: bool) {
+        self.cancel_timer(child_index);
         if by_hand {
-            self.reply_to_waiters(c, |of| of == WaitKind::OperatorStart, Reply::Error(ErrorKind::Overtaken));
+            self.reply_to_waiters(
+                child_index,
+                |of| of == WaitKind::OperatorStart,
+                Reply::Error(ErrorKind::Overtaken),
+            );
         }
-        self.reply_to_waiters(c, |of| of != WaitKind::Stopped, reply);
-        self.reply_to_waiters(c, |of| of == WaitKind::Stopped, Reply::Ok);
-        self.child[c].at = self.now;
+        self.reply_to_waiters(child_index, |of| of != WaitKind::Stopped, reply);
+        self.reply_to_waiters(child_index, |of| of == WaitKind::Stopped, Reply::Ok);
+        self.child[child_index].at = self.now;
         // A start that an operator cancelled has not done its work.
-        self.set_state(c, if by_hand { ChildStatus::Down } else { ChildStatus::Done });
-        let path = self.child[c].path;
-        if self.is_root(c) {
-            self.report_tree_ended(c);
+        self.set_state(child_index, if by_hand { ChildStatus::Down } else { ChildStatus::Done });
+        let path = self.child[child_index].path;
+        if self.is_root(child_index) {
+            self.report_tree_ended(child_index);
         } else if !by_hand {
-            self.handle_final_exit(c);
-        } else if self.is_dropped_when_down(c) {
-            self.remove_from_operation(c);
-            self.drop_child(c);
+            self.handle_final_exit(child_index);
+        } else if self.is_dropped_when_down(child_index) {
+            self.remove_from_operation(child_index);
+            self.drop_child(child_index);
         }
         self.set_drop_reason(path, if by_hand { Reason::Shutdown } else { Reason::Normal });
     }
 
-    pub(crate) fn remove_from_operation(&mut self, c: ChildIx) {
-        let n = self.child[c].node;
-        if let Some(op) = &mut self.nodes[n].op {
-            op.forget(c);
+    pub(crate) fn remove_from_operation(&mut self, child_index: ChildIndex) {
+        let node_index = self.child[child_index].node;
+        if let Some(op) = &mut self.nodes[node_index].op {
+            op.forget(child_index);
         }
     }
 
-    pub(crate) fn handle_failed(&mut self, c: ChildIx, why: FailedStart) {
-        if !self.is_starting(c) && !matches!(self.child[c].st, ChildStatus::Stopping { .. }) {
+    pub(crate) fn handle_failed(&mut self, child_index: ChildIndex, why: FailedStart) {
+        if !self.is_starting(child_index)
+            && !matches!(self.child[child_index].state, ChildStatus::Stopping { .. })
+        {
             return;
         }
-        if self.child[c].sub.is_some_and(|n| self.nodes[n].phase != Phase::Opening) {
+        if self.child[child_index]
+            .sub
+            .is_some_and(|node_index| self.nodes[node_index].phase != Phase::Opening)
+        {
             return;
         }
-        self.generations.remove(&self.child[c].generation);
-        self.drop_unopened_supervisor(c);
-        if self.child[c].traits.job {
-            self.handle_failed_job_start(c, why);
-        } else if let ChildStatus::Stopping { .. } = self.child[c].st {
-            self.finish_requested_stop(c, Reason::Shutdown);
+        self.generations.remove(&self.child[child_index].generation);
+        self.drop_unopened_supervisor(child_index);
+        if self.child[child_index].summary.job {
+            self.handle_failed_job_start(child_index, why);
+        } else if let ChildStatus::Stopping { .. } = self.child[child_index].state {
+            self.finish_requested_stop(child_index, Reason::Shutdown);
         } else {
-            self.fail_start(c, why);
+            self.fail_start(child_index, why);
         }
     }
 
     /// Returns whether a child has been started and is not ready yet, or is a job that has not finished.
-    fn is_starting(&self, c: ChildIx) -> bool {
-        match self.child[c].st {
+    fn is_starting(&self, child_index: ChildIndex) -> bool {
+        match self.child[child_index].state {
             ChildStatus::Starting | ChildStatus::Up { ready: false } => true,
-            ChildStatus::Up { ready: true } => self.child[c].traits.job,
+            ChildStatus::Up { ready: true } => self.child[child_index].summary.job,
             _ => false,
         }
     }
 
     /// Frees the record of a supervisor that was never opened.
-    fn drop_unopened_supervisor(&mut self, c: ChildIx) {
-        let Some(n) = self.child[c].sub.filter(|&n| self.nodes[n].phase == Phase::Opening) else { return };
-        self.child[c].sub = None;
-        let node = &mut self.nodes[n];
+    fn drop_unopened_supervisor(&mut self, child_index: ChildIndex) {
+        let Some(node_index) =
+            self.child[child_index].sub.filter(|&node_index| self.nodes[node_index].phase == Phase::Opening)
+        else {
+            return;
+        };
+        self.child[child_index].sub = None;
+        let node = &mut self.nodes[node_index];
         node.phase = Phase::Gone;
         for msg in std::mem::take(&mut node.mail) {
             if let Msg::Request(request) = msg {
                 self.reply(request.id, Reply::Error(ErrorKind::Noproc));
             }
         }
-        self.nodes.free(n);
+        self.nodes.free(node_index);
     }
 
     /// Handles a failed start after all of its processes are gone. What follows depends on who requested the
     /// start.
-    pub(crate) fn fail_start(&mut self, c: ChildIx, why: FailedStart) {
-        let n = self.child[c].node;
-        self.cancel_timer(c);
-        self.clear_stop_mark(c);
-        self.child[c].at = self.now;
-        self.record_fact(c, What::StartFailed { why });
-        if why == FailedStart::Error && self.child[c].worker().is_some_and(|w| w.essential) {
-            self.child[c].extensions().unexecuted = self.child[c].generation;
+    pub(crate) fn fail_start(&mut self, child_index: ChildIndex, why: FailedStart) {
+        let node_index = self.child[child_index].node;
+        self.cancel_timer(child_index);
+        self.clear_stop_mark(child_index);
+        self.child[child_index].at = self.now;
+        self.record_fact(child_index, What::StartFailed { why });
+        if why == FailedStart::Error
+            && self.child[child_index].worker().is_some_and(|worker| worker.essential)
+        {
+            self.child[child_index].extensions().unexecuted = self.child[child_index].generation;
         }
         let error = Reply::Error(ErrorKind::StartFailed);
-        if self.nodes[n].is_ending() {
-            self.set_state(c, ChildStatus::Down);
-        } else if self.is_root(c) {
-            self.set_state(c, ChildStatus::Down);
-            self.reply_to_waiters(c, |of| of != WaitKind::Stopped, error);
-            self.report_tree_ended(c);
-        } else if self.has_waiter(c, WaitKind::StartChild) {
-            self.reply_to_waiters(c, |_| true, error);
-            self.remove_from_operation(c);
-            self.drop_child(c);
-        } else if self.has_waiter(c, WaitKind::RestartChild) {
-            self.reply_to_waiters(c, |_| true, error);
-            self.remove_from_operation(c);
-            self.child[c].want = DesiredState::Down;
-            self.set_state(c, ChildStatus::Down);
+        if self.nodes[node_index].is_ending() {
+            self.set_state(child_index, ChildStatus::Down);
+        } else if self.is_root(child_index) {
+            self.set_state(child_index, ChildStatus::Down);
+            self.reply_to_waiters(child_index, |of| of != WaitKind::Stopped, error);
+            self.report_tree_ended(child_index);
+        } else if self.has_waiter(child_index, WaitKind::StartChild) {
+            self.reply_to_waiters(child_index, |_| true, error);
+            self.remove_from_operation(child_index);
+            self.drop_child(child_index);
+        } else if self.has_waiter(child_index, WaitKind::RestartChild) {
+            self.reply_to_waiters(child_index, |_| true, error);
+            self.remove_from_operation(child_index);
+            self.child[child_index].desired = DesiredState::Down;
+            self.set_state(child_index, ChildStatus::Down);
         } else {
-            self.reply_to_waiters(c, |_| true, error);
-            self.record_fact(c, What::ReportStartError);
-            self.decide_after_failed_start(c);
+            self.reply_to_waiters(child_index, |_| true, error);
+            self.record_fact(child_index, What::ReportStartError);
+            self.decide_after_failed_start(child_index);
         }
-        self.wake(n);
+        self.wake(node_index);
     }
 
     /// Applies the supervisor's policy to a failed start: park the child, fail the supervisor, drop the
     /// child, or retry.
-    fn decide_after_failed_start(&mut self, c: ChildIx) {
-        let n = self.child[c].node;
-        if self.is_unproven(c) && !self.is_held(c) {
-            self.trim_operation_after_failure(n, c);
-            self.set_state(c, ChildStatus::Down);
-            self.fail_trial(c);
+    fn decide_after_failed_start(&mut self, child_index: ChildIndex) {
+        let node_index = self.child[child_index].node;
+        if self.is_unproven(child_index) && !self.is_held(child_index) {
+            self.trim_operation_after_failure(node_index, child_index);
+            self.set_state(child_index, ChildStatus::Down);
+            self.fail_trial(child_index);
             return;
         }
-        if self.is_initial_start(c)
-            && self.nodes[n].sup.initial_start == InitialStart::Fail
-            && !self.is_external(c)
+        if self.is_initial_start(child_index)
+            && self.nodes[node_index].sup.initial_start == InitialStart::Fail
+            && !self.is_external(child_index)
         {
-            self.set_state(c, ChildStatus::Down);
-            self.nodes[n].culprit = Some(c);
-            self.stop_supervisor(n, Reason::FailedStart);
+            self.set_state(child_index, ChildStatus::Down);
+            self.nodes[node_index].culprit = Some(child_index);
+            self.stop_supervisor(node_index, Reason::FailedStart);
             return;
         }
-        self.trim_operation_after_failure(n, c);
-        let is_final = self.child[c].is_temporary() && self.min_uptime(c).is_none();
-        if is_final && self.blocks_siblings(c) {
-            self.set_state(c, ChildStatus::Down);
-            self.park(c, None);
+        self.trim_operation_after_failure(node_index, child_index);
+        let is_final = self.child[child_index].is_temporary() && self.min_uptime(child_index).is_none();
+        if is_final && self.blocks_siblings(child_index) {
+            self.set_state(child_index, ChildStatus::Down);
+            self.park(child_index, None);
         } else if is_final {
-            let path = self.child[c].path;
-            self.handle_final_exit(c);
+            let path = self.child[child_index].path;
+            self.handle_final_exit(child_index);
             self.set_drop_reason(path, Reason::FailedStart);
-        } else if self.is_held(c) {
-            self.set_state(c, ChildStatus::Down);
+        } else if self.is_held(child_index) {
+            self.set_state(child_index, ChildStatus::Down);
         } else {
-            self.queue_retry(c);
+            self.queue_retry(child_index);
         }
     }
 
     /// Returns whether a failed child that is not retried must be parked instead of dropped. If a one-shot or
     /// a dependency were dropped, the siblings that wait for it would start as if it had succeeded. OTP has
     /// neither.
-    fn blocks_siblings(&self, c: ChildIx) -> bool {
-        let child = &self.child[c];
-        let node = self.node_of(c);
+    fn blocks_siblings(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        let node = self.node_of(child_index);
         let is_waited_for = child.edges.as_ref().is_some_and(|edges| !edges.dependents.is_empty());
         let is_first_of_group = !node.by_dependencies()
             && !matches!(node.sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne)
-            && self
-                .children(child.node)
-                .any(|x| self.child[x].seq > child.seq && self.child[x].st == ChildStatus::Waiting);
+            && self.children(child.node).any(|other| {
+                self.child[other].seq > child.seq && self.child[other].state == ChildStatus::Waiting
+            });
         !node.sup.is_pool()
-            && (child.worker().is_some_and(|w| w.oneshot) || is_waited_for || is_first_of_group)
+            && (child.worker().is_some_and(|worker| worker.oneshot) || is_waited_for || is_first_of_group)
     }
 
-    /// Returns whether the supervisor is in its initial start and `c` has not been ready yet.
-    fn is_initial_start(&self, c: ChildIx) -> bool {
-        self.node_of(c).phase == Phase::Starting && !self.child[c].was_ready
+    /// Returns whether the supervisor is in its initial start and `child_index` has not been ready yet.
+    fn is_initial_start(&self, child_index: ChildIndex) -> bool {
+        self.node_of(child_index).phase == Phase::Starting && !self.child[child_index].was_ready
     }
 
     /// Handles the exit of a process, task or supervisor. `parks` is set for a supervisor that gave up and is
     /// to be parked, and contains its retry time.
-    pub(crate) fn handle_exit(&mut self, c: ChildIx, exit: Exit, parks: Option<Option<Time>>) {
-        let st = self.child[c].st;
-        let n = self.child[c].node;
-        let (asked, killed, late) = match st {
+    pub(crate) fn handle_exit(&mut self, child_index: ChildIndex, exit: Exit, parks: Option<Option<Time>>) {
+        let state = self.child[child_index].state;
+        let node_index = self.child[child_index].node;
+        let (asked, killed, late) = match state {
             ChildStatus::Stopping { killed, why } => (true, killed, why == Stop::TooLate),
             _ => (false, false, false),
         };
-        if !st.is_live() || matches!(st, ChildStatus::Ended { .. }) {
+        if !state.is_live() || matches!(state, ChildStatus::Ended { .. }) {
             return;
         }
-        let generation = self.child[c].generation;
+        let generation = self.child[child_index].generation;
         self.generations.remove(&generation);
-        self.cancel_timer(c);
-        let ends = match self.child[c].traits.plain && !asked {
+        self.cancel_timer(child_index);
+        let ends = match self.child[child_index].summary.plain && !asked {
             true => Some(&DEFAULT_ENDS),
-            false => self.child[c].worker().map(|w| &w.ends),
+            false => self.child[child_index].worker().map(|worker| &worker.ends),
         };
         let reason = match (exit, ends) {
             _ if late => Reason::NotReady,
@@ -359,130 +374,146 @@ impl Engine {
             (exit, Some(ends)) => restart::exit_reason(
                 exit,
                 ends,
-                !matches!(st, ChildStatus::Starting | ChildStatus::Up { .. }),
+                !matches!(state, ChildStatus::Starting | ChildStatus::Up { .. }),
                 killed,
             ),
             (_, None) => Reason::Crash,
         };
-        if st == (ChildStatus::Up { ready: true })
-            && !self.child[c].is_supervisor()
-            && !self.child[c].traits.job
+        if state == (ChildStatus::Up { ready: true })
+            && !self.child[child_index].is_supervisor()
+            && !self.child[child_index].summary.job
         {
-            self.child[c].incident = self.new_incident();
+            self.child[child_index].incident = self.new_incident();
         }
-        self.reset_backoff_if_stable(c);
-        let is_short_run = self.has_reached_min_uptime(c) == Some(false);
-        self.clear_count_after_long_run(c);
-        self.child[c].at = self.now;
-        let past = &mut self.child[c].past;
-        (past.exit, past.reason) = (Some(exit), Some(reason));
-        self.record_fact(c, What::Ended { exit, reason, asked });
-        if self.child[c].traits.job {
-            return self.handle_job_exit(c, reason);
+        self.reset_backoff_if_stable(child_index);
+        let is_short_run = self.has_reached_min_uptime(child_index) == Some(false);
+        self.clear_count_after_long_run(child_index);
+        self.child[child_index].at = self.now;
+        let history = &mut self.child[child_index].history;
+        (history.exit, history.reason) = (Some(exit), Some(reason));
+        self.record_fact(child_index, What::Ended { exit, reason, asked });
+        if self.child[child_index].summary.job {
+            return self.handle_job_exit(child_index, reason);
         }
         if let Some(until) = parks {
-            self.set_state(c, ChildStatus::Ended { reason, early: false });
-            self.park(c, until);
+            self.set_state(child_index, ChildStatus::Ended { reason, early: false });
+            self.park(child_index, until);
             return;
         }
-        match st {
-            ChildStatus::Stopping { why: Stop::Asked, .. } => self.finish_requested_stop(c, reason),
+        match state {
+            ChildStatus::Stopping { why: Stop::Asked, .. } => self.finish_requested_stop(child_index, reason),
             ChildStatus::Stopping { why: Stop::Declined, .. } => {
-                self.finish_without_process(c, Reply::Ignored, true)
+                self.finish_without_process(child_index, Reply::Ignored, true)
             }
             ChildStatus::Stopping { why: Stop::TooLate, .. } => {
-                if self.is_initial_start(c) || self.is_in_flight(c) || self.nodes[n].is_ending() {
-                    self.fail_start(c, FailedStart::TooLate);
+                if self.is_initial_start(child_index)
+                    || self.is_in_flight(child_index)
+                    || self.nodes[node_index].is_ending()
+                {
+                    self.fail_start(child_index, FailedStart::TooLate);
                 } else {
                     self.reply_to_waiters(
-                        c,
+                        child_index,
                         |of| of == WaitKind::OperatorStart,
                         Reply::Error(ErrorKind::StartFailed),
                     );
-                    self.set_state(c, ChildStatus::Ended { reason, early: false });
-                    self.post(n, Msg::Exited(c, generation));
+                    self.set_state(child_index, ChildStatus::Ended { reason, early: false });
+                    self.post(node_index, Msg::Exited(child_index, generation));
                 }
             }
             ChildStatus::Up { ready: true } => {
-                let early = is_short_run && !self.prevents_restart(c, reason, exit);
-                self.set_state(c, ChildStatus::Ended { reason, early });
-                self.post(n, Msg::Exited(c, generation));
+                let early = is_short_run && !self.prevents_restart(child_index, reason, exit);
+                self.set_state(child_index, ChildStatus::Ended { reason, early });
+                self.post(node_index, Msg::Exited(child_index, generation));
             }
-            _ => self.handle_exit_before_ready(c, exit, reason, generation),
+            _ => self.handle_exit_before_ready(child_index, exit, reason, generation),
         }
     }
 
-    fn prevents_restart(&self, c: ChildIx, reason: Reason, exit: Exit) -> bool {
-        let child = &self.child[c];
-        child.worker().is_some_and(|w| {
-            restart::verdict(child.item.restart, reason, exit, Some(&w.ends)) == Verdict::Park
+    fn prevents_restart(&self, child_index: ChildIndex, reason: Reason, exit: Exit) -> bool {
+        let child = &self.child[child_index];
+        child.worker().is_some_and(|worker| {
+            restart::verdict(child.item.restart, reason, exit, Some(&worker.ends)) == Verdict::Park
         })
     }
 
-    fn handle_exit_before_ready(&mut self, c: ChildIx, exit: Exit, reason: Reason, generation: Gen) {
-        let n = self.child[c].node;
-        let worker = self.child[c].worker();
-        let is_done = worker.is_some_and(|w| w.oneshot)
+    fn handle_exit_before_ready(
+        &mut self,
+        child_index: ChildIndex,
+        exit: Exit,
+        reason: Reason,
+        generation: Gen,
+    ) {
+        let node_index = self.child[child_index].node;
+        let worker = self.child[child_index].worker();
+        let is_done = worker.is_some_and(|worker| worker.oneshot)
             && matches!(reason, Reason::Normal | Reason::Shutdown | Reason::ShutdownTerm);
-        let prevented = self.prevents_restart(c, reason, exit);
+        let prevented = self.prevents_restart(child_index, reason, exit);
         if is_done {
-            self.record_fact(c, What::Done);
-            self.finish_without_process(c, Reply::Ok, false);
-        } else if self.nodes[n].is_ending() {
-            self.set_state(c, ChildStatus::Down);
+            self.record_fact(child_index, What::Done);
+            self.finish_without_process(child_index, Reply::Ok, false);
+        } else if self.nodes[node_index].is_ending() {
+            self.set_state(child_index, ChildStatus::Down);
         } else if prevented {
-            self.set_state(c, ChildStatus::Ended { reason, early: true });
-            self.park(c, None);
-        } else if self.is_in_flight(c) || self.child[c].mark {
-            let why =
-                if self.child[c].is_supervisor() { FailedStart::Child } else { FailedStart::Ended(exit) };
-            if self.child[c].mark { self.finish_requested_stop(c, reason) } else { self.fail_start(c, why) }
+            self.set_state(child_index, ChildStatus::Ended { reason, early: true });
+            self.park(child_index, None);
+        } else if self.is_in_flight(child_index) || self.child[child_index].mark {
+            let why = if self.child[child_index].is_supervisor() {
+                FailedStart::Child
+            } else {
+                FailedStart::Ended(exit)
+            };
+            if self.child[child_index].mark {
+                self.finish_requested_stop(child_index, reason)
+            } else {
+                self.fail_start(child_index, why)
+            }
         } else {
-            self.set_state(c, ChildStatus::Ended { reason, early: true });
-            self.post(n, Msg::Exited(c, generation));
+            self.set_state(child_index, ChildStatus::Ended { reason, early: true });
+            self.post(node_index, Msg::Exited(child_index, generation));
         }
     }
 
     /// Records that a child has stopped as requested, and wakes its supervisor to continue.
-    pub(crate) fn finish_requested_stop(&mut self, c: ChildIx, reason: Reason) {
-        self.set_state(c, ChildStatus::Ended { reason, early: false });
-        let n = self.child[c].node;
-        self.wake(n);
+    pub(crate) fn finish_requested_stop(&mut self, child_index: ChildIndex, reason: Reason) {
+        self.set_state(child_index, ChildStatus::Ended { reason, early: false });
+        let node_index = self.child[child_index].node;
+        self.wake(node_index);
     }
 
     /// Stops a child that was not ready in time. A child that is about to be stopped anyway is left to be
     /// stopped in its turn.
-    pub(crate) fn handle_ready_timeout(&mut self, c: ChildIx) {
-        let node = self.node_of(c);
+    pub(crate) fn handle_ready_timeout(&mut self, child_index: ChildIndex) {
+        let node = self.node_of(child_index);
         let goes = node.is_ending()
-            || self.child[c].mark
-            || node.op.as_ref().is_some_and(|op| op.stop.iter().any(|x| x == c));
-        if !goes && self.is_starting(c) {
-            self.current_incident = self.child[c].incident;
-            self.request_stop_because(c, Stop::TooLate);
+            || self.child[child_index].mark
+            || node.op.as_ref().is_some_and(|op| op.stop.iter().any(|other| other == child_index));
+        if !goes && self.is_starting(child_index) {
+            self.current_incident = self.child[child_index].incident;
+            self.request_stop_because(child_index, Stop::TooLate);
         }
     }
 
     /// Records a failed health check and queues it for the supervisor, unless this generation is already
     /// known to be unhealthy.
-    pub(crate) fn report_unhealthy(&mut self, c: ChildIx) {
-        let child = &self.child[c];
-        if matches!(child.st, ChildStatus::Up { .. }) && child.worker().is_some() && !child.is_sick() {
-            self.child[c].incident = self.new_incident();
-            self.record_fact(c, What::Sick);
-            let (n, generation) = (self.child[c].node, self.child[c].generation);
-            self.post(n, Msg::Unhealthy(c, generation));
+    pub(crate) fn report_unhealthy(&mut self, child_index: ChildIndex) {
+        let child = &self.child[child_index];
+        if matches!(child.state, ChildStatus::Up { .. }) && child.worker().is_some() && !child.is_sick() {
+            self.child[child_index].incident = self.new_incident();
+            self.record_fact(child_index, What::Sick);
+            let (node_index, generation) = (self.child[child_index].node, self.child[child_index].generation);
+            self.post(node_index, Msg::Unhealthy(child_index, generation));
         }
     }
 
     /// Resets the backoff of a child that has been ready for `reset_after` without interruption.
-    fn reset_backoff_if_stable(&mut self, c: ChildIx) {
-        let child = &mut self.child[c];
+    fn reset_backoff_if_stable(&mut self, child_index: ChildIndex) {
+        let child = &mut self.child[child_index];
         if let Some(backoff) = &child.item.backoff
-            && child.st == (ChildStatus::Up { ready: true })
+            && child.state == (ChildStatus::Up { ready: true })
             && self.now.since(child.at) >= backoff.reset_after
         {
-            child.past.tries = 0;
+            child.history.tries = 0;
         }
     }
 }

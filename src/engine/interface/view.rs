@@ -2,7 +2,7 @@
 
 use crate::Engine;
 use crate::event::{Exit, Gen, Key, PathId, Reason};
-use crate::records::child::{ChildIx, ChildStatus};
+use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::dropped::is_failure;
 use crate::records::node::{FOREST_NODE, Phase};
 use crate::records::paths::FOREST;
@@ -82,8 +82,8 @@ impl Engine {
     /// supervisors that are not running.
     pub fn rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
-        for c in self.children(FOREST_NODE) {
-            self.push_rows(c, &mut rows);
+        for child_index in self.children(FOREST_NODE) {
+            self.push_rows(child_index, &mut rows);
         }
         rows
     }
@@ -99,7 +99,7 @@ impl Engine {
         };
         let mut rows = self.rows().into_iter().filter(|row| row.key.is_some() && root_of(row.path) == root);
         rows.find(|row| {
-            self.spec_at(row.path).is_some_and(|item| item.worker().is_some_and(|w| w.essential))
+            self.spec_at(row.path).is_some_and(|item| item.worker().is_some_and(|worker| worker.essential))
         })?
         .exit
     }
@@ -110,7 +110,7 @@ impl Engine {
             return None;
         }
         match self.paths[id].child {
-            Some(c) => Some(self.row_of(c)),
+            Some(child_index) => Some(self.row_of(child_index)),
             None => self.planned_spec(id).map(|item| self.row_of_absent(id, &item)),
         }
     }
@@ -123,31 +123,33 @@ impl Engine {
     pub fn relies_on(&self, id: PathId) -> Vec<PathId> {
         let mut found = Vec::new();
         let mut at = if self.paths.contains(id) { self.paths[id].child } else { None };
-        while let Some(c) = at {
-            let n = self.child[c].node;
-            let siblings = if self.nodes[n].by_dependencies() {
-                self.transitive_dependencies(c)
+        while let Some(child_index) = at {
+            let node_index = self.child[child_index].node;
+            let siblings = if self.nodes[node_index].by_dependencies() {
+                self.transitive_dependencies(child_index)
             } else {
-                match self.nodes[n].sup.strategy {
+                match self.nodes[node_index].sup.strategy {
                     Strategy::RestForOne | Strategy::OneForAll => {
-                        self.children(n).take_while(|&x| x != c).collect()
+                        self.children(node_index).take_while(|&other| other != child_index).collect()
                     }
                     Strategy::OneForOne | Strategy::SimpleOneForOne => Vec::new(),
                 }
             };
-            found.extend(siblings.into_iter().map(|x| self.child[x].path));
-            at = self.nodes[n].child.filter(|_| n != FOREST_NODE);
+            found.extend(siblings.into_iter().map(|other| self.child[other].path));
+            at = self.nodes[node_index].child.filter(|_| node_index != FOREST_NODE);
         }
         found
     }
 
-    fn transitive_dependencies(&self, c: ChildIx) -> Vec<ChildIx> {
-        let after = |c: ChildIx| self.child[c].edges.as_ref().map_or(&[][..], |edges| edges.after.as_slice());
-        let mut found: Vec<ChildIx> = after(c).to_vec();
-        let mut known: HashSet<ChildIx> = found.iter().copied().collect();
+    fn transitive_dependencies(&self, child_index: ChildIndex) -> Vec<ChildIndex> {
+        let after = |child_index: ChildIndex| {
+            self.child[child_index].edges.as_ref().map_or(&[][..], |edges| edges.after.as_slice())
+        };
+        let mut found: Vec<ChildIndex> = after(child_index).to_vec();
+        let mut known: HashSet<ChildIndex> = found.iter().copied().collect();
         let mut next = 0;
-        while let Some(&x) = found.get(next) {
-            for &y in after(x) {
+        while let Some(&other) = found.get(next) {
+            for &y in after(other) {
                 if known.insert(y) {
                     found.push(y);
                 }
@@ -157,29 +159,29 @@ impl Engine {
         found
     }
 
-    fn push_rows(&self, c: ChildIx, rows: &mut Vec<Row>) {
-        rows.push(self.row_of(c));
-        match (self.child[c].sub, self.child[c].item.supervisor()) {
-            (Some(n), sup) if self.nodes[n].phase != Phase::Opening => {
+    fn push_rows(&self, child_index: ChildIndex, rows: &mut Vec<Row>) {
+        rows.push(self.row_of(child_index));
+        match (self.child[child_index].sub, self.child[child_index].item.supervisor()) {
+            (Some(node_index), sup) if self.nodes[node_index].phase != Phase::Opening => {
                 let items = sup.filter(|sup| !sup.is_pool()).map_or(&[][..], |sup| &sup.items[..]);
-                let above = self.child[c].path;
+                let above = self.child[child_index].path;
                 let dropped = items.iter().enumerate().filter_map(|(at, item)| {
                     let path = self.paths.below(above, &item.id)?;
                     (self.paths[path].child.is_none() && self.keeps_row(path)).then_some((at, path, item))
                 });
                 let mut dropped = dropped.peekable();
-                for c in self.children(n) {
-                    let place = &self.paths[self.child[c].path];
+                for child_index in self.children(node_index) {
+                    let place = &self.paths[self.child[child_index].path];
                     while let Some((_, path, item)) =
                         dropped.next_if(|(at, ..)| place.dynamic || *at < place.nth as usize)
                     {
                         self.push_absent_child(path, item, rows);
                     }
-                    self.push_rows(c, rows);
+                    self.push_rows(child_index, rows);
                 }
                 dropped.for_each(|(_, path, item)| self.push_absent_child(path, item, rows));
             }
-            (_, Some(sup)) => self.push_absent_children(self.child[c].path, sup, rows),
+            (_, Some(sup)) => self.push_absent_children(self.child[child_index].path, sup, rows),
             (_, None) => {}
         }
     }
@@ -201,7 +203,7 @@ impl Engine {
     /// Returns the specification of a path, whether or not a child exists there.
     pub(crate) fn spec_at(&self, id: PathId) -> Option<Arc<ChildSpec>> {
         match self.paths[id].child {
-            Some(c) => Some(self.child[c].item.clone()),
+            Some(child_index) => Some(self.child[child_index].item.clone()),
             None => self.planned_spec(id),
         }
     }
@@ -213,7 +215,7 @@ impl Engine {
             return None;
         }
         let above = match self.paths[place.parent].child {
-            Some(c) => self.child[c].item.clone(),
+            Some(child_index) => self.child[child_index].item.clone(),
             None => self.planned_spec(place.parent)?,
         };
         let items = &above.supervisor()?.items;
@@ -222,36 +224,42 @@ impl Engine {
         item.or_else(|| items.iter().find(is_it)).cloned()
     }
 
-    pub(crate) fn row_of(&self, c: ChildIx) -> Row {
-        let child = &self.child[c];
+    pub(crate) fn row_of(&self, child_index: ChildIndex) -> Row {
+        let child = &self.child[child_index];
         let sup = child.item.supervisor();
-        let used = match (child.sub, &child.extensions, child.worker().and_then(|w| w.limit.as_ref())) {
-            (Some(n), ..) => self.nodes[n].window.count(self.now, self.nodes[n].sup.period),
-            (None, Some(extensions), Some(limit)) => extensions.window.count(self.now, limit.period),
-            _ => 0,
-        };
+        let used =
+            match (child.sub, &child.extensions, child.worker().and_then(|worker| worker.limit.as_ref())) {
+                (Some(node_index), ..) => {
+                    self.nodes[node_index].window.count(self.now, self.nodes[node_index].sup.period)
+                }
+                (None, Some(extensions), Some(limit)) => extensions.window.count(self.now, limit.period),
+                _ => 0,
+            };
         let waits_for = child
             .edges
             .as_ref()
-            .filter(|_| child.st == ChildStatus::Waiting)
-            .and_then(|e| {
-                let unmet = e.after.iter().filter(|&&a| {
-                    !matches!(self.child[a].st, ChildStatus::Up { ready: true } | ChildStatus::Done)
+            .filter(|_| child.state == ChildStatus::Waiting)
+            .and_then(|edges| {
+                let unmet = edges.after.iter().filter(|&&dependency| {
+                    !matches!(
+                        self.child[dependency].state,
+                        ChildStatus::Up { ready: true } | ChildStatus::Done
+                    )
                 });
                 // The dependency that is least likely to come up by itself is the one an operator has to know about.
-                unmet.min_by_key(|&&a| match self.child[a].st {
+                unmet.min_by_key(|&&dependency| match self.child[dependency].state {
                     ChildStatus::Down | ChildStatus::Parked => 0,
                     ChildStatus::Waiting => 1,
                     _ => 2,
                 })
             })
-            .map(|&a| self.child[a].path);
-        let ends = child.sub.is_some_and(|n| self.nodes[n].is_ending());
+            .map(|&dependency| self.child[dependency].path);
+        let ends = child.sub.is_some_and(|node_index| self.nodes[node_index].is_ending());
         Row {
             key: sup.is_none().then_some(child.key),
-            state: match child.st {
+            state: match child.state {
                 _ if ends => State::Stopping,
-                ChildStatus::Done if child.traits.job && self.paths[child.path].is_stopped() => {
+                ChildStatus::Done if child.summary.job && self.paths[child.path].is_stopped() => {
                     State::Stopped
                 }
                 ChildStatus::Down => State::Stopped,
@@ -265,7 +273,7 @@ impl Engine {
                 ChildStatus::Parked => State::Parked,
             },
             manual: self.awaits_manual_start(child.path),
-            next: self.has_timer(c).then_some(child.deadline),
+            next: self.has_timer(child_index).then_some(child.deadline),
             waits_for,
             used,
             ..self.row_of_path(child.path)
@@ -290,12 +298,12 @@ impl Engine {
     fn is_acknowledged(&self, path: PathId) -> bool {
         let place = &self.paths[path];
         place.is_stopped()
-            && match place.child.map(|c| &self.child[c]) {
+            && match place.child.map(|child_index| &self.child[child_index]) {
                 None => self.has_failed(path),
                 Some(child) if !child.is_temporary() => false,
                 Some(child) => {
-                    child.st == ChildStatus::Parked
-                        || child.st == ChildStatus::Down && is_failure(child.past.reason)
+                    child.state == ChildStatus::Parked
+                        || child.state == ChildStatus::Down && is_failure(child.history.reason)
                 }
             }
     }
@@ -313,18 +321,19 @@ impl Engine {
     /// Returns a row with the fields that are known for a path even without a child.
     fn row_of_path(&self, path: PathId) -> Row {
         let place = &self.paths[path];
-        let past = place.child.map_or_else(|| place.past(), |c| self.child[c].past);
+        let history =
+            place.child.map_or_else(|| place.history(), |child_index| self.child[child_index].history);
         Row {
             path,
             parent: (place.parent != FOREST).then_some(place.parent),
             key: None,
-            generation: past.generation,
+            generation: history.generation,
             state: State::Stopped,
-            since: past.since,
-            restarts: past.restarts,
-            exit: past.exit,
-            reason: past.reason,
-            hold: place.sticky.as_ref().and_then(|s| s.hold),
+            since: history.since,
+            restarts: history.restarts,
+            exit: history.exit,
+            reason: history.reason,
+            hold: place.sticky.as_ref().and_then(|sticky| sticky.hold),
             stopped_by_hand: place.is_stopped(),
             manual: false,
             next: None,
@@ -333,7 +342,7 @@ impl Engine {
         }
     }
 
-    pub(crate) fn has_timer(&self, c: ChildIx) -> bool {
-        self.child[c].timer != TimerId::default()
+    pub(crate) fn has_timer(&self, child_index: ChildIndex) -> bool {
+        self.child[child_index].timer != TimerId::default()
     }
 }

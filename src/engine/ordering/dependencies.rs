@@ -16,39 +16,39 @@
 
 use super::listed::Progress;
 use crate::Engine;
-use crate::records::child::{ChildIx, ChildStatus, DesiredState, Edges};
-use crate::records::node::{NodeIx, Phase};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Edges};
+use crate::records::node::{NodeIndex, Phase};
 use crate::spec::Strategy;
 use std::collections::HashSet;
 
 impl Engine {
     /// Applies the start and stop rules to every changed child and its neighbours, until nothing changes any
     /// more.
-    pub(crate) fn advance_by_dependencies(&mut self, n: NodeIx) -> Progress {
+    pub(crate) fn advance_by_dependencies(&mut self, node_index: NodeIndex) -> Progress {
         let mut batch = Vec::new();
         loop {
-            std::mem::swap(&mut batch, &mut self.nodes[n].changed);
+            std::mem::swap(&mut batch, &mut self.nodes[node_index].changed);
             if batch.is_empty() {
-                if !self.can_swap_plans(n) {
+                if !self.can_swap_plans(node_index) {
                     break;
                 }
-                let swap = self.nodes[n].swap.take();
-                swap.into_iter().for_each(|swap| self.swap_plans(n, *swap));
-                if !self.nodes[n].by_dependencies() {
-                    return self.advance_operation(n);
+                let swap = self.nodes[node_index].swap.take();
+                swap.into_iter().for_each(|swap| self.swap_plans(node_index, *swap));
+                if !self.nodes[node_index].by_dependencies() {
+                    return self.advance_operation(node_index);
                 }
             }
-            for c in batch.drain(..) {
-                if self.child[c].node == n {
-                    self.advance_child(n, c);
-                    self.advance_neighbours(n, c);
+            for child_index in batch.drain(..) {
+                if self.child[child_index].node == node_index {
+                    self.advance_child(node_index, child_index);
+                    self.advance_neighbours(node_index, child_index);
                 }
             }
         }
-        match self.nodes[n].phase {
+        match self.nodes[node_index].phase {
             Phase::Ending(reason) => {
-                if self.nodes[n].live == 0 {
-                    self.finish_supervisor(n, reason);
+                if self.nodes[node_index].live == 0 {
+                    self.finish_supervisor(node_index, reason);
                 }
                 Progress::Blocked
             }
@@ -56,93 +56,107 @@ impl Engine {
         }
     }
 
-    fn advance_child(&mut self, n: NodeIx, c: ChildIx) {
-        let child = &self.child[c];
-        match child.st {
+    fn advance_child(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        let child = &self.child[child_index];
+        match child.state {
             ChildStatus::Ended { reason, .. } if child.mark => {
                 self.current_incident = child.incident;
-                self.check_shutdown_error(c, reason);
-                self.settle_stopped_child(c);
+                self.check_shutdown_error(child_index, reason);
+                self.settle_stopped_child(child_index);
             }
-            ChildStatus::Up { .. } | ChildStatus::Starting if child.mark && self.may_stop(c) => {
+            ChildStatus::Up { .. } | ChildStatus::Starting if child.mark && self.may_stop(child_index) => {
                 self.current_incident = child.incident;
-                self.request_stop(c);
+                self.request_stop(child_index);
             }
-            ChildStatus::Waiting if !self.may_start(c) => self.set_state(c, ChildStatus::Down),
-            ChildStatus::Waiting if self.dependencies_are_ready(n, c) => {
-                if self.is_blocked_by_sibling(n, c) {
-                    self.nodes[n].barred.push(c);
+            ChildStatus::Waiting if !self.may_start(child_index) => {
+                self.set_state(child_index, ChildStatus::Down)
+            }
+            ChildStatus::Waiting if self.dependencies_are_ready(node_index, child_index) => {
+                if self.is_blocked_by_sibling(node_index, child_index) {
+                    self.nodes[node_index].barred.push(child_index);
                 } else {
                     self.current_incident = child.incident;
-                    self.begin_start(c);
+                    self.begin_start(child_index);
                 }
             }
             _ => {}
         }
     }
 
-    fn advance_neighbours(&mut self, n: NodeIx, c: ChildIx) {
-        let mut affected = self.edges(c, |e| &e.dependents).to_vec();
-        affected.retain(|&x| self.child[x].st == ChildStatus::Waiting);
+    fn advance_neighbours(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        let mut affected = self.edges(child_index, |edges| &edges.dependents).to_vec();
+        affected.retain(|&other| self.child[other].state == ChildStatus::Waiting);
         // Their rows name the dependency that they wait for.
-        affected.iter().for_each(|&x| self.mark_dirty(x));
-        if self.nodes[n].marked > 0 {
-            affected.extend(self.nearest_live(c, |e| &e.after));
+        affected.iter().for_each(|&other| self.mark_dirty(other));
+        if self.nodes[node_index].marked > 0 {
+            affected.extend(self.nearest_live(child_index, |edges| &edges.after));
         }
-        self.nodes[n].barred.extend(affected);
-        if !self.child[c].st.is_live() || self.child[c].st == (ChildStatus::Up { ready: true }) {
-            for x in std::mem::take(&mut self.nodes[n].barred) {
-                if self.child[x].node == n {
-                    self.advance_child(n, x);
+        self.nodes[node_index].barred.extend(affected);
+        if !self.child[child_index].state.is_live()
+            || self.child[child_index].state == (ChildStatus::Up { ready: true })
+        {
+            for other in std::mem::take(&mut self.nodes[node_index].barred) {
+                if self.child[other].node == node_index {
+                    self.advance_child(node_index, other);
                 }
             }
         }
     }
 
-    fn may_stop(&self, c: ChildIx) -> bool {
-        self.nearest_live(c, |e| &e.dependents).iter().all(|&d| !self.child[d].mark)
+    fn may_stop(&self, child_index: ChildIndex) -> bool {
+        self.nearest_live(child_index, |edges| &edges.dependents)
+            .iter()
+            .all(|&dependent| !self.child[dependent].mark)
     }
 
     /// Returns the nearest live children along the edges that `which` selects, in reverse list order. The
     /// search continues through children that are down.
-    fn nearest_live(&self, c: ChildIx, which: impl Fn(&Edges) -> &Vec<ChildIx>) -> Vec<ChildIx> {
+    fn nearest_live(
+        &self,
+        child_index: ChildIndex,
+        which: impl Fn(&Edges) -> &Vec<ChildIndex>,
+    ) -> Vec<ChildIndex> {
         let mut found = Vec::new();
         let mut seen = HashSet::new();
-        let mut open = vec![c];
-        while let Some(x) = open.pop() {
-            for &y in self.edges(x, &which) {
-                if seen.insert(y) {
-                    if self.child[y].st.is_live() { found.push(y) } else { open.push(y) }
+        let mut open = vec![child_index];
+        while let Some(other) = open.pop() {
+            for &neighbour in self.edges(other, &which) {
+                if seen.insert(neighbour) {
+                    if self.child[neighbour].state.is_live() {
+                        found.push(neighbour)
+                    } else {
+                        open.push(neighbour)
+                    }
                 }
             }
         }
-        found.sort_by_key(|&x| std::cmp::Reverse(self.child[x].seq));
+        found.sort_by_key(|&other| std::cmp::Reverse(self.child[other].seq));
         found
     }
 
-    fn dependencies_are_ready(&self, n: NodeIx, c: ChildIx) -> bool {
-        let is_ready = |&a: &ChildIx| {
-            matches!(self.child[a].st, ChildStatus::Up { ready: true } | ChildStatus::Done)
-                && !self.child[a].mark
+    fn dependencies_are_ready(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+        let is_ready = |&dependency: &ChildIndex| {
+            matches!(self.child[dependency].state, ChildStatus::Up { ready: true } | ChildStatus::Done)
+                && !self.child[dependency].mark
         };
         // A job that is not asked to run only becomes idle. Its dependencies are checked when a run is due.
-        let becomes_idle = self.child[c].traits.job && !self.has_start_request(c);
-        !self.nodes[n].is_ending()
-            && !self.waits_for_swap(n, c)
-            && (becomes_idle || self.edges(c, |e| &e.after).iter().all(is_ready))
+        let becomes_idle = self.child[child_index].summary.job && !self.has_start_request(child_index);
+        !self.nodes[node_index].is_ending()
+            && !self.waits_for_swap(node_index, child_index)
+            && (becomes_idle || self.edges(child_index, |edges| &edges.after).iter().all(is_ready))
     }
 
-    /// Returns whether `c` could not start again after a restart, because it waits for a child that is stopped or parked.
+    /// Returns whether `child_index` could not start again after a restart, because it waits for a child that is stopped or parked.
     /// `with_siblings`: the restart also starts the siblings that are down and not held.
-    pub(crate) fn lacks_dependency(&self, c: ChildIx, with_siblings: bool) -> bool {
+    pub(crate) fn lacks_dependency(&self, child_index: ChildIndex, with_siblings: bool) -> bool {
         let mut seen = HashSet::new();
-        let mut open = vec![c];
-        while let Some(x) = open.pop() {
-            for &a in self.edges(x, |e| &e.after) {
-                match self.child[a].st {
+        let mut open = vec![child_index];
+        while let Some(other) = open.pop() {
+            for &dependency in self.edges(other, |edges| &edges.after) {
+                match self.child[dependency].state {
                     ChildStatus::Parked => return true,
-                    ChildStatus::Down if !with_siblings || self.is_held(a) => return true,
-                    ChildStatus::Waiting if seen.insert(a) => open.push(a),
+                    ChildStatus::Down if !with_siblings || self.is_held(dependency) => return true,
+                    ChildStatus::Waiting if seen.insert(dependency) => open.push(dependency),
                     _ => {}
                 }
             }
@@ -150,193 +164,208 @@ impl Engine {
         false
     }
 
-    /// Returns whether `c` must wait for a sibling that is marked to stop or, under `one_for_all`, is in
+    /// Returns whether `child_index` must wait for a sibling that is marked to stop or, under `one_for_all`, is in
     /// backoff.
-    fn is_blocked_by_sibling(&self, n: NodeIx, c: ChildIx) -> bool {
-        let node = &self.nodes[n];
+    fn is_blocked_by_sibling(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+        let node = &self.nodes[node_index];
         if node.sup.strategy == Strategy::OneForAll {
-            let delayed = |x: ChildIx| matches!(self.child[x].st, ChildStatus::Pending { until: Some(_) });
-            return node.marked > 0 || node.phase == Phase::Running && self.children(n).any(delayed);
+            let delayed = |other: ChildIndex| {
+                matches!(self.child[other].state, ChildStatus::Pending { until: Some(_) })
+            };
+            return node.marked > 0 || node.phase == Phase::Running && self.children(node_index).any(delayed);
         }
         node.marked > 0
-            && self.dependents(c).iter().any(|&d| self.child[d].mark && self.child[d].st.is_live())
+            && self
+                .dependents(child_index)
+                .iter()
+                .any(|&dependent| self.child[dependent].mark && self.child[dependent].state.is_live())
     }
 
-    fn edges(&self, c: ChildIx, which: impl Fn(&Edges) -> &Vec<ChildIx>) -> &[ChildIx] {
-        self.child[c].edges.as_deref().map_or(&[], |e| which(e).as_slice())
+    fn edges(&self, child_index: ChildIndex, which: impl Fn(&Edges) -> &Vec<ChildIndex>) -> &[ChildIndex] {
+        self.child[child_index].edges.as_deref().map_or(&[], |edges| which(edges).as_slice())
     }
 
-    /// Returns the transitive dependents of `c`, excluding `c`, in no particular order.
-    fn dependents(&self, c: ChildIx) -> Vec<ChildIx> {
+    /// Returns the transitive dependents of `child_index`, excluding `child_index`, in no particular order.
+    fn dependents(&self, child_index: ChildIndex) -> Vec<ChildIndex> {
         let mut found = Vec::new();
-        let mut seen = HashSet::from([c]);
-        let mut open = vec![c];
-        while let Some(x) = open.pop() {
-            for &d in self.edges(x, |e| &e.dependents) {
-                if seen.insert(d) {
-                    found.push(d);
-                    open.push(d);
+        let mut seen = HashSet::from([child_index]);
+        let mut open = vec![child_index];
+        while let Some(other) = open.pop() {
+            for &dependent in self.edges(other, |edges| &edges.dependents) {
+                if seen.insert(dependent) {
+                    found.push(dependent);
+                    open.push(dependent);
                 }
             }
         }
         found
     }
 
-    /// Returns the restart group of `c`, including `c`, in list order.
-    pub(crate) fn group_by_dependencies(&self, n: NodeIx, c: ChildIx) -> Vec<ChildIx> {
-        match self.nodes[n].sup.strategy {
-            Strategy::OneForAll => self.list_children(n),
+    /// Returns the restart group of `child_index`, including `child_index`, in list order.
+    pub(crate) fn group_by_dependencies(
+        &self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+    ) -> Vec<ChildIndex> {
+        match self.nodes[node_index].sup.strategy {
+            Strategy::OneForAll => self.list_children(node_index),
             _ => {
-                let mut group = self.dependents(c);
-                group.push(c);
-                group.sort_by_key(|&x| self.child[x].seq);
+                let mut group = self.dependents(child_index);
+                group.push(child_index);
+                group.sort_by_key(|&other| self.child[other].seq);
                 group
             }
         }
     }
 
-    /// Marks the running members of a restart group to stop, and queues the others for starting. `c` itself
+    /// Marks the running members of a restart group to stop, and queues the others for starting. `child_index` itself
     /// is not queued while its backoff lasts.
     pub(crate) fn restart_group_by_dependencies(
         &mut self,
-        n: NodeIx,
-        c: ChildIx,
-        group: &[ChildIx],
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+        group: &[ChildIndex],
         now: bool,
     ) {
-        let takes_part = |x: ChildIx| x == c || !(self.is_held(x) || self.child[x].st == ChildStatus::Parked);
-        let group: Vec<ChildIx> = group.iter().copied().filter(|&x| takes_part(x)).collect();
-        let (live, down): (Vec<ChildIx>, Vec<ChildIx>) =
-            group.into_iter().partition(|&x| self.child[x].st.is_live());
-        for x in live.into_iter().rev() {
-            self.child[x].want = DesiredState::Up;
-            if x != c {
-                self.record_sibling_restart(x, c);
+        let takes_part = |other: ChildIndex| {
+            other == child_index || !(self.is_held(other) || self.child[other].state == ChildStatus::Parked)
+        };
+        let group: Vec<ChildIndex> = group.iter().copied().filter(|&other| takes_part(other)).collect();
+        let (live, down): (Vec<ChildIndex>, Vec<ChildIndex>) =
+            group.into_iter().partition(|&other| self.child[other].state.is_live());
+        for other in live.into_iter().rev() {
+            self.child[other].desired = DesiredState::Up;
+            if other != child_index {
+                self.record_sibling_restart(other, child_index);
             }
-            self.mark_to_stop(x);
+            self.mark_to_stop(other);
         }
-        for x in down.into_iter().filter(|&x| now || x != c) {
-            self.child[x].want = DesiredState::Up;
-            self.child[x].incident = self.current_incident;
-            self.cancel_timer(x);
-            self.set_state(x, ChildStatus::Waiting);
+        for other in down.into_iter().filter(|&other| now || other != child_index) {
+            self.child[other].desired = DesiredState::Up;
+            self.child[other].incident = self.current_incident;
+            self.cancel_timer(other);
+            self.set_state(other, ChildStatus::Waiting);
         }
-        self.wake(n);
+        self.wake(node_index);
     }
 
-    pub(crate) fn mark_to_stop(&mut self, c: ChildIx) {
-        let n = self.child[c].node;
-        if !std::mem::replace(&mut self.child[c].mark, true) {
-            self.nodes[n].marked += 1;
-            self.mark_dirty(c);
-        } else if let Some(swap) = &mut self.nodes[n].swap {
-            swap.marked.retain(|&x| x != c);
+    pub(crate) fn mark_to_stop(&mut self, child_index: ChildIndex) {
+        let node_index = self.child[child_index].node;
+        if !std::mem::replace(&mut self.child[child_index].mark, true) {
+            self.nodes[node_index].marked += 1;
+            self.mark_dirty(child_index);
+        } else if let Some(swap) = &mut self.nodes[node_index].swap {
+            swap.marked.retain(|&other| other != child_index);
         }
-        self.nodes[n].changed.push(c);
-        self.wake(n);
+        self.nodes[node_index].changed.push(child_index);
+        self.wake(node_index);
     }
 
-    pub(crate) fn clear_stop_mark(&mut self, c: ChildIx) {
-        if std::mem::take(&mut self.child[c].mark) {
-            let n = self.child[c].node;
-            self.nodes[n].marked -= 1;
-            self.mark_dirty(c);
+    pub(crate) fn clear_stop_mark(&mut self, child_index: ChildIndex) {
+        if std::mem::take(&mut self.child[child_index].mark) {
+            let node_index = self.child[child_index].node;
+            self.nodes[node_index].marked -= 1;
+            self.mark_dirty(child_index);
         }
     }
 
     /// Stops one child without stopping its dependents.
-    pub(crate) fn bring_down_by_dependencies(&mut self, c: ChildIx) {
-        match self.child[c].st {
+    pub(crate) fn bring_down_by_dependencies(&mut self, child_index: ChildIndex) {
+        match self.child[child_index].state {
             ChildStatus::Up { .. } | ChildStatus::Starting => {
-                self.mark_to_stop(c);
-                self.request_stop(c);
+                self.mark_to_stop(child_index);
+                self.request_stop(child_index);
             }
-            st if st.is_live() => self.mark_to_stop(c),
-            _ => self.settle_stopped_child(c),
+            state if state.is_live() => self.mark_to_stop(child_index),
+            _ => self.settle_stopped_child(child_index),
         }
     }
 
     /// Marks every running child to stop, because the supervisor is stopping.
-    pub(crate) fn mark_all_to_stop(&mut self, n: NodeIx) {
-        self.nodes[n].barred.clear();
-        for c in self.list_children(n).into_iter().rev() {
-            if self.child[c].st.is_live() {
-                self.child[c].incident = self.current_incident;
-                self.mark_to_stop(c);
+    pub(crate) fn mark_all_to_stop(&mut self, node_index: NodeIndex) {
+        self.nodes[node_index].barred.clear();
+        for child_index in self.list_children(node_index).into_iter().rev() {
+            if self.child[child_index].state.is_live() {
+                self.child[child_index].incident = self.current_incident;
+                self.mark_to_stop(child_index);
             }
         }
     }
 
     /// Stops a child and its transitive dependents at an operator's request, dependents first.
-    pub(crate) fn stop_with_dependents(&mut self, n: NodeIx, c: ChildIx) {
-        for x in self.dependents(c) {
-            let path = self.child[x].path;
-            self.paths.stick(path, |s| s.stopped = true);
+    pub(crate) fn stop_with_dependents(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        for other in self.dependents(child_index) {
+            let path = self.child[other].path;
+            self.paths.stick(path, |sticky| sticky.stopped = true);
             self.record_path_fact(path, crate::What::StoppedByHand);
-            self.child[x].want = DesiredState::Down;
-            self.child[x].incident = self.current_incident;
-            if self.child[x].st.is_live() { self.mark_to_stop(x) } else { self.settle_stopped_child(x) }
+            self.child[other].desired = DesiredState::Down;
+            self.child[other].incident = self.current_incident;
+            if self.child[other].state.is_live() {
+                self.mark_to_stop(other)
+            } else {
+                self.settle_stopped_child(other)
+            }
         }
-        self.child[c].want = DesiredState::Down;
-        if self.child[c].st.is_live() {
-            self.mark_to_stop(c);
+        self.child[child_index].desired = DesiredState::Down;
+        if self.child[child_index].state.is_live() {
+            self.mark_to_stop(child_index);
         }
-        self.wake(n);
+        self.wake(node_index);
     }
 
-    pub(crate) fn link_all_edges(&mut self, n: NodeIx) {
-        for c in self.list_children(n) {
-            self.link_dependencies(c);
+    pub(crate) fn link_all_edges(&mut self, node_index: NodeIndex) {
+        for child_index in self.list_children(node_index) {
+            self.link_dependencies(child_index);
         }
     }
 
     /// Adds the edges of a new child: to its dependencies, and from the siblings that already name it in
     /// `after`.
-    pub(crate) fn link_edges(&mut self, c: ChildIx) {
-        let n = self.child[c].node;
-        if !self.nodes[n].by_dependencies() {
+    pub(crate) fn link_edges(&mut self, child_index: ChildIndex) {
+        let node_index = self.child[child_index].node;
+        if !self.nodes[node_index].by_dependencies() {
             return;
         }
-        self.link_dependencies(c);
-        let id = self.child[c].item.id.clone();
-        for d in self.list_children(n) {
-            if self.child[d].item.after.iter().any(|after| **after == *id) {
-                self.link(d, c);
+        self.link_dependencies(child_index);
+        let id = self.child[child_index].item.id.clone();
+        for dependent in self.list_children(node_index) {
+            if self.child[dependent].item.after.iter().any(|after| **after == *id) {
+                self.link(dependent, child_index);
             }
         }
     }
 
-    fn link_dependencies(&mut self, c: ChildIx) {
-        let (n, item) = (self.child[c].node, self.child[c].item.clone());
+    fn link_dependencies(&mut self, child_index: ChildIndex) {
+        let (node_index, item) = (self.child[child_index].node, self.child[child_index].item.clone());
         for id in &item.after {
-            if let Some(a) = self.child_by_id(n, id) {
-                self.link(c, a);
+            if let Some(dependency) = self.child_by_id(node_index, id) {
+                self.link(child_index, dependency);
             }
         }
     }
 
-    fn link(&mut self, c: ChildIx, after: ChildIx) {
-        self.child[c].edges.get_or_insert_default().after.push(after);
-        self.child[after].edges.get_or_insert_default().dependents.push(c);
+    fn link(&mut self, child_index: ChildIndex, after: ChildIndex) {
+        self.child[child_index].edges.get_or_insert_default().after.push(after);
+        self.child[after].edges.get_or_insert_default().dependents.push(child_index);
     }
 
-    pub(crate) fn unlink_edges(&mut self, c: ChildIx) {
-        let Some(edges) = self.child[c].edges.take() else { return };
-        let n = self.child[c].node;
-        for &a in &edges.after {
-            if let Some(e) = &mut self.child[a].edges {
-                e.dependents.retain(|&x| x != c);
+    pub(crate) fn unlink_edges(&mut self, child_index: ChildIndex) {
+        let Some(edges) = self.child[child_index].edges.take() else { return };
+        let node_index = self.child[child_index].node;
+        for &dependency in &edges.after {
+            if let Some(edges) = &mut self.child[dependency].edges {
+                edges.dependents.retain(|&other| other != child_index);
             }
         }
-        for &d in &edges.dependents {
-            if let Some(e) = &mut self.child[d].edges {
-                e.after.retain(|&x| x != c);
+        for &dependent in &edges.dependents {
+            if let Some(edges) = &mut self.child[dependent].edges {
+                edges.after.retain(|&other| other != child_index);
             }
         }
-        // These neighbours may have been waiting only for `c`, to stop or to start.
-        for x in edges.after.into_iter().chain(edges.dependents) {
-            self.nodes[n].notice(x);
+        // These neighbours may have been waiting only for `child_index`, to stop or to start.
+        for other in edges.after.into_iter().chain(edges.dependents) {
+            self.nodes[node_index].notice(other);
         }
-        self.wake(n);
+        self.wake(node_index);
     }
 }

@@ -15,35 +15,35 @@
 use crate::changes::apply::{ApplyToken, PendingSwap};
 use crate::effect::ErrorKind;
 use crate::fact::{Incident, What};
-use crate::records::child::{ChildIx, ChildStatus, DesiredState};
-use crate::records::node::{Msg, NodeIx, WaitKind};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
+use crate::records::node::{Msg, NodeIndex, WaitKind};
 use crate::spec::Strategy;
 use crate::{Engine, Reason, Reply};
 
 /// A stack of children that needs no allocation for a single element.
 #[derive(Debug, Default)]
 pub(crate) struct ChildStack {
-    first: Option<ChildIx>,
-    more: Vec<ChildIx>,
+    first: Option<ChildIndex>,
+    more: Vec<ChildIndex>,
 }
 
 impl ChildStack {
-    pub fn one(c: ChildIx) -> ChildStack {
-        ChildStack { first: Some(c), more: Vec::new() }
+    pub fn one(child_index: ChildIndex) -> ChildStack {
+        ChildStack { first: Some(child_index), more: Vec::new() }
     }
 
-    pub fn push(&mut self, c: ChildIx) {
+    pub fn push(&mut self, child_index: ChildIndex) {
         match self.first {
-            None => self.first = Some(c),
-            Some(_) => self.more.push(c),
+            None => self.first = Some(child_index),
+            Some(_) => self.more.push(child_index),
         }
     }
 
-    pub fn last(&self) -> Option<ChildIx> {
+    pub fn last(&self) -> Option<ChildIndex> {
         self.more.last().copied().or(self.first)
     }
 
-    pub fn pop(&mut self) -> Option<ChildIx> {
+    pub fn pop(&mut self) -> Option<ChildIndex> {
         self.more.pop().or_else(|| self.first.take())
     }
 
@@ -51,26 +51,32 @@ impl ChildStack {
         self.more.len() + usize::from(self.first.is_some())
     }
 
-    /// Returns whether `c` is on the stack. The stack must be sorted by `seq`, in either direction.
-    pub fn contains(&self, c: ChildIx, seq: impl Fn(ChildIx) -> u32) -> bool {
+    /// Returns whether `child_index` is on the stack. The stack must be sorted by `seq`, in either direction.
+    pub fn contains(&self, child_index: ChildIndex, seq: impl Fn(ChildIndex) -> u32) -> bool {
         let ascends = match (self.first, self.more.last()) {
             (Some(first), Some(&last)) => seq(first) < seq(last),
             _ => true,
         };
-        self.first == Some(c)
+        self.first == Some(child_index)
             || self
                 .more
-                .binary_search_by(|&x| if ascends { seq(x).cmp(&seq(c)) } else { seq(c).cmp(&seq(x)) })
+                .binary_search_by(|&other| {
+                    if ascends {
+                        seq(other).cmp(&seq(child_index))
+                    } else {
+                        seq(child_index).cmp(&seq(other))
+                    }
+                })
                 .is_ok()
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = ChildIx> + '_ {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = ChildIndex> + '_ {
         self.first.into_iter().chain(self.more.iter().copied())
     }
 }
 
-impl FromIterator<ChildIx> for ChildStack {
-    fn from_iter<I: IntoIterator<Item = ChildIx>>(children: I) -> ChildStack {
+impl FromIterator<ChildIndex> for ChildStack {
+    fn from_iter<I: IntoIterator<Item = ChildIndex>>(children: I) -> ChildStack {
         let mut children = children.into_iter();
         ChildStack { first: children.next(), more: children.collect() }
     }
@@ -103,9 +109,9 @@ pub(crate) enum FinalAction {
 
 impl Op {
     /// Removes a child from the pending stops and starts.
-    pub fn forget(&mut self, c: ChildIx) {
-        self.stop = self.stop.iter().filter(|&x| x != c).collect();
-        self.start = self.start.iter().filter(|&x| x != c).collect();
+    pub fn forget(&mut self, child_index: ChildIndex) {
+        self.stop = self.stop.iter().filter(|&other| other != child_index).collect();
+        self.start = self.start.iter().filter(|&other| other != child_index).collect();
     }
 }
 
@@ -121,96 +127,96 @@ pub(crate) enum Progress {
 }
 
 impl Engine {
-    pub(crate) fn begin_listed_start(&mut self, n: NodeIx, children: Vec<ChildIx>) {
+    pub(crate) fn begin_listed_start(&mut self, node_index: NodeIndex, children: Vec<ChildIndex>) {
         let start = children.into_iter().rev().collect();
-        self.begin_operation(n, Op { start, incident: self.current_incident, ..Op::default() });
+        self.begin_operation(node_index, Op { start, incident: self.current_incident, ..Op::default() });
     }
 
     /// Marks the children of an operation as changed, because pending stops and starts are part of the saved
     /// state.
     fn mark_operation_dirty(&mut self, op: &Op) {
-        for c in op.stop.iter().chain(op.start.iter()) {
-            self.mark_dirty(c);
+        for child_index in op.stop.iter().chain(op.start.iter()) {
+            self.mark_dirty(child_index);
         }
     }
 
     /// Advances the current operation as far as possible.
-    pub(crate) fn advance_operation(&mut self, n: NodeIx) -> Progress {
+    pub(crate) fn advance_operation(&mut self, node_index: NodeIndex) -> Progress {
         loop {
-            let Some(op) = &self.nodes[n].op else { return Progress::Idle };
+            let Some(op) = &self.nodes[node_index].op else { return Progress::Idle };
             self.current_incident = op.incident;
-            if let Some(c) = op.stop.last() {
-                match self.child[c].st {
+            if let Some(child_index) = op.stop.last() {
+                match self.child[child_index].state {
                     ChildStatus::Up { .. } | ChildStatus::Starting => {
-                        self.request_stop(c);
+                        self.request_stop(child_index);
                         return Progress::Blocked;
                     }
                     ChildStatus::Stopping { .. } => return Progress::Blocked,
-                    st => {
-                        self.pop_stop(n);
-                        if let ChildStatus::Ended { reason, .. } = st {
-                            self.check_shutdown_error(c, reason);
+                    state => {
+                        self.pop_stop(node_index);
+                        if let ChildStatus::Ended { reason, .. } = state {
+                            self.check_shutdown_error(child_index, reason);
                         }
-                        self.settle_stopped_child(c);
+                        self.settle_stopped_child(child_index);
                     }
                 }
             } else if op.swap.is_some() {
-                let swap = self.nodes[n].op.as_mut().and_then(|op| op.swap.take());
-                swap.into_iter().for_each(|swap| self.swap_plans(n, *swap));
-                if self.nodes[n].by_dependencies() {
-                    return self.advance_by_dependencies(n);
+                let swap = self.nodes[node_index].op.as_mut().and_then(|op| op.swap.take());
+                swap.into_iter().for_each(|swap| self.swap_plans(node_index, *swap));
+                if self.nodes[node_index].by_dependencies() {
+                    return self.advance_by_dependencies(node_index);
                 }
-            } else if let Some(c) = op.start.last() {
-                match self.child[c].st {
+            } else if let Some(child_index) = op.start.last() {
+                match self.child[child_index].state {
                     ChildStatus::Starting | ChildStatus::Stopping { .. } => return Progress::Blocked,
                     ChildStatus::Up { ready: false } if op.start.len() > 1 => return Progress::AwaitingReady,
-                    ChildStatus::Waiting if self.may_start(c) => self.begin_start(c),
+                    ChildStatus::Waiting if self.may_start(child_index) => self.begin_start(child_index),
                     ChildStatus::Waiting => {
-                        self.pop_start(n);
-                        self.set_state(c, ChildStatus::Down);
+                        self.pop_start(node_index);
+                        self.set_state(child_index, ChildStatus::Down);
                     }
-                    _ => self.pop_start(n),
+                    _ => self.pop_start(node_index),
                 }
             } else {
                 if let FinalAction::Exit(reason) = op.then {
-                    self.finish_supervisor(n, reason);
+                    self.finish_supervisor(node_index, reason);
                     return Progress::Blocked;
                 }
-                self.nodes[n].op = None;
+                self.nodes[node_index].op = None;
             }
         }
     }
 
     /// Returns whether a child may start. A held child starts only at an operator's request.
-    pub(crate) fn may_start(&self, c: ChildIx) -> bool {
-        !self.is_held(c) || self.has_start_request(c)
+    pub(crate) fn may_start(&self, child_index: ChildIndex) -> bool {
+        !self.is_held(child_index) || self.has_start_request(child_index)
     }
 
-    fn pop_stop(&mut self, n: NodeIx) {
-        if let Some(c) = self.nodes[n].op.as_mut().and_then(|op| op.stop.pop()) {
-            self.mark_dirty(c);
-            let time = self.shutdown_time_in_chain(c);
-            if let Some(deadline) = &mut self.nodes[n].deadline {
+    fn pop_stop(&mut self, node_index: NodeIndex) {
+        if let Some(child_index) = self.nodes[node_index].op.as_mut().and_then(|op| op.stop.pop()) {
+            self.mark_dirty(child_index);
+            let time = self.shutdown_time_in_chain(child_index);
+            if let Some(deadline) = &mut self.nodes[node_index].deadline {
                 deadline.left = deadline.left.saturating_sub(time);
             }
         }
     }
 
-    fn pop_start(&mut self, n: NodeIx) {
-        if let Some(c) = self.nodes[n].op.as_mut().and_then(|op| op.start.pop()) {
-            self.mark_dirty(c);
+    fn pop_start(&mut self, node_index: NodeIndex) {
+        if let Some(child_index) = self.nodes[node_index].op.as_mut().and_then(|op| op.start.pop()) {
+            self.mark_dirty(child_index);
         }
     }
 
     /// Begins an operation, or merges it into one that waits for readiness.
-    pub(crate) fn begin_operation(&mut self, n: NodeIx, mut op: Op) {
+    pub(crate) fn begin_operation(&mut self, node_index: NodeIndex, mut op: Op) {
         self.mark_operation_dirty(&op);
-        if let Some(old) = self.nodes[n].op.take() {
-            let mut start: Vec<ChildIx> = op.start.iter().chain(old.start.iter()).collect();
-            start.sort_by_key(|&c| std::cmp::Reverse(self.child[c].seq));
+        if let Some(old) = self.nodes[node_index].op.take() {
+            let mut start: Vec<ChildIndex> = op.start.iter().chain(old.start.iter()).collect();
+            start.sort_by_key(|&child_index| std::cmp::Reverse(self.child[child_index].seq));
             start.dedup();
-            let mut stop: Vec<ChildIx> = op.stop.iter().chain(old.stop.iter()).collect();
-            stop.sort_by_key(|&c| self.child[c].seq);
+            let mut stop: Vec<ChildIndex> = op.stop.iter().chain(old.stop.iter()).collect();
+            stop.sort_by_key(|&child_index| self.child[child_index].seq);
             stop.dedup();
             op = Op {
                 stop: stop.into_iter().collect(),
@@ -221,166 +227,194 @@ impl Engine {
                 ..op
             };
         }
-        self.nodes[n].op = Some(op);
-        self.wake(n);
+        self.nodes[node_index].op = Some(op);
+        self.wake(node_index);
     }
 
-    pub(crate) fn bring_up_listed(&mut self, n: NodeIx, c: ChildIx) {
+    pub(crate) fn bring_up_listed(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         self.begin_operation(
-            n,
-            Op { start: ChildStack::one(c), incident: self.current_incident, ..Op::default() },
+            node_index,
+            Op { start: ChildStack::one(child_index), incident: self.current_incident, ..Op::default() },
         );
     }
 
-    pub(crate) fn bring_down_listed(&mut self, n: NodeIx, c: ChildIx) {
+    pub(crate) fn bring_down_listed(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         self.begin_operation(
-            n,
-            Op { stop: ChildStack::one(c), incident: self.current_incident, ..Op::default() },
+            node_index,
+            Op { stop: ChildStack::one(child_index), incident: self.current_incident, ..Op::default() },
         );
     }
 
-    /// Returns the restart group of `c`, including `c`, in start order.
-    pub(crate) fn listed_restart_group(&self, n: NodeIx, c: ChildIx) -> Vec<ChildIx> {
-        let seq = self.child[c].seq;
-        match self.nodes[n].sup.strategy {
-            Strategy::OneForOne | Strategy::SimpleOneForOne => vec![c],
+    /// Returns the restart group of `child_index`, including `child_index`, in start order.
+    pub(crate) fn listed_restart_group(
+        &self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+    ) -> Vec<ChildIndex> {
+        let seq = self.child[child_index].seq;
+        match self.nodes[node_index].sup.strategy {
+            Strategy::OneForOne | Strategy::SimpleOneForOne => vec![child_index],
             Strategy::RestForOne => {
-                let mut behind: Vec<ChildIx> =
-                    self.children(n).rev().take_while(|&x| self.child[x].seq > seq).collect();
-                behind.push(c);
+                let mut behind: Vec<ChildIndex> = self
+                    .children(node_index)
+                    .rev()
+                    .take_while(|&other| self.child[other].seq > seq)
+                    .collect();
+                behind.push(child_index);
                 behind.reverse();
                 behind
             }
-            Strategy::OneForAll => self.list_children(n),
+            Strategy::OneForAll => self.list_children(node_index),
         }
     }
 
-    /// Stops the restart group of `c` and, if `now` is true, starts it again. Otherwise the start waits for a
+    /// Stops the restart group of `child_index` and, if `now` is true, starts it again. Otherwise the start waits for a
     /// backoff.
-    pub(crate) fn restart_group_listed(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], now: bool) {
+    pub(crate) fn restart_group_listed(
+        &mut self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+        group: &[ChildIndex],
+        now: bool,
+    ) {
         let mut stop = ChildStack::default();
         let mut start = Vec::new();
-        for &x in group {
-            if x != c && (self.is_held(x) || self.child[x].st == ChildStatus::Parked) {
+        for &other in group {
+            if other != child_index && (self.is_held(other) || self.child[other].state == ChildStatus::Parked)
+            {
                 continue;
             }
             // A temporary child is never restarted, but one that still waits has not had its first start.
-            let has_yet_to_start = self.child[x].st == ChildStatus::Waiting;
-            if self.child[x].st.is_live() {
-                stop.push(x);
-                if x != c {
-                    self.record_sibling_restart(x, c);
+            let has_yet_to_start = self.child[other].state == ChildStatus::Waiting;
+            if self.child[other].state.is_live() {
+                stop.push(other);
+                if other != child_index {
+                    self.record_sibling_restart(other, child_index);
                 }
-            } else if now || x != c {
-                self.cancel_timer(x);
-                self.set_state(x, ChildStatus::Waiting);
+            } else if now || other != child_index {
+                self.cancel_timer(other);
+                self.set_state(other, ChildStatus::Waiting);
             }
-            self.child[x].want = DesiredState::Up;
-            let takes_part = has_yet_to_start || !self.child[x].is_temporary();
-            if x == c || takes_part || self.has_waiter(x, WaitKind::OperatorStart) {
-                start.push(x);
+            self.child[other].desired = DesiredState::Up;
+            let takes_part = has_yet_to_start || !self.child[other].is_temporary();
+            if other == child_index || takes_part || self.has_waiter(other, WaitKind::OperatorStart) {
+                start.push(other);
             }
         }
         let start = if now { start.into_iter().rev().collect() } else { ChildStack::default() };
-        self.begin_operation(n, Op { stop, start, incident: self.current_incident, ..Op::default() });
+        self.begin_operation(
+            node_index,
+            Op { stop, start, incident: self.current_incident, ..Op::default() },
+        );
     }
 
     /// Restarts a single child that is down. This is a fast path that does not allocate.
-    pub(crate) fn restart_alone(&mut self, n: NodeIx, c: ChildIx) {
-        if self.child[c].st != ChildStatus::Waiting {
-            self.cancel_timer(c);
-            self.set_state(c, ChildStatus::Waiting);
+    pub(crate) fn restart_alone(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        if self.child[child_index].state != ChildStatus::Waiting {
+            self.cancel_timer(child_index);
+            self.set_state(child_index, ChildStatus::Waiting);
         }
-        self.child[c].want = DesiredState::Up;
-        self.bring_up_listed(n, c);
+        self.child[child_index].desired = DesiredState::Up;
+        self.bring_up_listed(node_index, child_index);
     }
 
     /// Replaces the current operation with one that stops all children and then exits with `reason`.
-    pub(crate) fn stop_all_listed(&mut self, n: NodeIx, reason: Reason) {
-        let stop: ChildStack = self.children(n).filter(|&c| self.child[c].st.is_live()).collect();
-        if self.nodes[n].sup.is_pool() {
-            for c in stop.iter() {
-                if matches!(self.child[c].st, ChildStatus::Up { .. } | ChildStatus::Starting) {
-                    self.request_stop(c);
+    pub(crate) fn stop_all_listed(&mut self, node_index: NodeIndex, reason: Reason) {
+        let stop: ChildStack = self
+            .children(node_index)
+            .filter(|&child_index| self.child[child_index].state.is_live())
+            .collect();
+        if self.nodes[node_index].sup.is_pool() {
+            for child_index in stop.iter() {
+                if matches!(self.child[child_index].state, ChildStatus::Up { .. } | ChildStatus::Starting) {
+                    self.request_stop(child_index);
                 }
             }
         }
         let op =
             Op { stop, then: FinalAction::Exit(reason), incident: self.current_incident, ..Op::default() };
         self.mark_operation_dirty(&op);
-        if let Some(old) = self.nodes[n].op.replace(op) {
+        if let Some(old) = self.nodes[node_index].op.replace(op) {
             self.mark_operation_dirty(&old);
         }
     }
 
-    /// Returns whether the current operation is waiting for `c` to start.
-    pub(crate) fn is_in_flight(&self, c: ChildIx) -> bool {
-        self.node_of(c).op.as_ref().is_some_and(|op| op.stop.len() == 0 && op.start.last() == Some(c))
+    /// Returns whether the current operation is waiting for `child_index` to start.
+    pub(crate) fn is_in_flight(&self, child_index: ChildIndex) -> bool {
+        self.node_of(child_index)
+            .op
+            .as_ref()
+            .is_some_and(|op| op.stop.len() == 0 && op.start.last() == Some(child_index))
     }
 
-    /// Removes the starts that must not proceed from the current operation, after the start of `c` has
+    /// Removes the starts that must not proceed from the current operation, after the start of `child_index` has
     /// failed.
-    pub(crate) fn trim_operation_after_failure(&mut self, n: NodeIx, c: ChildIx) {
-        let node = &mut self.nodes[n];
+    pub(crate) fn trim_operation_after_failure(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        let node = &mut self.nodes[node_index];
         let Some(op) = &mut node.op else { return };
         if matches!(node.sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne) {
-            op.forget(c);
+            op.forget(child_index);
         } else {
             // Later children wait for the retry, which restarts the whole group. Requested starts continue,
             // and so do starts that an apply has moved in front of the failed child.
-            let goes_on = |x: &ChildIx| {
-                node.waiters.iter().any(|w| w.child == *x) || self.child[*x].st == ChildStatus::Starting
+            let goes_on = |other: &ChildIndex| {
+                node.waiters.iter().any(|waiter| waiter.child == *other)
+                    || self.child[*other].state == ChildStatus::Starting
             };
-            let kept = op.start.iter().filter(|x| *x != c && goes_on(x)).collect();
+            let kept = op.start.iter().filter(|other| *other != child_index && goes_on(other)).collect();
             let dropped = std::mem::replace(&mut op.start, kept);
-            dropped.iter().for_each(|c| self.mark_dirty(c));
+            dropped.iter().for_each(|child_index| self.mark_dirty(child_index));
         }
     }
 
     /// An operator stops a child that the operation is starting or still has to start. The operation continues without it.
-    pub(crate) fn cancel_start(&mut self, n: NodeIx, c: ChildIx) -> bool {
-        let Some(op) = &self.nodes[n].op else { return false };
-        if !op.start.iter().any(|x| x == c) {
+    pub(crate) fn cancel_start(&mut self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+        let Some(op) = &self.nodes[node_index].op else { return false };
+        if !op.start.iter().any(|other| other == child_index) {
             return false;
         }
-        match self.child[c].st {
+        match self.child[child_index].state {
             ChildStatus::Starting | ChildStatus::Up { ready: false } => {
                 // Its exit belongs to the operator's request, not to the start that is cancelled.
-                self.child[c].incident = self.current_incident;
-                self.request_stop_because(c, crate::records::child::Stop::Declined)
+                self.child[child_index].incident = self.current_incident;
+                self.request_stop_because(child_index, crate::records::child::Stop::Declined)
             }
             ChildStatus::Waiting | ChildStatus::Pending { .. } | ChildStatus::Down => {
-                if let Some(op) = &mut self.nodes[n].op {
-                    op.forget(c);
+                if let Some(op) = &mut self.nodes[node_index].op {
+                    op.forget(child_index);
                 }
-                self.mark_dirty(c);
-                self.reply_to_waiters(c, |of| of != WaitKind::Stopped, Reply::Error(ErrorKind::Overtaken));
-                self.settle_stopped_child(c);
+                self.mark_dirty(child_index);
+                self.reply_to_waiters(
+                    child_index,
+                    |of| of != WaitKind::Stopped,
+                    Reply::Error(ErrorKind::Overtaken),
+                );
+                self.settle_stopped_child(child_index);
             }
             _ => return false,
         }
-        self.wake(n);
+        self.wake(node_index);
         true
     }
 
     /// Begins an operation that starts these children in order.
-    pub(crate) fn start_listed(&mut self, n: NodeIx, children: Vec<ChildIx>) {
+    pub(crate) fn start_listed(&mut self, node_index: NodeIndex, children: Vec<ChildIndex>) {
         let start = children.into_iter().rev().collect();
-        self.begin_operation(n, Op { start, incident: self.current_incident, ..Op::default() });
+        self.begin_operation(node_index, Op { start, incident: self.current_incident, ..Op::default() });
     }
 
     /// Queues a retry of a failed start at the end of the supervisor's mailbox, so that other messages are
     /// handled first.
-    pub(crate) fn queue_retry(&mut self, c: ChildIx) {
-        self.set_state(c, ChildStatus::Pending { until: None });
-        let (n, path) = (self.child[c].node, self.child[c].path);
-        self.post(n, Msg::Retry(path));
+    pub(crate) fn queue_retry(&mut self, child_index: ChildIndex) {
+        self.set_state(child_index, ChildStatus::Pending { until: None });
+        let (node_index, path) = (self.child[child_index].node, self.child[child_index].path);
+        self.post(node_index, Msg::Retry(path));
     }
 
-    /// Records that the sibling `x` restarts because of `c`.
-    pub(crate) fn record_sibling_restart(&mut self, x: ChildIx, c: ChildIx) {
-        self.child[x].incident = self.current_incident;
-        let with = self.child[c].path;
-        self.record_fact(x, What::DraggedAlong { with });
+    /// Records that the sibling `other` restarts because of `child_index`.
+    pub(crate) fn record_sibling_restart(&mut self, other: ChildIndex, child_index: ChildIndex) {
+        self.child[other].incident = self.current_incident;
+        let with = self.child[child_index].path;
+        self.record_fact(other, What::DraggedAlong { with });
     }
 }

@@ -7,7 +7,7 @@
 //! [`QUEUE_STALL`], the timeouts of all queued children run, at the same time, until it moves again. A stuck
 //! queue therefore costs one timeout, however long it is. The deadline of a supervisor is never paused.
 
-use crate::records::child::ChildIx;
+use crate::records::child::ChildIndex;
 use crate::records::timers::TimerId;
 use crate::{Engine, Gen, Time};
 use std::collections::HashMap;
@@ -54,9 +54,9 @@ impl Engine {
     /// Pauses the timeout of a generation that has been waiting for its turn `since` the given time.
     #[doc(hidden)]
     pub fn enter_queue(&mut self, now: Time, generation: Gen, since: Time) {
-        let Some(&c) = self.generations.get(&generation) else { return };
-        let (timer, left) = (self.child[c].timer, self.child[c].deadline.since(since));
-        if timer.timeout_of(c).is_none() || self.pause_of(c, timer).is_some() {
+        let Some(&child_index) = self.generations.get(&generation) else { return };
+        let (timer, left) = (self.child[child_index].timer, self.child[child_index].deadline.since(since));
+        if timer.timeout_of(child_index).is_none() || self.pause_of(child_index, timer).is_some() {
             return;
         }
         if self.queued.pauses.is_empty() {
@@ -64,7 +64,7 @@ impl Engine {
         }
         let expires = self.queued.stalled_at(now).saturating_add(left);
         self.queued.pauses.insert(generation, Pause { timer, expires });
-        self.watch_pause(c, now, left);
+        self.watch_pause(child_index, now, left);
     }
 
     /// Notes that the queue has moved, and lets the timeout of the generation that has left it continue.
@@ -79,11 +79,13 @@ impl Engine {
         if self.queued.pauses.is_empty() {
             self.queued.pauses.shrink_to_fit();
         }
-        let Some(&c) = self.generations.get(&generation) else { return false };
-        let Some(alarm) = pause.timer.timeout_of(c).filter(|_| self.child[c].timer == pause.timer) else {
+        let Some(&child_index) = self.generations.get(&generation) else { return false };
+        let Some(alarm) =
+            pause.timer.timeout_of(child_index).filter(|_| self.child[child_index].timer == pause.timer)
+        else {
             return false;
         };
-        self.set_timer(c, now + self.queued.time_left(pause, now), alarm);
+        self.set_timer(child_index, now + self.queued.time_left(pause, now), alarm);
         true
     }
 
@@ -98,57 +100,64 @@ impl Engine {
     /// is not paused in advance, because a program whose execution hangs must time out.
     #[doc(hidden)]
     pub fn refund_launch_time(&mut self, generation: Gen, waited: Duration) {
-        let Some(&c) = self.generations.get(&generation) else { return };
-        let timer = self.child[c].timer;
-        if let Some(pause) = self.pause_of(c, timer) {
+        let Some(&child_index) = self.generations.get(&generation) else { return };
+        let timer = self.child[child_index].timer;
+        if let Some(pause) = self.pause_of(child_index, timer) {
             let expires = pause.expires.saturating_add(waited);
             self.queued.pauses.insert(generation, Pause { expires, ..pause });
-        } else if let Some(alarm) = timer.timeout_of(c) {
-            self.set_timer(c, self.child[c].deadline + waited, alarm);
+        } else if let Some(alarm) = timer.timeout_of(child_index) {
+            self.set_timer(child_index, self.child[child_index].deadline + waited, alarm);
         }
     }
 
-    /// Handles a timer of `c` that is due. Returns `true` if it belongs to a paused timeout that has time left.
-    pub(crate) fn continue_pause(&mut self, c: ChildIx, timer: TimerId) -> bool {
-        let Some(pause) = self.pause_of(c, timer) else { return false };
+    /// Handles a timer of `child_index` that is due. Returns `true` if it belongs to a paused timeout that has time left.
+    pub(crate) fn continue_pause(&mut self, child_index: ChildIndex, timer: TimerId) -> bool {
+        let Some(pause) = self.pause_of(child_index, timer) else { return false };
         let left = self.queued.time_left(pause, self.now);
-        let continues = !left.is_zero() && !self.is_past_supervisor_deadline(c);
+        let continues = !left.is_zero() && !self.is_past_supervisor_deadline(child_index);
         if continues {
-            self.watch_pause(c, self.now, left);
+            self.watch_pause(child_index, self.now, left);
         }
         continues
     }
 
     /// Makes sure that a paused timeout has at least `time` left. Returns `false` if it is not paused.
-    pub(crate) fn extend_pause(&mut self, c: ChildIx, time: Duration) -> bool {
-        let Some(pause) = self.pause_of(c, self.child[c].timer) else { return false };
+    pub(crate) fn extend_pause(&mut self, child_index: ChildIndex, time: Duration) -> bool {
+        let Some(pause) = self.pause_of(child_index, self.child[child_index].timer) else { return false };
         if time > self.queued.time_left(pause, self.now) {
             let expires = self.queued.stalled_at(self.now).saturating_add(time);
-            self.queued.pauses.insert(self.child[c].generation, Pause { expires, ..pause });
-            self.watch_pause(c, self.now, time);
+            self.queued.pauses.insert(self.child[child_index].generation, Pause { expires, ..pause });
+            self.watch_pause(child_index, self.now, time);
         }
         true
     }
 
-    fn pause_of(&self, c: ChildIx, timer: TimerId) -> Option<Pause> {
-        self.queued.pauses.get(&self.child[c].generation).copied().filter(|pause| pause.timer == timer)
+    fn pause_of(&self, child_index: ChildIndex, timer: TimerId) -> Option<Pause> {
+        self.queued
+            .pauses
+            .get(&self.child[child_index].generation)
+            .copied()
+            .filter(|pause| pause.timer == timer)
     }
 
     /// Sets the timer at which a paused timeout is examined again.
     ///
     /// The child's deadline, which is shown and saved, is the earliest time at which the timeout could expire.
     /// It is renewed halfway, so that an engine that takes over finds at least half of the time left.
-    fn watch_pause(&mut self, c: ChildIx, now: Time, left: Duration) {
-        let generation = self.child[c].generation;
+    fn watch_pause(&mut self, child_index: ChildIndex, now: Time, left: Duration) {
+        let generation = self.child[child_index].generation;
         let Some(pause) = self.queued.pauses.get(&generation).copied() else { return };
-        let Some(alarm) = pause.timer.timeout_of(c) else { return };
-        self.set_timer(c, now + (left / 2).max(QUEUE_STALL), alarm);
-        self.child[c].deadline = now + left;
-        self.queued.pauses.insert(generation, Pause { timer: self.child[c].timer, ..pause });
+        let Some(alarm) = pause.timer.timeout_of(child_index) else { return };
+        self.set_timer(child_index, now + (left / 2).max(QUEUE_STALL), alarm);
+        self.child[child_index].deadline = now + left;
+        self.queued.pauses.insert(generation, Pause { timer: self.child[child_index].timer, ..pause });
     }
 
-    fn is_past_supervisor_deadline(&self, c: ChildIx) -> bool {
-        std::iter::successors(Some(c), |&c| self.node_of(c).child)
-            .any(|c| self.node_of(c).deadline.as_ref().is_some_and(|deadline| deadline.end <= self.now))
+    fn is_past_supervisor_deadline(&self, child_index: ChildIndex) -> bool {
+        std::iter::successors(Some(child_index), |&child_index| self.node_of(child_index).child).any(
+            |child_index| {
+                self.node_of(child_index).deadline.as_ref().is_some_and(|deadline| deadline.end <= self.now)
+            },
+        )
     }
 }

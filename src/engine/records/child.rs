@@ -16,7 +16,7 @@
 //!
 //! Only [`Engine::set_state`] changes the state.
 
-use super::node::{Node, NodeIx, WaitKind};
+use super::node::{Node, NodeIndex, WaitKind};
 use super::paths::{FOREST, PathHistory};
 use super::plan::ChildSpec;
 use super::timers::{Alarm, TimerId};
@@ -33,10 +33,10 @@ use std::time::Duration;
 
 /// The index of a [`Child`] in [`Children`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct ChildIx(pub u32);
+pub(crate) struct ChildIndex(pub u32);
 
 /// Marks the end of a list of siblings.
-pub(crate) const NO_CHILD: ChildIx = ChildIx(u32::MAX);
+pub(crate) const NO_CHILD: ChildIndex = ChildIndex(u32::MAX);
 
 /// The state of a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,17 +116,17 @@ pub(crate) enum DesiredState {
 /// A child's direct neighbours in the dependency graph defined by `after`.
 #[derive(Debug, Default)]
 pub(crate) struct Edges {
-    pub after: Vec<ChildIx>,
-    pub dependents: Vec<ChildIx>,
+    pub after: Vec<ChildIndex>,
+    pub dependents: Vec<ChildIndex>,
 }
 
 /// The state of one child of a running supervisor.
 #[derive(Debug)]
 pub(crate) struct Child {
     /// The child's supervisor.
-    pub node: NodeIx,
+    pub node: NodeIndex,
     pub path: PathId,
-    pub st: ChildStatus,
+    pub state: ChildStatus,
     pub generation: Gen,
     pub incident: Incident,
     /// When the child became ready or, if it is down, when it exited or failed.
@@ -135,18 +135,18 @@ pub(crate) struct Child {
     pub key: Key,
     /// The key that the next generation will run.
     pub wanted_key: Key,
-    pub traits: SpecSummary,
+    pub summary: SpecSummary,
     /// The child's path is already on the list of changed paths.
     pub dirty: bool,
-    pub past: PathHistory,
+    pub history: PathHistory,
     pub item: Arc<ChildSpec>,
-    pub prev: ChildIx,
-    pub next: ChildIx,
+    pub prev: ChildIndex,
+    pub next: ChildIndex,
     /// The position among its siblings in start order. A later sibling has a greater number.
     pub seq: u32,
     /// The running incarnation, if this child is a supervisor.
-    pub sub: Option<NodeIx>,
-    pub want: DesiredState,
+    pub sub: Option<NodeIndex>,
+    pub desired: DesiredState,
     /// In dependency order, the child is marked to stop.
     pub mark: bool,
     /// The child has been ready at least once in this incarnation of its supervisor.
@@ -205,7 +205,7 @@ impl SpecSummary {
 
 impl Child {
     pub fn is_temporary(&self) -> bool {
-        self.traits.restart == Restart::Temporary
+        self.summary.restart == Restart::Temporary
     }
 
     pub fn worker(&self) -> Option<&Worker> {
@@ -221,7 +221,9 @@ impl Child {
 
     /// Returns whether the last start failed before a program was executed.
     pub fn is_unexecuted(&self) -> bool {
-        self.extensions.as_ref().is_some_and(|b| b.unexecuted == self.generation && self.generation != Gen(0))
+        self.extensions
+            .as_ref()
+            .is_some_and(|extensions| extensions.unexecuted == self.generation && self.generation != Gen(0))
     }
 
     /// See [`Extensions::gave_up`].
@@ -236,7 +238,7 @@ impl Child {
     }
 
     pub fn is_supervisor(&self) -> bool {
-        self.traits.supervisor
+        self.summary.supervisor
     }
 
     pub fn extensions(&mut self) -> &mut Extensions {
@@ -247,7 +249,7 @@ impl Child {
     fn blocks_supervisor_readiness(&self) -> bool {
         !self.was_ready
             && matches!(
-                self.st,
+                self.state,
                 ChildStatus::Starting
                     | ChildStatus::Up { ready: false }
                     | ChildStatus::Pending { .. }
@@ -259,7 +261,7 @@ impl Child {
     /// Returns whether the child counts for `all_significant`: it is significant, and is running or has a
     /// pending restart.
     fn is_live_significant(&self) -> bool {
-        self.traits.significant && (self.st.is_live() || self.st.is_pending())
+        self.summary.significant && (self.state.is_live() || self.state.is_pending())
     }
 }
 
@@ -267,87 +269,88 @@ impl Child {
 #[derive(Debug, Default)]
 pub(crate) struct Children {
     all: Vec<Child>,
-    free: Vec<ChildIx>,
+    free: Vec<ChildIndex>,
 }
 
 impl Children {
-    pub fn add(&mut self, child: Child) -> ChildIx {
+    pub fn add(&mut self, child: Child) -> ChildIndex {
         match self.free.pop() {
-            Some(c) => {
-                self[c] = child;
-                c
+            Some(child_index) => {
+                self[child_index] = child;
+                child_index
             }
             None => {
                 self.all.push(child);
-                ChildIx(u32::try_from(self.all.len() - 1).expect("fewer than 2^32 children"))
+                ChildIndex(u32::try_from(self.all.len() - 1).expect("fewer than 2^32 children"))
             }
         }
     }
 
-    pub fn free(&mut self, c: ChildIx) {
-        self.free.push(c);
+    pub fn free(&mut self, child_index: ChildIndex) {
+        self.free.push(child_index);
     }
 }
 
-impl Index<ChildIx> for Children {
+impl Index<ChildIndex> for Children {
     type Output = Child;
-    fn index(&self, c: ChildIx) -> &Child {
-        &self.all[c.0 as usize]
+    fn index(&self, child_index: ChildIndex) -> &Child {
+        &self.all[child_index.0 as usize]
     }
 }
 
-impl IndexMut<ChildIx> for Children {
-    fn index_mut(&mut self, c: ChildIx) -> &mut Child {
-        &mut self.all[c.0 as usize]
+impl IndexMut<ChildIndex> for Children {
+    fn index_mut(&mut self, child_index: ChildIndex) -> &mut Child {
+        &mut self.all[child_index.0 as usize]
     }
 }
 
 impl Engine {
     /// Sets the state of a child; nothing else may write it. Also updates the supervisor's counters, marks
     /// the child as changed, and wakes the supervisor if necessary.
-    pub(crate) fn set_state(&mut self, c: ChildIx, st: ChildStatus) {
-        let child = &mut self.child[c];
+    pub(crate) fn set_state(&mut self, child_index: ChildIndex, state: ChildStatus) {
+        let child = &mut self.child[child_index];
         let node = &mut self.nodes[child.node];
-        let before = (child.st.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
-        child.past.trial = child.trial_at(self.now);
-        child.st = st;
-        if let ChildStatus::Up { ready: true } = st {
+        let before =
+            (child.state.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
+        child.history.trial = child.trial_at(self.now);
+        child.state = state;
+        if let ChildStatus::Up { ready: true } = state {
             child.was_ready = true;
         }
-        let after = (child.st.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
+        let after = (child.state.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
         adjust_counter(&mut node.live, before.0, after.0);
         adjust_counter(&mut node.live_significant, before.1, after.1);
         adjust_counter(&mut node.unready, before.2, after.2);
-        node.notice(c);
-        let (n, wanted) = (child.node, node.wants_to_look());
-        child.past.since = self.now;
-        self.mark_dirty(c);
+        node.notice(child_index);
+        let (node_index, wanted) = (child.node, node.wants_to_look());
+        child.history.since = self.now;
+        self.mark_dirty(child_index);
         if wanted {
-            self.wake(n);
+            self.wake(node_index);
         }
     }
 
     /// Puts a new child at the end of the start order.
     pub(crate) fn add_child(
         &mut self,
-        n: NodeIx,
+        node_index: NodeIndex,
         item: Arc<ChildSpec>,
         path: PathId,
-        st: ChildStatus,
-    ) -> ChildIx {
-        let node = &mut self.nodes[n];
-        let past = self.paths[path].take_past();
+        state: ChildStatus,
+    ) -> ChildIndex {
+        let node = &mut self.nodes[node_index];
+        let history = self.paths[path].take_past();
         node.last_seq += 1;
         node.len += 1;
         let key = item.key;
-        let c = self.child.add(Child {
-            node: n,
+        let child_index = self.child.add(Child {
+            node: node_index,
             path,
-            st: ChildStatus::Down,
-            generation: past.generation,
-            traits: SpecSummary::new(&item),
+            state: ChildStatus::Down,
+            generation: history.generation,
+            summary: SpecSummary::new(&item),
             dirty: false,
-            past,
+            history,
             item,
             incident: self.current_incident,
             at: self.now,
@@ -357,7 +360,7 @@ impl Engine {
             key,
             wanted_key: key,
             sub: None,
-            want: DesiredState::Up,
+            desired: DesiredState::Up,
             mark: false,
             was_ready: false,
             timer: TimerId::default(),
@@ -366,38 +369,38 @@ impl Engine {
             extensions: None,
         });
         if node.last == NO_CHILD {
-            node.first = c;
+            node.first = child_index;
         } else {
-            self.child[node.last].next = c;
+            self.child[node.last].next = child_index;
         }
-        node.last = c;
-        self.paths[path].child = Some(c);
-        self.set_state(c, st);
-        c
+        node.last = child_index;
+        self.paths[path].child = Some(child_index);
+        self.set_state(child_index, state);
+        child_index
     }
 
     /// Replaces the specification of a child and updates the counters of its supervisor.
-    pub(crate) fn replace_spec(&mut self, c: ChildIx, item: Arc<ChildSpec>) {
-        let child = &mut self.child[c];
+    pub(crate) fn replace_spec(&mut self, child_index: ChildIndex, item: Arc<ChildSpec>) {
+        let child = &mut self.child[child_index];
         let before = child.is_live_significant();
-        child.traits = SpecSummary::new(&item);
+        child.summary = SpecSummary::new(&item);
         child.item = item;
         let after = child.is_live_significant();
         adjust_counter(&mut self.nodes[child.node].live_significant, before, after);
     }
 
     /// Forgets a child and its specification.
-    pub(crate) fn drop_child(&mut self, c: ChildIx) {
+    pub(crate) fn drop_child(&mut self, child_index: ChildIndex) {
         // No later event could answer these requests.
-        self.reply_to_waiters(c, |of| of == WaitKind::Stopped, Reply::Ok);
-        self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::StartFailed));
-        self.set_state(c, ChildStatus::Down);
-        self.cancel_timer(c);
-        self.unlink_edges(c);
-        let Child { node: n, prev, next, path, past, .. } = self.child[c];
-        let node = &mut self.nodes[n];
+        self.reply_to_waiters(child_index, |of| of == WaitKind::Stopped, Reply::Ok);
+        self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::StartFailed));
+        self.set_state(child_index, ChildStatus::Down);
+        self.cancel_timer(child_index);
+        self.unlink_edges(child_index);
+        let Child { node: node_index, prev, next, path, history, .. } = self.child[child_index];
+        let node = &mut self.nodes[node_index];
         node.len -= 1;
-        node.forget(c);
+        node.forget(child_index);
         if prev == NO_CHILD {
             node.first = next;
         } else {
@@ -408,88 +411,88 @@ impl Engine {
         } else {
             self.child[next].prev = prev;
         }
-        self.paths.vacate(path, c, past);
-        self.child[c].generation = Gen(0);
-        self.child.free(c);
+        self.paths.vacate(path, child_index, history);
+        self.child[child_index].generation = Gen(0);
+        self.child.free(child_index);
     }
 
     /// Drops all children of a supervisor that has exited.
-    pub(crate) fn drop_all_children(&mut self, n: NodeIx) {
-        for c in self.list_children(n) {
-            self.cancel_timer(c);
-            self.paths.vacate(self.child[c].path, c, self.child[c].past);
-            self.child[c].generation = Gen(0);
-            self.child.free(c);
+    pub(crate) fn drop_all_children(&mut self, node_index: NodeIndex) {
+        for child_index in self.list_children(node_index) {
+            self.cancel_timer(child_index);
+            self.paths.vacate(self.child[child_index].path, child_index, self.child[child_index].history);
+            self.child[child_index].generation = Gen(0);
+            self.child.free(child_index);
         }
         // The rows of children that were dropped earlier change too.
-        for below in self.paths.all_below(self.nodes[n].path) {
+        for below in self.paths.all_below(self.nodes[node_index].path) {
             self.paths.touch(below);
         }
-        let node = &mut self.nodes[n];
+        let node = &mut self.nodes[node_index];
         (node.first, node.last, node.len) = (NO_CHILD, NO_CHILD, 0);
     }
 
     /// Returns the children of a supervisor in start order.
-    pub(crate) fn children(&self, n: NodeIx) -> impl DoubleEndedIterator<Item = ChildIx> + '_ {
+    pub(crate) fn children(&self, node_index: NodeIndex) -> impl DoubleEndedIterator<Item = ChildIndex> + '_ {
         Siblings {
             child: &self.child,
-            front: self.nodes[n].first,
-            back: self.nodes[n].last,
-            remaining: self.nodes[n].len,
+            front: self.nodes[node_index].first,
+            back: self.nodes[node_index].last,
+            remaining: self.nodes[node_index].len,
         }
     }
 
     /// Collects [`Engine::children`] into a vector, for callers that modify the engine while they iterate.
-    pub(crate) fn list_children(&self, n: NodeIx) -> Vec<ChildIx> {
-        self.children(n).collect()
+    pub(crate) fn list_children(&self, node_index: NodeIndex) -> Vec<ChildIndex> {
+        self.children(node_index).collect()
     }
 
     /// Sets the timer of a child, replacing any previous one.
-    pub(crate) fn set_timer(&mut self, c: ChildIx, at: Time, alarm: Alarm) {
-        self.cancel_timer(c);
+    pub(crate) fn set_timer(&mut self, child_index: ChildIndex, at: Time, alarm: Alarm) {
+        self.cancel_timer(child_index);
         let timer = self.timers.set(at, alarm);
-        (self.child[c].timer, self.child[c].deadline) = (timer, at);
-        self.mark_dirty(c);
+        (self.child[child_index].timer, self.child[child_index].deadline) = (timer, at);
+        self.mark_dirty(child_index);
     }
 
-    pub(crate) fn cancel_timer(&mut self, c: ChildIx) {
-        if self.child[c].timer != TimerId::default() {
-            self.child[c].timer = TimerId::default();
+    pub(crate) fn cancel_timer(&mut self, child_index: ChildIndex) {
+        if self.child[child_index].timer != TimerId::default() {
+            self.child[child_index].timer = TimerId::default();
             self.timers.forget();
-            self.mark_dirty(c);
+            self.mark_dirty(child_index);
         }
     }
 
     /// Notes that the child's row or saved state has changed.
-    pub(crate) fn mark_dirty(&mut self, c: ChildIx) {
-        if !std::mem::replace(&mut self.child[c].dirty, true) {
-            self.paths.touch(self.child[c].path);
+    pub(crate) fn mark_dirty(&mut self, child_index: ChildIndex) {
+        if !std::mem::replace(&mut self.child[child_index].dirty, true) {
+            self.paths.touch(self.child[child_index].path);
         }
     }
 
     /// Emits a [`Fact`] about a child for the history.
-    pub(crate) fn record_fact(&mut self, c: ChildIx, what: What) {
-        let child = &self.child[c];
+    pub(crate) fn record_fact(&mut self, child_index: ChildIndex, what: What) {
+        let child = &self.child[child_index];
         let fact = Fact { incident: child.incident, path: child.path, generation: child.generation, what };
         self.effects.push(Effect::Fact(fact));
     }
 
-    pub(crate) fn is_held(&self, c: ChildIx) -> bool {
-        self.paths.is_held(self.child[c].path)
+    pub(crate) fn is_held(&self, child_index: ChildIndex) -> bool {
+        self.paths.is_held(self.child[child_index].path)
     }
 
-    pub(crate) fn node_of(&self, c: ChildIx) -> &Node {
-        &self.nodes[self.child[c].node]
+    pub(crate) fn node_of(&self, child_index: ChildIndex) -> &Node {
+        &self.nodes[self.child[child_index].node]
     }
 
-    pub(crate) fn is_root(&self, c: ChildIx) -> bool {
-        self.paths[self.child[c].path].parent == FOREST
+    pub(crate) fn is_root(&self, child_index: ChildIndex) -> bool {
+        self.paths[self.child[child_index].path].parent == FOREST
     }
 
     /// Returns whether the supervisor drops this child once it is down, as it does with temporary children
     /// and pool instances.
-    pub(crate) fn is_dropped_when_down(&self, c: ChildIx) -> bool {
-        self.child[c].is_temporary() || self.node_of(c).sup.is_pool()
+    pub(crate) fn is_dropped_when_down(&self, child_index: ChildIndex) -> bool {
+        self.child[child_index].is_temporary() || self.node_of(child_index).sup.is_pool()
     }
 }
 
@@ -499,26 +502,26 @@ fn adjust_counter(counter: &mut u32, before: bool, after: bool) {
 
 struct Siblings<'a> {
     child: &'a Children,
-    front: ChildIx,
-    back: ChildIx,
+    front: ChildIndex,
+    back: ChildIndex,
     remaining: u32,
 }
 
 impl Iterator for Siblings<'_> {
-    type Item = ChildIx;
-    fn next(&mut self) -> Option<ChildIx> {
+    type Item = ChildIndex;
+    fn next(&mut self) -> Option<ChildIndex> {
         self.remaining = self.remaining.checked_sub(1)?;
-        let c = self.front;
-        self.front = self.child[c].next;
-        Some(c)
+        let child_index = self.front;
+        self.front = self.child[child_index].next;
+        Some(child_index)
     }
 }
 
 impl DoubleEndedIterator for Siblings<'_> {
-    fn next_back(&mut self) -> Option<ChildIx> {
+    fn next_back(&mut self) -> Option<ChildIndex> {
         self.remaining = self.remaining.checked_sub(1)?;
-        let c = self.back;
-        self.back = self.child[c].prev;
-        Some(c)
+        let child_index = self.back;
+        self.back = self.child[child_index].prev;
+        Some(child_index)
     }
 }

@@ -19,18 +19,20 @@ impl Engine {
     pub fn is_dropped(&self, id: PathId) -> bool {
         let place = &self.paths[id];
         place.child.is_none()
-            && self.node_at(place.parent).is_some_and(|n| self.nodes[n].phase != Phase::Opening)
+            && self
+                .node_at(place.parent)
+                .is_some_and(|node_index| self.nodes[node_index].phase != Phase::Opening)
     }
 
     /// Returns whether `id` is a declared child that was dropped because it failed.
     pub(crate) fn has_failed(&self, id: PathId) -> bool {
-        self.is_dropped(id) && !self.paths[id].dynamic && is_failure(self.paths[id].past().reason)
+        self.is_dropped(id) && !self.paths[id].dynamic && is_failure(self.paths[id].history().reason)
     }
 
     /// Returns whether the dropped child at `id` is still shown.
     pub(crate) fn keeps_row(&self, id: PathId) -> bool {
         let place = &self.paths[id];
-        let stopped = !place.dynamic && place.is_stopped() && place.past().reason != Some(Reason::Normal);
+        let stopped = !place.dynamic && place.is_stopped() && place.history().reason != Some(Reason::Normal);
         stopped || self.has_failed(id)
     }
 
@@ -38,9 +40,9 @@ impl Engine {
     pub(crate) fn set_drop_reason(&mut self, id: PathId, reason: Reason) {
         let place = &mut self.paths[id];
         if place.child.is_none() {
-            let mut past = place.past();
-            past.reason = Some(reason);
-            place.remember(past);
+            let mut history = place.history();
+            history.reason = Some(reason);
+            place.remember(history);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Its children are the root supervisors. They run independently of each other, and its mailbox is always
 //! open. A tree ends when its root exits, and the root's `exhausted` setting determines what that means.
 
-use super::child::{ChildIx, ChildStatus, DesiredState, NO_CHILD};
+use super::child::{ChildIndex, ChildStatus, DesiredState, NO_CHILD};
 use super::node::{FOREST_NODE, Node, Phase, WaitKind};
 use super::paths::FOREST;
 use super::plan::{ChildSpec, SupervisorSpec};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// The state of a tree in addition to its root's child record.
 #[derive(Debug)]
 pub(crate) struct Tree {
-    pub root: ChildIx,
+    pub root: ChildIndex,
     /// The seed for the jitter of its backoffs.
     pub seed: u64,
     /// Why the tree is ending. The first reason that is recorded is kept.
@@ -50,15 +50,15 @@ pub(crate) fn forest_node() -> Node {
 impl Engine {
     pub(crate) fn add_tree(&mut self, id: ReqId, tree: spec::Tree) {
         match self.insert_tree(tree) {
-            Some(c) if self.has_saved_stop(self.child[c].path) => {
-                self.child[c].want = DesiredState::Down;
-                self.set_tree_end(c, TreeEnd::Stopped);
+            Some(child_index) if self.has_saved_stop(self.child[child_index].path) => {
+                self.child[child_index].desired = DesiredState::Down;
+                self.set_tree_end(child_index, TreeEnd::Stopped);
                 self.reply(id, Reply::Ok);
             }
-            Some(c) => {
+            Some(child_index) => {
                 self.set_expected_trials();
-                self.add_waiter(c, id, WaitKind::OperatorStart);
-                self.bring_up(c);
+                self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                self.bring_up(child_index);
             }
             None => self.reply(id, Reply::Error(ErrorKind::TreeExists)),
         }
@@ -66,12 +66,12 @@ impl Engine {
 
     /// Creates the root's child record in the `Down` state. Returns `None` if a tree with this name is
     /// running or about to restart.
-    pub(crate) fn insert_tree(&mut self, tree: spec::Tree) -> Option<ChildIx> {
+    pub(crate) fn insert_tree(&mut self, tree: spec::Tree) -> Option<ChildIndex> {
         let seed = tree.seed;
         let item = root_spec(tree);
         let place = self.paths.intern(FOREST, &item.id, false);
         if let Some(old) = self.paths[place].child {
-            if self.child[old].st.is_live() || self.child[old].st.is_pending() {
+            if self.child[old].state.is_live() || self.child[old].state.is_pending() {
                 return None;
             }
             self.trees.retain(|t| t.root != old);
@@ -80,24 +80,24 @@ impl Engine {
         self.intern_subtree(place, &item);
         self.mark_saved_stops(&item.id);
         self.reset_backoff_below(place);
-        let c = self.add_child(FOREST_NODE, Arc::new(item), place, ChildStatus::Down);
-        self.trees.push(Tree { root: c, seed, end: None, applying: None });
-        Some(c)
+        let child_index = self.add_child(FOREST_NODE, Arc::new(item), place, ChildStatus::Down);
+        self.trees.push(Tree { root: child_index, seed, end: None, applying: None });
+        Some(child_index)
     }
 
     pub(crate) fn stop_tree_by_request(&mut self, id: ReqId, path: &str) {
         let root = self.paths.below(FOREST, path).and_then(|place| self.paths[place].child);
         match root {
-            Some(c) if self.child[c].st.is_live() => {
-                self.add_waiter(c, id, WaitKind::Stopped);
-                self.stop_tree(c, TreeEnd::Stopped);
+            Some(child_index) if self.child[child_index].state.is_live() => {
+                self.add_waiter(child_index, id, WaitKind::Stopped);
+                self.stop_tree(child_index, TreeEnd::Stopped);
             }
-            Some(c) if self.child[c].st == ChildStatus::Parked => {
-                self.cancel_timer(c);
-                self.set_state(c, ChildStatus::Down);
-                self.clear_tree_end(c);
-                self.set_tree_end(c, TreeEnd::Stopped);
-                self.report_tree_ended(c);
+            Some(child_index) if self.child[child_index].state == ChildStatus::Parked => {
+                self.cancel_timer(child_index);
+                self.set_state(child_index, ChildStatus::Down);
+                self.clear_tree_end(child_index);
+                self.set_tree_end(child_index, TreeEnd::Stopped);
+                self.report_tree_ended(child_index);
                 self.reply(id, Reply::Ok);
             }
             Some(_) | None => self.reply(id, Reply::Error(ErrorKind::Noproc)),
@@ -109,7 +109,7 @@ impl Engine {
     pub fn forget_tree(&mut self, now: Time, id: &str, effects: &mut Vec<Effect>) -> bool {
         let Some(place) = self.paths.below(FOREST, id) else { return true };
         let Some(root) = self.paths[place].child else { return true };
-        if self.child[root].st != ChildStatus::Down && self.child[root].st != ChildStatus::Done {
+        if self.child[root].state != ChildStatus::Down && self.child[root].state != ChildStatus::Done {
             return false;
         }
         self.begin_turn(now, effects);
@@ -120,7 +120,7 @@ impl Engine {
         true
     }
 
-    pub(crate) fn set_tree_end(&mut self, root: ChildIx, how: TreeEnd) {
+    pub(crate) fn set_tree_end(&mut self, root: ChildIndex, how: TreeEnd) {
         if let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) {
             tree.end.get_or_insert(how);
             self.mark_dirty(root);
@@ -128,19 +128,19 @@ impl Engine {
     }
 
     /// Clears the recorded reason for the end of a tree, because the tree was parked or is starting again.
-    pub(crate) fn clear_tree_end(&mut self, root: ChildIx) {
+    pub(crate) fn clear_tree_end(&mut self, root: ChildIndex) {
         if let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) {
             tree.end = None;
             self.mark_dirty(root);
         }
     }
 
-    pub(crate) fn seed_of(&self, root: ChildIx) -> u64 {
+    pub(crate) fn seed_of(&self, root: ChildIndex) -> u64 {
         self.trees.iter().find(|tree| tree.root == root && root != NO_CHILD).map_or(0, |tree| tree.seed)
     }
 
     /// Records why a tree ends when its root has given up. Must be called before the root's exit is handled.
-    pub(crate) fn root_gave_up(&mut self, root: ChildIx, exhausted: Exhausted) {
+    pub(crate) fn root_gave_up(&mut self, root: ChildIndex, exhausted: Exhausted) {
         self.set_tree_end(
             root,
             match exhausted {
@@ -152,8 +152,8 @@ impl Engine {
     }
 
     /// Reports that a tree has ended, after all of its services have stopped.
-    pub(crate) fn report_tree_ended(&mut self, root: ChildIx) {
-        self.child[root].want = DesiredState::Down;
+    pub(crate) fn report_tree_ended(&mut self, root: ChildIndex) {
+        self.child[root].desired = DesiredState::Down;
         let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) else { return };
         let started = self.child[root].was_ready;
         let how = tree.end.take().unwrap_or(if started { TreeEnd::Shutdown } else { TreeEnd::GaveUp });

@@ -9,8 +9,8 @@
 //!
 //! The parent handles the supervisor's exit like that of any other child.
 
-use super::child::{ChildIx, ChildStatus, Stop};
-use super::node::{Msg, NodeIx, Phase};
+use super::child::{ChildIndex, ChildStatus, Stop};
+use super::node::{Msg, NodeIndex, Phase};
 use super::plan::ChildSpec;
 use super::timers::Alarm;
 use crate::effect::ErrorKind;
@@ -23,132 +23,139 @@ use std::sync::Arc;
 
 impl Engine {
     /// Creates the children of a supervisor that has just been opened, and begins its initial start.
-    pub(crate) fn begin_initial_start(&mut self, n: NodeIx) {
-        let sup = self.nodes[n].sup.clone();
+    pub(crate) fn begin_initial_start(&mut self, node_index: NodeIndex) {
+        let sup = self.nodes[node_index].sup.clone();
         if !sup.valid {
-            self.finish_supervisor(n, Reason::BadSpec);
+            self.finish_supervisor(node_index, Reason::BadSpec);
             return;
         }
-        self.nodes[n].phase = Phase::Starting;
-        let path = self.nodes[n].path;
+        self.nodes[node_index].phase = Phase::Starting;
+        let path = self.nodes[node_index].path;
         self.paths.touch(path);
         let mut first_start = Vec::new();
         if !sup.is_pool() {
             for (at, item) in sup.items.iter().enumerate() {
                 let place = self.intern_planned_path(path, at, item);
-                let c = self.add_planned(n, item.clone(), place);
-                if self.child[c].st == ChildStatus::Waiting {
-                    first_start.push(c);
+                let child_index = self.add_planned(node_index, item.clone(), place);
+                if self.child[child_index].state == ChildStatus::Waiting {
+                    first_start.push(child_index);
                 }
             }
         }
-        if self.nodes[n].by_dependencies() {
-            self.link_all_edges(n);
-            self.report_started(n);
+        if self.nodes[node_index].by_dependencies() {
+            self.link_all_edges(node_index);
+            self.report_started(node_index);
         } else {
-            self.begin_listed_start(n, first_start);
+            self.begin_listed_start(node_index, first_start);
         }
-        self.wake(n);
+        self.wake(node_index);
     }
 
     /// Adds a planned child to a supervisor. The child waits to start unless its path is parked or held.
-    pub(crate) fn add_planned(&mut self, n: NodeIx, item: Arc<ChildSpec>, place: PathId) -> ChildIx {
+    pub(crate) fn add_planned(
+        &mut self,
+        node_index: NodeIndex,
+        item: Arc<ChildSpec>,
+        place: PathId,
+    ) -> ChildIndex {
         match self.paths[place].parked() {
             Some(until) if until.is_none_or(|until| until > self.now) => {
-                let c = self.add_child(n, item, place, ChildStatus::Parked);
+                let child_index = self.add_child(node_index, item, place, ChildStatus::Parked);
                 if let Some(until) = until {
-                    self.set_timer(c, until, Alarm::Unpark(c));
+                    self.set_timer(child_index, until, Alarm::Unpark(child_index));
                 }
-                return c;
+                return child_index;
             }
-            Some(_) => self.paths.stick(place, |s| s.parked = None),
+            Some(_) => self.paths.stick(place, |sticky| sticky.parked = None),
             None => {}
         }
-        let st = if self.paths.is_held(place) { ChildStatus::Down } else { ChildStatus::Waiting };
-        self.add_child(n, item, place, st)
+        let state = if self.paths.is_held(place) { ChildStatus::Down } else { ChildStatus::Waiting };
+        self.add_child(node_index, item, place, state)
     }
 
     /// Tells the parent that this supervisor has started.
-    pub(crate) fn report_started(&mut self, n: NodeIx) {
-        if let Some(c) = self.nodes[n].child
-            && self.child[c].st == ChildStatus::Starting
+    pub(crate) fn report_started(&mut self, node_index: NodeIndex) {
+        if let Some(child_index) = self.nodes[node_index].child
+            && self.child[child_index].state == ChildStatus::Starting
         {
-            self.set_state(c, ChildStatus::Up { ready: false });
+            self.set_state(child_index, ChildStatus::Up { ready: false });
         }
     }
 
     /// Marks the supervisor as ready once no child keeps it from being ready. Called whenever the supervisor
     /// is idle.
-    pub(crate) fn check_ready(&mut self, n: NodeIx) {
-        let node = &mut self.nodes[n];
+    pub(crate) fn check_ready(&mut self, node_index: NodeIndex) {
+        let node = &mut self.nodes[node_index];
         if node.ready || node.is_ending() {
             return;
         }
-        self.report_started(n);
-        let node = &mut self.nodes[n];
+        self.report_started(node_index);
+        let node = &mut self.nodes[node_index];
         if node.unready == 0 {
             node.ready = true;
             node.phase = Phase::Running;
             let child = node.child;
-            if let Some(c) = child {
-                self.mark_dirty(c);
+            if let Some(child_index) = child {
+                self.mark_dirty(child_index);
             }
-            if let Some(c) = child
-                && self.child[c].st == (ChildStatus::Up { ready: false })
+            if let Some(child_index) = child
+                && self.child[child_index].state == (ChildStatus::Up { ready: false })
             {
-                self.mark_ready(c);
+                self.mark_ready(child_index);
             }
         }
     }
 
     /// Stops all children in reverse order, after which the supervisor exits with `reason`. Interrupts the
     /// current operation.
-    pub(crate) fn stop_supervisor(&mut self, n: NodeIx, reason: Reason) {
-        match self.nodes[n].phase {
+    pub(crate) fn stop_supervisor(&mut self, node_index: NodeIndex, reason: Reason) {
+        match self.nodes[node_index].phase {
             // A supervisor that is still opening has no children, and exits as soon as it is open.
             Phase::Opening | Phase::Ending(_) | Phase::Gone => return,
             Phase::Starting | Phase::Running => {}
         }
-        self.nodes[n].phase = Phase::Ending(reason);
-        self.nodes[n].swap = None;
-        self.nodes[n].roll = None;
-        if let Some(c) = self.nodes[n].child {
-            self.mark_dirty(c);
-            self.record_fact(c, What::Stopping { reason });
+        self.nodes[node_index].phase = Phase::Ending(reason);
+        self.nodes[node_index].swap = None;
+        self.nodes[node_index].roll = None;
+        if let Some(child_index) = self.nodes[node_index].child {
+            self.mark_dirty(child_index);
+            self.record_fact(child_index, What::Stopping { reason });
         }
-        for waiter in std::mem::take(&mut self.nodes[n].waiters) {
+        for waiter in std::mem::take(&mut self.nodes[node_index].waiters) {
             self.reply(waiter.id, Reply::Error(ErrorKind::Noproc));
         }
-        self.stop_children(n, reason);
+        self.stop_children(node_index, reason);
     }
 
     /// Stops the running children of an ending supervisor, and cancels the pending starts of the others.
-    pub(crate) fn stop_children(&mut self, n: NodeIx, reason: Reason) {
-        for c in self.list_children(n) {
-            if !self.child[c].st.is_live() && self.child[c].st != ChildStatus::Parked {
-                self.cancel_timer(c);
-                self.set_state(c, ChildStatus::Down);
+    pub(crate) fn stop_children(&mut self, node_index: NodeIndex, reason: Reason) {
+        for child_index in self.list_children(node_index) {
+            if !self.child[child_index].state.is_live()
+                && self.child[child_index].state != ChildStatus::Parked
+            {
+                self.cancel_timer(child_index);
+                self.set_state(child_index, ChildStatus::Down);
             }
         }
-        self.distribute_stop_deadline(n);
-        if self.nodes[n].by_dependencies() {
-            self.mark_all_to_stop(n)
+        self.distribute_stop_deadline(node_index);
+        if self.nodes[node_index].by_dependencies() {
+            self.mark_all_to_stop(node_index)
         } else {
-            self.stop_all_listed(n, reason)
+            self.stop_all_listed(node_index, reason)
         }
-        self.wake(n);
+        self.wake(node_index);
     }
 
     /// Frees a supervisor whose children are all down, and reports its exit to the parent.
-    pub(crate) fn finish_supervisor(&mut self, n: NodeIx, reason: Reason) {
-        for (reason, count) in std::mem::take(&mut self.nodes[n].improper) {
-            if let Some(c) = self.nodes[n].child {
-                self.record_fact(c, What::ReportShutdownError { reason, count: Some(count) });
+    pub(crate) fn finish_supervisor(&mut self, node_index: NodeIndex, reason: Reason) {
+        for (reason, count) in std::mem::take(&mut self.nodes[node_index].improper) {
+            if let Some(child_index) = self.nodes[node_index].child {
+                self.record_fact(child_index, What::ReportShutdownError { reason, count: Some(count) });
             }
         }
-        let blamed = self.culprit_status(n);
-        self.drop_all_children(n);
-        let node = &mut self.nodes[n];
+        let blamed = self.culprit_status(node_index);
+        self.drop_all_children(node_index);
+        let node = &mut self.nodes[node_index];
         node.phase = Phase::Gone;
         node.roll = None;
         let mail = std::mem::take(&mut node.mail);
@@ -162,69 +169,69 @@ impl Engine {
         for id in stoppers {
             self.reply(id, Reply::Ok);
         }
-        self.nodes.free(n);
-        let Some(c) = child else { return };
+        self.nodes.free(node_index);
+        let Some(child_index) = child else { return };
         if let Some(exhausted) = gave_up
-            && self.is_root(c)
+            && self.is_root(child_index)
         {
-            self.root_gave_up(c, exhausted);
+            self.root_gave_up(child_index, exhausted);
         }
-        self.child[c].sub = None;
+        self.child[child_index].sub = None;
         if gave_up.is_some() || blamed.is_some() {
-            self.child[c].extensions().gave_up = Some(blamed);
+            self.child[child_index].extensions().gave_up = Some(blamed);
         }
         if let Some(cause) = cause {
-            self.child[c].incident = cause;
+            self.child[child_index].incident = cause;
         }
-        let (generation, path) = (self.child[c].generation, self.child[c].path);
+        let (generation, path) = (self.child[child_index].generation, self.child[child_index].path);
         self.effects.push(Effect::Close { generation, path });
-        let parks =
-            gave_up == Some(Exhausted::Park) && !matches!(self.child[c].st, ChildStatus::Stopping { .. });
-        self.handle_exit(c, Exit::Reason(reason), parks.then(|| self.retry_time(c)));
+        let parks = gave_up == Some(Exhausted::Park)
+            && !matches!(self.child[child_index].state, ChildStatus::Stopping { .. });
+        self.handle_exit(child_index, Exit::Reason(reason), parks.then(|| self.retry_time(child_index)));
     }
 
-    fn retry_time(&self, c: ChildIx) -> Option<Time> {
-        let sup = self.child[c].item.supervisor()?;
+    fn retry_time(&self, child_index: ChildIndex) -> Option<Time> {
+        let sup = self.child[child_index].item.supervisor()?;
         sup.retry_after.map(|after| self.now + after)
     }
 
     /// Handles a supervisor that was killed. Its parent sees the exit at once, and its children get no
     /// graceful shutdown. Only tests can cause this, because supervisors are not processes.
-    pub(crate) fn handle_supervisor_killed(&mut self, c: ChildIx) {
-        let Some(n) = self.child[c].sub.take() else { return };
-        let node = &mut self.nodes[n];
+    pub(crate) fn handle_supervisor_killed(&mut self, child_index: ChildIndex) {
+        let Some(node_index) = self.child[child_index].sub.take() else { return };
+        let node = &mut self.nodes[node_index];
         node.child = None;
         node.suspended = false;
         let (waiters, stoppers) = (std::mem::take(&mut node.waiters), std::mem::take(&mut node.stoppers));
-        for id in waiters.iter().map(|w| w.id).chain(stoppers) {
+        for id in waiters.iter().map(|waiter| waiter.id).chain(stoppers) {
             self.reply(id, Reply::Error(ErrorKind::Noproc));
         }
-        if self.nodes[n].phase == Phase::Opening {
-            self.nodes[n].phase = Phase::Gone;
-            self.nodes.free(n);
+        if self.nodes[node_index].phase == Phase::Opening {
+            self.nodes[node_index].phase = Phase::Gone;
+            self.nodes.free(node_index);
         } else {
-            self.nodes[n].phase = Phase::Ending(Reason::Killed);
-            for x in self.list_children(n) {
-                match (self.child[x].st, self.child[x].sub) {
+            self.nodes[node_index].phase = Phase::Ending(Reason::Killed);
+            for other in self.list_children(node_index) {
+                match (self.child[other].state, self.child[other].sub) {
                     (ChildStatus::Ended { .. }, _) => {}
-                    (st, Some(sub)) if st.is_live() => {
-                        self.set_state(x, ChildStatus::Stopping { why: Stop::Asked, killed: false });
+                    (state, Some(sub)) if state.is_live() => {
+                        self.set_state(other, ChildStatus::Stopping { why: Stop::Asked, killed: false });
                         self.stop_supervisor(sub, Reason::Killed);
                     }
-                    (st, None) if st.is_live() => self.kill(x, Stop::Asked),
+                    (state, None) if state.is_live() => self.kill(other, Stop::Asked),
                     _ => {
-                        self.cancel_timer(x);
-                        self.set_state(x, ChildStatus::Down);
+                        self.cancel_timer(other);
+                        self.set_state(other, ChildStatus::Down);
                     }
                 }
             }
-            if self.nodes[n].by_dependencies() {
-                self.mark_all_to_stop(n)
+            if self.nodes[node_index].by_dependencies() {
+                self.mark_all_to_stop(node_index)
             } else {
-                self.stop_all_listed(n, Reason::Killed)
+                self.stop_all_listed(node_index, Reason::Killed)
             }
-            self.wake(n);
+            self.wake(node_index);
         }
-        self.handle_exit(c, Exit::Reason(Reason::Killed), None);
+        self.handle_exit(child_index, Exit::Reason(Reason::Killed), None);
     }
 }

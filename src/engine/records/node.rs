@@ -1,4 +1,4 @@
-//! Supervisor records, one per incarnation, each with its own mailbox.
+//! The record of a running supervisor. A supervisor gets a new record, with an empty mailbox, each time that it starts.
 //!
 //! A supervisor handles its messages in arrival order. In listed order ([`crate::ordering::listed`]) it carries out one
 //! operation at a time, and its mailbox is closed unless that operation only waits for readiness. In
@@ -16,7 +16,7 @@
 //! A restart creates a new record. The old incarnation's dynamically added children, counters and messages
 //! are lost.
 
-use super::child::{ChildIx, ChildStatus, NO_CHILD};
+use super::child::{ChildIndex, ChildStatus, NO_CHILD};
 use super::paths::FOREST;
 use super::plan::SupervisorSpec;
 use crate::changes::apply::{ApplyPart, PendingSwap};
@@ -35,10 +35,10 @@ use std::time::Duration;
 
 /// The index of a [`Node`] in [`Nodes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct NodeIx(pub u32);
+pub(crate) struct NodeIndex(pub u32);
 
 /// The parent of all trees.
-pub(crate) const FOREST_NODE: NodeIx = NodeIx(0);
+pub(crate) const FOREST_NODE: NodeIndex = NodeIndex(0);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
@@ -55,13 +55,13 @@ pub(crate) enum Phase {
 #[derive(Debug)]
 pub(crate) enum Msg {
     /// A child exited without being asked to.
-    Exited(ChildIx, Gen),
+    Exited(ChildIndex, Gen),
     /// A child failed its health check.
-    Unhealthy(ChildIx, Gen),
+    Unhealthy(ChildIndex, Gen),
     /// A failed restart is to be retried.
     Retry(PathId),
     /// A child's backoff or parking time has elapsed.
-    DelayElapsed(ChildIx, Gen),
+    DelayElapsed(ChildIndex, Gen),
     /// A hold was released.
     Release,
     /// A new plan is to be applied.
@@ -91,7 +91,7 @@ pub(crate) struct SharedReply {
 /// A request whose reply depends on a child starting or stopping.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Waiter {
-    pub child: ChildIx,
+    pub child: ChildIndex,
     pub id: ReqId,
     pub of: WaitKind,
 }
@@ -121,7 +121,7 @@ pub(crate) struct StopDeadline {
     pub left: Duration,
     /// In dependency order, for each child, the longest sum of shutdown times along a chain from that child
     /// through those that stop after it.
-    pub chains: HashMap<ChildIx, Duration>,
+    pub chains: HashMap<ChildIndex, Duration>,
 }
 
 /// One incarnation of a supervisor. It has nothing to do with the nodes of a cluster.
@@ -129,13 +129,13 @@ pub(crate) struct StopDeadline {
 pub(crate) struct Node {
     /// This supervisor's record as a child of its parent. `None` for the forest, and for a killed supervisor
     /// whose children are still stopping.
-    pub child: Option<ChildIx>,
+    pub child: Option<ChildIndex>,
     pub path: PathId,
     pub sup: Arc<SupervisorSpec>,
     pub phase: Phase,
     /// The first child in start order. The children form a doubly linked list.
-    pub first: ChildIx,
-    pub last: ChildIx,
+    pub first: ChildIndex,
+    pub last: ChildIndex,
     pub len: u32,
     pub last_seq: u32,
     pub mail: VecDeque<Msg>,
@@ -157,13 +157,13 @@ pub(crate) struct Node {
     /// The `exhausted` policy to apply, if the supervisor has given up.
     pub gave_up: Option<Exhausted>,
     /// The child whose failure made the supervisor give up or fail to start.
-    pub culprit: Option<ChildIx>,
+    pub culprit: Option<ChildIndex>,
     /// For a stopping pool, how many instances exited with each unexpected reason.
     pub improper: Vec<(Reason, u32)>,
     /// In dependency order, the children whose state has changed.
-    pub changed: Vec<ChildIx>,
+    pub changed: Vec<ChildIndex>,
     /// In dependency order, the children that could start but must wait for a sibling to stop.
-    pub barred: Vec<ChildIx>,
+    pub barred: Vec<ChildIndex>,
     /// In dependency order, the number of children that are marked to stop.
     pub marked: u32,
     /// In dependency order, a new plan that takes effect once the children it stops are down.
@@ -173,7 +173,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub fn new(child: Option<ChildIx>, path: PathId, sup: Arc<SupervisorSpec>, phase: Phase) -> Node {
+    pub fn new(child: Option<ChildIndex>, path: PathId, sup: Arc<SupervisorSpec>, phase: Phase) -> Node {
         Node {
             child,
             path,
@@ -215,9 +215,9 @@ impl Node {
     }
 
     /// Notes that a child has changed, so that the dependency rules are evaluated for it.
-    pub fn notice(&mut self, c: ChildIx) {
+    pub fn notice(&mut self, child_index: ChildIndex) {
         if self.by_dependencies() {
-            self.changed.push(c);
+            self.changed.push(child_index);
         }
     }
 
@@ -227,9 +227,9 @@ impl Node {
     }
 
     /// Removes a dropped child from the work lists.
-    pub fn forget(&mut self, c: ChildIx) {
-        self.changed.retain(|&x| x != c);
-        self.barred.retain(|&x| x != c);
+    pub fn forget(&mut self, child_index: ChildIndex) {
+        self.changed.retain(|&other| other != child_index);
+        self.barred.retain(|&other| other != child_index);
     }
 }
 
@@ -237,7 +237,7 @@ impl Node {
 #[derive(Debug)]
 pub(crate) struct Nodes {
     all: Vec<Node>,
-    free: Vec<NodeIx>,
+    free: Vec<NodeIndex>,
 }
 
 impl Nodes {
@@ -245,88 +245,88 @@ impl Nodes {
         Nodes { all: vec![forest], free: Vec::new() }
     }
 
-    pub fn add(&mut self, node: Node) -> NodeIx {
+    pub fn add(&mut self, node: Node) -> NodeIndex {
         match self.free.pop() {
-            Some(n) => {
-                self[n] = node;
-                n
+            Some(node_index) => {
+                self[node_index] = node;
+                node_index
             }
             None => {
                 self.all.push(node);
-                NodeIx(u32::try_from(self.all.len() - 1).expect("fewer than 2^32 supervisors"))
+                NodeIndex(u32::try_from(self.all.len() - 1).expect("fewer than 2^32 supervisors"))
             }
         }
     }
 
-    pub fn free(&mut self, n: NodeIx) {
-        self.free.push(n);
+    pub fn free(&mut self, node_index: NodeIndex) {
+        self.free.push(node_index);
     }
 }
 
-impl Index<NodeIx> for Nodes {
+impl Index<NodeIndex> for Nodes {
     type Output = Node;
-    fn index(&self, n: NodeIx) -> &Node {
-        &self.all[n.0 as usize]
+    fn index(&self, node_index: NodeIndex) -> &Node {
+        &self.all[node_index.0 as usize]
     }
 }
 
-impl IndexMut<NodeIx> for Nodes {
-    fn index_mut(&mut self, n: NodeIx) -> &mut Node {
-        &mut self.all[n.0 as usize]
+impl IndexMut<NodeIndex> for Nodes {
+    fn index_mut(&mut self, node_index: NodeIndex) -> &mut Node {
+        &mut self.all[node_index.0 as usize]
     }
 }
 
 impl Engine {
-    pub(crate) fn wake(&mut self, n: NodeIx) {
-        let node = &mut self.nodes[n];
+    pub(crate) fn wake(&mut self, node_index: NodeIndex) {
+        let node = &mut self.nodes[node_index];
         if !node.queued && node.phase != Phase::Gone {
             node.queued = true;
-            self.runnable.push_back(n);
+            self.runnable.push_back(node_index);
         }
     }
 
-    pub(crate) fn post(&mut self, n: NodeIx, msg: Msg) {
-        self.nodes[n].mail.push_back(msg);
-        self.wake(n);
+    pub(crate) fn post(&mut self, node_index: NodeIndex, msg: Msg) {
+        self.nodes[node_index].mail.push_back(msg);
+        self.wake(node_index);
     }
 
     /// Runs all woken supervisors until each of them has to wait.
     pub(crate) fn run_supervisors(&mut self) {
-        while let Some(n) = self.runnable.pop_front() {
-            self.run_supervisor(n);
-            self.nodes[n].queued = false;
+        while let Some(node_index) = self.runnable.pop_front() {
+            self.run_supervisor(node_index);
+            self.nodes[node_index].queued = false;
         }
     }
 
-    fn run_supervisor(&mut self, n: NodeIx) {
+    fn run_supervisor(&mut self, node_index: NodeIndex) {
         loop {
-            if matches!(self.nodes[n].phase, Phase::Opening | Phase::Gone) {
+            if matches!(self.nodes[node_index].phase, Phase::Opening | Phase::Gone) {
                 return;
             }
-            let progress = if self.nodes[n].by_dependencies() {
-                self.advance_by_dependencies(n)
+            let progress = if self.nodes[node_index].by_dependencies() {
+                self.advance_by_dependencies(node_index)
             } else {
-                self.advance_operation(n)
+                self.advance_operation(node_index)
             };
             match progress {
                 Progress::Blocked => return,
-                Progress::AwaitingReady => self.report_started(n),
+                Progress::AwaitingReady => self.report_started(node_index),
                 Progress::Idle => {
-                    self.check_ready(n);
-                    if self.advance_rolling_restart(n) {
+                    self.check_ready(node_index);
+                    if self.advance_rolling_restart(node_index) {
                         continue;
                     }
                 }
             }
-            if self.nodes[n].suspended {
+            if self.nodes[node_index].suspended {
                 return;
             }
             let msg = match progress {
-                Progress::AwaitingReady => self.take_urgent_message(n),
-                _ => self.nodes[n].mail.pop_front(),
+                Progress::AwaitingReady => self.take_urgent_message(node_index),
+                _ => self.nodes[node_index].mail.pop_front(),
             };
             match msg {
-                Some(msg) => self.handle_message(n, msg),
+                Some(msg) => self.handle_message(node_index, msg),
                 None => return,
             }
         }
@@ -334,8 +334,8 @@ impl Engine {
 
     /// Takes the next message that may be handled while the operation waits for readiness. Releases, and
     /// requests other than stops, stay queued.
-    fn take_urgent_message(&mut self, n: NodeIx) -> Option<Msg> {
-        let mail = &mut self.nodes[n].mail;
+    fn take_urgent_message(&mut self, node_index: NodeIndex) -> Option<Msg> {
+        let mail = &mut self.nodes[node_index].mail;
         let i = mail.iter().position(|msg| match msg {
             Msg::Exited(..) | Msg::Unhealthy(..) | Msg::Retry(_) | Msg::DelayElapsed(..) => true,
             // The child may never become ready, and the new plan may be the fix.
@@ -348,60 +348,62 @@ impl Engine {
         mail.remove(i)
     }
 
-    fn handle_message(&mut self, n: NodeIx, msg: Msg) {
+    fn handle_message(&mut self, node_index: NodeIndex, msg: Msg) {
         match msg {
-            Msg::Exited(c, generation) => {
-                if self.is_current(c, generation) && matches!(self.child[c].st, ChildStatus::Ended { .. }) {
-                    self.current_incident = self.child[c].incident;
-                    self.handle_unrequested_exit(n, c);
+            Msg::Exited(child_index, generation) => {
+                if self.is_current(child_index, generation)
+                    && matches!(self.child[child_index].state, ChildStatus::Ended { .. })
+                {
+                    self.current_incident = self.child[child_index].incident;
+                    self.handle_unrequested_exit(node_index, child_index);
                 }
             }
-            Msg::Unhealthy(c, generation) => {
-                if self.is_current(c, generation)
-                    && matches!(self.child[c].st, ChildStatus::Up { .. })
-                    && !self.child[c].is_sick()
+            Msg::Unhealthy(child_index, generation) => {
+                if self.is_current(child_index, generation)
+                    && matches!(self.child[child_index].state, ChildStatus::Up { .. })
+                    && !self.child[child_index].is_sick()
                 {
-                    self.current_incident = self.child[c].incident;
-                    self.handle_unhealthy(n, c);
+                    self.current_incident = self.child[child_index].incident;
+                    self.handle_unhealthy(node_index, child_index);
                 }
             }
             Msg::Retry(path) => {
-                if let Some(c) = self.paths[path].child
-                    && self.child[c].node == n
-                    && self.child[c].st == (ChildStatus::Pending { until: None })
+                if let Some(child_index) = self.paths[path].child
+                    && self.child[child_index].node == node_index
+                    && self.child[child_index].state == (ChildStatus::Pending { until: None })
                 {
-                    self.current_incident = self.child[c].incident;
-                    self.retry_failed_start(n, c);
+                    self.current_incident = self.child[child_index].incident;
+                    self.retry_failed_start(node_index, child_index);
                 }
             }
-            Msg::DelayElapsed(c, generation) => {
-                if self.is_current(c, generation) {
-                    self.current_incident = self.child[c].incident;
-                    self.handle_delay_elapsed(n, c);
+            Msg::DelayElapsed(child_index, generation) => {
+                if self.is_current(child_index, generation) {
+                    self.current_incident = self.child[child_index].incident;
+                    self.handle_delay_elapsed(node_index, child_index);
                 }
             }
             Msg::Release => {
                 self.current_incident = self.new_incident();
-                self.resume_after_release(n);
+                self.resume_after_release(node_index);
             }
-            Msg::Apply(part) => self.apply_part(n, *part),
+            Msg::Apply(part) => self.apply_part(node_index, *part),
             Msg::Request(request) => {
                 self.current_incident = request.incident;
-                self.serve_request(n, *request);
+                self.serve_request(node_index, *request);
             }
         }
     }
 
-    pub(crate) fn is_current(&self, c: ChildIx, generation: Gen) -> bool {
-        self.child[c].generation == generation
+    pub(crate) fn is_current(&self, child_index: ChildIndex, generation: Gen) -> bool {
+        self.child[child_index].generation == generation
     }
 
     /// Returns the supervisor that is running at a path, if any.
-    pub(crate) fn node_at(&self, path: PathId) -> Option<NodeIx> {
+    pub(crate) fn node_at(&self, path: PathId) -> Option<NodeIndex> {
         if path == FOREST {
             return Some(FOREST_NODE);
         }
-        self.paths[path].child.and_then(|c| self.child[c].sub)
+        self.paths[path].child.and_then(|child_index| self.child[child_index].sub)
     }
 
     pub(crate) fn reply(&mut self, id: ReqId, reply: Reply) {
@@ -420,29 +422,34 @@ impl Engine {
     }
 
     /// Replies to the requests that wait for this child and whose kind matches `filter`.
-    pub(crate) fn reply_to_waiters(&mut self, c: ChildIx, filter: impl Fn(WaitKind) -> bool, reply: Reply) {
-        let n = self.child[c].node;
-        if self.nodes[n].waiters.is_empty() {
+    pub(crate) fn reply_to_waiters(
+        &mut self,
+        child_index: ChildIndex,
+        filter: impl Fn(WaitKind) -> bool,
+        reply: Reply,
+    ) {
+        let node_index = self.child[child_index].node;
+        if self.nodes[node_index].waiters.is_empty() {
             return;
         }
-        let (mine, others) = std::mem::take(&mut self.nodes[n].waiters)
+        let (mine, others) = std::mem::take(&mut self.nodes[node_index].waiters)
             .into_iter()
-            .partition(|w| w.child == c && filter(w.of));
-        self.nodes[n].waiters = others;
+            .partition(|waiter| waiter.child == child_index && filter(waiter.of));
+        self.nodes[node_index].waiters = others;
         let mine: Vec<Waiter> = mine;
         for waiter in mine {
             self.reply(waiter.id, reply.clone());
         }
     }
 
-    pub(crate) fn has_waiter(&self, c: ChildIx, of: WaitKind) -> bool {
-        self.node_of(c).waiters.iter().any(|w| w.child == c && w.of == of)
+    pub(crate) fn has_waiter(&self, child_index: ChildIndex, of: WaitKind) -> bool {
+        self.node_of(child_index).waiters.iter().any(|waiter| waiter.child == child_index && waiter.of == of)
     }
 }
 
 impl Engine {
     /// Returns the child whose current generation the event names.
-    pub(crate) fn child_of_event(&self, event: &Event) -> Option<ChildIx> {
+    pub(crate) fn child_of_event(&self, event: &Event) -> Option<ChildIndex> {
         match event {
             Event::Started { generation }
             | Event::Ready { generation }

@@ -4,7 +4,7 @@
 //! to the path, not to the child record of one incarnation. Records of planned paths are kept. The record of
 //! a dynamically added child is freed with that child, at the next call of `handle`.
 
-use super::child::ChildIx;
+use super::child::ChildIndex;
 use crate::event::{Exit, Gen, PathId, Reason};
 use crate::time::Time;
 use crate::trial::Trial;
@@ -24,7 +24,7 @@ pub(crate) struct PathRecord {
     /// The paths directly below this one, by name.
     pub below: Option<Box<Names>>,
     /// The child that currently exists at this path.
-    pub child: Option<ChildIx>,
+    pub child: Option<ChildIndex>,
     /// The path is not in the plan, so its record is freed when its child is dropped.
     pub dynamic: bool,
     pub dirty: bool,
@@ -34,7 +34,7 @@ pub(crate) struct PathRecord {
     pub nth: u32,
     /// The history of the path while no child exists there; otherwise the child record has it. `None` if
     /// there is no history yet.
-    past: Option<Box<PathHistory>>,
+    history: Option<Box<PathHistory>>,
     pub sticky: Option<Box<StickyState>>,
 }
 
@@ -107,38 +107,38 @@ impl PathRecord {
             dirty: false,
             instances: 0,
             nth: 0,
-            past: None,
+            history: None,
             sticky: None,
         }
     }
 
-    pub fn past(&self) -> PathHistory {
-        self.past.as_deref().copied().unwrap_or_default()
+    pub fn history(&self) -> PathHistory {
+        self.history.as_deref().copied().unwrap_or_default()
     }
 
-    pub fn remember(&mut self, past: PathHistory) {
-        self.past = Some(Box::new(past));
+    pub fn remember(&mut self, history: PathHistory) {
+        self.history = Some(Box::new(history));
     }
 
     /// Takes the history, to hand it to a new child at this path.
     pub fn take_past(&mut self) -> PathHistory {
-        self.past.take().map(|past| *past).unwrap_or_default()
+        self.history.take().map(|history| *history).unwrap_or_default()
     }
 
     pub fn forget_tries(&mut self) {
-        self.past.iter_mut().for_each(|past| past.tries = 0);
+        self.history.iter_mut().for_each(|history| history.tries = 0);
     }
 
     pub fn is_held_itself(&self) -> bool {
-        self.sticky.as_ref().is_some_and(|s| s.stopped || s.hold.is_some())
+        self.sticky.as_ref().is_some_and(|sticky| sticky.stopped || sticky.hold.is_some())
     }
 
     pub fn is_stopped(&self) -> bool {
-        self.sticky.as_ref().is_some_and(|s| s.stopped)
+        self.sticky.as_ref().is_some_and(|sticky| sticky.stopped)
     }
 
     pub fn parked(&self) -> Option<Option<Time>> {
-        self.sticky.as_ref().and_then(|s| s.parked)
+        self.sticky.as_ref().and_then(|sticky| sticky.parked)
     }
 }
 
@@ -236,7 +236,7 @@ impl PathTable {
     }
 
     /// Takes one path whose row may have changed, together with its current child.
-    pub fn pop_dirty(&mut self) -> Option<(PathId, Option<ChildIx>)> {
+    pub fn pop_dirty(&mut self) -> Option<(PathId, Option<ChildIndex>)> {
         let id = self.dirty.pop()?;
         self[id].dirty = false;
         Some((id, self[id].child))
@@ -244,12 +244,12 @@ impl PathTable {
 
     /// Detaches a dropped child from its path and keeps its history. The record is scheduled to be freed
     /// unless the path is planned or has sticky state.
-    pub fn vacate(&mut self, id: PathId, child: ChildIx, past: PathHistory) {
+    pub fn vacate(&mut self, id: PathId, child: ChildIndex, history: PathHistory) {
         if self[id].child != Some(child) {
             return;
         }
         self[id].child = None;
-        self[id].remember(past);
+        self[id].remember(history);
         self.touch(id);
         if self[id].dynamic && self[id].sticky.is_none() {
             self.removed.push(id);

@@ -3,7 +3,7 @@
 //! Cancelling a timer only clears that ID. The heap is purged when more than half of its entries are
 //! cancelled.
 
-use super::child::ChildIx;
+use super::child::ChildIndex;
 use crate::event::PathId;
 use crate::time::Time;
 use std::cmp::Reverse;
@@ -13,19 +13,19 @@ use std::collections::BinaryHeap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Alarm {
     /// The child was not ready in time.
-    ReadyTimeout(ChildIx),
+    ReadyTimeout(ChildIndex),
     /// The child has been up long enough to count as ready.
-    Settled(ChildIx),
+    Settled(ChildIndex),
     /// The child has not stopped in time and is to be killed.
-    StopTimeout(ChildIx),
+    StopTimeout(ChildIndex),
     /// The child was killed and has still not exited.
-    RepeatKill(ChildIx),
+    RepeatKill(ChildIndex),
     /// The child's backoff has elapsed.
-    BackoffElapsed(ChildIx),
+    BackoffElapsed(ChildIndex),
     /// A parked child is tried again.
-    Unpark(ChildIx),
+    Unpark(ChildIndex),
     /// The deadline for stopping this supervisor's subtree has passed.
-    SubtreeTimeout(ChildIx),
+    SubtreeTimeout(ChildIndex),
     /// A hold on this path expires.
     Release(PathId),
 }
@@ -43,27 +43,27 @@ pub(crate) struct Timers {
 }
 
 impl Alarm {
-    pub fn child(self) -> Option<ChildIx> {
+    pub fn child(self) -> Option<ChildIndex> {
         match self {
-            Alarm::ReadyTimeout(c)
-            | Alarm::Settled(c)
-            | Alarm::StopTimeout(c)
-            | Alarm::RepeatKill(c)
-            | Alarm::BackoffElapsed(c)
-            | Alarm::Unpark(c)
-            | Alarm::SubtreeTimeout(c) => Some(c),
+            Alarm::ReadyTimeout(child_index)
+            | Alarm::Settled(child_index)
+            | Alarm::StopTimeout(child_index)
+            | Alarm::RepeatKill(child_index)
+            | Alarm::BackoffElapsed(child_index)
+            | Alarm::Unpark(child_index)
+            | Alarm::SubtreeTimeout(child_index) => Some(child_index),
             Alarm::Release(_) => None,
         }
     }
 }
 
 impl TimerId {
-    /// Returns the alarm of this timer of `c`, if it is the timeout of a worker.
-    pub fn timeout_of(self, c: ChildIx) -> Option<Alarm> {
+    /// Returns the alarm of this timer of `child_index`, if it is the timeout of a worker.
+    pub fn timeout_of(self, child_index: ChildIndex) -> Option<Alarm> {
         match self.0 & 3 {
-            1 => Some(Alarm::ReadyTimeout(c)),
-            2 => Some(Alarm::StopTimeout(c)),
-            3 => Some(Alarm::RepeatKill(c)),
+            1 => Some(Alarm::ReadyTimeout(child_index)),
+            2 => Some(Alarm::StopTimeout(child_index)),
+            3 => Some(Alarm::RepeatKill(child_index)),
             _ => None,
         }
     }

@@ -20,7 +20,7 @@ use super::restore::RestoreInput;
 use crate::effect::TreeEnd;
 use crate::event::{Exit, Gen, Key, PathId, Reason};
 use crate::fact::Incident;
-use crate::records::child::{ChildIx, DesiredState};
+use crate::records::child::{ChildIndex, DesiredState};
 use crate::records::node::Phase;
 use crate::records::paths::{FOREST, PathHistory};
 use crate::records::timers::Alarm;
@@ -194,10 +194,11 @@ impl Engine {
         }
         let place = &self.paths[id];
         let sticky = place.sticky.as_deref().cloned().unwrap_or_default();
-        let past = place.child.map_or_else(|| place.past(), |c| self.child[c].past);
+        let saved_path =
+            place.child.map_or_else(|| place.history(), |child_index| self.child[child_index].history);
         let is_nothing = place.child.is_none()
             && place.sticky.is_none()
-            && (place.dynamic || (past.generation == Gen(0) && place.instances == 0));
+            && (place.dynamic || (saved_path.generation == Gen(0) && place.instances == 0));
         if is_nothing {
             return None;
         }
@@ -207,40 +208,40 @@ impl Engine {
             hold: sticky.hold,
             stopped: sticky.stopped,
             parked: sticky.parked,
-            started: past.started,
-            restarts: past.restarts,
-            generation: past.generation,
-            since: past.since,
-            exit: past.exit,
-            reason: past.reason,
+            started: saved_path.started,
+            restarts: saved_path.restarts,
+            generation: saved_path.generation,
+            since: saved_path.since,
+            exit: saved_path.exit,
+            reason: saved_path.reason,
             instances: place.instances,
             window: SavedWindow { len, runs: self.latest_window_entries(id, 1) },
-            child: place.child.map(|c| self.saved_child(c)),
+            child: place.child.map(|child_index| self.saved_child(child_index)),
         })
     }
 
-    fn saved_child(&self, c: ChildIx) -> SavedChild {
-        let child = &self.child[c];
+    fn saved_child(&self, child_index: ChildIndex) -> SavedChild {
+        let child = &self.child[child_index];
         let node = &self.nodes[child.node];
-        let seq = |x: ChildIx| self.child[x].seq;
+        let seq = |other: ChildIndex| self.child[other].seq;
         let listed = |slots: Option<&crate::ordering::listed::ChildStack>| {
-            slots.is_some_and(|slots| slots.contains(c, seq))
+            slots.is_some_and(|slots| slots.contains(child_index, seq))
         };
         SavedChild {
-            state: child.st,
-            wanted: child.want == DesiredState::Up,
+            state: child.state,
+            wanted: child.desired == DesiredState::Up,
             incident: child.incident,
             at: child.at,
             was_ready: child.was_ready,
-            until: self.has_timer(c).then_some(child.deadline),
-            n: child.past.tries,
+            until: self.has_timer(child_index).then_some(child.deadline),
+            n: child.history.tries,
             delay: child.extensions.as_ref().map_or(Duration::ZERO, |extensions| extensions.delay),
             sick: child.is_sick(),
             key: node.sup.is_pool().then_some(child.wanted_key),
             stops: child.mark || listed(node.op.as_ref().map(|op| &op.stop)),
-            starts: listed(node.op.as_ref().map(|op| &op.start)) || self.starts_after_swap(c),
-            supervisor: child.sub.and_then(|n| {
-                let node = &self.nodes[n];
+            starts: listed(node.op.as_ref().map(|op| &op.start)) || self.starts_after_swap(child_index),
+            supervisor: child.sub.and_then(|node_index| {
+                let node = &self.nodes[node_index];
                 let ending = match node.phase {
                     Phase::Opening | Phase::Gone => return None,
                     Phase::Starting | Phase::Running => None,
@@ -249,15 +250,15 @@ impl Engine {
                 let (boots, gave_up) = (node.phase == Phase::Starting, node.gave_up.is_some());
                 Some(SavedSupervisor { boots, ready: node.ready, ending, gave_up })
             }),
-            end: self.trees.iter().find(|tree| tree.root == c).and_then(|tree| tree.end),
+            end: self.trees.iter().find(|tree| tree.root == child_index).and_then(|tree| tree.end),
         }
     }
 
     fn restart_window(&self, id: PathId) -> Option<&crate::exits::restart::RestartWindow> {
-        let c = self.paths[id].child?;
-        match self.child[c].sub {
-            Some(n) => Some(&self.nodes[n].window),
-            None => self.child[c].extensions.as_ref().map(|b| &b.window),
+        let child_index = self.paths[id].child?;
+        match self.child[child_index].sub {
+            Some(node_index) => Some(&self.nodes[node_index].window),
+            None => self.child[child_index].extensions.as_ref().map(|extensions| &extensions.window),
         }
     }
 
@@ -291,7 +292,7 @@ impl Engine {
         let left = self.insert_tree(tree).map(|root| {
             let mut memory = RestoreInput::default();
             self.load_saved_paths(&name, saved, &mut memory);
-            self.child[root].past = self.paths[self.child[root].path].take_past();
+            self.child[root].history = self.paths[self.child[root].path].take_past();
             let mut left: Vec<Found> =
                 found.into_iter().filter_map(|found| self.assign_found(&name, found, &mut memory)).collect();
             self.set_expected_trials();
@@ -305,25 +306,29 @@ impl Engine {
 
     fn load_saved_paths(&mut self, tree: &str, saved: &Saved, memory: &mut RestoreInput) {
         let mine = |path: &str| path.split('/').next() == Some(tree);
-        for past in saved.paths.iter().filter(|p| mine(&p.path)) {
-            let place = self.paths.find(&past.path).or_else(|| self.intern_instance_path(&past.path));
+        for saved_path in saved.paths.iter().filter(|p| mine(&p.path)) {
+            let place =
+                self.paths.find(&saved_path.path).or_else(|| self.intern_instance_path(&saved_path.path));
             let Some(id) = place else { continue };
             let place = &mut self.paths[id];
-            place.instances = place.instances.max(past.instances);
+            place.instances = place.instances.max(saved_path.instances);
             place.remember(PathHistory {
-                started: past.started,
-                restarts: past.restarts,
-                generation: past.generation,
-                since: past.since,
-                exit: past.exit,
-                reason: past.reason,
-                ..place.past()
+                started: saved_path.started,
+                restarts: saved_path.restarts,
+                generation: saved_path.generation,
+                since: saved_path.since,
+                exit: saved_path.exit,
+                reason: saved_path.reason,
+                ..place.history()
             });
-            self.paths.stick(id, |s| (s.hold, s.stopped, s.parked) = (past.hold, past.stopped, past.parked));
-            if let Some(Hold { until: Some(until) }) = past.hold {
+            self.paths.stick(id, |sticky| {
+                (sticky.hold, sticky.stopped, sticky.parked) =
+                    (saved_path.hold, saved_path.stopped, saved_path.parked)
+            });
+            if let Some(Hold { until: Some(until) }) = saved_path.hold {
                 self.timers.set(until, Alarm::Release(id));
             }
-            memory.past.insert(id, past.clone());
+            memory.saved_paths.insert(id, saved_path.clone());
         }
     }
 

@@ -13,8 +13,8 @@ use crate::exits::restart::RestartWindow;
 use crate::fact::{Fact, Incident, What};
 use crate::ordering::listed::{ChildStack, FinalAction, Op};
 use crate::ordering::stop::KILL_RETRY_INTERVAL;
-use crate::records::child::{ChildIx, ChildStatus, DesiredState};
-use crate::records::node::{FOREST_NODE, Msg, Node, NodeIx, Phase};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
+use crate::records::node::{FOREST_NODE, Msg, Node, NodeIndex, Phase};
 use crate::records::paths::PathTable;
 use crate::records::plan::SupervisorSpec;
 use crate::records::timers::Alarm;
@@ -25,15 +25,16 @@ use std::sync::Arc;
 /// The saved state and the found processes that have not been restored yet, by path.
 #[derive(Debug, Default)]
 pub(crate) struct RestoreInput {
-    pub past: HashMap<PathId, SavedPath>,
+    pub saved_paths: HashMap<PathId, SavedPath>,
     pub found: HashMap<PathId, Found>,
 }
 
 impl RestoreInput {
     /// Returns whether this generation was running at `id` when the state was saved.
     pub fn knows(&self, id: PathId, generation: Gen) -> bool {
-        self.past.get(&id).is_some_and(|past| {
-            past.generation == generation && past.child.as_ref().is_some_and(|child| child.state.is_live())
+        self.saved_paths.get(&id).is_some_and(|saved_path| {
+            saved_path.generation == generation
+                && saved_path.child.as_ref().is_some_and(|child| child.state.is_live())
         })
     }
 
@@ -51,11 +52,12 @@ impl RestoreInput {
 }
 
 /// Exits to handle once their supervisor is fully restored.
-type PendingExits = Vec<(ChildIx, Exit)>;
+type PendingExits = Vec<(ChildIndex, Exit)>;
 
 impl Engine {
-    pub(crate) fn restore_tree(&mut self, root: ChildIx, memory: &mut RestoreInput) {
-        let child = memory.past.get(&self.child[root].path).and_then(|past| past.child.as_ref());
+    pub(crate) fn restore_tree(&mut self, root: ChildIndex, memory: &mut RestoreInput) {
+        let child =
+            memory.saved_paths.get(&self.child[root].path).and_then(|saved_path| saved_path.child.as_ref());
         if let (Some(end), Some(tree)) =
             (child.and_then(|child| child.end), self.trees.iter_mut().find(|tree| tree.root == root))
         {
@@ -65,47 +67,47 @@ impl Engine {
         self.wake(FOREST_NODE);
     }
 
-    fn restore_child(&mut self, c: ChildIx, memory: &mut RestoreInput, ends: &mut PendingExits) {
-        let path = self.child[c].path;
-        let past = memory.past.remove(&path);
-        let child = past.as_ref().and_then(|past| past.child.clone());
+    fn restore_child(&mut self, child_index: ChildIndex, memory: &mut RestoreInput, ends: &mut PendingExits) {
+        let path = self.child[child_index].path;
+        let saved_path = memory.saved_paths.remove(&path);
+        let child = saved_path.as_ref().and_then(|saved_path| saved_path.child.clone());
         if let Some(child) = &child {
-            self.restore_saved_fields(c, child);
+            self.restore_saved_fields(child_index, child);
         }
-        let sup = self.child[c].item.supervisor().filter(|sup| sup.valid).cloned();
+        let sup = self.child[child_index].item.supervisor().filter(|sup| sup.valid).cloned();
         match (sup, memory.found.remove(&path)) {
             (Some(sup), _) => {
                 let was_open = child.as_ref().is_some_and(|child| child.supervisor.is_some());
                 if was_open || memory.has_found_below(&self.paths, path) {
-                    self.reopen_supervisor(c, &sup, past, memory);
+                    self.reopen_supervisor(child_index, &sup, saved_path, memory);
                 } else {
                     let state = child.map(|child| match child.state {
                         ChildStatus::Starting | ChildStatus::Up { .. } => ChildStatus::Waiting,
                         ChildStatus::Stopping { .. } => ChildStatus::Down,
                         state => state,
                     });
-                    self.restore_inactive(c, state);
+                    self.restore_inactive(child_index, state);
                 }
             }
-            (None, Some(found)) => self.adopt_process(c, found, past, ends),
+            (None, Some(found)) => self.adopt_process(child_index, found, saved_path, ends),
             (None, None) => match child.map(|child| child.state) {
-                Some(ChildStatus::Starting) => self.restore_inactive(c, Some(ChildStatus::Waiting)),
+                Some(ChildStatus::Starting) => self.restore_inactive(child_index, Some(ChildStatus::Waiting)),
                 Some(state @ (ChildStatus::Up { .. } | ChildStatus::Stopping { .. })) => {
-                    self.register_generation(c, self.child[c].past.generation);
-                    self.restore_state(c, state);
-                    ends.push((c, Exit::Unknown));
+                    self.register_generation(child_index, self.child[child_index].history.generation);
+                    self.restore_state(child_index, state);
+                    ends.push((child_index, Exit::Unknown));
                 }
-                state => self.restore_inactive(c, state),
+                state => self.restore_inactive(child_index, state),
             },
         }
     }
 
     /// Restores the fields of a child that do not depend on whether its process was found.
-    fn restore_saved_fields(&mut self, c: ChildIx, saved: &SavedChild) {
-        let child = &mut self.child[c];
-        child.want = if saved.wanted { DesiredState::Up } else { DesiredState::Down };
+    fn restore_saved_fields(&mut self, child_index: ChildIndex, saved: &SavedChild) {
+        let child = &mut self.child[child_index];
+        child.desired = if saved.wanted { DesiredState::Up } else { DesiredState::Down };
         (child.incident, child.at, child.was_ready) = (saved.incident, saved.at, saved.was_ready);
-        child.past.tries = saved.n;
+        child.history.tries = saved.n;
         if !saved.delay.is_zero() {
             child.extensions().delay = saved.delay;
         }
@@ -114,8 +116,8 @@ impl Engine {
     }
 
     /// Restores a child that has no process.
-    fn restore_inactive(&mut self, c: ChildIx, state: Option<SavedState>) {
-        let path = self.child[c].path;
+    fn restore_inactive(&mut self, child_index: ChildIndex, state: Option<SavedState>) {
+        let path = self.child[child_index].path;
         let parked = self.paths[path].parked();
         let is_new = state.is_none();
         let state = state.unwrap_or_else(|| match parked {
@@ -124,43 +126,54 @@ impl Engine {
             _ => ChildStatus::Waiting,
         });
         if is_new && parked.is_some() && state == ChildStatus::Waiting {
-            self.paths.stick(path, |s| s.parked = None);
+            self.paths.stick(path, |sticky| sticky.parked = None);
         }
-        let (n, generation) = (self.child[c].node, self.child[c].generation);
+        let (node_index, generation) = (self.child[child_index].node, self.child[child_index].generation);
         match state {
             ChildStatus::Parked => {
-                self.restore_state(c, state);
+                self.restore_state(child_index, state);
                 if let Some(until) = parked.flatten() {
-                    self.set_timer(c, until, Alarm::Unpark(c));
+                    self.set_timer(child_index, until, Alarm::Unpark(child_index));
                 }
                 return;
             }
-            ChildStatus::Ended { .. } => self.post(n, Msg::Exited(c, generation)),
-            ChildStatus::Pending { until: Some(until) } => self.set_timer(c, until, Alarm::BackoffElapsed(c)),
-            ChildStatus::Pending { until: None } => self.post(n, Msg::Retry(path)),
+            ChildStatus::Ended { .. } => self.post(node_index, Msg::Exited(child_index, generation)),
+            ChildStatus::Pending { until: Some(until) } => {
+                self.set_timer(child_index, until, Alarm::BackoffElapsed(child_index))
+            }
+            ChildStatus::Pending { until: None } => self.post(node_index, Msg::Retry(path)),
             _ => {}
         }
-        self.restore_state(c, state);
+        self.restore_state(child_index, state);
     }
 
     /// Restores a child whose process was found.
-    fn adopt_process(&mut self, c: ChildIx, found: Found, past: Option<SavedPath>, ends: &mut PendingExits) {
+    fn adopt_process(
+        &mut self,
+        child_index: ChildIndex,
+        found: Found,
+        saved_path: Option<SavedPath>,
+        ends: &mut PendingExits,
+    ) {
         let Found { generation, key, fate, .. } = found;
-        let saved = past.filter(|past| past.generation == generation).and_then(|past| past.child);
+        let saved = saved_path
+            .filter(|saved_path| saved_path.generation == generation)
+            .and_then(|saved_path| saved_path.child);
         let until = saved.as_ref().and_then(|saved| saved.until);
-        self.register_generation(c, generation);
+        self.register_generation(child_index, generation);
         if saved.as_ref().is_some_and(|saved| saved.sick) {
-            self.child[c].extensions().sick = generation;
+            self.child[child_index].extensions().sick = generation;
         }
-        self.child[c].key = key.unwrap_or(self.child[c].key);
-        if saved.is_none() && self.node_of(c).sup.is_pool() {
-            self.child[c].wanted_key = self.child[c].key;
+        self.child[child_index].key = key.unwrap_or(self.child[child_index].key);
+        if saved.is_none() && self.node_of(child_index).sup.is_pool() {
+            self.child[child_index].wanted_key = self.child[child_index].key;
         }
-        self.child[c].want = saved.as_ref().map_or(DesiredState::Up, |_| self.child[c].want);
+        self.child[child_index].desired =
+            saved.as_ref().map_or(DesiredState::Up, |_| self.child[child_index].desired);
         // The adoption is not part of the incident that the child belongs to.
         let fact = Fact {
             incident: self.current_incident,
-            path: self.child[c].path,
+            path: self.child[child_index].path,
             generation,
             what: What::Adopted,
         };
@@ -171,119 +184,129 @@ impl Engine {
                 Some(state @ (ChildStatus::Stopping { .. } | ChildStatus::Up { ready: true })),
                 Fate::Ended(exit),
             ) => {
-                self.restore_state(c, state);
-                ends.push((c, exit));
+                self.restore_state(child_index, state);
+                ends.push((child_index, exit));
             }
             (Some(state @ ChildStatus::Stopping { killed: true, .. }), _) => {
-                self.restore_state(c, state);
+                self.restore_state(child_index, state);
                 self.effects.push(Effect::Kill { generation });
-                self.set_timer(c, self.now + KILL_RETRY_INTERVAL, Alarm::RepeatKill(c));
+                self.set_timer(child_index, self.now + KILL_RETRY_INTERVAL, Alarm::RepeatKill(child_index));
             }
             (Some(state @ ChildStatus::Stopping { .. }), _) => {
-                self.restore_state(c, state);
+                self.restore_state(child_index, state);
                 let within = until.map(|until| until.since(self.now));
                 self.effects.push(Effect::Ask { generation, within });
                 if let Some(until) = until {
-                    self.set_timer(c, until, Alarm::StopTimeout(c));
+                    self.set_timer(child_index, until, Alarm::StopTimeout(child_index));
                 }
             }
             (Some(state @ ChildStatus::Up { ready: true }), _) => {
-                self.restore_state(c, state);
-                if let Some(limit) = self.child[c].worker().filter(|w| w.job).and_then(|w| w.runtime_max) {
-                    self.set_timer(c, self.child[c].past.since + limit, Alarm::ReadyTimeout(c));
+                self.restore_state(child_index, state);
+                if let Some(limit) = self.child[child_index]
+                    .worker()
+                    .filter(|worker| worker.job)
+                    .and_then(|worker| worker.runtime_max)
+                {
+                    self.set_timer(
+                        child_index,
+                        self.child[child_index].history.since + limit,
+                        Alarm::ReadyTimeout(child_index),
+                    );
                 }
             }
             (Some(_), Fate::Ended(exit)) => {
-                self.restore_state(c, ChildStatus::Up { ready: false });
-                ends.push((c, exit));
+                self.restore_state(child_index, ChildStatus::Up { ready: false });
+                ends.push((child_index, exit));
             }
             (None, Fate::Ended(exit)) => {
-                self.set_state(c, ChildStatus::Starting);
-                self.mark_ready(c);
-                ends.push((c, exit));
+                self.set_state(child_index, ChildStatus::Starting);
+                self.mark_ready(child_index);
+                ends.push((child_index, exit));
             }
             (_, Fate::Starting) => {
-                self.restore_state(c, ChildStatus::Starting);
-                self.set_start_timeout(c);
+                self.restore_state(child_index, ChildStatus::Starting);
+                self.set_start_timeout(child_index);
             }
-            (_, Fate::Ready) if !self.child[c].worker().is_some_and(|w| w.oneshot) => {
-                self.set_state(c, ChildStatus::Starting);
-                self.mark_ready(c);
+            (_, Fate::Ready) if !self.child[child_index].worker().is_some_and(|worker| worker.oneshot) => {
+                self.set_state(child_index, ChildStatus::Starting);
+                self.mark_ready(child_index);
             }
             (state, Fate::Ready | Fate::Started) => {
                 let first = state != Some(ChildStatus::Up { ready: false });
-                self.set_state(c, ChildStatus::Starting);
-                self.set_start_timeout(c);
-                self.worker_started(c, first);
+                self.set_state(child_index, ChildStatus::Starting);
+                self.set_start_timeout(child_index);
+                self.worker_started(child_index, first);
             }
         }
     }
 
     /// Makes `generation` the child's current generation, so that its events reach the child.
-    fn register_generation(&mut self, c: ChildIx, generation: Gen) {
-        self.generations.insert(generation, c);
-        let child = &mut self.child[c];
+    fn register_generation(&mut self, child_index: ChildIndex, generation: Gen) {
+        self.generations.insert(generation, child_index);
+        let child = &mut self.child[child_index];
         child.generation = generation;
-        (child.past.generation, child.past.started) = (generation, true);
+        (child.history.generation, child.history.started) = (generation, true);
     }
 
     /// Sets the state of a child, but keeps the saved time at which it entered that state.
-    fn restore_state(&mut self, c: ChildIx, state: ChildStatus) {
-        let since = self.child[c].past.since;
-        self.set_state(c, state);
-        self.child[c].past.since = since;
+    fn restore_state(&mut self, child_index: ChildIndex, state: ChildStatus) {
+        let since = self.child[child_index].history.since;
+        self.set_state(child_index, state);
+        self.child[child_index].history.since = since;
     }
 
     fn reopen_supervisor(
         &mut self,
-        c: ChildIx,
+        child_index: ChildIndex,
         sup: &Arc<SupervisorSpec>,
-        past: Option<SavedPath>,
+        saved_path: Option<SavedPath>,
         memory: &mut RestoreInput,
     ) {
-        let path = self.child[c].path;
+        let path = self.child[child_index].path;
         let (mut open, mut state, mut until, mut generation) = (None, ChildStatus::Starting, None, Gen(0));
         let mut window = RestartWindow::default();
-        if let Some(past) = past
-            && let Some(child) = past.child
+        if let Some(saved_path) = saved_path
+            && let Some(child) = saved_path.child
             && child.supervisor.is_some()
         {
-            (open, state, until, generation) = (child.supervisor, child.state, child.until, past.generation);
-            window = RestartWindow::from_runs(past.window.runs);
+            (open, state, until, generation) =
+                (child.supervisor, child.state, child.until, saved_path.generation);
+            window = RestartWindow::from_runs(saved_path.window.runs);
         }
         if open.is_none() {
             generation = self.new_generation();
         }
-        self.register_generation(c, generation);
-        self.restore_state(c, if state.is_live() { state } else { ChildStatus::Starting });
+        self.register_generation(child_index, generation);
+        self.restore_state(child_index, if state.is_live() { state } else { ChildStatus::Starting });
         let phase =
             if open.as_ref().is_none_or(|open| open.boots) { Phase::Starting } else { Phase::Running };
-        let mut node = Node::new(Some(c), path, sup.clone(), phase);
+        let mut node = Node::new(Some(child_index), path, sup.clone(), phase);
         (node.window, node.ready) = (window, open.as_ref().is_some_and(|open| open.ready));
-        let n = self.nodes.add(node);
-        self.child[c].sub = Some(n);
+        let node_index = self.nodes.add(node);
+        self.child[child_index].sub = Some(node_index);
         self.effects.push(Effect::Open { generation, path });
-        self.restore_children(n, open.is_some(), memory);
+        self.restore_children(node_index, open.is_some(), memory);
         if let Some(open) = &open
             && let Some(reason) = open.ending
         {
-            self.nodes[n].phase = Phase::Ending(reason);
-            self.nodes[n].gave_up = open.gave_up.then_some(sup.exhausted);
+            self.nodes[node_index].phase = Phase::Ending(reason);
+            self.nodes[node_index].gave_up = open.gave_up.then_some(sup.exhausted);
             if let Some(until) = until {
-                self.restore_deadline(n, until);
-                self.set_timer(c, until, Alarm::SubtreeTimeout(c));
+                self.restore_deadline(node_index, until);
+                self.set_timer(child_index, until, Alarm::SubtreeTimeout(child_index));
             }
-            self.stop_children(n, reason);
+            self.stop_children(node_index, reason);
         }
-        self.wake(n);
+        self.wake(node_index);
     }
 
-    fn restore_children(&mut self, n: NodeIx, was_open: bool, memory: &mut RestoreInput) {
-        let (path, sup) = (self.nodes[n].path, self.nodes[n].sup.clone());
+    fn restore_children(&mut self, node_index: NodeIndex, was_open: bool, memory: &mut RestoreInput) {
+        let (path, sup) = (self.nodes[node_index].path, self.nodes[node_index].sup.clone());
         let mut list = Vec::new();
         if sup.is_pool() {
-            let is_there = |past: &SavedPath| was_open && past.child.is_some();
-            let saved = memory.past.iter().filter(|(_, past)| is_there(past)).map(|(&id, _)| id);
+            let is_there = |saved_path: &SavedPath| was_open && saved_path.child.is_some();
+            let saved =
+                memory.saved_paths.iter().filter(|(_, saved_path)| is_there(saved_path)).map(|(&id, _)| id);
             let mut ids: Vec<PathId> = saved.chain(memory.found.keys().copied()).collect();
             ids.retain(|&id| self.paths[id].parent == path);
             ids.sort_by_key(|&id| (instance_number(&self.paths[id].name), id));
@@ -294,7 +317,8 @@ impl Engine {
                 let id = self.intern_planned_path(path, at, item);
                 // A child that was deleted, or was temporary and exited, returns only with the next
                 // incarnation.
-                let is_dropped = was_open && memory.past.get(&id).is_some_and(|past| past.child.is_none());
+                let is_dropped = was_open
+                    && memory.saved_paths.get(&id).is_some_and(|saved_path| saved_path.child.is_none());
                 if !is_dropped || memory.found.contains_key(&id) {
                     list.push((id, item.clone()));
                 }
@@ -304,42 +328,44 @@ impl Engine {
         let (mut stop, mut start) = (Vec::new(), Vec::new());
         let mut children = Vec::new();
         for (id, item) in list {
-            let past = memory.past.get(&id);
-            let own_window = past.filter(|_| item.worker().is_some()).map(|past| past.window.runs.clone());
-            let child = past.and_then(|past| past.child.as_ref()).filter(|_| was_open);
+            let saved_path = memory.saved_paths.get(&id);
+            let own_window = saved_path
+                .filter(|_| item.worker().is_some())
+                .map(|saved_path| saved_path.window.runs.clone());
+            let child = saved_path.and_then(|saved_path| saved_path.child.as_ref()).filter(|_| was_open);
             let (stops, starts) = child.map_or((false, true), |child| (child.stops, child.starts));
-            let since = self.paths[id].past().since;
-            let c = self.add_child(n, item, id, ChildStatus::Down);
-            self.child[c].past.since = since;
+            let since = self.paths[id].history().since;
+            let child_index = self.add_child(node_index, item, id, ChildStatus::Down);
+            self.child[child_index].history.since = since;
             if let Some(runs) = own_window.filter(|runs| !runs.is_empty()) {
-                self.child[c].extensions().window = RestartWindow::from_runs(runs);
+                self.child[child_index].extensions().window = RestartWindow::from_runs(runs);
             }
-            children.push(c);
+            children.push(child_index);
             if stops {
-                marks.push(c);
-                stop.push(c);
+                marks.push(child_index);
+                stop.push(child_index);
             }
             if starts {
-                start.push(c);
+                start.push(child_index);
             }
         }
-        let by_dependencies = self.nodes[n].by_dependencies();
+        let by_dependencies = self.nodes[node_index].by_dependencies();
         if by_dependencies {
-            self.link_all_edges(n);
+            self.link_all_edges(node_index);
         }
         let mut ends = Vec::new();
-        for &c in &children {
-            self.restore_child(c, memory, &mut ends);
+        for &child_index in &children {
+            self.restore_child(child_index, memory, &mut ends);
         }
         if by_dependencies {
-            marks.into_iter().for_each(|c| self.mark_to_stop(c));
-            self.nodes[n].changed.extend(&children);
+            marks.into_iter().for_each(|child_index| self.mark_to_stop(child_index));
+            self.nodes[node_index].changed.extend(&children);
         } else {
             // This operation does not start children that were restored as `Down`.
-            start.retain(|&c| self.child[c].st != ChildStatus::Down);
+            start.retain(|&child_index| self.child[child_index].state != ChildStatus::Down);
             // The operation continues the latest incident of its children. A child that was never started has
             // no incident.
-            let drawn = stop.iter().chain(&start).map(|&c| self.child[c].incident).max();
+            let drawn = stop.iter().chain(&start).map(|&child_index| self.child[child_index].incident).max();
             let op = Op {
                 stop: stop.into_iter().collect(),
                 start: start.into_iter().rev().collect::<ChildStack>(),
@@ -349,19 +375,21 @@ impl Engine {
                     .unwrap_or(self.current_incident),
                 ..Op::default()
             };
-            self.nodes[n].op = (op.stop.len() + op.start.len() > 0).then_some(op);
+            self.nodes[node_index].op = (op.stop.len() + op.start.len() > 0).then_some(op);
         }
-        for (c, exit) in ends {
-            self.handle_exit(c, exit, None);
+        for (child_index, exit) in ends {
+            self.handle_exit(child_index, exit, None);
         }
-        self.restart_outdated_adoptees(n);
-        let waits =
-            |&&c: &&ChildIx| self.child[c].st == ChildStatus::Down && self.child[c].want == DesiredState::Up;
-        if children.iter().filter(waits).any(|&c| !self.is_held(c)) {
+        self.restart_outdated_adoptees(node_index);
+        let waits = |&&child_index: &&ChildIndex| {
+            self.child[child_index].state == ChildStatus::Down
+                && self.child[child_index].desired == DesiredState::Up
+        };
+        if children.iter().filter(waits).any(|&child_index| !self.is_held(child_index)) {
             // A hold was released, but the previous engine had not handled the release yet.
-            self.post(n, Msg::Release);
+            self.post(node_index, Msg::Release);
         }
-        self.wake(n);
+        self.wake(node_index);
     }
 }
 

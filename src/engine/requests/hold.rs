@@ -13,8 +13,8 @@
 use crate::effect::ErrorKind;
 use crate::event::{Exit, PathId, ReqId, Verb};
 use crate::fact::{Fact, What};
-use crate::records::child::{ChildIx, ChildStatus};
-use crate::records::node::{FOREST_NODE, Msg, NodeIx, Request, SharedReply};
+use crate::records::child::{ChildIndex, ChildStatus};
+use crate::records::node::{FOREST_NODE, Msg, NodeIndex, Request, SharedReply};
 use crate::records::paths::FOREST;
 use crate::records::timers::Alarm;
 use crate::time::Time;
@@ -42,34 +42,34 @@ impl Engine {
                 return;
             }
             Verb::Start => {
-                self.paths.stick(to, |s| s.stopped = false);
+                self.paths.stick(to, |sticky| sticky.stopped = false);
                 self.start_below(id, to);
                 if self.node_at(self.paths[to].parent).is_none() {
-                    self.paths.stick(to, |s| s.parked = None);
+                    self.paths.stick(to, |sticky| sticky.parked = None);
                 }
             }
             Verb::Stop { .. } => {
-                self.paths.stick(to, |s| s.stopped = true);
+                self.paths.stick(to, |sticky| sticky.stopped = true);
                 self.record_path_fact(to, What::StoppedByHand);
             }
             _ => {}
         }
-        let Some(n) = self.node_at(self.paths[to].parent) else {
+        let Some(node_index) = self.node_at(self.paths[to].parent) else {
             let stop = matches!(request.verb, Verb::Stop { .. });
             self.reply(id, if stop { Reply::Ok } else { Reply::Error(ErrorKind::Noproc) });
             return;
         };
         if matches!(request.verb, Verb::Stop { .. })
-            && let Some(c) = self.paths[to].child
-            && self.child[c].node == n
-            && self.stop_bypasses_mailbox(n, c)
+            && let Some(child_index) = self.paths[to].child
+            && self.child[child_index].node == node_index
+            && self.stop_bypasses_mailbox(node_index, child_index)
         {
-            if let Some(reply) = self.terminate(n, id, c) {
+            if let Some(reply) = self.terminate(node_index, id, child_index) {
                 self.reply(id, reply);
             }
             return;
         }
-        self.post(n, Msg::Request(Box::new(request)));
+        self.post(node_index, Msg::Request(Box::new(request)));
     }
 
     /// Starts the stopped and parked children below `path`, because starting a supervisor means starting
@@ -83,21 +83,24 @@ impl Engine {
                 self.resume_job(to);
                 continue;
             }
-            match self.node_at(self.paths[to].parent).filter(|&n| !self.nodes[n].is_ending()) {
-                Some(n) => requests.push((n, to)),
+            match self
+                .node_at(self.paths[to].parent)
+                .filter(|&node_index| !self.nodes[node_index].is_ending())
+            {
+                Some(node_index) => requests.push((node_index, to)),
                 None => {
-                    self.paths.stick(to, |s| s.parked = None);
+                    self.paths.stick(to, |sticky| sticky.parked = None);
                     self.record_path_fact(to, What::StartedByHand);
                 }
             }
-            self.paths.stick(to, |s| s.stopped = false);
+            self.paths.stick(to, |sticky| sticky.stopped = false);
         }
         if !requests.is_empty() {
             self.shared_replies.insert(id, SharedReply { left: requests.len() + 1, error: None });
         }
-        for (n, to) in requests {
+        for (node_index, to) in requests {
             let request = Request { id, to, verb: Verb::Start, incident: self.current_incident, instance: 0 };
-            self.post(n, Msg::Request(Box::new(request)));
+            self.post(node_index, Msg::Request(Box::new(request)));
         }
     }
 
@@ -120,7 +123,7 @@ impl Engine {
     }
 
     fn hold(&mut self, path: PathId, until: Option<Time>) {
-        self.paths.stick(path, |s| s.hold = Some(Hold { until }));
+        self.paths.stick(path, |sticky| sticky.hold = Some(Hold { until }));
         if let Some(until) = until {
             self.timers.set(until, Alarm::Release(path));
         }
@@ -130,22 +133,26 @@ impl Engine {
     /// Ends the hold on a path, by request or on expiry. Notifies the supervisor above the path and all
     /// supervisors at or below it.
     pub(crate) fn release(&mut self, path: PathId) {
-        if self.paths[path].sticky.as_ref().is_none_or(|s| s.hold.is_none()) {
+        if self.paths[path].sticky.as_ref().is_none_or(|sticky| sticky.hold.is_none()) {
             return;
         }
-        self.paths.stick(path, |s| s.hold = None);
+        self.paths.stick(path, |sticky| sticky.hold = None);
         self.record_path_fact(path, What::Released);
-        if let Some(n) = self.node_at(self.paths[path].parent) {
-            self.post(n, Msg::Release);
+        if let Some(node_index) = self.node_at(self.paths[path].parent) {
+            self.post(node_index, Msg::Release);
         }
-        if let Some(n) = self.node_at(path).filter(|_| path != FOREST) {
-            self.release_below(n);
+        if let Some(node_index) = self.node_at(path).filter(|_| path != FOREST) {
+            self.release_below(node_index);
         }
     }
 
-    fn release_below(&mut self, n: NodeIx) {
-        self.post(n, Msg::Release);
-        for sub in self.children(n).filter_map(|c| self.child[c].sub).collect::<Vec<NodeIx>>() {
+    fn release_below(&mut self, node_index: NodeIndex) {
+        self.post(node_index, Msg::Release);
+        for sub in self
+            .children(node_index)
+            .filter_map(|child_index| self.child[child_index].sub)
+            .collect::<Vec<NodeIndex>>()
+        {
             self.release_below(sub);
         }
     }
@@ -153,14 +160,14 @@ impl Engine {
     /// Stops waiting for a process that cannot be killed, and treats it as exited.
     fn abandon(&mut self, path: PathId) -> Reply {
         match self.paths[path].child {
-            Some(c)
-                if matches!(self.child[c].st, ChildStatus::Stopping { .. })
-                    && self.child[c].sub.is_none() =>
+            Some(child_index)
+                if matches!(self.child[child_index].state, ChildStatus::Stopping { .. })
+                    && self.child[child_index].sub.is_none() =>
             {
-                self.handle_exit(c, Exit::Unknown, None);
+                self.handle_exit(child_index, Exit::Unknown, None);
                 Reply::Ok
             }
-            Some(c) if self.child[c].st.is_live() => Reply::Error(ErrorKind::Running),
+            Some(child_index) if self.child[child_index].state.is_live() => Reply::Error(ErrorKind::Running),
             _ => Reply::Error(ErrorKind::NotFound),
         }
     }
@@ -168,17 +175,20 @@ impl Engine {
     /// Emits a [`Fact`] about a path, whether or not a child exists there.
     pub(crate) fn record_path_fact(&mut self, path: PathId, what: What) {
         let place = &self.paths[path];
-        let generation = place.child.map_or_else(|| place.past(), |c| self.child[c].past).generation;
+        let generation = place
+            .child
+            .map_or_else(|| place.history(), |child_index| self.child[child_index].history)
+            .generation;
         self.effects.push(Effect::Fact(Fact { incident: self.current_incident, path, generation, what }));
     }
 
     /// Returns the child record of the root of the tree that contains this supervisor.
-    pub(crate) fn tree_root(&self, n: NodeIx) -> ChildIx {
-        let mut at = n;
+    pub(crate) fn tree_root(&self, node_index: NodeIndex) -> ChildIndex {
+        let mut at = node_index;
         loop {
             match self.nodes[at].child {
-                Some(c) if self.child[c].node == FOREST_NODE => return c,
-                Some(c) => at = self.child[c].node,
+                Some(child_index) if self.child[child_index].node == FOREST_NODE => return child_index,
+                Some(child_index) => at = self.child[child_index].node,
                 None => return crate::records::child::NO_CHILD,
             }
         }

@@ -10,7 +10,7 @@
 use crate::effect::ErrorKind;
 use crate::event::{FailedStart, PathId};
 use crate::fact::What;
-use crate::records::child::{ChildIx, ChildStatus, DesiredState, Stop};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
 use crate::records::node::WaitKind;
 use crate::spec::Strategy;
 use crate::trial::Trial;
@@ -37,20 +37,20 @@ impl Engine {
     /// Returns whether the job at `id` can be run now.
     #[doc(hidden)]
     pub fn job_status(&self, id: PathId) -> JobStatus {
-        let child = self.paths[id].child.filter(|&c| self.child[c].traits.job);
+        let child = self.paths[id].child.filter(|&child_index| self.child[child_index].summary.job);
         if self.paths.is_kept_down(id) && !self.is_parked_above(id) {
             return JobStatus::Stopped;
         }
-        let Some(c) = child else { return JobStatus::Unsupervised };
-        let node = self.node_of(c);
+        let Some(child_index) = child else { return JobStatus::Unsupervised };
+        let node = self.node_of(child_index);
         let is_swapping = node.swap.is_some() || node.op.as_ref().is_some_and(|op| op.swap.is_some());
-        if self.child[c].st.is_live() {
+        if self.child[child_index].state.is_live() {
             JobStatus::Running
-        } else if self.is_held(c) {
+        } else if self.is_held(child_index) {
             JobStatus::Held
-        } else if let Some(sibling) = self.unready_dependency(c) {
+        } else if let Some(sibling) = self.unready_dependency(child_index) {
             JobStatus::WaitsFor(self.child[sibling].path)
-        } else if node.is_ending() || is_swapping || self.child[c].st == ChildStatus::Waiting {
+        } else if node.is_ending() || is_swapping || self.child[child_index].state == ChildStatus::Waiting {
             JobStatus::Unsupervised
         } else {
             JobStatus::Idle
@@ -63,20 +63,20 @@ impl Engine {
         std::iter::successors(Some(id), above).any(|at| self.paths[at].parked().is_some())
     }
 
-    /// Returns a sibling that `c` depends on and that is not ready.
-    fn unready_dependency(&self, c: ChildIx) -> Option<ChildIx> {
-        let is_unready = |&x: &ChildIx| {
-            let child = &self.child[x];
-            let is_ready = matches!(child.st, ChildStatus::Up { ready: true } | ChildStatus::Done);
-            !child.traits.job && (!is_ready || child.mark)
+    /// Returns a sibling that `child_index` depends on and that is not ready.
+    fn unready_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
+        let is_unready = |&other: &ChildIndex| {
+            let child = &self.child[other];
+            let is_ready = matches!(child.state, ChildStatus::Up { ready: true } | ChildStatus::Done);
+            !child.summary.job && (!is_ready || child.mark)
         };
-        let (n, node) = (self.child[c].node, self.node_of(c));
+        let (node_index, node) = (self.child[child_index].node, self.node_of(child_index));
         if node.by_dependencies() {
-            self.child[c].edges.as_ref()?.after.iter().copied().find(is_unready)
+            self.child[child_index].edges.as_ref()?.after.iter().copied().find(is_unready)
         } else if matches!(node.sup.strategy, Strategy::RestForOne | Strategy::OneForAll) {
             // A listed start passes over a sibling that is down on purpose.
-            let earlier = self.children(n).take_while(|&x| x != c);
-            earlier.filter(|&x| self.child[x].st != ChildStatus::Down).find(is_unready)
+            let earlier = self.children(node_index).take_while(|&other| other != child_index);
+            earlier.filter(|&other| self.child[other].state != ChildStatus::Down).find(is_unready)
         } else {
             None
         }
@@ -85,97 +85,109 @@ impl Engine {
     /// Starts a run of the job at `id`, if it is [`JobStatus::Idle`].
     #[doc(hidden)]
     pub fn run_job(&mut self, now: Time, id: PathId, effects: &mut Vec<Effect>) {
-        let Some(c) = self.paths[id].child.filter(|_| self.job_status(id) == JobStatus::Idle) else { return };
+        let Some(child_index) = self.paths[id].child.filter(|_| self.job_status(id) == JobStatus::Idle)
+        else {
+            return;
+        };
         self.begin_turn(now, effects);
         self.current_incident = self.new_incident();
-        self.child[c].past.trial = Trial::None;
-        self.start_generation(c);
+        self.child[child_index].history.trial = Trial::None;
+        self.start_generation(child_index);
         self.end_turn(effects);
     }
 
     /// Stops the current run of the job at `id`, without suspending the job.
     #[doc(hidden)]
     pub fn cancel_job_run(&mut self, now: Time, id: PathId, effects: &mut Vec<Effect>) {
-        let runs = |&c: &ChildIx| {
-            self.child[c].traits.job
-                && matches!(self.child[c].st, ChildStatus::Starting | ChildStatus::Up { .. })
+        let runs = |&child_index: &ChildIndex| {
+            self.child[child_index].summary.job
+                && matches!(self.child[child_index].state, ChildStatus::Starting | ChildStatus::Up { .. })
         };
-        let Some(c) = self.paths[id].child.filter(runs) else { return };
+        let Some(child_index) = self.paths[id].child.filter(runs) else { return };
         self.begin_turn(now, effects);
-        self.current_incident = self.child[c].incident;
-        self.request_stop_because(c, Stop::Declined);
+        self.current_incident = self.child[child_index].incident;
+        self.request_stop_because(child_index, Stop::Declined);
         self.end_turn(effects);
     }
 
     /// Handles a job's turn to start. It runs only if that was requested, and the request then waits for the result.
-    pub(crate) fn begin_job_start(&mut self, c: ChildIx) {
-        self.child[c].past.trial = Trial::None;
-        if !self.has_start_request(c) {
-            self.child[c].key = self.child[c].wanted_key;
-            return self.set_state(c, ChildStatus::Done);
+    pub(crate) fn begin_job_start(&mut self, child_index: ChildIndex) {
+        self.child[child_index].history.trial = Trial::None;
+        if !self.has_start_request(child_index) {
+            self.child[child_index].key = self.child[child_index].wanted_key;
+            return self.set_state(child_index, ChildStatus::Done);
         }
-        let n = self.child[c].node;
-        for waiter in self.nodes[n].waiters.iter_mut().filter(|w| w.child == c && w.of != WaitKind::Stopped) {
+        let node_index = self.child[child_index].node;
+        for waiter in self.nodes[node_index]
+            .waiters
+            .iter_mut()
+            .filter(|waiter| waiter.child == child_index && waiter.of != WaitKind::Stopped)
+        {
             waiter.of = WaitKind::JobResult;
         }
-        self.start_generation(c);
+        self.start_generation(child_index);
     }
 
     /// Handles the exit of a job's process, after it has been recorded.
-    pub(crate) fn handle_job_exit(&mut self, c: ChildIx, reason: Reason) {
-        let reply = match self.child[c].st {
+    pub(crate) fn handle_job_exit(&mut self, child_index: ChildIndex, reason: Reason) {
+        let reply = match self.child[child_index].state {
             ChildStatus::Stopping { why: Stop::Asked | Stop::Declined, .. } => {
                 Reply::Error(ErrorKind::Overtaken)
             }
             _ if reason.is_normal() => {
-                self.record_fact(c, What::Done);
+                self.record_fact(child_index, What::Done);
                 Reply::Ok
             }
             _ => Reply::Error(ErrorKind::StartFailed),
         };
-        self.finish_job_run(c, reason, reply);
+        self.finish_job_run(child_index, reason, reply);
     }
 
     /// Handles a job whose program could not be executed, or was stopped before that.
-    pub(crate) fn handle_failed_job_start(&mut self, c: ChildIx, why: FailedStart) {
-        let why = match self.child[c].st {
+    pub(crate) fn handle_failed_job_start(&mut self, child_index: ChildIndex, why: FailedStart) {
+        let why = match self.child[child_index].state {
             ChildStatus::Stopping { why: Stop::TooLate, .. } => FailedStart::TooLate,
             ChildStatus::Stopping { .. } => {
-                return self.finish_job_run(c, Reason::Shutdown, Reply::Error(ErrorKind::Overtaken));
+                return self.finish_job_run(
+                    child_index,
+                    Reason::Shutdown,
+                    Reply::Error(ErrorKind::Overtaken),
+                );
             }
             _ => why,
         };
-        self.record_fact(c, What::StartFailed { why });
-        self.finish_job_run(c, Reason::FailedStart, Reply::Error(ErrorKind::StartFailed));
+        self.record_fact(child_index, What::StartFailed { why });
+        self.finish_job_run(child_index, Reason::FailedStart, Reply::Error(ErrorKind::StartFailed));
     }
 
     /// Makes a job idle after a run that has left no process, and answers the requests that wait for its result.
-    pub(crate) fn finish_job_run(&mut self, c: ChildIx, reason: Reason, reply: Reply) {
-        self.cancel_timer(c);
-        self.reply_to_waiters(c, |of| of == WaitKind::JobResult, reply);
-        let (child, node) = (&self.child[c], self.node_of(c));
-        if child.mark || node.op.as_ref().is_some_and(|op| op.stop.iter().any(|x| x == c)) {
-            return self.finish_requested_stop(c, reason);
+    pub(crate) fn finish_job_run(&mut self, child_index: ChildIndex, reason: Reason, reply: Reply) {
+        self.cancel_timer(child_index);
+        self.reply_to_waiters(child_index, |of| of == WaitKind::JobResult, reply);
+        let (child, node) = (&self.child[child_index], self.node_of(child_index));
+        if child.mark || node.op.as_ref().is_some_and(|op| op.stop.iter().any(|other| other == child_index)) {
+            return self.finish_requested_stop(child_index, reason);
         }
         let is_ending = node.is_ending();
-        let runs_again = !is_ending && child.want == DesiredState::Up && self.has_start_request(c);
-        self.reply_to_waiters(c, |of| of == WaitKind::Stopped, Reply::Ok);
+        let runs_again =
+            !is_ending && child.desired == DesiredState::Up && self.has_start_request(child_index);
+        self.reply_to_waiters(child_index, |of| of == WaitKind::Stopped, Reply::Ok);
         if runs_again {
-            return self.begin_job_start(c);
+            return self.begin_job_start(child_index);
         }
-        self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::Overtaken));
-        self.set_state(c, if is_ending { ChildStatus::Down } else { ChildStatus::Done });
+        self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::Overtaken));
+        self.set_state(child_index, if is_ending { ChildStatus::Down } else { ChildStatus::Done });
     }
 
     /// Resumes a stopped job without running it, because a supervisor above it was started.
     pub(crate) fn resume_job(&mut self, id: PathId) {
-        self.paths.stick(id, |s| s.stopped = false);
+        self.paths.stick(id, |sticky| sticky.stopped = false);
         self.record_path_fact(id, What::StartedByHand);
-        if let Some(c) = self.paths[id].child
-            && self.child[c].st == ChildStatus::Down
-            && !self.node_of(c).is_ending()
+        if let Some(child_index) = self.paths[id].child
+            && self.child[child_index].state == ChildStatus::Down
+            && !self.node_of(child_index).is_ending()
         {
-            self.set_state(c, ChildStatus::Done);
+            self.set_state(child_index, ChildStatus::Done);
         }
     }
 }

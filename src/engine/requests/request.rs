@@ -6,8 +6,8 @@
 use crate::effect::{ChildInfo, ChildState, ErrorKind};
 use crate::event::{Key, PathId, ReqId, Verb};
 use crate::fact::What;
-use crate::records::child::{ChildIx, ChildStatus, DesiredState};
-use crate::records::node::{FOREST_NODE, Msg, NodeIx, Request, WaitKind, Waiter};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
+use crate::records::node::{FOREST_NODE, Msg, NodeIndex, Request, WaitKind, Waiter};
 use crate::records::paths::PathHistory;
 use crate::records::plan::ChildSpec;
 use crate::spec::Strategy;
@@ -40,7 +40,7 @@ impl Engine {
 
     fn route_to_supervisor(&mut self, id: ReqId, path: &str, verb: Verb) {
         let node = self.paths.find(path).and_then(|to| Some((to, self.node_at(to)?)));
-        let Some((to, n)) = node else {
+        let Some((to, node_index)) = node else {
             self.reply(id, Reply::Error(ErrorKind::Noproc));
             return;
         };
@@ -51,46 +51,49 @@ impl Engine {
             instance = self.paths[to].instances;
         }
         if let Verb::TerminateChild(child) = &verb
-            && let Some(c) = self.child_by_id(n, child)
-            && self.stop_bypasses_mailbox(n, c)
+            && let Some(child_index) = self.child_by_id(node_index, child)
+            && self.stop_bypasses_mailbox(node_index, child_index)
         {
-            self.child[c].want = DesiredState::Down;
-            self.mark_dirty(c);
-            self.add_waiter(c, id, WaitKind::Stopped);
-            self.cancel_or_stop(n, c);
+            self.child[child_index].desired = DesiredState::Down;
+            self.mark_dirty(child_index);
+            self.add_waiter(child_index, id, WaitKind::Stopped);
+            self.cancel_or_stop(node_index, child_index);
             return;
         }
         self.post(
-            n,
+            node_index,
             Msg::Request(Box::new(Request { id, to, verb, incident: self.current_incident, instance })),
         );
     }
 
-    /// Returns whether a stop of `c` bypasses the mailbox, because the current operation is starting `c` or
+    /// Returns whether a stop of `child_index` bypasses the mailbox, because the current operation is starting `child_index` or
     /// still has to. Otherwise a hanging start could not be cancelled.
-    pub(crate) fn stop_bypasses_mailbox(&self, n: NodeIx, c: ChildIx) -> bool {
-        let node = &self.nodes[n];
+    pub(crate) fn stop_bypasses_mailbox(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+        let node = &self.nodes[node_index];
         !node.by_dependencies()
             && !node.is_ending()
-            && !self.is_being_cancelled(c)
-            && node.op.as_ref().is_some_and(|op| op.stop.len() == 0 && op.start.iter().any(|x| x == c))
+            && !self.is_being_cancelled(child_index)
+            && node
+                .op
+                .as_ref()
+                .is_some_and(|op| op.stop.len() == 0 && op.start.iter().any(|other| other == child_index))
             && matches!(
-                self.child[c].st,
+                self.child[child_index].state,
                 ChildStatus::Starting | ChildStatus::Up { ready: false } | ChildStatus::Waiting
             )
     }
 
-    pub(crate) fn cancel_or_stop(&mut self, n: NodeIx, c: ChildIx) {
-        if !self.cancel_start(n, c) {
-            self.bring_down(c);
+    pub(crate) fn cancel_or_stop(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        if !self.cancel_start(node_index, child_index) {
+            self.bring_down(child_index);
         }
     }
 
     fn suspend(&mut self, id: ReqId, path: &str, suspended: bool) {
         let reply = match self.paths.find(path).and_then(|to| self.node_at(to)) {
-            Some(n) => {
-                self.nodes[n].suspended = suspended;
-                self.wake(n);
+            Some(node_index) => {
+                self.nodes[node_index].suspended = suspended;
+                self.wake(node_index);
                 Reply::Ok
             }
             None => Reply::Error(ErrorKind::Noproc),
@@ -99,112 +102,125 @@ impl Engine {
     }
 
     /// Handles a request from the supervisor's mailbox.
-    pub(crate) fn serve_request(&mut self, n: NodeIx, request: Request) {
+    pub(crate) fn serve_request(&mut self, node_index: NodeIndex, request: Request) {
         let Request { id, to, verb, instance, .. } = request;
         let answer = match verb {
-            Verb::StartChild(child) => self.start_child(n, id, ChildSpec::new(*child)),
-            Verb::StartInstance { key } => self.start_instance(n, id, key, instance),
-            Verb::TerminateChild(child) => self.terminate_child(n, id, &child),
-            Verb::RestartChild(child) => self.restart_child(n, id, &child),
-            Verb::DeleteChild(child) => Some(self.delete_child(n, &child)),
-            Verb::GetChildspec(child) => Some(self.get_childspec(n, &child)),
-            Verb::WhichChildren => Some(self.which_children(n)),
-            Verb::CountChildren => Some(self.count_children(n)),
+            Verb::StartChild(child) => self.start_child(node_index, id, ChildSpec::new(*child)),
+            Verb::StartInstance { key } => self.start_instance(node_index, id, key, instance),
+            Verb::TerminateChild(child) => self.terminate_child(node_index, id, &child),
+            Verb::RestartChild(child) => self.restart_child(node_index, id, &child),
+            Verb::DeleteChild(child) => Some(self.delete_child(node_index, &child)),
+            Verb::GetChildspec(child) => Some(self.get_childspec(node_index, &child)),
+            Verb::WhichChildren => Some(self.which_children(node_index)),
+            Verb::CountChildren => Some(self.count_children(node_index)),
             Verb::StopSelf(reason) => {
-                self.nodes[n].stoppers.push(id);
-                self.stop_supervisor(n, reason);
+                self.nodes[node_index].stoppers.push(id);
+                self.stop_supervisor(node_index, reason);
                 None
             }
-            verb => self.serve_operator_request(n, id, to, verb),
+            verb => self.serve_operator_request(node_index, id, to, verb),
         };
         if let Some(reply) = answer {
             self.reply(id, reply);
         }
     }
 
-    pub(crate) fn add_waiter(&mut self, child: ChildIx, id: ReqId, of: WaitKind) {
-        let n = self.child[child].node;
-        self.nodes[n].waiters.push(Waiter { child, id, of });
+    pub(crate) fn add_waiter(&mut self, child: ChildIndex, id: ReqId, of: WaitKind) {
+        let node_index = self.child[child].node;
+        self.nodes[node_index].waiters.push(Waiter { child, id, of });
     }
 
-    pub(crate) fn child_by_id(&self, n: NodeIx, id: &str) -> Option<ChildIx> {
-        let place = self.paths.below(self.nodes[n].path, id)?;
-        self.paths[place].child.filter(|&c| self.child[c].node == n)
+    pub(crate) fn child_by_id(&self, node_index: NodeIndex, id: &str) -> Option<ChildIndex> {
+        let place = self.paths.below(self.nodes[node_index].path, id)?;
+        self.paths[place].child.filter(|&child_index| self.child[child_index].node == node_index)
     }
 
-    fn start_child(&mut self, n: NodeIx, id: ReqId, item: ChildSpec) -> Option<Reply> {
+    fn start_child(&mut self, node_index: NodeIndex, id: ReqId, item: ChildSpec) -> Option<Reply> {
         let error = |kind| Some(Reply::Error(kind));
-        let node = &self.nodes[n];
+        let node = &self.nodes[node_index];
         if node.sup.is_pool() {
             return error(ErrorKind::SimpleOneForOne);
         }
         if !item.fits(node.sup.auto_shutdown) {
             return error(ErrorKind::BadSpec);
         }
-        match self.child_by_id(n, &item.id).map(|c| self.child[c].st) {
-            Some(st) if st.is_live() => return error(ErrorKind::AlreadyStarted),
+        match self.child_by_id(node_index, &item.id).map(|child_index| self.child[child_index].state) {
+            Some(state) if state.is_live() => return error(ErrorKind::AlreadyStarted),
             Some(_) => return error(ErrorKind::AlreadyPresent),
             None => {}
         }
-        if node.by_dependencies() && item.after.iter().any(|after| self.child_by_id(n, after).is_none()) {
+        if node.by_dependencies()
+            && item.after.iter().any(|after| self.child_by_id(node_index, after).is_none())
+        {
             return error(ErrorKind::BadSpec);
         }
-        self.add_and_start(n, id, Arc::new(item));
+        self.add_and_start(node_index, id, Arc::new(item));
         None
     }
 
-    fn add_and_start(&mut self, n: NodeIx, id: ReqId, item: Arc<ChildSpec>) -> ChildIx {
-        let path = self.nodes[n].path;
+    fn add_and_start(&mut self, node_index: NodeIndex, id: ReqId, item: Arc<ChildSpec>) -> ChildIndex {
+        let path = self.nodes[node_index].path;
         let place = self.paths.intern(path, &item.id, true);
         self.intern_subtree(place, &item);
-        let c = self.add_child(n, item, place, ChildStatus::Waiting);
-        self.link_edges(c);
-        self.add_waiter(c, id, WaitKind::StartChild);
-        self.bring_up(c);
-        c
+        let child_index = self.add_child(node_index, item, place, ChildStatus::Waiting);
+        self.link_edges(child_index);
+        self.add_waiter(child_index, id, WaitKind::StartChild);
+        self.bring_up(child_index);
+        child_index
     }
 
     /// Starts a pool instance, which is named `template#number`.
-    fn start_instance(&mut self, n: NodeIx, id: ReqId, key: Option<Key>, number: u32) -> Option<Reply> {
-        if !self.nodes[n].sup.is_pool() {
+    fn start_instance(
+        &mut self,
+        node_index: NodeIndex,
+        id: ReqId,
+        key: Option<Key>,
+        number: u32,
+    ) -> Option<Reply> {
+        if !self.nodes[node_index].sup.is_pool() {
             return Some(Reply::Error(ErrorKind::BadSpec));
         }
-        let template = self.nodes[n].sup.items[0].clone();
+        let template = self.nodes[node_index].sup.items[0].clone();
         let name: Arc<str> = format!("{}#{number}", template.id).into();
-        let place = self.paths.intern(self.nodes[n].path, &name, true);
-        let c = self.add_child(n, template, place, ChildStatus::Waiting);
+        let place = self.paths.intern(self.nodes[node_index].path, &name, true);
+        let child_index = self.add_child(node_index, template, place, ChildStatus::Waiting);
         if let Some(key) = key {
-            (self.child[c].key, self.child[c].wanted_key) = (key, key);
+            (self.child[child_index].key, self.child[child_index].wanted_key) = (key, key);
         }
-        self.add_waiter(c, id, WaitKind::StartChild);
-        self.bring_up(c);
+        self.add_waiter(child_index, id, WaitKind::StartChild);
+        self.bring_up(child_index);
         None
     }
 
-    fn terminate_child(&mut self, n: NodeIx, id: ReqId, child: &str) -> Option<Reply> {
-        let Some(c) = self.child_by_id(n, child) else {
-            return Some(Reply::Error(self.unknown_child_error(n, child)));
+    fn terminate_child(&mut self, node_index: NodeIndex, id: ReqId, child: &str) -> Option<Reply> {
+        let Some(child_index) = self.child_by_id(node_index, child) else {
+            return Some(Reply::Error(self.unknown_child_error(node_index, child)));
         };
-        self.terminate(n, id, c)
+        self.terminate(node_index, id, child_index)
     }
 
-    pub(crate) fn terminate(&mut self, n: NodeIx, id: ReqId, c: ChildIx) -> Option<Reply> {
-        self.child[c].want = DesiredState::Down;
-        self.mark_dirty(c);
-        match self.child[c].st {
+    pub(crate) fn terminate(
+        &mut self,
+        node_index: NodeIndex,
+        id: ReqId,
+        child_index: ChildIndex,
+    ) -> Option<Reply> {
+        self.child[child_index].desired = DesiredState::Down;
+        self.mark_dirty(child_index);
+        match self.child[child_index].state {
             ChildStatus::Parked => return Some(Reply::Ok),
-            _ if self.stop_bypasses_mailbox(n, c) => {
-                self.add_waiter(c, id, WaitKind::Stopped);
-                self.cancel_or_stop(n, c);
+            _ if self.stop_bypasses_mailbox(node_index, child_index) => {
+                self.add_waiter(child_index, id, WaitKind::Stopped);
+                self.cancel_or_stop(node_index, child_index);
             }
-            st if st.is_live() => {
-                self.add_waiter(c, id, WaitKind::Stopped);
-                self.bring_down(c);
+            state if state.is_live() => {
+                self.add_waiter(child_index, id, WaitKind::Stopped);
+                self.bring_down(child_index);
             }
             _ => {
-                self.add_waiter(c, id, WaitKind::Stopped);
-                let done = self.child[c].st == ChildStatus::Done;
-                self.terminate_inactive(c, done);
+                self.add_waiter(child_index, id, WaitKind::Stopped);
+                let done = self.child[child_index].state == ChildStatus::Done;
+                self.terminate_inactive(child_index, done);
             }
         }
         None
@@ -212,60 +228,64 @@ impl Engine {
 
     /// Terminates a child that is not running, which cancels any pending restart. A finished child stays
     /// `Done`.
-    fn terminate_inactive(&mut self, c: ChildIx, done: bool) {
+    fn terminate_inactive(&mut self, child_index: ChildIndex, done: bool) {
         if done {
-            self.reply_to_waiters(c, |_| true, Reply::Ok);
+            self.reply_to_waiters(child_index, |_| true, Reply::Ok);
         } else {
-            self.settle_stopped_child(c);
+            self.settle_stopped_child(child_index);
         }
     }
 
-    fn restart_child(&mut self, n: NodeIx, id: ReqId, child: &str) -> Option<Reply> {
+    fn restart_child(&mut self, node_index: NodeIndex, id: ReqId, child: &str) -> Option<Reply> {
         let error = |kind| Some(Reply::Error(kind));
-        if self.nodes[n].sup.is_pool() {
+        if self.nodes[node_index].sup.is_pool() {
             return error(ErrorKind::SimpleOneForOne);
         }
-        let Some(c) = self.child_by_id(n, child) else { return error(ErrorKind::NotFound) };
-        match self.child[c].st {
+        let Some(child_index) = self.child_by_id(node_index, child) else {
+            return error(ErrorKind::NotFound);
+        };
+        match self.child[child_index].state {
             ChildStatus::Pending { .. } => error(ErrorKind::Restarting),
-            st if st.is_live() => error(ErrorKind::Running),
-            st => {
-                self.add_waiter(c, id, WaitKind::RestartChild);
-                if st == ChildStatus::Parked {
-                    self.unpark(c)
+            state if state.is_live() => error(ErrorKind::Running),
+            state => {
+                self.add_waiter(child_index, id, WaitKind::RestartChild);
+                if state == ChildStatus::Parked {
+                    self.unpark(child_index)
                 } else {
-                    self.bring_up(c)
+                    self.bring_up(child_index)
                 }
                 None
             }
         }
     }
 
-    fn delete_child(&mut self, n: NodeIx, child: &str) -> Reply {
-        if self.nodes[n].sup.is_pool() {
+    fn delete_child(&mut self, node_index: NodeIndex, child: &str) -> Reply {
+        if self.nodes[node_index].sup.is_pool() {
             return Reply::Error(ErrorKind::SimpleOneForOne);
         }
-        let Some(c) = self.child_by_id(n, child) else { return Reply::Error(ErrorKind::NotFound) };
-        match self.child[c].st {
+        let Some(child_index) = self.child_by_id(node_index, child) else {
+            return Reply::Error(ErrorKind::NotFound);
+        };
+        match self.child[child_index].state {
             ChildStatus::Pending { .. } => Reply::Error(ErrorKind::Restarting),
-            st if st.is_live() => Reply::Error(ErrorKind::Running),
+            state if state.is_live() => Reply::Error(ErrorKind::Running),
             _ => {
-                self.reply_to_waiters(c, |_| true, Reply::Error(ErrorKind::Overtaken));
-                if let Some(op) = &mut self.nodes[n].op {
-                    op.forget(c);
+                self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::Overtaken));
+                if let Some(op) = &mut self.nodes[node_index].op {
+                    op.forget(child_index);
                 }
-                let path = self.child[c].path;
-                self.drop_child(c);
+                let path = self.child[child_index].path;
+                self.drop_child(child_index);
                 self.set_drop_reason(path, Reason::Normal);
                 Reply::Ok
             }
         }
     }
 
-    fn get_childspec(&self, n: NodeIx, child: &str) -> Reply {
-        let sup = &self.nodes[n].sup;
-        let item = match self.child_by_id(n, child) {
-            Some(c) => &self.child[c].item,
+    fn get_childspec(&self, node_index: NodeIndex, child: &str) -> Reply {
+        let sup = &self.nodes[node_index].sup;
+        let item = match self.child_by_id(node_index, child) {
+            Some(child_index) => &self.child[child_index].item,
             None if sup.is_pool() && *sup.items[0].id == *child => &sup.items[0],
             None => return Reply::Error(ErrorKind::NotFound),
         };
@@ -279,19 +299,19 @@ impl Engine {
 
     /// Returns the error for an unknown child. A pool addresses its children only by instance name, so a
     /// plain id gives `SimpleOneForOne`.
-    fn unknown_child_error(&self, n: NodeIx, child: &str) -> ErrorKind {
-        if self.nodes[n].sup.is_pool() && !child.contains('#') {
+    fn unknown_child_error(&self, node_index: NodeIndex, child: &str) -> ErrorKind {
+        if self.nodes[node_index].sup.is_pool() && !child.contains('#') {
             ErrorKind::SimpleOneForOne
         } else {
             ErrorKind::NotFound
         }
     }
 
-    fn which_children(&self, n: NodeIx) -> Reply {
-        let line = |c: ChildIx| {
-            let child = &self.child[c];
-            let state = match child.st {
-                st if st.is_live() => ChildState::Running,
+    fn which_children(&self, node_index: NodeIndex) -> Reply {
+        let line = |child_index: ChildIndex| {
+            let child = &self.child[child_index];
+            let state = match child.state {
+                state if state.is_live() => ChildState::Running,
                 ChildStatus::Pending { .. } => ChildState::Restarting,
                 _ => ChildState::Undefined,
             };
@@ -301,24 +321,25 @@ impl Engine {
                 supervisor: child.is_supervisor(),
             }
         };
-        if !self.nodes[n].sup.is_pool() {
-            return Reply::Children(self.children(n).rev().map(line).collect());
+        if !self.nodes[node_index].sup.is_pool() {
+            return Reply::Children(self.children(node_index).rev().map(line).collect());
         }
         let (running, pending): (Vec<ChildInfo>, Vec<ChildInfo>) =
-            self.children(n).map(line).partition(|child| child.state == ChildState::Running);
+            self.children(node_index).map(line).partition(|child| child.state == ChildState::Running);
         let anonymous = pending.into_iter().map(|child| ChildInfo { id: None, ..child });
         Reply::Children(running.into_iter().chain(anonymous).collect())
     }
 
     /// Counts children as OTP does. A child whose exit is still queued is not active, except in a pool.
-    fn count_children(&self, n: NodeIx) -> Reply {
-        let pool = self.nodes[n].sup.is_pool();
+    fn count_children(&self, node_index: NodeIndex) -> Reply {
+        let pool = self.nodes[node_index].sup.is_pool();
         let mut counts = [0, 0, 0, 0];
-        for c in self.children(n) {
-            let child = &self.child[c];
+        for child_index in self.children(node_index) {
+            let child = &self.child[child_index];
             counts[0] += 1;
-            counts[1] +=
-                usize::from(child.st.is_live() && (pool || !matches!(child.st, ChildStatus::Ended { .. })));
+            counts[1] += usize::from(
+                child.state.is_live() && (pool || !matches!(child.state, ChildStatus::Ended { .. })),
+            );
             counts[if child.is_supervisor() { 2 } else { 3 }] += 1;
         }
         if pool {
@@ -328,49 +349,62 @@ impl Engine {
     }
 
     /// Handles an operator command from the supervisor's mailbox.
-    fn serve_operator_request(&mut self, n: NodeIx, id: ReqId, to: PathId, verb: Verb) -> Option<Reply> {
-        if self.paths[to].parent != self.nodes[n].path {
+    fn serve_operator_request(
+        &mut self,
+        node_index: NodeIndex,
+        id: ReqId,
+        to: PathId,
+        verb: Verb,
+    ) -> Option<Reply> {
+        if self.paths[to].parent != self.nodes[node_index].path {
             // The path has been removed, and its ID may have been reused.
             return Some(Reply::Error(ErrorKind::NotFound));
         }
-        let Some(c) = self.paths[to].child.filter(|&c| self.child[c].node == n) else {
-            return self.serve_dropped_child(n, id, to, verb);
+        let Some(child_index) =
+            self.paths[to].child.filter(|&child_index| self.child[child_index].node == node_index)
+        else {
+            return self.serve_dropped_child(node_index, id, to, verb);
         };
         match verb {
             Verb::Start => {
-                if self.child[c].is_supervisor() && !self.child[c].st.is_live() {
-                    self.reset_backoff(c);
+                if self.child[child_index].is_supervisor() && !self.child[child_index].state.is_live() {
+                    self.reset_backoff(child_index);
                 }
-                self.record_fact(c, What::StartedByHand);
-                self.start_by_operator(n, id, c)
+                self.record_fact(child_index, What::StartedByHand);
+                self.start_by_operator(node_index, id, child_index)
             }
             Verb::Stop { with_dependents } => {
-                if with_dependents && self.nodes[n].by_dependencies() && self.child[c].st.is_live() {
-                    self.add_waiter(c, id, WaitKind::Stopped);
-                    self.stop_with_dependents(n, c);
+                if with_dependents
+                    && self.nodes[node_index].by_dependencies()
+                    && self.child[child_index].state.is_live()
+                {
+                    self.add_waiter(child_index, id, WaitKind::Stopped);
+                    self.stop_with_dependents(node_index, child_index);
                     return None;
                 }
-                if n == FOREST_NODE {
-                    self.set_tree_end(c, crate::effect::TreeEnd::Stopped);
+                if node_index == FOREST_NODE {
+                    self.set_tree_end(child_index, crate::effect::TreeEnd::Stopped);
                 }
-                self.terminate(n, id, c)
+                self.terminate(node_index, id, child_index)
             }
-            Verb::Restart { only } => match self.child[c].st {
+            Verb::Restart { only } => match self.child[child_index].state {
                 _ if self.paths[to].is_stopped() => Some(Reply::Error(ErrorKind::Held)),
-                ChildStatus::Starting | ChildStatus::Up { .. } if self.could_not_start_again(n, c, only) => {
+                ChildStatus::Starting | ChildStatus::Up { .. }
+                    if self.could_not_start_again(node_index, child_index, only) =>
+                {
                     Some(Reply::Error(ErrorKind::Held))
                 }
                 ChildStatus::Parked => {
-                    self.add_waiter(c, id, WaitKind::OperatorStart);
-                    self.unpark(c);
+                    self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                    self.unpark(child_index);
                     None
                 }
                 _ => {
-                    if self.child[c].is_supervisor() {
-                        self.reset_backoff(c);
+                    if self.child[child_index].is_supervisor() {
+                        self.reset_backoff(child_index);
                     }
-                    self.add_waiter(c, id, WaitKind::OperatorStart);
-                    self.restart_by_operator(n, c, only);
+                    self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                    self.restart_by_operator(node_index, child_index, only);
                     None
                 }
             },
@@ -378,51 +412,63 @@ impl Engine {
         }
     }
 
-    /// Returns whether a restart would stop `c` and then be unable to start it. A held supervisor starts no children.
-    fn could_not_start_again(&self, n: NodeIx, c: ChildIx, only: bool) -> bool {
-        let with_siblings = !only && self.nodes[n].sup.strategy == Strategy::OneForAll;
-        self.child[c].is_supervisor() && self.is_held(c) || self.lacks_dependency(c, with_siblings)
+    /// Returns whether a restart would stop `child_index` and then be unable to start it. A held supervisor starts no children.
+    fn could_not_start_again(&self, node_index: NodeIndex, child_index: ChildIndex, only: bool) -> bool {
+        let with_siblings = !only && self.nodes[node_index].sup.strategy == Strategy::OneForAll;
+        self.child[child_index].is_supervisor() && self.is_held(child_index)
+            || self.lacks_dependency(child_index, with_siblings)
     }
 
-    fn start_by_operator(&mut self, n: NodeIx, id: ReqId, c: ChildIx) -> Option<Reply> {
-        match self.child[c].st {
-            ChildStatus::Starting | ChildStatus::Up { .. } if self.child[c].traits.job => {
-                self.add_waiter(c, id, WaitKind::JobResult)
+    fn start_by_operator(
+        &mut self,
+        node_index: NodeIndex,
+        id: ReqId,
+        child_index: ChildIndex,
+    ) -> Option<Reply> {
+        match self.child[child_index].state {
+            ChildStatus::Starting | ChildStatus::Up { .. } if self.child[child_index].summary.job => {
+                self.add_waiter(child_index, id, WaitKind::JobResult)
             }
             ChildStatus::Up { ready: true } | ChildStatus::Ended { .. } => return Some(Reply::Ok),
             ChildStatus::Starting | ChildStatus::Up { ready: false } => {
-                self.add_waiter(c, id, WaitKind::OperatorStart)
+                self.add_waiter(child_index, id, WaitKind::OperatorStart)
             }
             ChildStatus::Stopping { .. } => {
-                self.child[c].want = DesiredState::Up;
-                self.mark_dirty(c);
-                self.add_waiter(c, id, WaitKind::OperatorStart);
+                self.child[child_index].desired = DesiredState::Up;
+                self.mark_dirty(child_index);
+                self.add_waiter(child_index, id, WaitKind::OperatorStart);
             }
             ChildStatus::Pending { .. } => {
-                self.add_waiter(c, id, WaitKind::OperatorStart);
-                self.child[c].incident = self.current_incident;
-                self.restart_group(n, c, false);
+                self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                self.child[child_index].incident = self.current_incident;
+                self.restart_group(node_index, child_index, false);
             }
             ChildStatus::Parked => {
-                self.add_waiter(c, id, WaitKind::OperatorStart);
-                self.unpark(c);
+                self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                self.unpark(child_index);
             }
             ChildStatus::Down | ChildStatus::Waiting | ChildStatus::Done => {
-                self.add_waiter(c, id, WaitKind::OperatorStart);
-                self.bring_up(c);
+                self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                self.bring_up(child_index);
             }
         }
         None
     }
 
     /// Serves a request for a dropped child. An operator can start a declared temporary child again, at its declared position.
-    fn serve_dropped_child(&mut self, n: NodeIx, id: ReqId, to: PathId, verb: Verb) -> Option<Reply> {
+    fn serve_dropped_child(
+        &mut self,
+        node_index: NodeIndex,
+        id: ReqId,
+        to: PathId,
+        verb: Verb,
+    ) -> Option<Reply> {
         let name = self.paths[to].name.clone();
-        let planned = self.nodes[n]
+        let planned = self.nodes[node_index]
             .sup
             .items
             .iter()
-            .find(|item| item.id == name && !self.nodes[n].sup.is_pool())
+            .find(|item| item.id == name && !self.nodes[node_index].sup.is_pool())
             .cloned();
         match (verb, planned) {
             (Verb::Restart { .. }, Some(_)) if self.paths[to].is_stopped() => {
@@ -431,12 +477,12 @@ impl Engine {
             (Verb::Start, Some(_)) if self.paths[to].is_stopped() => Some(Reply::Error(ErrorKind::Overtaken)),
             (Verb::Start | Verb::Restart { .. }, Some(item)) => {
                 self.paths[to].dynamic = false;
-                let c = self.add_child(n, item, to, ChildStatus::Waiting);
-                self.sort_children_by_plan(n);
-                self.link_edges(c);
-                self.record_fact(c, What::StartedByHand);
-                self.add_waiter(c, id, WaitKind::OperatorStart);
-                self.bring_up(c);
+                let child_index = self.add_child(node_index, item, to, ChildStatus::Waiting);
+                self.sort_children_by_plan(node_index);
+                self.link_edges(child_index);
+                self.record_fact(child_index, What::StartedByHand);
+                self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                self.bring_up(child_index);
                 None
             }
             (Verb::Stop { .. }, Some(_)) => Some(Reply::Ok),
@@ -464,7 +510,7 @@ impl Engine {
             self.paths[place].remember(PathHistory { since: self.now, ..PathHistory::default() });
         }
         if is_new && (item.is_manual() || self.has_saved_stop(place)) {
-            self.paths.stick(place, |s| s.stopped = true);
+            self.paths.stick(place, |sticky| sticky.stopped = true);
         }
         place
     }
