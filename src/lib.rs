@@ -78,6 +78,9 @@ pub mod os;
 mod plan;
 #[doc(hidden)]
 pub mod record;
+#[cfg(test)]
+#[path = "../tests/support/reset_at_start.rs"]
+mod reset_at_start;
 #[doc(hidden)]
 pub mod runtime;
 #[doc(hidden)]

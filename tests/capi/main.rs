@@ -3,6 +3,9 @@
 #![allow(clippy::disallowed_methods, reason = "a test starts programs")]
 #![allow(clippy::expect_used, reason = "a test")]
 
+#[path = "../support/reset_at_start.rs"]
+mod reset_at_start;
+
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;

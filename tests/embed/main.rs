@@ -8,6 +8,8 @@
 
 mod actors;
 mod harness;
+#[path = "../support/inherited.rs"]
+mod inherited;
 mod reporting;
 #[path = "../../examples/telescope.rs"]
 mod telescope;
@@ -38,6 +40,8 @@ fn main() -> Outcome {
     if let ["telescope"] | ["driver", _] = args[1..] {
         return telescope::main();
     }
+    // SAFETY: no thread has been started yet.
+    unsafe { inherited::reset() };
     let tests: &[harness::Test] = &[
         (
             "a_client_that_hangs_up_does_not_kill_the_program",

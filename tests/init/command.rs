@@ -356,7 +356,7 @@ fn a_fork_bomb_does_not_survive_pid_1() {
 fn output_with_and_without_init(how: InitMode, before: &str, script: &str) -> [String; 2] {
     let mut init = Init::shell(how, directory(), before, &["run", "--", "sh", "-c", script]);
     assert_eq!(init.exit_code(), 0);
-    let bare = with_default_signals(&mut Command::new("sh"))
+    let bare = Command::new("sh")
         .args(["-c", &format!("{before}\nexec sh -c \"$0\""), script])
         .current_dir(init.path())
         .output()

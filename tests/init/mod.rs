@@ -36,21 +36,6 @@ pub struct Init {
     outer: Child,
 }
 
-/// Resets SIGHUP, SIGINT and SIGQUIT to their defaults for a command. Tests that run in the background or
-/// under nohup(1) ignore these signals, and a child would inherit that.
-fn with_default_signals(command: &mut Command) -> &mut Command {
-    use std::os::unix::process::CommandExt;
-    let by_default = || {
-        for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT] {
-            // SAFETY: `SIG_DFL` installs no handler.
-            unsafe { libc::signal(signal, libc::SIG_DFL) };
-        }
-        Ok(())
-    };
-    // SAFETY: between fork and exec, the closure makes only system calls.
-    unsafe { command.pre_exec(by_default) }
-}
-
 impl Init {
     /// Runs `woodward run OPTIONS -- sh -c SCRIPT` in a new directory, which the script sees as `$D`.
     pub fn script(how: InitMode, options: &[&str], script: &str) -> Init {
@@ -98,7 +83,7 @@ impl Init {
             .stdout(file("out"))
             .stderr(file("errors"));
         change(&mut command);
-        let outer = with_default_signals(&mut command).spawn().expect("the program can be started");
+        let outer = command.spawn().expect("the program can be started");
         Init { dir, how, outer }
     }
 

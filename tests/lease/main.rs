@@ -14,6 +14,8 @@
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
 
+#[path = "../support/inherited.rs"]
+mod inherited;
 #[path = "../support/wait.rs"]
 mod wait;
 
@@ -41,7 +43,8 @@ fn main() -> ExitCode {
             woodward::os::stage::enter(std::env::args_os().skip(2))
         }
         _ => {
-            woodward_keeper::first::unblock();
+            // SAFETY: no thread has been started yet.
+            unsafe { inherited::reset() };
             tests(args.get(1).copied().filter(|a| !a.starts_with('-')));
             ExitCode::SUCCESS
         }

@@ -6,4 +6,5 @@ pub mod daemon;
 pub mod etcd;
 #[path = "../../src/engine/tests/common/random.rs"]
 pub mod random;
+mod reset_at_start;
 pub mod wait;

@@ -36,6 +36,8 @@ macro_rules! tests {
 }
 
 fn tests(filter: Option<&str>) {
+    // SAFETY: no thread has been started yet.
+    unsafe { common::inherited::reset() };
     let tests = tests![
         an_expired_lease_kills_bound_groups_and_rejects_late_renewals
         bound_services_do_not_start_without_a_valid_lease

@@ -32,6 +32,8 @@ fn main() {
 }
 
 fn tests(filter: Option<&str>) {
+    // SAFETY: no thread has been started yet.
+    unsafe { common::inherited::reset() };
     let tests: [(&str, fn()); 12] = [
         (
             "killing_the_daemon_loses_no_exit_and_duplicates_no_start",

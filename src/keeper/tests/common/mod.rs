@@ -14,6 +14,8 @@ use woodward_keeper::image::Image;
 use woodward_keeper::wire::lease::Standing;
 use woodward_keeper::wire::{Message, Order, Records, Report, State, Targets};
 
+#[path = "../../../../tests/support/inherited.rs"]
+pub mod inherited;
 #[path = "../../../../tests/support/wait.rs"]
 mod wait;
 
