@@ -1,10 +1,11 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs programs bench bench-parts soak units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
+.PHONY: help build quick debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs release-check bench bench-parts soak units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
 
 help:
 	@echo "Build and install"
 	@echo "  make build           build target/release/woodward"
+	@echo "  make quick           build target/quick/woodward, which is optimized but compiles in half the time"
 	@echo "  make debug           build target/debug/woodward, which compiles much faster"
 	@echo "  make install         install the program, units, manual pages and completions (PREFIX=/usr/local, DESTDIR=)"
 	@echo "  make uninstall       remove them"
@@ -20,7 +21,8 @@ help:
 	@echo "  make failover-demo   fail a tree over between three hosts with etcd, then run a whole site (root)"
 	@echo "Test"
 	@echo "  make check           the quick tests; needs no root and installs nothing"
-	@echo "  make test            all tests; needs root and installs about 1 GB of packages"
+	@echo "  make test            the test suite; needs root and installs about 1 GB of packages"
+	@echo "  make release-check   the packages, whole sites and long repetitions, with the release build (root, micromamba)"
 	@echo "  make lint            all linters"
 	@echo "  make embed-check     the tests of the Rust library, without default features"
 	@echo "  make units           regenerate units/generated from the trees in supervisors"
@@ -46,19 +48,23 @@ help:
 build:
 	cargo build --release
 
-# The demos and the everyday tests use this build. It has no link-time optimization, and `make check` shares its artifacts.
+# Tests and demos that need an optimized program use this build.
+QUICK = $(BUILT)/quick/woodward
+quick:
+	cargo build --profile quick
+
+# `make demo` uses this build, and `make check` shares its artifacts.
 debug:
 	cargo build
 DEBUG = WOODWARD=$(CURDIR)/target/debug/woodward
 
-# As root only what was built before is copied: `make build && sudo make install`. Both places of units and catalogs,
-# below /usr and below /usr/local, are read by systemd.
+# `make build && sudo make install` compiles nothing as root. systemd reads units and catalogs below both /usr and /usr/local.
 PREFIX ?= /usr/local
 UNITS = woodward.service woodward@.service woodward-web.service
-# Where Pacemaker looks for agents.
+# Pacemaker searches this directory for resource agents.
 OCF = /usr/lib/ocf/resource.d/woodward
 PROGRAM ?= target/release/woodward
-# Replaced at once: on a full disk the program that was there stays.
+# The program is replaced by a rename, so a full disk leaves the installed program intact.
 INSTALLED = $(DESTDIR)$(PREFIX)/bin/woodward
 SHARE = $(DESTDIR)$(PREFIX)/share
 # Debian's zsh reads site-functions below /usr/local, but vendor-completions below /usr.
@@ -86,7 +92,7 @@ install:
 	install -D -m 644 "$$made/zsh" $(ZSH_SCRIPT); \
 	install -D -m 644 "$$made/fish" $(FISH_SCRIPT)
 
-# A tree inside programs in C and C++: the libraries, headers and what pkg-config says of them.
+# libwoodward embeds a tree in a C or C++ program. `install-library` also installs its headers and its pkg-config file.
 library:
 	cargo build --release --package woodward-c
 
@@ -133,7 +139,7 @@ packages: wheel
 		units/package/build $$format $(PORTABLE)/woodward $(PACKAGES); \
 		units/package/library $$format $(PORTABLE) $(PACKAGES); done
 
-# Installs and runs the release builds. `make test` does the same, but with a debug build of the library.
+# Installs the packages and runs the installed program, also on glibc 2.28.
 packages-check: needs packages
 	tests/install/glibc $(PORTABLE)/woodward
 	tests/install/pip $(PORTABLE)/woodward
@@ -147,19 +153,20 @@ aarch64-check: ARCH = aarch64
 aarch64-check: portable
 	tests/install/aarch64 $(PORTABLE)/woodward
 
-# What an init in a container needs and no more: src/cli/small.rs. Static, position-independent. Relocations in the
-# short form, and, where the linker is lld, equal functions once.
+# The small build is a static, position-independent init for containers; see src/cli/small.rs. The linker packs its relocations.
+# On x86_64 the linker is lld, which also merges identical functions.
 HOST := $(shell rustc -vV | sed -n 's/^host: //p')
 comma := ,
 SMALL := -C target-feature=+crt-static -C link-arg=-Wl,-z,pack-relative-relocs \
 	$(if $(findstring x86_64,$(HOST)),-C link-arg=-Wl$(comma)--icf=all)
 
+SMALL_PROFILE = small
 small:
-	RUSTFLAGS="$(SMALL)" cargo build --no-default-features --profile small --bin woodward --target $(HOST)
-	mkdir -p target/small && cp target/$(HOST)/small/woodward target/small/woodward
-	ls -l target/small/woodward
+	RUSTFLAGS="$(SMALL)" cargo build --no-default-features --profile $(SMALL_PROFILE) --bin woodward --target $(HOST)
+	mkdir -p $(BUILT)/small && cp $(BUILT)/$(HOST)/$(SMALL_PROFILE)/woodward $(BUILT)/small/woodward
+	ls -l $(BUILT)/small/woodward
 
-# The whole program for hosts with another or an older C library. musl knows users and groups from /etc/passwd and /etc/group alone.
+# The whole program, for hosts with a different or older C library. musl reads users and groups only from /etc/passwd and /etc/group.
 MUSL = $(subst -gnu,-musl,$(HOST))
 static:
 	examples/packages musl-tools
@@ -167,9 +174,9 @@ static:
 	CC_$(subst -,_,$(MUSL))=musl-gcc cargo build --release --target $(MUSL)
 	mkdir -p target/static && cp target/$(MUSL)/release/woodward target/static/woodward
 
-# The tests of the init, of consoles and of exec, with this program; and the image of examples/container.
+# Runs the tests of the init, of consoles and of exec with the small build, and tests the image of examples/container.
 small-check: small
-	PROGRAM_UNDER_TEST=$(CURDIR)/target/small/woodward \
+	PROGRAM_UNDER_TEST=$(BUILT)/small/woodward \
 		cargo test --package woodward --test main -- init:: supervision::console:: supervision::exec:: --test-threads=$(TEST_THREADS)
 
 demo:
@@ -177,24 +184,25 @@ demo:
 	$(MAKE) debug
 	$(DEBUG) examples/mini-acs/demo
 
-failover-demo: build
+failover-demo: quick
 	examples/site/install
-	examples/failover/demo
-	examples/site/run target/release/woodward --short
+	WOODWARD=$(QUICK) examples/failover/demo
+	examples/site/run $(QUICK) --short
 
 # All scenarios of examples/site. FROM names the program that the rolling upgrade starts with.
-site-proof: build
+site-proof: quick
 	examples/site/install
-	examples/site/run target/release/woodward --seed $(SEED) $(if $(FROM),--from $(FROM))
+	examples/site/run $(QUICK) --seed $(SEED) $(if $(FROM),--from $(FROM))
 
-# Everything that may happen to three hosts, by a seed; a witness judges. ONLY names faults of tests/cluster/fault.rs.
+# Injects seeded random faults into three hosts, while an independent witness checks for split brain. ONLY selects faults from
+# tests/cluster/fault.rs.
 failover-proof: FOR ?= 1h
 failover-proof:
 	tests/beds/cluster/install
 	FAILOVER_SEED=$(SEED) FAILOVER_FOR=$(FOR) $(if $(ONLY),FAILOVER_ONLY=$(ONLY)) \
 		cargo test --package woodward --test main cluster::proof::random -- --nocapture
 
-# The sites of docs/reference/example-sites.md at their own size, with the figures of that page.
+# The sites of docs/reference/example-sites.md at full size. The run prints the figures of that page.
 sites: build
 	examples/integral/install
 	examples/grid/install
@@ -204,9 +212,9 @@ sites: build
 	SITES=1 PROGRAM_UNDER_TEST=$(CURDIR)/target/release/woodward cargo test --package woodward --test main -- \
 		sites::examples:: fails_over_when_it_dies cluster::alerts cluster::array cluster::storage --nocapture --test-threads=1
 
-chaos: build
+chaos: quick
 	examples/mini-acs/install
-	examples/mini-acs/chaos
+	WOODWARD=$(QUICK) examples/mini-acs/chaos
 
 lint-rust:
 	cargo fmt --all --check
@@ -228,9 +236,11 @@ lint: lint-rust lint-ractor
 needs:
 	tests/needs
 
+TEST_THREADS ?= 8
+
 # The quick loop. It leaves out tests that need root or other software, and the slowest of the rest. `make test` runs them all.
-QUICK = cli:: config:: supervision:: recovery:: tidy::
-NOT_QUICK = _as_root supervision::chaos:: supervision::many:: recovery::kills:: keeper_death::killing_the_keeper upgrade::repeated \
+QUICK_TESTS = cli:: config:: supervision:: recovery:: tidy::
+SLOW_TESTS = _as_root supervision::chaos:: supervision::many:: recovery::kills:: keeper_death::killing_the_keeper upgrade::repeated \
 	no_input_panics hundreds_of_containers a_thousand_children
 # These unit tests need cgroups, network namespaces, a real-time priority or systemd.
 ROOT_UNIT_TESTS = os::failover::net::tests:: os::tests:: the_forwarder_gets_a_real_time_priority saved_overrides_stay_in_effect \
@@ -238,11 +248,11 @@ ROOT_UNIT_TESTS = os::failover::net::tests:: os::tests:: the_forwarder_gets_a_re
 check: lint-rust
 	cargo test --quiet --package woodward-engine --test rules --test oracle
 	cargo test --quiet --lib -- --test-threads=$(TEST_THREADS) $(ROOT_UNIT_TESTS:%=--skip %)
-	cargo test --quiet --test main -- --test-threads=8 $(QUICK) $(NOT_QUICK:%=--skip %)
+	cargo test --quiet --test main -- --test-threads=8 $(QUICK_TESTS) $(SLOW_TESTS:%=--skip %)
 
 COUNT ?= 2000
-operator-proof: build
-	tests/operator/run target/release/woodward --seed $(SEED) --count $(COUNT)
+operator-proof: quick
+	tests/operator/run $(QUICK) --seed $(SEED) --count $(COUNT)
 
 FILES ?= 100
 import-proof:
@@ -256,47 +266,27 @@ fuzz:
 engine-proof:
 	WOODWARD_SEED=$(SEED) WOODWARD_WORLDS=$(COUNT) cargo test --package woodward-engine --test cluster_sim
 
-programs: lint
-	cargo test --package woodward-engine --package woodward-keeper --no-run
-	cargo test --package woodward --package woodward-c --lib --bins --test main --test lease --test embed --test capi --test library --no-run
+test:
+	TEST_THREADS=$(TEST_THREADS) tests/run
 
-# The replay of the recorded Erlang traces and the tests with the real mini-ACS are part of `cargo test`. Builds that end in one
-# long link go side by side; so do tests, most of which wait: more of them than there are processors. The black-box tests try
-# the program that is installed. What measures itself against a clock, or kills a thousand times, comes after the others; the
-# comparison of two cluster engines, which fills the machine, comes last and alone.
-TEST_THREADS ?= 6
-LATER = cluster::alerts:: cluster::array:: cluster::container:: cluster::proof:: cluster::storage:: cluster::nodes:: cluster::engines:: \
-	sites::examples:: sites::hosts:: kills:: keeper_death::killing_the_keeper upgrade::repeated
-ALONE = cluster::engines
-test: needs
-	$(MAKE) --jobs=3 --output-sync=target portable small programs
-	tests/oracle/live
-	WOODWARD=$(PORTABLE)/woodward examples/mini-acs/demo
-	cargo test --package woodward-engine --package woodward-keeper
-	cargo test --package woodward --doc
-	cargo test --package woodward --package woodward-c --lib --bins --test lease --test embed --test capi
-	$(BLACK_BOX) --test-threads=$(TEST_THREADS) $(LATER:%=--skip %)
-	$(BLACK_BOX) --test-threads=2 $(LATER) $(ALONE:%=--skip %)
-	$(BLACK_BOX) $(ALONE)
-	$(MAKE) small-check
-	tests/install/glibc $(PORTABLE)/woodward
-BLACK_BOX = PROGRAM_UNDER_TEST=$(PORTABLE)/woodward cargo test --package woodward --test main --
+release-check:
+	TEST_THREADS=$(TEST_THREADS) tests/run --release
 
-# A change of a tree or of how units are made shows in the diff of units/generated.
+# The diff of units/generated shows the effect of a change to a tree or to the unit generator.
 units:
 	WOODWARD_UPDATE=1 cargo test --package woodward --test main -- unit_generated:: pacemaker::the_generated
 
-# Random trees under woodward and as units, compared: TREES of them from SEED on. UNITS_ROOT and UNITS_RELEASE: another systemd.
+# Compares TREES random trees under woodward and as units, starting at SEED. UNITS_ROOT and UNITS_RELEASE select another systemd.
 SEED ?= 1
 TREES ?= 1000
 units-proof:
 	UNITS_SEED=$(SEED) UNITS_TREES=$(TREES) cargo test --package woodward --test main random_trees -- --nocapture
 
-# Fifty packages of Debian: their services under systemd and from an imported tree, compared, and all of them before lint.
-units-packages: build
-	tests/unit-packages/run target/release/woodward
+# Compares the services of fifty Debian packages under systemd and as imported trees, and runs `units lint` on their units.
+units-packages: quick
+	tests/unit-packages/run $(QUICK)
 
-# Units for 252 and for its own release, before the verifier of a newer systemd.
+# A newer systemd verifies and runs the units that are generated for release 252 and for its own release.
 units-newer:
 	cargo build
 	tests/beds/systemd/newer target/debug/woodward
@@ -310,7 +300,7 @@ soak: build
 bench: build small
 	benches/run
 
-# Each of them is a program of its own to be built, which takes longer than what it measures.
+# Each micro-benchmark is a separate program, and building it takes longer than running it.
 bench-parts:
 	cargo bench --package woodward-engine
 	ulimit -n 20000 && cargo bench --package woodward --bench spawn --bench log_capture --bench stage --bench render

@@ -1,4 +1,4 @@
-//! Tests of installing with pip, and of the commit that a build reports. `make test` runs `tests/install/glibc`
+//! Tests of installing with pip, and of the commit that a build reports. `make release-check` runs `tests/install/glibc`
 //! itself, because that script needs the portable program.
 
 use std::process::Command;

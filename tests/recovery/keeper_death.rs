@@ -9,7 +9,7 @@ use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 /// The number of kills in the long test, unless `WOODWARD_ROUNDS` is set.
-const ROUNDS: u64 = 100;
+const ROUNDS: u64 = 20;
 
 /// Runs `woodward run` again with the same file, and waits until the daemon responds.
 fn run_again(bed: &mut Bed) {

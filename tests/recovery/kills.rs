@@ -1,4 +1,4 @@
-//! Kills the daemon a thousand times, each time just after it has written a decision to its state log. The
+//! Kills the daemon many times, each time just after it has written a decision to its state log. The
 //! trees are random in their strategies, order, readiness, backoff, pools, crashing services and operator
 //! commands.
 //!
@@ -24,7 +24,7 @@ use crate::support::random::Random;
 /// The number of trees that run in parallel.
 const TREES: u64 = 12;
 /// The total number of kills across all trees.
-const KILLS: u64 = 1000;
+const KILLS: u64 = 180;
 
 /// The paths of a random tree, grouped by their expected behaviour.
 #[derive(Default)]
@@ -257,7 +257,7 @@ fn kill_daemon_repeatedly(seed: u64, kills: u64) {
 }
 
 #[test]
-fn a_thousand_daemon_kills_lose_and_duplicate_nothing() {
+fn repeated_daemon_kills_lose_and_duplicate_nothing() {
     let number = |name: &str| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
     let (first, kills) = (number("WOODWARD_SEED").unwrap_or(1), number("WOODWARD_KILLS").unwrap_or(KILLS));
     let tree = |n: u64| thread::spawn(move || kill_daemon_repeatedly(first + n, kills.div_ceil(TREES)));

@@ -13,8 +13,8 @@ use crate::recovery::keeper_death::{crash_looping_tree, duplicated_or_lost};
 use crate::support::bed::{Bed, free_port, is_alive, kill, program};
 use crate::support::daemon::daemon_pid;
 
-/// The number of consecutive upgrades under load.
-const UPGRADES: usize = 50;
+/// The number of consecutive upgrades under load, unless `WOODWARD_UPGRADES` is set.
+const UPGRADES: usize = 15;
 
 fn tree() -> String {
     let child = |id: &str| format!("[[child]]\nid = {id:?}\ncommand = [\"sleep\", \"1000\"]\n");
@@ -92,7 +92,9 @@ fn repeated_upgrades_under_load_lose_and_duplicate_nothing() {
     let bed = Bed::started(&crash_looping_tree(6));
     bed.wait("the steady ones", |bed| ["t/a", "t/b"].iter().all(|path| bed.state(path) == "up"));
     let before = ["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path)));
-    for _ in 0..UPGRADES {
+    let upgrades =
+        std::env::var("WOODWARD_UPGRADES").map_or(UPGRADES, |text| text.parse().expect("a number"));
+    for _ in 0..upgrades {
         bed.client_ok(&["upgrade"]);
     }
     let starts = bed.read("starts").lines().count();

@@ -226,7 +226,7 @@ fn difference(case: &Case, command: &[String], bytes: &[u8]) -> Option<String> {
 #[test]
 fn commands_and_environments_arrive_as_they_were_written() {
     let mut bed = Bed::up();
-    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_WORKERS", 800));
+    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_WORKERS", 200));
     let mut random = Random::new(seed);
     for directory in ["told", "bin", "units"] {
         fs::create_dir(bed.path().join(directory)).expect("made");

@@ -113,7 +113,7 @@ fn random_trees(
 
 #[test]
 fn random_trees_behave_the_same_as_units() {
-    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 72));
+    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 24));
     check(&random_trees(random_tree::tree, seed, count, Against::Units(|_, text| text)));
 }
 
@@ -156,5 +156,5 @@ fn the_example_trees_behave_the_same_as_units() {
 
 #[test]
 fn two_runs_under_woodward_show_no_difference() {
-    check(&random_trees(random_tree::tree, 1000, env_number("UNITS_TREES", 24), Against::Itself));
+    check(&random_trees(random_tree::tree, 1000, env_number("UNITS_TREES", 8), Against::Itself));
 }
