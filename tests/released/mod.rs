@@ -4,24 +4,29 @@
 //! explains how to add one, and what to do when a stored format changes. Additions never fail these tests.
 //! Anything that is removed or changed does, and is named in the failure.
 
-/// A program that uses all of `woodward::embed`. The test is that it compiles.
-#[rustfmt::skip]
-#[path = "2723e97/embed.rs"]
-mod embed_of_2723e97;
-#[rustfmt::skip]
-#[path = "d996489/embed.rs"]
-mod embed_of_d996489;
 mod offered;
 mod python;
 mod register;
+mod saved;
+mod site;
 mod stored;
+mod streams;
 mod web;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::support::bed::repository;
+
+/// `tests/api/check` applies these rules to the real crates. It is not a test, because it runs Cargo.
+#[test]
+fn the_api_check_rejects_each_kind_of_breaking_change() {
+    let mut command = Command::new("python3");
+    let output = command.arg("-B").arg(repository("tests/api/test_rules.py")).output().expect("Python runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
 
 /// Returns the directory that `tests/released/make` is recording, or `None` in a normal test run.
 fn recording() -> Option<PathBuf> {
@@ -64,6 +69,21 @@ fn write(file: &Path, text: &str) {
 /// Fails with a list of all incompatibilities, if there are any.
 fn assert_none_broken(broken: &[String]) {
     assert!(broken.is_empty(), "broken, {} in all:\n{}", broken.len(), broken.join("\n"));
+}
+
+/// Records `today` as the lines of `file`, or fails if it lacks a line that a release has in that file.
+fn assert_lines_kept(file: &str, today: &BTreeSet<String>) {
+    if let Some(release) = recording() {
+        assert!(!today.is_empty(), "there is nothing to record in {file}");
+        return write(&release.join(file), &today.iter().map(|line| format!("{line}\n")).collect::<String>());
+    }
+    let mut broken = Vec::new();
+    for release in releases_with(file) {
+        let released = read(&release.join(file));
+        let lost = released.lines().filter(|line| !today.contains(*line));
+        broken.extend(lost.map(|line| format!("{}: {file}: {line}", name(&release))));
+    }
+    assert_none_broken(&broken);
 }
 
 /// Returns the regular files and symlinks below `folder`, keyed by relative path.

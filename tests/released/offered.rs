@@ -8,9 +8,10 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
+use woodward::record::kinds;
 use woodward::tree::{self, Options};
 
-use super::{assert_none_broken, name, read, recording, releases, write};
+use super::{assert_lines_kept, assert_none_broken, name, read, recording, releases, write};
 use crate::support::bed::{Bed, kill, program, repository};
 
 // Commands and flags.
@@ -28,9 +29,10 @@ fn released_commands_and_flags_are_still_accepted() {
             .for_each(|verb| collect_command_lines(&mut vec![(*verb).to_owned()], &mut lines));
         return write(&release.join("verbs"), &lines.into_iter().map(|line| line + "\n").collect::<String>());
     }
-    let mut broken = Vec::new();
+    // Each line starts a process, and most lines are in every release.
+    let (mut broken, mut checked) = (Vec::new(), BTreeSet::new());
     for release in releases() {
-        for line in read(&release.join("verbs")).lines() {
+        for line in read(&release.join("verbs")).lines().filter(|line| checked.insert(line.to_string())) {
             if let Err(output) = check_accepted(line) {
                 broken.push(format!("{}: woodward {line}: {output}", name(&release)));
             }
@@ -164,20 +166,7 @@ fn released_tree_keys_are_still_known() {
         collect_keys(&schema, &schema, "", &mut Vec::new(), &mut words);
         words
     };
-    let today = words(&tree::schema::schema());
-    if let Some(release) = recording() {
-        return write(
-            &release.join("tree-keys"),
-            &today.into_iter().map(|word| word + "\n").collect::<String>(),
-        );
-    }
-    let mut broken = Vec::new();
-    for release in releases() {
-        let kept = read(&release.join("tree-keys"));
-        let lost = kept.lines().filter(|word| !today.contains(*word));
-        broken.extend(lost.map(|word| format!("{}: {word}", name(&release))));
-    }
-    assert_none_broken(&broken);
+    assert_lines_kept("tree-keys", &words(&tree::schema::schema()));
 }
 
 /// Adds a line like `child[].stop.signal string` or `restart = "permanent"` for everything that the schema
@@ -346,6 +335,12 @@ const REQUESTS: &[&str] = &[
     "GET /v1/up",
     "GET /v1/settings",
     "GET /v1/availability",
+    "GET /v1/incidents",
+    "GET /v1/impact?path=first",
+    "GET /v1/stretches?path=web",
+    "GET /v1/strips",
+    "GET /v1/usage",
+    "GET /v1/logs/stores",
     "GET /v1/events",
     "GET /v1/logs",
     "GET /v1/chaos",
@@ -355,11 +350,37 @@ const REQUESTS: &[&str] = &[
     "woodward events --json",
     "woodward logs --json",
     "woodward availability --json",
+    "woodward incidents --json",
     "woodward settings --json",
     "POST /v1/release?path=held",
     "POST /v1/start?path=second",
+    "POST /v1/apply?dry_run=true",
     "POST /v1/apply",
 ];
+
+/// Another test checks that the server has everything that `docs/openapi.json` describes.
+#[test]
+fn released_endpoints_keep_their_parameters() {
+    let api: Value = serde_json::from_str(&read(&repository("docs/openapi.json"))).expect("it is JSON");
+    let mut today = BTreeSet::new();
+    for (path, operations) in api["paths"].as_object().expect("it has paths") {
+        for (method, operation) in operations.as_object().expect("a path has operations") {
+            let endpoint = format!("{} {path}", method.to_uppercase());
+            for parameter in operation["parameters"].as_array().into_iter().flatten() {
+                let name = parameter["name"].as_str().expect("a parameter has a name");
+                today.insert(format!("{endpoint} {name}"));
+            }
+            today.insert(endpoint);
+        }
+    }
+    assert_lines_kept("endpoints", &today);
+}
+
+#[test]
+fn released_event_kinds_keep_their_names_and_message_ids() {
+    let line = |kind: &kinds::Kind| format!("{} {}", kind.name, kinds::message_id(kind.name));
+    assert_lines_kept("event-kinds", &kinds::KINDS.iter().map(line).collect());
+}
 
 #[test]
 fn released_responses_still_have_their_fields() {
@@ -545,9 +566,12 @@ fn released_commands_keep_their_exit_codes() {
             .map(|(situation, line, code)| format!("{situation}: woodward {line} = {code}\n"));
         return write(&release.join("exits"), &lines.collect::<String>());
     }
-    let mut broken = Vec::new();
+    let (mut broken, mut checked) = (Vec::new(), BTreeSet::new());
     for release in releases() {
         let kept = read(&release.join("exits"));
+        if !checked.insert(kept.clone()) {
+            continue;
+        }
         let kept = kept.lines().map(|line| {
             let (asked, code) = line.rsplit_once(" = ").expect("a code at the end");
             let (situation, asked) = asked.split_once(": woodward ").expect("a situation before it");

@@ -1,6 +1,7 @@
 //! Checks that the cluster state which a release wrote to etcd can still be used.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde_json::Value as Json;
 use woodward::store::codec::{self, Prefix};
@@ -131,9 +132,7 @@ fn a_cluster_resumes_from_the_state_of_a_release() {
         bed.write("g.toml", GROUP);
         let file = release.join("register.json");
         if recording().is_none() {
-            let kept: BTreeMap<String, Json> =
-                serde_json::from_str(&read(&file)).expect("a register is JSON");
-            kept.iter().for_each(|(key, value)| drop(etcd.ctl(&["put", key, &value.to_string()])));
+            restore(&etcd, &file);
         }
         bed.run(&["g.toml"]);
         bed.wait("the group to be up here", |bed| {
@@ -145,17 +144,30 @@ fn a_cluster_resumes_from_the_state_of_a_release() {
             bed.client_ok(&["cluster", "drain", "n1", "-m", "memory"]);
             kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGKILL);
             bed.kill_keeper();
-            let all = etcd.ctl(&["get", "--prefix", "/woodward/"]);
-            let lines: Vec<&str> = all.lines().collect();
-            let entries: BTreeMap<&str, Json> = lines
-                .chunks(2)
-                .map(|pair| (pair[0], serde_json::from_str(pair[1]).expect("values are JSON")))
-                .collect();
-            write(&file, &(serde_json::to_string_pretty(&entries).expect("texts") + "\n"));
+            dump(&etcd, &file);
         } else {
             let status = bed.client_ok(&["cluster", "status"]);
             assert!(status.contains("memory"), "{}: what a person ordered is lost\n{status}", name(&release));
             bed.stop();
         }
     }
+}
+
+/// Writes all of woodward's keys to a file.
+pub(super) fn dump(etcd: &Etcd, file: &Path) {
+    let all = etcd.ctl(&["get", "--prefix", "/woodward/"]);
+    let lines: Vec<&str> = all.lines().collect();
+    let entries: BTreeMap<&str, Json> = lines
+        .chunks(2)
+        .map(|pair| (pair[0], serde_json::from_str(pair[1]).expect("values are JSON")))
+        .collect();
+    write(file, &(serde_json::to_string_pretty(&entries).expect("texts") + "\n"));
+}
+
+/// Replaces all of woodward's keys by those in a file, and returns them.
+pub(super) fn restore(etcd: &Etcd, file: &Path) -> BTreeMap<String, Json> {
+    let kept: BTreeMap<String, Json> = serde_json::from_str(&read(file)).expect("a dump is JSON");
+    etcd.ctl(&["del", "--prefix", "/woodward/"]);
+    kept.iter().for_each(|(key, value)| drop(etcd.ctl(&["put", key, &value.to_string()])));
+    kept
 }

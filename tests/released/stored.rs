@@ -17,6 +17,7 @@ use nix::time::{ClockId, clock_gettime};
 use super::{files, name, read, recording, releases};
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
+use crate::support::run_state;
 use crate::systemd::Systemd;
 
 /// A tree with one service that is restarted, one that is stopped, one that is held, and a nested one after
@@ -52,8 +53,20 @@ const PLACEHOLDER_DIRECTORY: &str = "/run/kept";
 /// Runs the tree, ends it as `left` says (`killed` or `stopped`), and saves its state in the release's
 /// directory.
 fn record_state(release: &Path, left: &str) {
+    let mut bed = run_for_recording(TREE);
+    kill(bed.pid("t/web"), libc::SIGKILL);
+    bed.wait("the restart", |bed| {
+        bed.row("t/web")["restarts"] == 1 && bed.client(&["is-up"]).status.success()
+    });
+    bed.client_ok(&["stop", "stopped"]);
+    bed.client_ok(&["hold", "held", "-m", "measuring"]);
+    end_and_pack(&mut bed, left == "killed", &release.join(left));
+}
+
+/// Runs a tree as `t.toml` with an almost empty environment, because the environment becomes part of the state.
+pub(super) fn run_for_recording(tree: &str) -> Bed {
     let mut bed = Bed::new();
-    let file = bed.write("t.toml", TREE);
+    let file = bed.write("t.toml", tree);
     let marked = bed.command();
     let marks: Vec<_> =
         marked.get_envs().map(|(name, value)| (name.to_owned(), value.map(ToOwned::to_owned))).collect();
@@ -65,26 +78,22 @@ fn record_state(release: &Path, left: &str) {
             .envs(mark.filter_map(|(name, value)| Some((name, value.as_ref()?))))
     });
     bed.wait_until_up();
-    kill(bed.pid("t/web"), libc::SIGKILL);
-    bed.wait("the restart", |bed| {
-        bed.row("t/web")["restarts"] == 1 && bed.client(&["is-up"]).status.success()
-    });
-    bed.client_ok(&["stop", "stopped"]);
-    bed.client_ok(&["hold", "held", "-m", "measuring"]);
-    let state = bed.path().join("state");
-    match left {
-        "killed" => {
-            kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGKILL);
-            bed.kill_keeper();
-        }
-        _ => {
-            kill(bed.keeper_pid(), libc::SIGTERM);
-            assert_eq!(bed.wait_for_exit().code(), Some(0));
-        }
+    bed
+}
+
+/// Kills or stops woodward, and copies its state directory to `into`.
+pub(super) fn end_and_pack(bed: &mut Bed, is_killed: bool, into: &Path) {
+    if is_killed {
+        kill(daemon_pid(bed).expect("a daemon runs"), libc::SIGKILL);
+        bed.kill_keeper();
+    } else {
+        kill(bed.keeper_pid(), libc::SIGTERM);
+        assert_eq!(bed.wait_for_exit().code(), Some(0));
     }
+    let state = bed.path().join("state");
     for (name, file) in files(&state) {
         let mut bytes = fs::read(&file).expect("what was left can be read");
-        let target = release.join(left).join(&name);
+        let target = into.join(&name);
         if name.ends_with("applied.json") {
             let text = String::from_utf8(bytes).expect("it is text");
             let host = format!("\"host\":\"{}\"", woodward::tree::Options::of_this_process().host);
@@ -103,7 +112,7 @@ fn record_state(release: &Path, left: &str) {
 }
 
 /// Copies a release's saved state into the harness, as if it had been written during this boot.
-fn unpack(bed: &Bed, left: &Path) {
+pub(super) fn unpack(bed: &Bed, left: &Path) {
     let boot = read(Path::new("/proc/sys/kernel/random/boot_id"));
     let old = read(&left.join("t/run/facts.boot"));
     for (name, file) in files(left) {
@@ -119,19 +128,24 @@ fn unpack(bed: &Bed, left: &Path) {
     }
 }
 
+/// Unpacks the state of a killed run, and starts a process in place of each of its services. Returns the process
+/// and the generation of each path.
+pub(super) fn unpack_killed(bed: &Bed, left: &Path) -> BTreeMap<String, (Child, u64)> {
+    unpack(bed, left);
+    let run = bed.path().join("state/t/run");
+    run_state::move_to_namespace(&run, fs::metadata("/proc/self/ns/pid").expect("a namespace").ino());
+    let length = read(&left.join("t/run/keeper.length")).trim().parse().expect("a number");
+    table::respawn_services(bed, &run.join("keeper.tab"), length)
+}
+
 #[test]
 fn a_killed_run_of_a_release_is_taken_over() {
     if let Some(release) = recording() {
         return record_state(&release, "killed");
     }
     for release in releases() {
-        let left = release.join("killed");
         let mut bed = Bed::new();
-        unpack(&bed, &left);
-        let run = bed.path().join("state/t/run");
-        let length = read(&left.join("t/run/keeper.length")).trim().parse().expect("a number");
-        let mut services = table::respawn_services(&bed, &run.join("keeper.tab"), length);
-        journal::patch_boot(&run.join("journal"));
+        let mut services = unpack_killed(&bed, &release.join("killed"));
         let file = bed.write("t.toml", TREE);
         bed.run(&[file.as_os_str()]);
         let paths = ["t/web", "t/held", "t/pair/first"];
@@ -261,12 +275,7 @@ mod table {
     /// one. The daemon's entry is cleared, so that no process is mistaken for it.
     pub fn respawn_services(bed: &Bed, file: &Path, length: u64) -> BTreeMap<String, (Child, u64)> {
         let mut bytes = fs::read(file).expect("the table can be read");
-        assert!(bytes.starts_with(b"woodtab1"), "this test knows no other table");
         bytes.resize(bytes.len().next_multiple_of(RECORD) + RECORD, 0);
-        let mut header = b"woodtab1".to_vec();
-        header.extend(fs::metadata("/proc/self/ns/pid").expect("a namespace").ino().to_ne_bytes());
-        header.extend(read(Path::new("/proc/sys/kernel/random/boot_id")).bytes());
-        bytes[..header.len()].copy_from_slice(&header);
         let mut services = BTreeMap::new();
         let places = bytes.len().saturating_sub(HEADER) / (2 * RECORD);
         for place in 0..places {
@@ -322,37 +331,13 @@ mod table {
     }
 }
 
-/// Patches the state log, whose records consist of a length, a checksum and JSON.
-mod journal {
-    use super::*;
-
-    /// Rewrites the first record, which names the boot, so that it refers to this boot.
-    pub fn patch_boot(file: &Path) {
-        let bytes = fs::read(file).expect("the journal can be read");
-        let length = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes")) as usize;
-        let mut header: serde_json::Value =
-            serde_json::from_slice(&bytes[8..8 + length]).expect("it begins with JSON");
-        header["boot"] = read(Path::new("/proc/sys/kernel/random/boot_id")).trim().into();
-        header["namespace"] = fs::metadata("/proc/self/ns/pid").expect("a namespace").ino().into();
-        let header = header.to_string().into_bytes();
-        let mut all = (header.len() as u32).to_le_bytes().to_vec();
-        all.extend(crc32(&header).to_le_bytes());
-        all.extend(header);
-        all.extend(&bytes[8 + length..]);
-        fs::write(file, all).expect("the journal can be written");
-    }
-    fn crc32(bytes: &[u8]) -> u32 {
-        !bytes.iter().fold(!0, |sum, byte| {
-            (0..8)
-                .fold(sum ^ u32::from(*byte), |sum, _| (sum >> 1) ^ (0xedb8_8320 & (sum & 1).wrapping_neg()))
-        })
-    }
-}
-
 /// The release's helper units are removed while its services run, and the next crash counts against the
 /// current restart budget.
 #[test]
 fn running_units_of_a_release_survive_installing_the_current_ones() {
+    if recording().is_some() {
+        return;
+    }
     for release in releases() {
         let bed = Systemd::with(TREE, |_, into| {
             for (name, file) in files(&release.join("units")) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use super::{assert_none_broken, name, read, recording, releases_with, write};
+use super::{assert_lines_kept, assert_none_broken, name, read, recording, releases_with, write};
 use crate::support::bed::{Bed, kill};
 use crate::web::{Console, basic_auth, create_accounts, fetch};
 
@@ -21,6 +21,8 @@ reload  = { signal = "SIGCONT" }
 /// cluster routes respond with an error.
 const REQUESTS: &str = "GET /, GET /session, GET /metrics, GET /changes, GET /v1/status, GET /v1/status/t/a, GET /v1/show/t/a, \
     GET /v1/why?path=a, GET /v1/up, GET /v1/events?n=1, GET /v1/logs?n=1, GET /v1/availability, GET /v1/stretches, GET /v1/usage, \
+    GET /logs?path=t/a, GET /v1/stretches?path=a, GET /v1/strips, GET /v1/incidents, GET /v1/impact?path=a, \
+    POST /v1/signal?path=a&signal=SIGCONT, POST /v1/apply?dry_run=true, \
     GET /v1/cluster, GET /v1/cluster/foresee?dead=n, POST /v1/stop?path=a&text=x, POST /v1/start?path=a, \
     POST /v1/restart?path=a&only=true, POST /v1/hold?path=a&for=1h, POST /v1/release?path=a, POST /v1/reload?path=a, POST /v1/set?path=a, \
     POST /v1/cluster/move?group=t&node=n, POST /v1/cluster/drain?node=n, POST /v1/cluster/undrain?node=n, \
@@ -52,12 +54,18 @@ fn released_routes_answer_with_the_same_status() {
 
 #[test]
 fn released_metrics_keep_their_names_types_and_labels() {
-    let bed = Bed::up(TREE);
+    let bed = Bed::up(&format!("{TREE}memory_max = \"1G\"\ntasks_max = 100\ncpu_quota = \"100%\"\n"));
     kill(bed.pid("t/a"), libc::SIGKILL);
     bed.wait("a health check after the restart", |bed| {
         let row = bed.row("t/a");
         row["restarts"] == 1 && row["state"] == "up" && !row["health"].is_null()
     });
+    bed.client_ok(&["hold", "a"]);
+    assert_lines_kept("metrics", &metric_names(&bed));
+}
+
+/// Returns a line for the type of each metric, and one for each of its labels.
+pub(super) fn metric_names(bed: &Bed) -> BTreeSet<String> {
     let mut today = BTreeSet::new();
     for line in bed.client_ok(&["metrics"]).lines() {
         if let Some(family) = line.strip_prefix("# TYPE ") {
@@ -67,19 +75,7 @@ fn released_metrics_keep_their_names_types_and_labels() {
             today.extend(names.map(|label| format!("{metric}{{{label}}}")));
         }
     }
-    if let Some(release) = recording() {
-        return write(
-            &release.join("metrics"),
-            &today.into_iter().map(|line| line + "\n").collect::<String>(),
-        );
-    }
-    let mut broken = Vec::new();
-    for release in releases_with("metrics") {
-        let released = read(&release.join("metrics"));
-        let lost = released.lines().filter(|line| !today.contains(*line));
-        broken.extend(lost.map(|line| format!("{}: {line}", name(&release))));
-    }
-    assert_none_broken(&broken);
+    today
 }
 
 #[test]

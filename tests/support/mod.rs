@@ -7,4 +7,5 @@ pub mod etcd;
 #[path = "../../src/engine/tests/common/random.rs"]
 pub mod random;
 mod reset_at_start;
+pub mod run_state;
 pub mod wait;

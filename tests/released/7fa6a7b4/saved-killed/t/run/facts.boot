@@ -1,0 +1,1 @@
+b1416f0e-5de9-4a7d-9c5f-b0f6a3fdd26f
