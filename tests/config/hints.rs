@@ -171,12 +171,8 @@ const MANUAL_EDITS: &[(&str, &str, &str)] = &[
 #[test]
 fn following_the_hints_fixes_every_invalid_sample() {
     let mut wrong = String::new();
-    for entry in fs::read_dir("tests/config/invalid").expect("the samples can be listed") {
-        let file = entry.expect("a sample can be listed").path();
+    for file in super::trees::samples("tests/config/invalid") {
         let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        if file.extension().is_none_or(|end| end != "toml") || name.starts_with('.') {
-            continue;
-        }
         let mut text = fs::read_to_string(&file).expect("a sample can be read");
         let without: BTreeSet<String> = errors(&file, &text)
             .into_iter()

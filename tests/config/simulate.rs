@@ -26,6 +26,7 @@ fn check(args: &[&str], code: i32, expected: &str) {
 fn every_service_of_the_example_trees_recovers_from_a_simulated_crash() {
     for file in ["supervisors/acs.toml", "supervisors/minimal.toml"] {
         let (plan, _) = tree::load(Path::new(file), &Options::of_this_process()).expect("the tree is valid");
+        assert!(!plan.workers.is_empty(), "{file} has no services");
         for worker in &plan.workers {
             let output = woodward(&["simulate", file, "--fault", &worker.path]);
             let text = String::from_utf8_lossy(&output.stdout);

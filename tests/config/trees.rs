@@ -26,7 +26,7 @@ fn options() -> Options {
     }
 }
 
-fn samples(dir: &str) -> Vec<PathBuf> {
+pub(super) fn samples(dir: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).expect("the directory of samples can be listed");
     let mut files: Vec<PathBuf> =
         entries.map(|entry| entry.expect("a sample can be listed").path()).collect();

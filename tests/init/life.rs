@@ -1,41 +1,37 @@
 //! Tests containers that are killed and restarted, and several containers in one pod. State files left by
 //! another container must not affect them.
 
+use std::os::unix::fs::MetadataExt;
+
 use super::*;
+use crate::support::run_state;
 
 /// A tree with a one-shot that prepares something, and a service that needs it.
 const TREE: &str = "id = \"box\"\nshutdown = \"5s\"\n\
     [[child]]\nid = \"prepare\"\nkind = \"oneshot\"\ncommand = [\"sh\", \"-c\", \"echo prepared\"]\n\
     [[child]]\nid = \"server\"\ncommand = [\"sh\", \"-c\", \"echo serving; exec sleep 1000\"]\nready.log = \"serving\"\n";
 
-/// Returns the inode number of woodward's PID namespace.
-fn namespace(init: &Init) -> u64 {
-    use std::os::unix::fs::MetadataExt;
-    fs::metadata(format!("/proc/{}/ns/pid", init.pid())).map_or(0, |file| file.ino())
-}
-
 #[test]
 fn a_container_restarted_with_its_old_files_starts_afresh() {
     let files = directory();
     let state = files.path().to_str().expect("a path");
-    let mut before = 0;
-    // Retry until the namespace number is reused. Linux reuses it at once, unless another process takes it
-    // first.
-    for _ in 0..6 {
+    for is_restart in [false, true] {
         let dir = directory();
         fs::write(dir.path().join("tree.toml"), TREE).expect("a file can be written");
-        let mut init =
-            Init::run_in(InitMode::Pid1, dir, &["run", "tree.toml", "--socket", "sock", "--state", state]);
+        let args = ["run", "tree.toml", "--socket", "sock", "--state", state];
+        let mut init = Init::shell(InitMode::Pid1, dir, "until [ -e go ]; do sleep 0.01; done", &args);
+        if is_restart {
+            // Linux reuses the number of a namespace at once, but another test could take it first.
+            let namespace = fs::metadata(format!("/proc/{}/ns/pid", init.pid())).expect("the shell runs");
+            run_state::move_to_namespace(&files.path().join("box/run"), namespace.ino());
+        }
+        init.write("go", "");
         init.wait_for_output("box ready");
         init.wait_for_output("prepared");
         let output = init.output();
         assert!(!output.contains("previous keeper"), "{output}");
-        let same = std::mem::replace(&mut before, namespace(&init)) == before;
         init.signal(libc::SIGKILL);
         init.exit_code();
-        if same {
-            return;
-        }
     }
 }
 
