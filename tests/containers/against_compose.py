@@ -1,14 +1,18 @@
-"""Compares `woodward import compose` with the real Docker Compose. It works in the current directory.
+"""Compares `woodward import compose` with Docker Compose. It works in the current directory.
 
-config SEED COUNT   Generates projects with an override file, `extends`, `include` and `.env`. Every setting that
-                    `docker compose config` prints must be in the tree with the same value, or be named in the report.
-files FILE...       Does the same for existing files, and prints a row for each. Nothing is pulled or run.
-record SEED         Generates a project, records `docker inspect` of the containers that Compose starts, and imports it as tree.toml.
-compare             Compares the record with the containers of the running tree.
+config          Generates projects with an override file, `extends`, `include` and `.env`. Every setting that
+                `docker compose config` prints must be in the tree with the same value, or be named in the report.
+files FILE...   Does the same for existing files, and prints a row for each. Nothing is pulled or run. It needs --compose.
+prepare         Generates a project that can run, and imports it as tree.toml.
+compare         Compares the containers of that running tree with `docker inspect` of those that Compose starts.
+
+The generated projects have fixed seeds, and Compose's results for them are in compose-recordings. With --compose, the real
+tool runs too and must produce the recorded results. WOODWARD_UPDATE=1 then rewrites the recordings instead.
 """
 
 import argparse
 import csv
+import hashlib
 import json
 import os
 import random
@@ -16,12 +20,17 @@ import re
 import shlex
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import tomllib
 
 Table = dict[str, Any]
+
+RECORDINGS = Path(__file__).absolute().with_name("compose-recordings")
+CONFIG_SEEDS = range(1, 41)
+CONTAINER_SEED = 1
 
 TEXT_FLAGS = {
     "user": "--user", "hostname": "--hostname", "domainname": "--domainname", "working_dir": "--workdir", "platform": "--platform",
@@ -48,8 +57,8 @@ def run(*command: str, cwd: Path | None = None) -> subprocess.CompletedProcess[s
     return subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False, timeout=300)
 
 
-def output(*command: str) -> str:
-    done = run(*command)
+def output(*command: str, cwd: Path | None = None) -> str:
+    done = run(*command, cwd=cwd)
     if done.returncode:
         sys.exit(f"{command}: {done.stderr}")
     return done.stdout
@@ -222,15 +231,12 @@ class Comparison:
         return self.same("healthcheck.retries", check.get("retries") or 3, health["misses"])
 
 
-def compare_file(file: Path) -> tuple[str, list[str]]:
+def compare_file(file: Path, config: Table) -> tuple[str, list[str]]:
     """Returns the outcome of importing a file, and the differences from `docker compose config` that the report does not name."""
-    theirs = run(arguments.compose, "config", "--format", "json", cwd=file.parent)
-    if theirs.returncode:
-        return "invalid", theirs.stderr.splitlines()[-1:]
     ours = run(arguments.woodward, "import", "compose", str(file), "--engine", "docker")
     if ours.returncode > 1:
         return "refused", [ours.stdout + ours.stderr]
-    project, tree = unescape(json.loads(theirs.stdout), "$$", "$"), unescape(tomllib.loads(ours.stdout), "$${", "${")
+    project, tree = unescape(config, "$$", "$"), unescape(tomllib.loads(ours.stdout), "$${", "${")
     children = {child["id"]: child for child in tree["child"]}
     differences = []
     for name in project["services"]:
@@ -295,8 +301,8 @@ OTHERS = {
 }  # fmt: skip
 
 
-def generate(generator: random.Random, directory: Path, is_runnable: bool) -> None:
-    """Writes a project whose services get each key from several files."""
+def generate(generator: random.Random, directory: Path, is_runnable: bool) -> str:
+    """Writes a project whose services get each key from several files, and returns a digest of it."""
     choices = RUNNABLE if is_runnable else RUNNABLE | OTHERS
 
     def service(name: str, fixed: str, has_tags: bool = False) -> str:
@@ -329,6 +335,7 @@ def generate(generator: random.Random, directory: Path, is_runnable: bool) -> No
     for name, text in files.items():
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(text)
+    return hashlib.sha256(json.dumps(files).encode()).hexdigest()[:16]
 
 
 def inspect() -> Table:
@@ -358,27 +365,56 @@ def inspect() -> Table:
     return found
 
 
+def recorded(name: str, digest: str, ask_compose: Callable[[], Table]) -> Table:
+    """Returns what Compose has produced for the project with this digest."""
+    file, here = RECORDINGS / f"{name}.json", str(Path.cwd())
+    live = {"project": digest, "result": unescape(ask_compose(), here, "<directory>")} if arguments.compose else None
+    if live and os.environ.get("WOODWARD_UPDATE") == "1":
+        file.write_text(json.dumps(live, sort_keys=True) + "\n")
+    recording = json.loads(file.read_text()) if file.exists() else {}
+    hint = "hint: run WOODWARD_UPDATE=1 tests/containers/compose-live, and review the changes"
+    if recording.get("project") != digest:
+        sys.exit(f"cannot compare with Compose: {file.name} is not a recording of the generated project\n{hint}")
+    if live and live != recording:
+        sys.exit(f"Compose does not produce the result in {file.name}, but:\n{json.dumps(live, sort_keys=True)}\n{hint}")
+    result: Table = unescape(recording["result"], "<directory>", here)
+    return result
+
+
+def compare_generated(seed: int) -> None:
+    directory = Path(f"Project.{seed}").absolute()
+    digest = generate(random.Random(seed), directory, False)
+    config = recorded(f"config-{seed}", digest, lambda: json.loads(output(arguments.compose, "config", "--format", "json", cwd=directory)))
+    outcome, differences = compare_file(directory / "compose.yaml", config)
+    if outcome != "complete" or differences:
+        sys.exit("\n".join([f"seed {seed}: {outcome}", *differences]))
+
+
+def inspect_under_compose(project: Path) -> Table:
+    output(arguments.compose, "up", "--detach", "--pull=never", cwd=project)
+    found = inspect()
+    output(arguments.compose, "down", "--volumes", "--timeout=0", cwd=project)
+    return found
+
+
 def main() -> None:
-    record, values = Path("record.json"), arguments.values
+    record = Path("record.json")
     if arguments.command == "config":
-        for seed in range(int(values[0]), int(values[0]) + int(values[1])):
-            directory = Path(f"Project.{seed}").absolute()
-            generate(random.Random(seed), directory, False)
-            outcome, differences = compare_file(directory / "compose.yaml")
-            if outcome != "complete" or differences:
-                sys.exit("\n".join([f"seed {seed}: {outcome}", *differences]))
-        print(f"{values[1]} projects agree")
+        for seed in CONFIG_SEEDS:
+            compare_generated(seed)
+        print(f"{len(CONFIG_SEEDS)} projects agree")
     elif arguments.command == "files":
-        for file in values:
-            outcome, differences = compare_file(Path(file).absolute())
+        if not arguments.compose:
+            parser.error("files needs --compose")
+        for file in (Path(file).absolute() for file in arguments.files):
+            config = run(arguments.compose, "config", "--format", "json", cwd=file.parent)
+            outcome, differences = ("invalid", config.stderr.splitlines()[-1:]) if config.returncode else compare_file(file, json.loads(config.stdout))
             print(file, outcome, *differences, sep="\t")
-    elif arguments.command == "record":
-        generate(random.Random(int(values[0])), Path("project"), True)
-        os.chdir("project")
-        output(arguments.compose, "up", "--detach", "--pull=never")
-        (".." / record).write_text(json.dumps(inspect()))
-        output(arguments.compose, "down", "--volumes", "--timeout=0")
-        output(arguments.woodward, "import", "compose", "compose.yaml", "--engine", "docker", "-o", "../tree.toml")
+    elif arguments.command == "prepare":
+        project = Path("project")
+        digest = generate(random.Random(CONTAINER_SEED), project, True)
+        record.write_text(json.dumps(recorded(f"containers-{CONTAINER_SEED}", digest, lambda: inspect_under_compose(project))))
+        output(arguments.woodward, "import", "compose", "compose.yaml", "--engine", "docker", "-o", "../tree.toml", cwd=project)
     else:
         theirs, ours = json.loads(record.read_text()), inspect()
         differences = [f"{name} {key}: Compose has {value!r}, woodward has {ours.get(name, {}).get(key)!r}"
@@ -391,8 +427,8 @@ def main() -> None:
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--woodward", required=True)
-parser.add_argument("--compose", required=True)
-parser.add_argument("command", choices=["config", "files", "record", "compare"])
-parser.add_argument("values", nargs="*")
+parser.add_argument("--compose", help="the real Docker Compose")
+parser.add_argument("command", choices=["config", "files", "prepare", "compare"])
+parser.add_argument("files", nargs="*")
 arguments = parser.parse_args()
 main()
