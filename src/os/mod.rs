@@ -154,7 +154,7 @@ impl Os {
     ///
     /// This is not a [`ProcessEvent`], because that enum is released: its users match it exhaustively and
     /// expect `Emptied` right after `Exited`.
-    pub(crate) fn on_leftovers(&self, callback: impl Fn(u64, String) + Send + Sync + 'static) {
+    pub fn on_leftovers(&self, callback: impl Fn(u64, String) + Send + Sync + 'static) {
         self.client.on_leftovers(Arc::new(callback));
     }
 

@@ -343,7 +343,8 @@ class Printer:
     def bound(self, bound: Json) -> str:
         kind, inner = tagged(bound)
         if kind == "trait_bound":
-            return self.binder(inner["generic_params"]) + "?" * (inner["modifier"] == "maybe") + self.reference(inner["trait"])
+            modifier = "?" if inner["modifier"] == "maybe" else ""
+            return self.binder(inner["generic_params"]) + modifier + self.reference(inner["trait"])
         if kind == "outlives":
             return self.lifetime(inner)
         return f"use<{', '.join(self.lifetime(tagged(captured)[1]) for captured in inner)}>"

@@ -32,14 +32,15 @@ pub struct Kind {
     pub text: &'static str,
 }
 
-/// Generates a [`FactKind`] variant and a [`KINDS`] row from each entry.
+/// Generates a [`KINDS`] row from each entry, and a [`FactKind`] variant from each entry that names one. A new entry must not,
+/// because the enum is released. Its events are recognized by their name.
 macro_rules! kinds {
-    ($($variant:ident $name:literal $weight:ident $subject:literal $text:literal;)*) => {
+    ($($($variant:ident)? $name:literal $weight:ident $subject:literal $text:literal;)*) => {
         /// The kind of an event.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum FactKind {
-            $(#[doc = $subject] $variant,)*
-            /// A kind that this version does not know. A history may have been written by another version.
+            $($(#[doc = $subject] $variant,)?)*
+            /// A kind that has no variant, because it was added later or was recorded by another version.
             Other(String),
         }
 
@@ -47,7 +48,7 @@ macro_rules! kinds {
             /// Returns the name that appears in recorded events.
             pub fn name(&self) -> &str {
                 match self {
-                    $(FactKind::$variant => $name,)*
+                    $($(FactKind::$variant => $name,)?)*
                     FactKind::Other(name) => name,
                 }
             }
@@ -56,7 +57,7 @@ macro_rules! kinds {
         impl From<&str> for FactKind {
             fn from(name: &str) -> FactKind {
                 match name {
-                    $($name => FactKind::$variant,)*
+                    $($($name => FactKind::$variant,)?)*
                     other => FactKind::Other(other.to_owned()),
                 }
             }
