@@ -131,8 +131,8 @@ async fn a_hung_lying_or_missing_agent_fails_without_leaking_secrets() {
     let mut why = String::new();
     for _ in 0..20 {
         why = fence(&bed.os, "h2", &agents).await.expect_err("none has done it");
-        // On a busy machine the last status query may time out.
-        if !why.contains("lies: action=") {
+        // On a busy machine the last status query may time out, and the hung agent may not have started yet.
+        if !why.contains("lies: action=") && bed.read("hangs.pid").lines().count() == 2 {
             break;
         }
     }
@@ -147,7 +147,9 @@ async fn a_hung_lying_or_missing_agent_fails_without_leaking_secrets() {
         "{why}"
     );
     assert!(why.contains("fence_it: action=off: exit 127"), "{why}");
-    for pid in bed.read("hangs.pid").lines() {
+    let pids = bed.read("hangs.pid");
+    assert_eq!(pids.lines().count(), 2, "the hung agent and its child never ran");
+    for pid in pids.lines() {
         let gone = async {
             while Path::new(&format!("/proc/{pid}/cwd/.")).exists() {
                 tokio::time::sleep(Duration::from_millis(20)).await;

@@ -375,6 +375,8 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
         let mut events = launch("exec sleep 1000", 2);
         let pid = events.started().await;
         let pressure = bed.os.pressure(path, 2);
+        let has_stalls = std::fs::read("/proc/pressure/cpu").is_ok();
+        assert_eq!(matches!(pressure, pressure::Pressure::Stall { .. }), has_stalls, "{path}: {pressure:?}");
         if let pressure::Pressure::Stall { source, .. } = pressure
             && clock::now().since(begun) < Duration::from_secs(10)
         {
@@ -544,7 +546,7 @@ async fn adopting_a_service_removes_limits_that_are_no_longer_configured() {
     let home = match Controller::Pids.home() {
         Home::V1(own) => own.join(cgroup::instance_id(bed.dir.path()).expect("a number")).join("t/a"),
         Home::V2 => bed.os.client.limits_state("t/a").0.expect("a control group"),
-        Home::Nowhere => return,
+        Home::Nowhere => panic!("this test needs the pids controller"),
     };
     let limit = || std::fs::read_to_string(home.join("pids.max")).expect("it has the controller");
     assert_eq!(limit(), "50\n");

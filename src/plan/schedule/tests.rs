@@ -183,6 +183,7 @@ fn spread_is_a_fixed_offset_per_host() {
 fn the_latest_due_time_is_that_of_a_linear_search() {
     let schedule = at("Mon,Fri *-*-* 03,04:07,08", "UTC");
     let times: Vec<i64> = schedule.upcoming(0).take(40).collect();
+    assert_eq!(times.len(), 40);
     for pair in times.windows(2) {
         assert_eq!([pair[0], pair[1] - 1].map(|now| schedule.latest(times[0], now)), [pair[0]; 2]);
     }

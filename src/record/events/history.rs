@@ -239,9 +239,13 @@ mod tests {
                 let mut history = RotatingFile::new(history_file(dir.path()), Some(2000), 1000);
                 (0..3000).for_each(|n| history.append(&bytes(n)).expect("written"));
             });
-            while !writer.is_finished() {
+            loop {
+                let is_complete = writer.is_finished();
                 let facts = read(dir.path()).expect("readable");
                 assert!(facts.iter().map(|fact| fact.generation).eq(0..facts.len() as u64));
+                if is_complete {
+                    return assert_eq!(facts.len(), 3000);
+                }
             }
         });
     }

@@ -86,7 +86,10 @@ fn a_temporary_child_does_not_restart_its_siblings() {
 
 #[test]
 fn systemd_start_limits_are_disabled_in_every_service() {
-    for unit in abc("rest_for_one", "").iter().filter(|unit| unit.name.ends_with(".service")) {
+    let units = abc("rest_for_one", "");
+    let services: Vec<_> = units.iter().filter(|unit| unit.name.ends_with(".service")).collect();
+    assert!(services.len() >= 3, "each of the three children has a service");
+    for unit in services {
         let limit: Vec<&str> = unit.values(Section::Unit, "StartLimitIntervalSec").collect();
         assert_eq!(limit, ["0"], "{}", unit.name);
     }
