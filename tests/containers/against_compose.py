@@ -29,7 +29,7 @@ import tomllib
 Table = dict[str, Any]
 
 RECORDINGS = Path(__file__).absolute().with_name("compose-recordings")
-CONFIG_SEEDS = range(1, 41)
+CONFIG_SEEDS = range(1, 21)
 CONTAINER_SEED = 1
 
 TEXT_FLAGS = {

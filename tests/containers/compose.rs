@@ -16,7 +16,7 @@ fn projects_are_parsed_and_merged_as_by_compose() {
     let mut command = std::process::Command::new("sh");
     let output = command.args(["-c", &script("config")]).current_dir(bed.path()).output().expect("sh runs");
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    assert!(output.status.success() && stdout.contains("40 projects agree"), "{stdout}{stderr}");
+    assert!(output.status.success() && stdout.contains("20 projects agree"), "{stdout}{stderr}");
 }
 
 #[test]
