@@ -230,6 +230,7 @@ embed-check:
 
 lint: lint-rust lint-ractor
 	RUSTDOCFLAGS="-D warnings" cargo doc --quiet --workspace --no-deps
+	tests/api/check
 	cargo package --quiet --workspace --no-verify --allow-dirty
 	tests/lint/run
 

@@ -8,6 +8,7 @@
 /// # Safety
 ///
 /// The program must not have started a thread, because this function changes the environment.
+#[allow(clippy::disallowed_methods, reason = "this runs before any thread exists")]
 pub unsafe extern "C" fn reset() {
     // SAFETY: the calls install no handler, and `sigemptyset` initializes the set that they read.
     unsafe {
