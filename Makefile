@@ -25,6 +25,8 @@ help:
 	@echo "  make release-check   the packages, whole sites and long repetitions, with the release build (root, micromamba)"
 	@echo "  make lint            all linters"
 	@echo "  make embed-check     the tests of the Rust library, without default features"
+	@echo "  make small-check     the tests of the init, of consoles and of exec, with the small build (root)"
+	@echo "  make needs           install the software that the tests use"
 	@echo "  make units           regenerate units/generated from the trees in supervisors"
 	@echo "Long runs"
 	@echo "  make operator-proof  random commands and crashes on random trees (SEED=1 COUNT=2000)"
